@@ -1,7 +1,8 @@
-//! What a 1 KiB round trip between two nodes costs: one JSON line per number of requests in flight.
+//! Measures the cost of a 1 KiB round trip between two nodes, and prints one JSON line per number of requests in
+//! flight.
 //!
-//! Both nodes run on one thread of this process over 127.0.0.1, so `cpu_us` is the sum of both
-//! sides and the kernel's part: `cargo run --release -p cluster --example transport_cost`.
+//! Both nodes run on one thread of this process and connect over 127.0.0.1, so `cpu_us` includes both sides and the
+//! kernel. Run it with `cargo run --release -p cluster --example transport_cost`.
 #![allow(clippy::unwrap_used)]
 
 use std::net::{SocketAddr, TcpListener};
@@ -78,7 +79,7 @@ fn cpu() -> Duration {
     to_duration(usage.user_time()) + to_duration(usage.system_time())
 }
 
-/// Asks again whenever an answer comes, until `left` is used up.
+/// Sends a new request after each response, until `remaining` reaches zero.
 fn send_requests(transport: Transport, remaining: Arc<AtomicU64>, finished: Arc<tokio::sync::Semaphore>) {
     let next_sender = transport.clone();
     let done = Box::new(move |answer: Result<Bytes, SendError>| {

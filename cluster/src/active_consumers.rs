@@ -1,6 +1,7 @@
-//! Consumers that are connected to this node and may have no committed offsets. The lag metric reads their positions.
+//! Tracks the consumers that are connected to this node and may have no committed offsets. The lag metric reads their
+//! positions.
 //!
-//! Kept in memory only. Each protocol's own limit on readers or groups bounds the number of entries.
+//! The registry is in memory only. Each protocol's limit on readers or groups limits the number of entries.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,7 +14,7 @@ use crate::api::{FeedGroupKey, FeedPartition};
 pub enum ConsumerPosition {
     /// Members of the group subscribe to these topics; their offsets are known only from commits.
     Subscribed(Vec<FeedTopic>),
-    /// A reader that never commits gets this offset next.
+    /// The next offset of a reader that never commits.
     Reading(FeedPartition, u64),
 }
 
@@ -50,7 +51,7 @@ impl ActiveConsumers {
         self.lock().consumers.values().cloned().collect()
     }
 
-    /// Whether the group has Kafka members. Only its coordinator knows.
+    /// Whether the group has Kafka members. Only the group's coordinator knows this.
     pub fn has_members(&self, group: &FeedGroupKey) -> bool {
         let entries = self.lock();
         let mut consumers = entries.consumers.values();

@@ -1,5 +1,5 @@
-//! The address of a node: a port, and an IP address or a host name. Host names are resolved at each dial, because
-//! a node may come back under the same name with another address.
+//! The address of a node: an IP address or host name, and a port. Host names are resolved on every connection attempt,
+//! because a node may restart under the same name with another IP address.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ pub enum NodeAddress {
 }
 
 impl NodeAddress {
-    /// `host` is an IP address or what [`is_host`] takes.
+    /// `host` must be an IP address or a name accepted by [`is_host`].
     pub fn new(host: &str, port: u16) -> Self {
         match host.parse() {
             Ok(ip) => Self::At(SocketAddr::new(ip, port)),
@@ -25,7 +25,7 @@ impl NodeAddress {
         }
     }
 
-    /// Without brackets around an IPv6 address.
+    /// The host, without brackets around an IPv6 address.
     pub fn host(&self) -> String {
         match self {
             Self::At(address) => address.ip().to_string(),
@@ -63,7 +63,7 @@ impl fmt::Display for NodeAddress {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("write HOST:PORT, with an IP address or a name as HOST")]
+#[error("expected HOST:PORT, with an IP address or a host name as HOST")]
 pub struct InvalidNodeAddress;
 
 impl FromStr for NodeAddress {
@@ -84,7 +84,7 @@ impl FromStr for NodeAddress {
     }
 }
 
-/// Underscores are no part of host names, and yet container engines make such.
+/// Whether `host` is a valid host name. Underscores are allowed because container engines generate names with them.
 pub fn is_host(host: &str) -> bool {
     let labels = || host.strip_suffix('.').unwrap_or(host).split('.');
     let is_label = |label: &str| {
@@ -93,7 +93,7 @@ pub fn is_host(host: &str) -> bool {
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
-    // What ends in a number is a mistyped IP address.
+    // A name that ends in a number is a mistyped IP address.
     let is_number = |label: &str| label.chars().all(|c| c.is_ascii_digit());
     host.len() <= 253 && labels().all(is_label) && !labels().next_back().is_some_and(is_number)
 }

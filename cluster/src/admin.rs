@@ -1,7 +1,7 @@
-//! Operators' requests about the whole cluster, decided by the leader of the catalog: nodes that join and leave,
-//! and the placement of replicas.
+//! Cluster-wide administrative requests, decided by the catalog leader: node membership, replica placement, tenants,
+//! tokens, jobs and other catalog contents.
 //!
-//! Each change is decided on one epoch and written only if that is still the present one.
+//! A placement change is decided against one epoch and is written only if that epoch is still current.
 
 mod definitions;
 mod enrollments;
@@ -50,14 +50,14 @@ use crate::one_of::one_of;
 use crate::raft::group::{ProposeError, RaftGroup};
 use crate::transport::NonceSource;
 
-/// Attempts at a change that others keep getting ahead of.
+/// Maximum attempts at a change that conflicts with concurrent changes.
 const ATTEMPTS_MAX: usize = 20;
 
-/// What somebody asks of the cluster as a whole; its fields are what is sent.
+/// A cluster-wide administrative request. Its fields are sent to the catalog leader.
 pub trait AdminRequest: Into<AnyAdminRequest> {
     type Response: Into<AnyAdminResponse> + TryFrom<AnyAdminResponse, Error = AnyAdminResponse>;
 
-    /// Decides it where the catalog is led, on a catalog that is up to date.
+    /// Executes the request on the catalog leader, against an up-to-date catalog.
     fn decide(self, admin: &CatalogAdmin) -> impl Future<Output = Result<Self::Response, AdminError>> + Send;
 }
 
@@ -101,7 +101,7 @@ requests! {
 }
 
 one_of! {
-    /// What came of any [`AdminRequest`].
+    /// The response to any [`AdminRequest`].
     AnyAdminResponse {
         Admitted(NodeAdmitted),
         Removing(NodeRemovalStarted),
@@ -122,7 +122,8 @@ one_of! {
 }
 
 impl AnyAdminRequest {
-    /// Whether a late first attempt could undo, or do again, what somebody saw done since.
+    /// Whether a retry is unsafe: a delayed first attempt could undo or repeat a change that a client has already
+    /// observed.
     pub fn is_retry_unsafe(&self) -> bool {
         matches!(
             self,
@@ -141,7 +142,7 @@ impl AnyAdminRequest {
     }
 }
 
-/// Why nothing was done.
+/// The reason why a request was rejected without effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{reason}")]
 pub struct AdminRejection {
@@ -151,15 +152,15 @@ pub struct AdminRejection {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminRejectionKind {
-    /// There is no such node, token, group or tenant.
+    /// The node, token, group or tenant does not exist.
     NotFound,
-    /// It would break a promise of the cluster as it is now.
+    /// The request conflicts with the current state of the cluster.
     Conflict,
-    /// The token does not admit anyone.
+    /// The join token is not valid.
     Forbidden,
-    /// A value that no cluster would take.
+    /// A value is invalid regardless of the cluster's state.
     Invalid,
-    /// It is not as the condition says.
+    /// A precondition failed.
     Stale,
 }
 
@@ -181,33 +182,33 @@ impl From<CallError> for AdminError {
     }
 }
 
-/// Works where the catalog is led.
+/// Executes administrative requests on the catalog leader.
 #[derive(Clone)]
 pub struct CatalogAdmin {
     pub catalog: watch::Receiver<Arc<Catalog>>,
     pub access: watch::Receiver<Arc<AccessControl>>,
     pub tenants: watch::Receiver<Arc<Tenants>>,
     pub images: watch::Receiver<Arc<ImageRegistry>>,
-    /// The feature level that is used.
+    /// The active feature level.
     pub level: watch::Receiver<Level>,
     pub jobs: watch::Receiver<Arc<JobRegistry>>,
     pub definitions: watch::Receiver<Arc<Definitions>>,
-    /// The catalog's; not open yet at the very start, and never in quarantine.
+    /// The catalog's Raft group. Unset early during startup, and on a quarantined node.
     pub group: Arc<OnceLock<RaftGroup>>,
-    /// Whether a node runs and is heard, this one included.
+    /// Whether a node, including this one, is running and reachable.
     pub is_connected: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
     pub clock: Arc<dyn Clock>,
-    /// Chance for tokens.
+    /// Source of randomness for tokens.
     pub nonces: NonceSource,
     pub policy: LivePolicy,
     /// Held from the check of a tenant's share until the change is applied, so that concurrent requests cannot exceed it.
     pub share_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Who asks; what is changed for nobody is not audited.
+    /// The caller. Changes without a caller are not audited.
     pub by: Option<AuditOrigin>,
 }
 
 impl CatalogAdmin {
-    /// The same, for somebody whose changes the audit log shall tell of.
+    /// Returns a copy that attributes its changes to `by` in the audit log.
     #[must_use]
     pub fn on_behalf_of(&self, by: AuditOrigin) -> Self {
         Self {
@@ -216,21 +217,21 @@ impl CatalogAdmin {
         }
     }
 
-    /// Writes notes into the audit log; written twice they stand there twice.
+    /// Appends records to the audit log. Not idempotent: a retry duplicates them.
     ///
     /// # Errors
-    /// As [`Self::execute`].
+    /// Same as [`Self::execute`].
     pub async fn append_audit(&self, notes: Vec<AuditEvent>) -> Result<(), CallError> {
         let command = CatalogCommand::AuditNotes {
             at: self.clock.now(),
             keep: self.policy.get().audit_retention(),
             notes,
         };
-        // A note is no change that anybody asked for.
+        // Writing an audit record is not itself audited.
         self.propose(&command).await.map(drop)
     }
 
-    /// Whoever is shown secrets is recorded first.
+    /// Records a read of secrets in the audit log before the secrets are returned.
     async fn audit_secret_read(&self, tenant: TenantId, object: String) -> Result<(), CallError> {
         let Some(by) = self.by.clone() else { return Ok(()) };
         let now = self.clock.now();
@@ -248,13 +249,15 @@ impl CatalogAdmin {
         self.append_audit(vec![record]).await
     }
 
+    /// Executes a request. A rejection is returned as the inner error.
+    ///
     /// # Errors
-    /// `NotLeader` or `Unknown` when the catalog could not be written; what was denied is no error.
+    /// `NotLeader` or `Unknown` if the catalog could not be written.
     pub async fn execute(
         &self,
         request: AnyAdminRequest,
     ) -> Result<Result<AnyAdminResponse, AdminRejection>, CallError> {
-        // Decides on nothing that is out of date.
+        // Never decide against a stale catalog.
         self.sync_catalog().await?;
         let decided = async {
             if !request.uses_shared_limit() {
@@ -271,8 +274,10 @@ impl CatalogAdmin {
         }
     }
 
+    /// Waits until the local catalog is up to date (read index).
+    ///
     /// # Errors
-    /// This node does not lead the catalog.
+    /// Fails if this node is not the catalog leader.
     pub async fn sync_catalog(&self) -> Result<(), CallError> {
         self.group()?.read_index().await.map_err(|leader| CallError::NotLeader {
             shard: ShardId::CATALOG,
@@ -292,10 +297,10 @@ impl CatalogAdmin {
         self.catalog.borrow().clone()
     }
 
-    /// Whether the change was accepted.
+    /// Proposes a change and returns whether the catalog accepted it.
     ///
     /// # Errors
-    /// `NotLeader`: nothing was changed; `Unknown`: it may have been.
+    /// With `NotLeader` nothing was changed; with `Unknown` the change may have been applied.
     pub async fn write(&self, command: CatalogCommand) -> Result<bool, CallError> {
         let command = match &self.by {
             None => command,

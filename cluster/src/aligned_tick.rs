@@ -1,23 +1,23 @@
-//! Moments that the periodic tasks of one thread share. Waking a thread costs more than most of them do, so they
-//! wake it together.
+//! Aligns the timers of a thread's periodic tasks. Waking a thread costs more than most of these tasks, so they share
+//! wake-ups.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, Sleep};
 
-/// Longer sleeps end at multiples of this.
+/// Longer sleeps are rounded up to a multiple of this.
 pub const STEP: Duration = Duration::from_millis(200);
 
 thread_local! {
     static ORIGIN: Instant = Instant::now();
 }
 
-/// The next multiple of `period`: later than now, by `period` at most.
+/// The next multiple of `period`, at most `period` from now.
 pub fn next(period: Duration) -> Instant {
     next_at(period, Duration::ZERO)
 }
 
-/// The next moment that lies `offset` behind a multiple of `period`.
+/// The next instant that is `offset` after a multiple of `period`.
 pub fn next_at(period: Duration, offset: Duration) -> Instant {
     let first = ORIGIN.with(|origin| *origin) + offset;
     match Instant::now().checked_duration_since(first) {
@@ -26,7 +26,7 @@ pub fn next_at(period: Duration, offset: Duration) -> Instant {
     }
 }
 
-/// [`next`], or the [`STEP`] that follows it where the period is no shorter than one.
+/// Like [`next`], but rounded up to a multiple of [`STEP`] if `period` is at least one step.
 pub fn next_aligned(period: Duration) -> Instant {
     let at = next(period);
     let beyond = remainder(at - ORIGIN.with(|origin| *origin), STEP);

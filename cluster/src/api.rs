@@ -1,4 +1,4 @@
-//! The plain types of what `node` may ask of the cluster; the asking is [`crate::Cluster`].
+//! Plain request and response types of the cluster API. The operations are methods of [`crate::Cluster`].
 
 mod alarms;
 mod consumer_sessions;
@@ -41,40 +41,39 @@ pub use search::{
     GROUP_BY_MAX,
 };
 
-/// Receives notes for connections this node holds. Called from any thread; must not block.
+/// Receives downlinks for the connections on this node. Called from any thread; must not block.
 pub trait DownlinkSink: Send + Sync + 'static {
     fn deliver(&self, downlink: Downlink);
 
-    /// Notes of shards that `from` leads were lost on their way; whoever holds connections asks
-    /// again.
+    /// Downlinks from shards led by `from` were lost in transit. The gateway must query those shards again.
     fn on_downlinks_lost(&self, from: NodeId) {
         let _ = from;
     }
 
-    /// Hands a call to the device's connection; `reply` is answered once, now or later. Whoever
-    /// holds no connections drops it, which says so.
+    /// Passes a method call to the device's connection. `reply` is answered exactly once, now or later. The default
+    /// drops it, which reports that the connection is not on this node.
     fn invoke(&self, call: MethodCall, reply: MethodReply) {
         drop((call, reply));
     }
 }
 
-/// Runs closures on the arbiter threads; `node` puts its MQTT connections there so that a message
-/// for a shard led on the same arbiter crosses no thread.
+/// Runs closures on an arbiter thread. `node` places its MQTT connections there, so that a message for a shard led on
+/// the same arbiter stays on one thread.
 pub type ArbiterHandle = actix_rt::ArbiterHandle;
 
-/// Why a node does not start. Each variant has its own exit code in `node`.
+/// The reason why a node failed to start. `node` maps the variants to exit codes.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterStartError {
-    /// The directory belongs to another cluster or node, or its id was used before (exit 74).
+    /// The data directory belongs to another cluster or node, or its id was used before (exit 74).
     #[error("{0}")]
     Identity(String),
-    /// Corrupt bytes on disk: this replica must be rebuilt under a new node id (exit 74).
-    #[error("data in {dir} is damaged: {reason}")]
+    /// Corrupt data on disk: this replica must be rebuilt under a new node id (exit 74).
+    #[error("data in {dir} is corrupt: {reason}")]
     Corrupt { dir: String, reason: String },
-    /// No permission, full disk, missing directory (exit 74).
+    /// Permission denied, disk full, or directory missing (exit 74).
     #[error("{what}: {source}")]
     Disk { what: String, source: std::io::Error },
-    /// The peer port is taken (exit 69).
+    /// The peer port is in use (exit 69).
     #[error("cannot listen on {addr}: {source}")]
     Listen {
         addr: std::net::SocketAddr,
@@ -82,12 +81,12 @@ pub enum ClusterStartError {
     },
     #[error("{0}")]
     Other(String),
-    /// Damage was met and written down: the next start, at once, does what there is to do.
+    /// Corruption was detected and recorded. Restart immediately; the next start handles it.
     #[error("{0}")]
     RestartRequired(String),
 }
 
-/// Where a node takes clients in, by the names of its listeners: `HOST:PORT`.
+/// The client addresses of a node as `HOST:PORT`, by listener name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListenerAddresses(pub BTreeMap<String, String>);
 
@@ -113,7 +112,7 @@ pub struct TelemetryRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TelemetryPage {
     pub rows: Vec<TelemetryRow>,
-    /// Seq to ask after next; `None` when this page reached the end.
+    /// The `after_seq` for the next page; `None` if this is the last page.
     pub next: Option<u64>,
 }
 
@@ -125,11 +124,11 @@ pub struct DevicePage {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MessageSelection {
-    /// What waits or is on its way, in the order of delivery.
+    /// Queued and in-flight messages, in delivery order.
     Queue,
     /// Dead letters, in the order in which they were queued.
     Dead,
-    /// The one with this id, wherever it is.
+    /// The message with this id, in either list.
     Id(String),
 }
 
@@ -145,7 +144,7 @@ pub struct MessageQuery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MessageState {
     Queued,
-    /// Handed to the live connection, and not settled.
+    /// Sent to the live connection but not yet settled.
     Delivering,
     Dead {
         reason: DeliveryOutcome,
@@ -161,7 +160,7 @@ pub struct MessageRow {
     /// `None` for a dead letter.
     pub expires_at: Option<Timestamp>,
     pub deliveries: u16,
-    /// Of the write that queued it first.
+    /// Receipt of the write that first queued the message.
     pub receipt: Receipt,
     pub message: CloudToDeviceMessage,
 }
@@ -169,11 +168,11 @@ pub struct MessageRow {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessagePage {
     pub rows: Vec<MessageRow>,
-    /// Number to ask after next; `None` when this page reached the end.
+    /// The `after_number` for the next page; `None` if this is the last page.
     pub next: Option<u64>,
 }
 
-/// How a message ended.
+/// The final outcome of a cloud-to-device message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedbackRow {
     pub seq: u64,
@@ -187,26 +186,26 @@ pub struct FeedbackRow {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedbackPage {
     pub rows: Vec<FeedbackRow>,
-    /// Seq to ask after next; `None` when this page reached the end.
+    /// The seq after which the next page starts; `None` if this is the last page.
     pub next: Option<u64>,
 }
 
-/// What a connection asks for.
+/// A connection's request for queued messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakeMessages {
     pub generation: u64,
-    /// Numbers of what it has and has not settled.
+    /// Numbers of the messages that the connection holds and has not settled.
     pub held: Vec<u64>,
     pub count_max: u16,
 }
 
-/// What it gets, in the order of delivery.
+/// The messages for a connection, in delivery order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessagesTaken {
     pub messages: Vec<(TakenMessage, CloudToDeviceMessage)>,
-    /// There is more in the queue.
+    /// Whether the queue contains more messages.
     pub more: bool,
-    /// So many became dead letters instead.
+    /// The number of messages that were dead-lettered instead of delivered.
     pub ended: u32,
 }
 
@@ -223,15 +222,15 @@ pub enum ReceiptState {
 pub enum NodeState {
     Up,
     Draining,
-    /// Does not answer its peers.
+    /// Unreachable from its peers.
     Down,
-    /// Some of its replicas lost their state and are being given it by others.
+    /// Some of its replicas lost their state and are being rebuilt from other nodes.
     Rebuilding,
-    /// What it has promised is lost or in doubt: it takes no part until it is repaired.
+    /// Its durable Raft state is lost or suspect. It is quarantined until it is repaired.
     Damaged,
-    /// Has an id, and has not started yet.
+    /// Has an id but has not started yet.
     Joining,
-    /// Its replicas are being moved away.
+    /// Its replicas are being moved to other nodes.
     Leaving,
 }
 
@@ -239,34 +238,34 @@ pub enum NodeState {
 pub struct ClusterStatus {
     pub epoch: u64,
     pub cluster_id: String,
-    /// The node that answers.
+    /// The node that produced this status.
     pub answered_by: NodeId,
     pub nodes: Vec<ClusterNodeStatus>,
     pub shards: Vec<ShardGroupStatus>,
-    /// The catalog group, in the same shape.
+    /// The status of the catalog's Raft group.
     pub catalog: ShardGroupStatus,
     pub replication: u8,
-    /// What is left to do until every replica is where it shall be.
+    /// Progress of replica moves toward the target placement, if any are pending.
     #[serde(default)]
     pub moving: Option<ReplicaMoveProgress>,
-    /// The id the next node gets.
+    /// The id that the next node will get.
     pub next_node: NodeId,
-    /// The feature level that is used; see `docs/upgrade.md`.
+    /// The active feature level; see `docs/upgrade.md`.
     #[serde(default)]
     pub level: Level,
-    /// Ids and times of join tokens, never the tokens.
+    /// Ids and times of join tokens, without the secrets.
     #[serde(default)]
     pub tokens: Vec<TokenStatus>,
 }
 
-/// Replicas on their way.
+/// Progress of replica moves.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ReplicaMoveProgress {
     pub since: Timestamp,
-    /// Replicas to be brought to new nodes, since then, and how many are there.
+    /// The number of replicas to move since `since`. `done` counts those that have arrived.
     pub total: u32,
     pub done: u32,
-    /// Estimated from how long those took; `None` before the first is there.
+    /// Remaining time, estimated from the completed moves; `None` until the first one completes.
     pub left_ms: Option<u64>,
 }
 
@@ -283,36 +282,36 @@ pub struct ClusterNodeStatus {
     pub zone: String,
     pub state: NodeState,
     pub version: String,
-    /// The highest feature level that it speaks.
+    /// The highest feature level that the node supports.
     #[serde(default)]
     pub level: Level,
     pub mqtt: String,
     pub http: String,
     pub peer: String,
     pub leads: u32,
-    /// Shards of which it may have a replica.
+    /// The number of shards of which the node may have a replica.
     pub replicas: u32,
-    /// Why it is not as it should be, if it is not.
+    /// The node's fault, if it has one.
     pub fault: Option<String>,
-    /// What there is to know of damage that is repaired.
+    /// Description of corruption that was repaired.
     pub repaired: Option<String>,
-    /// `None`: it does not answer.
+    /// `None` if the node is unreachable.
     pub scrub: Option<ScrubReport>,
-    /// What holds it back, as it says itself.
+    /// The health problems that the node reports about itself.
     #[serde(default)]
     pub unfit: Vec<NodeHealthIssue>,
-    /// Whether devices should be sent to it.
+    /// Whether devices should be routed to the node.
     #[serde(default)]
     pub ready: bool,
 }
 
-/// How far a node has come with reading everything it has stored.
+/// Progress of the scrubber, which verifies all data stored on a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrubReport {
     pub running: bool,
-    /// Passes since its start that found everything whole.
+    /// Passes since the node started that found no corruption.
     pub passes: u64,
-    /// Bytes read since its start.
+    /// Bytes read since the node started.
     pub bytes: u64,
 }
 
@@ -323,19 +322,19 @@ pub struct ShardGroupStatus {
     pub term: u64,
     pub voters: Vec<NodeId>,
     pub learners: Vec<NodeId>,
-    /// Applied on the node that answers.
+    /// The applied index on the node that produced this status.
     pub applied: u64,
     pub committed: u64,
-    /// Entries each replica is behind the leader; known to the leader only.
+    /// How many entries each replica is behind the leader. Only the leader knows this.
     pub lag: Vec<(NodeId, u64)>,
-    /// Why this replica does not take part, if it does not.
+    /// The reason why this replica does not participate, if any.
     pub fault: Option<String>,
-    /// Where its voters shall be, the preferred leader first.
+    /// The target voters, with the preferred leader first.
     pub target: Vec<NodeId>,
 }
 
 impl ShardGroupStatus {
-    /// Of a shard of which nothing is known.
+    /// The status of a shard for which no information is available.
     pub fn unknown(id: ShardId) -> Self {
         Self {
             id,
@@ -356,7 +355,7 @@ impl ShardGroupStatus {
 pub struct ReplicaStateDigest {
     pub node: NodeId,
     pub applied: Option<u64>,
-    /// Hex of xxh3-128 over every row of the shard.
+    /// The xxh3-128 of all rows of the shard, in hexadecimal.
     pub digest: Option<String>,
     pub error: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! The configuration of a node's cluster part. Checked by `node_base::config`, which owns the file.
+//! Configuration of a node's cluster layer. `node_base::config` parses and validates the file.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,67 +14,67 @@ pub use crate::transport::ClusterSecret;
 
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
-    /// Fresh entropy for this run: ids, nonces and timers derive from it.
+    /// Random seed for this process, from which ids, nonces and timers are derived.
     pub seed: [u8; 32],
-    /// Names the cluster; peers and directories of another one are refused.
+    /// Peers and data directories with a different cluster id are rejected.
     pub cluster_id: String,
-    /// Shared by all nodes; proves a peer in the transport's handshake.
+    /// Shared by all nodes; authenticates peers in the transport handshake.
     pub secret: ClusterSecret,
     pub node_id: NodeId,
-    /// Where this node listens for the others.
+    /// Listen address for peer connections.
     pub listen: SocketAddr,
-    /// This node, as it tells of itself.
+    /// This node's advertised addresses and zone.
     pub me: ClusterMember,
-    /// The founders, this node included; empty for a node that joined later. Once the cluster is
-    /// made, the catalog says who belongs to it.
+    /// The initial members, including this node. Empty for a node that joined later. After bootstrap, the catalog
+    /// defines membership.
     pub members: Vec<ClusterMember>,
-    /// What an empty directory is to be called; `None`: by chance.
+    /// The uuid for an empty data directory. `None` generates a random one.
     pub fresh_uuid: Option<u128>,
     pub data_dir: PathBuf,
     /// Fixed when the cluster is created. 1..=1024.
     pub shards: u16,
-    /// Replicas per shard of a new cluster. 1..=7, at most the number of founders.
+    /// Replicas per shard of a new cluster. 1..=7, at most the number of initial members.
     pub replication: u8,
     /// Arbiter threads that run shards and gateways. 1..=256.
     pub workers: usize,
     pub heartbeat: Duration,
     pub election_min: Duration,
     pub election_max: Duration,
-    /// Silence after which the devices of a lost gateway are marked offline.
+    /// How long a gateway may be unreachable before its devices are marked offline.
     pub gateway_grace: Duration,
     /// Telemetry older than this is trimmed.
     pub telemetry_age_max: Duration,
     pub feed: FeedLimits,
-    /// What devices are judged by; may change while the node runs.
+    /// The policy applied to devices. Can be reloaded at runtime.
     pub policy: LivePolicy,
-    /// Commands one shard may hold that are not yet answered. Beyond: `Overloaded`.
+    /// Maximum pending commands per shard. Further commands fail with `Overloaded`.
     pub shard_queue_max: usize,
-    /// Idle time after which a device leaves memory.
+    /// Idle time after which a device is evicted from memory.
     pub passivate_after: Duration,
-    /// Active devices per shard; beyond, the longest idle are passivated at once.
+    /// Maximum active devices per shard. Above it, the longest idle are passivated immediately.
     pub active_devices_max: usize,
-    /// Bytes of RocksDB's block cache.
+    /// Size of the RocksDB block cache.
     pub block_cache_bytes: usize,
-    /// Longest time applied state stays in memory only; the log is kept until then. 1 s..=10 min.
+    /// Maximum time before applied state is flushed to disk; the log is retained until then. 1 s..=10 min.
     pub flush_interval: Duration,
-    /// From one reading of everything stored to the next. 1 min..=30 days.
+    /// Interval between scrubs of all stored data. 1 min..=30 days.
     pub scrub_interval: Duration,
-    /// fsync of the log. `false` exists only to show that the power-cut test catches it.
+    /// Skips fsync of the log. Exists only to show that the power-cut test detects this.
     pub unsafe_skip_log_fsync: bool,
-    /// As above, for votes.
+    /// Skips fsync of votes, for the same purpose.
     pub unsafe_skip_vote_fsync: bool,
     /// Whether fault leases may be installed in this node; see [`crate::faults`].
     pub allow_drills: bool,
-    /// What nodes prove themselves with to each other beside the secret; `None`: peers are plain.
+    /// Mutual TLS between nodes, in addition to the secret. `None` means plaintext.
     pub peer_tls: Option<Arc<PeerTls>>,
 }
 
-/// How long records of feeds are kept.
+/// Feed retention limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FeedLimits {
-    /// Zero: a new cluster writes no feeds. 0..=7 days.
+    /// Retention time, 0..=7 days. With zero, a new cluster writes no feeds.
     pub age: Duration,
-    /// Of all feeds of one shard.
+    /// Size limit for all feeds of one shard.
     pub bytes: u64,
 }
 

@@ -1,7 +1,7 @@
-//! Refuses writes before the disk is full: telemetry first, operations last.
+//! Rejects writes before the disk is full: telemetry first, administrative operations last.
 //!
-//! A reserve of real blocks is held while there is room, and given up when somebody fills the
-//! disk: what it frees is what twins, operations and deletions go on with.
+//! A reserve of allocated blocks is held while space is plentiful and released when the disk fills up, so that twin
+//! updates, operations and deletions can continue.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicU8, Ordering};
@@ -12,48 +12,48 @@ use actors::device::Command;
 use crate::storage::fault::DiskFaults;
 use crate::storage::reserve::{disk_free, disk_size, DiskLevel, DiskReserve, DiskWatermarks};
 
-/// What a refused caller is told.
+/// Error message for rejected writes.
 pub const DISK_FULL_MESSAGE: &str = "the disk is nearly full; free some space";
 
-/// Looks at the disk without another byte gone, before whoever fills it is taken to have stopped: until then they would
-/// take the reserve's room as well. They may have to wait for the processor.
+/// Consecutive polls without a drop in free space before the reserve is released. Releasing it earlier would let the
+/// process that is filling the disk consume it too; that process may only be waiting for CPU.
 const STEADY_POLLS: u16 = 16;
-/// Looks for which the reserve is kept at all: the node's own writes make room and take it, too.
+/// Maximum number of polls before the reserve is released anyway, because the node's own writes also change free space.
 const POLLS_MAX: u16 = 500;
-/// What the log wants to find free before it writes: one batch, or the last mark on a small disk.
+/// Free space required before a log write: one batch, or the lowest watermark on a small disk.
 const LOG_HEADROOM: u64 = 8 << 20;
 
 pub struct DiskGuard {
     dir: PathBuf,
-    /// May hide what room there is.
+    /// Injected faults, which can simulate a full disk.
     faults: Option<Arc<dyn DiskFaults>>,
     watermarks: DiskWatermarks,
     level: AtomicU8,
-    /// Bytes that will be written anyway, as of the last look.
+    /// Bytes accepted but not yet written, as of the last poll.
     pending: AtomicU64,
     state: Mutex<ReserveState>,
 }
 
 struct ReserveState {
-    /// None in a directory that may not be ours.
+    /// `None` for a data directory that this node may not own.
     reserve: Option<DiskReserve>,
-    /// Whether it is there.
+    /// Whether the reserve is currently allocated.
     allocated: bool,
     release_delay: ReleaseDelay,
 }
 
-/// For whoever fills the disk to stop.
+/// Delays releasing the reserve until free space stops shrinking.
 #[derive(Debug, Default)]
 struct ReleaseDelay {
-    /// Free bytes at the last look.
+    /// Free bytes at the last poll.
     free: u64,
-    /// Looks on end at which they were not fewer.
+    /// Consecutive polls in which free space did not shrink.
     steady: u16,
     polls: u16,
 }
 
 impl ReleaseDelay {
-    /// Whether the reserve's room would stay with this node.
+    /// Records a poll and returns whether the reserve should be released.
     fn should_release(&mut self, free: u64) -> bool {
         self.steady = if free < self.free { 0 } else { self.steady + 1 };
         self.polls += 1;
@@ -63,7 +63,7 @@ impl ReleaseDelay {
 }
 
 impl DiskGuard {
-    /// Takes the reserve, if there is room for it.
+    /// Allocates the reserve if there is enough space.
     pub fn new(dir: PathBuf, faults: Option<Arc<dyn DiskFaults>>) -> Self {
         let mut guard = Self::without_reserve(dir);
         guard.faults = faults;
@@ -76,7 +76,7 @@ impl DiskGuard {
         guard
     }
 
-    /// Only looks, for a node that writes nothing.
+    /// Creates a guard without a reserve, for a node that does not write.
     pub fn read_only(dir: PathBuf) -> Self {
         let guard = Self::without_reserve(dir);
         guard.poll(0);
@@ -108,8 +108,8 @@ impl DiskGuard {
         }
     }
 
-    /// Asks the disk; to be called many times a second. `owed` are bytes that were accepted and will
-    /// be written anyway.
+    /// Checks free space and updates the level. Call many times per second. `pending` is the number of bytes accepted
+    /// but not yet written.
     pub fn poll(&self, pending: u64) {
         self.pending.store(pending, Ordering::Relaxed);
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -130,7 +130,7 @@ impl DiskGuard {
         let was = self.level();
         let mut is = self.watermarks.level(was, free);
         if !state.allocated && state.reserve.is_some() {
-            // There is room only because the reserve was given up.
+            // Space is only available because the reserve was released.
             is = is.max(DiskLevel::Low);
         }
         self.level.store(is as u8, Ordering::Relaxed);
@@ -139,7 +139,7 @@ impl DiskGuard {
         }
     }
 
-    /// Whether the log may write: an entry that was accepted, a vote. Makes room if it can.
+    /// Whether there is space to write an accepted log entry or a vote. May release the reserve.
     pub fn can_write_log(&self) -> bool {
         let required = LOG_HEADROOM.min(self.watermarks.full);
         if self.free() >= required {
@@ -149,19 +149,19 @@ impl DiskGuard {
         self.free() >= required
     }
 
-    /// Whether the disk would stay ample with so many bytes more.
+    /// Whether the level would remain `Ample` after writing `bytes` more.
     pub fn has_space_for(&self, bytes: u64) -> bool {
         let taken = self.pending.load(Ordering::Relaxed).saturating_add(bytes);
         let left = self.free().saturating_sub(taken);
         self.level() == DiskLevel::Ample && self.watermarks.level(DiskLevel::Ample, left) == DiskLevel::Ample
     }
 
-    /// Whether what is owed could be written now.
+    /// Whether the pending bytes fit on the disk.
     pub fn can_flush(&self) -> bool {
         self.free() >= self.pending.load(Ordering::Relaxed)
     }
 
-    /// What may be owed before it is flushed: no more than the reserve makes room for.
+    /// Pending bytes at which a flush is required: the size of the reserve.
     pub fn pending_max(&self) -> u64 {
         self.watermarks.reserve()
     }
@@ -173,11 +173,11 @@ impl DiskGuard {
         disk_free(&self.dir).unwrap_or(0)
     }
 
-    /// Whether a command may still be written.
+    /// Whether the current disk level permits the command.
     pub fn admits(&self, command: &Command) -> bool {
         let level = self.level();
         if level == DiskLevel::Full && matches!(command, Command::Audited { .. }) {
-            // Even a read is written down, and one that cannot be is not made.
+            // Audited reads also write a record, so they must be rejected too.
             return false;
         }
         let command = command.without_audit();
@@ -215,8 +215,8 @@ impl ReserveState {
         (self.allocated, self.release_delay) = (false, ReleaseDelay::default());
         let released = self.reserve.as_ref().map_or(Ok(()), DiskReserve::release);
         match released {
-            Ok(()) => tracing::warn!(dir = %dir.display(), "the disk is filling up: reserve given up"),
-            Err(error) => tracing::error!(%error, "the disk reserve could not be given up"),
+            Ok(()) => tracing::warn!(dir = %dir.display(), "disk is nearly full; released the disk reserve"),
+            Err(error) => tracing::error!(%error, "failed to release the disk reserve"),
         }
     }
 
@@ -225,14 +225,14 @@ impl ReserveState {
         match reserve.allocate() {
             Ok(()) => {
                 self.allocated = true;
-                tracing::info!(dir = %dir.display(), "disk reserve taken");
+                tracing::info!(dir = %dir.display(), "disk reserve allocated");
             }
-            Err(error) => tracing::warn!(%error, dir = %dir.display(), "no room for the disk reserve"),
+            Err(error) => tracing::warn!(%error, dir = %dir.display(), "failed to allocate the disk reserve"),
         }
     }
 }
 
-/// What is refused first when something runs out.
+/// Whether the command writes telemetry, which is rejected first when resources run low.
 pub fn is_telemetry(command: &Command) -> bool {
     matches!(command, Command::RecordTelemetry { .. } | Command::RecordBatch { .. })
 }
@@ -241,7 +241,7 @@ pub fn is_telemetry(command: &Command) -> bool {
 mod tests {
     use super::*;
 
-    /// After how many looks the reserve is given up, and what was free then.
+    /// The poll index at which the reserve is released, and the free space at that point.
     fn released_at(free: impl Iterator<Item = u64>) -> Option<(usize, u64)> {
         let mut release_delay = ReleaseDelay::default();
         free.enumerate().find(|(_, free)| release_delay.should_release(*free))
@@ -251,7 +251,7 @@ mod tests {
     fn reserve_is_released_after_free_space_stabilizes() {
         let pausing = (0..40).rev().flat_map(|free| [free; 10]).chain([0; 100]);
         let (_, free) = released_at(pausing).unwrap();
-        assert_eq!(free, 0, "not while somebody takes a break");
+        assert_eq!(free, 0, "a pause in disk consumption must not release the reserve");
         assert_eq!(
             released_at([7; 100].into_iter()),
             Some((usize::from(STEADY_POLLS) - 1, 7))

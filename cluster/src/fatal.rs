@@ -1,4 +1,5 @@
-//! Why a process must end, and whether a restart can help: service managers decide by that.
+//! Fatal errors, classified by whether a restart can help. Service managers use the class to decide whether to restart
+//! the node.
 
 use std::error::Error;
 use std::fmt;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 
 use crate::api::ClusterStartError;
 
-/// Why this node cannot go on.
+/// An error that requires the node to exit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FatalError {
     pub reason: String,
@@ -16,16 +17,15 @@ pub struct FatalError {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FatalKind {
-    /// What lies on the disk is damaged or cannot be read.
+    /// Stored data is corrupt or unreadable.
     Corruption,
-    /// The disk fails. Starting again does not mend it.
+    /// The disk is failing. A restart does not fix it.
     Disk,
-    /// A part has stopped, or the machine had too little of something for a moment: a new process most
-    /// likely does better.
+    /// A task stopped or a resource was temporarily exhausted. A restart is likely to help.
     Transient,
 }
 
-/// Called from any thread, perhaps more than once; the first reason counts.
+/// May be called from any thread and more than once; the first error wins.
 pub type OnFatal = Arc<dyn Fn(FatalError) + Send + Sync>;
 
 impl FatalError {
@@ -43,7 +43,7 @@ impl FatalError {
         }
     }
 
-    /// Judged by the error that is at the bottom of it.
+    /// Classifies `error` by its source chain.
     pub fn from_error(context: impl fmt::Display, error: &(dyn Error + 'static)) -> Self {
         Self {
             reason: format!("{context}: {error}"),
@@ -76,16 +76,16 @@ fn kind_of(error: &(dyn Error + 'static)) -> FatalKind {
     FatalKind::Transient
 }
 
-/// Whether an error means that bytes which were durable are damaged or gone.
+/// Whether an error means that durable data is corrupt or missing.
 pub fn is_corruption(error: &io::Error) -> bool {
-    // RocksDB meets a file that somebody has removed only when it opens it.
+    // RocksDB only notices a deleted file when it opens it.
     error.kind() == io::ErrorKind::InvalidData || error.to_string().contains("No such file or directory")
 }
 
-/// Too little memory, or too few descriptors or threads: of this process or of the machine, just now.
+/// Whether the process or machine has temporarily run out of memory, file descriptors or threads.
 pub fn is_resource_exhaustion(error: &io::Error) -> bool {
     const CODES: [i32; 4] = [libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EAGAIN];
-    // RocksDB tells its errors as text.
+    // RocksDB reports errors as text.
     const TEXTS: [&str; 4] = [
         "Too many open files",
         "Cannot allocate memory",
@@ -105,7 +105,7 @@ pub fn is_resource_exhaustion(error: &io::Error) -> bool {
 mod tests {
     use super::*;
 
-    /// Whoever starts nodes again leaves one down whose disk has failed, and no other.
+    /// The service manager must restart the node unless its disk has failed.
     #[test]
     fn only_disk_errors_are_classified_as_disk_failures() {
         let os = io::Error::from_raw_os_error;

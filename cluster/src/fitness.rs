@@ -1,18 +1,19 @@
-//! Why this node should not lead, or should not be sent devices: one list for all who speak of it.
+//! Node health: the single list of reasons why this node should not lead shards or accept devices.
 //!
-//! Code that finds such a reason reports it with [`NodeHealth::report`], and again when the reason has gone. Everything else
-//! follows from the list: the leader balancer (`node/leader_balancer.rs`) gives leaderships to nodes that may have them,
-//! peers choose successors by it, and `/readyz`, the cluster status, `holdfast_node_unfit` and its alert repeat it.
+//! Components report a reason with [`NodeHealth::report`], and clear it the same way. The leader balancer
+//! (`node/leader_balancer.rs`) uses the list to move leadership to healthy nodes, and peers use it to choose
+//! successors. It is exposed by `/readyz`, the cluster status, and `holdfast_node_unfit` and its alert.
 //!
-//! To add a reason: append a variant to [`UnhealthyReason`] with its row in [`UnhealthyReason::info`], call `note` as often as you like
-//! from whatever watches it, and say in `docs/operations.md` under "HoldfastNodeUnfit" what to do about it.
+//! To add a reason, append a variant to [`UnhealthyReason`] with an entry in [`UnhealthyReason::info`], call `report`
+//! (as often as needed) from the code that detects it, and document the fix in `docs/operations.md` under
+//! "HoldfastNodeUnfit".
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-/// Characters of a detail that are kept; more would not fit a line.
+/// Maximum characters of a detail, so that it fits on one line.
 const DETAIL_MAX: usize = 300;
 
 /// Whether devices should be sent to a node.
@@ -20,9 +21,9 @@ const DETAIL_MAX: usize = 300;
 #[serde(rename_all = "lowercase")]
 pub enum DeviceAdmission {
     Welcome,
-    /// Better to others, as long as there is another one that is well.
+    /// Prefer other nodes, as long as one of them is healthy.
     Elsewhere,
-    /// It could not serve them.
+    /// The node cannot serve devices.
     No,
 }
 
@@ -52,11 +53,11 @@ pub enum UnhealthyReason {
     PeerCertificate,
 }
 
-/// What a reason means.
+/// The description and consequences of a reason.
 struct ReasonInfo {
-    /// In metrics and documents.
+    /// The name used in metrics and documentation.
     name: &'static str,
-    /// For everybody, as it stands in `/readyz`.
+    /// Public description, as shown by `/readyz`.
     description: &'static str,
     may_lead: bool,
     devices: DeviceAdmission,
@@ -95,13 +96,13 @@ impl UnhealthyReason {
             Self::Removed => ("removed", "the node was removed from the cluster", false, No),
             Self::Stopping => ("stopping", "the node is stopping", false, No),
             Self::Draining => ("draining", "the node is draining", false, No),
-            Self::Starting => ("starting", "the node has just started and catches up", true, No),
-            Self::Isolated => ("isolated", "the node does not hear most of the others", false, No),
-            Self::Leaderless => ("leaderless", "the node reaches no leader of any shard", true, No),
+            Self::Starting => ("starting", "the node has just started and is catching up", true, No),
+            Self::Isolated => ("isolated", "the node cannot reach a majority of the cluster", false, No),
+            Self::Leaderless => ("leaderless", "the node cannot reach any shard leader", true, No),
             Self::CatalogBehind => ("catalog_behind", "the node's catalog is behind", false, No),
             Self::CatalogUnconfirmed => (
                 "catalog_unconfirmed",
-                "the node reaches no leader of the catalog",
+                "the node cannot reach the catalog leader",
                 true,
                 Elsewhere,
             ),
@@ -111,33 +112,28 @@ impl UnhealthyReason {
                 true,
                 Elsewhere,
             ),
-            Self::SlowLinks => ("slow_links", "round trips to most other nodes take too long", false, No),
-            Self::DiskStalled => (
-                "disk_stalled",
-                "the disk of the node does not complete writes",
+            Self::SlowLinks => (
+                "slow_links",
+                "round-trip times to most other nodes are too high",
                 false,
                 No,
             ),
+            Self::DiskStalled => ("disk_stalled", "disk writes on the node are stalled", false, No),
             Self::WorkerStalled => ("worker_stalled", "a worker thread of the node is blocked", false, No),
             Self::DiskFull => ("disk_full", "the disk of the node is full", false, No),
             Self::DiskLow => ("disk_low", "the disk of the node is nearly full", false, Elsewhere),
-            Self::Files => ("files", "the node may not open enough files", false, Elsewhere),
-            Self::Memory => ("memory", "the node uses all the memory that it may", false, Elsewhere),
+            Self::Files => ("files", "the node's open file limit is too low", false, Elsewhere),
+            Self::Memory => ("memory", "the node has reached its memory limit", false, Elsewhere),
             Self::Clock => ("clock", "the clock of the node is wrong", false, Elsewhere),
             Self::Connections => (
                 "connections",
-                "the node has as many connections as it may",
+                "the node has reached its connection limit",
                 true,
                 Elsewhere,
             ),
             Self::Link => ("link", "the link to another node is down", true, Welcome),
-            Self::Certificate => ("certificate", "the certificate for clients ends soon", true, Welcome),
-            Self::PeerCertificate => (
-                "peer_certificate",
-                "the certificate for other nodes ends soon",
-                true,
-                Welcome,
-            ),
+            Self::Certificate => ("certificate", "the certificate for clients expires soon", true, Welcome),
+            Self::PeerCertificate => ("peer_certificate", "the peer certificate expires soon", true, Welcome),
         };
         ReasonInfo {
             name,
@@ -147,20 +143,20 @@ impl UnhealthyReason {
         }
     }
 
-    /// As metrics and documents call it.
+    /// The name used in metrics and documentation.
     pub fn name(self) -> &'static str {
         self.info().name
     }
 }
 
-/// A reason as it is told to others; they may be older, and not know it.
+/// A health issue as sent to peers. Self-describing, because an older peer may not know the reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeHealthIssue {
     /// [`UnhealthyReason::name`]
     pub reason: String,
-    /// For everybody.
+    /// Public description.
     pub says: String,
-    /// What was found, for those who run the cluster: it may name files and peers. May be empty.
+    /// Details for operators, which may name files and peers. May be empty.
     pub detail: String,
     pub may_lead: bool,
     pub devices: DeviceAdmission,
@@ -179,14 +175,14 @@ impl NodeHealthIssue {
     }
 }
 
-/// What holds this node back at present.
+/// The current health issues of this node.
 pub struct NodeHealth {
     issues: watch::Sender<BTreeMap<UnhealthyReason, String>>,
 }
 
 impl Default for NodeHealth {
     fn default() -> Self {
-        // From the start on, so that an alert sees them change.
+        // Initialize all gauges, so that alerts see them change.
         for reason in UnhealthyReason::ALL {
             gauge(reason).set(0.0);
         }
@@ -197,7 +193,7 @@ impl Default for NodeHealth {
 }
 
 impl NodeHealth {
-    /// `found`: what there is to say of it (may be empty); `None`: it is not so, or no longer. Cheap when nothing has
+    /// Sets a reason with its detail (which may be empty), or clears it if `found` is `None`. Cheap when nothing has
     /// changed.
     pub fn report(&self, reason: UnhealthyReason, found: Option<String>) {
         let found = found.map(|detail| detail.chars().take(DETAIL_MAX).collect::<String>());
@@ -217,7 +213,7 @@ impl NodeHealth {
                     gauge(reason).set(1.0);
                 }
                 (Some(_), None) => {
-                    tracing::info!(reason = reason.name(), "no longer: {}", reason.info().description);
+                    tracing::info!(reason = reason.name(), "resolved: {}", reason.info().description);
                     gauge(reason).set(0.0);
                 }
                 _ => {}
@@ -230,7 +226,7 @@ impl NodeHealth {
         });
     }
 
-    /// All that is noted, the gravest first.
+    /// All current issues, most severe first.
     pub fn current(&self) -> Vec<NodeHealthIssue> {
         let issues = self.issues.borrow();
         issues
@@ -256,7 +252,7 @@ fn gauge(reason: UnhealthyReason) -> metrics::Gauge {
     metrics::gauge!("holdfast_node_unfit", "reason" => reason.name())
 }
 
-/// Why no devices should be sent to a node, of all that holds it back. `elsewhere`: another one is well.
+/// Filters a node's issues to those that make it unready for devices. `elsewhere` is whether another node is healthy.
 pub fn unready(unfit: Vec<NodeHealthIssue>, elsewhere: bool) -> Vec<NodeHealthIssue> {
     let blocks_devices = |unfit: &NodeHealthIssue| match unfit.devices {
         DeviceAdmission::Welcome => false,
@@ -289,11 +285,11 @@ mod tests {
         health.report(UnhealthyReason::Draining, None);
         health.report(UnhealthyReason::Clock, None);
         health.report(UnhealthyReason::Certificate, Some("in five days".into()));
-        assert!(health.may_lead(), "a worry is no reason to give way");
+        assert!(health.may_lead(), "an expiring certificate does not prevent leadership");
         assert_eq!(names(&health.current()), ["certificate"]);
     }
 
-    /// When all nodes have the same trouble, devices are still better off with one of them.
+    /// If all nodes have the same issue, they must keep accepting devices.
     #[test]
     fn cluster_wide_issue_keeps_node_ready() {
         let health = NodeHealth::default();

@@ -86,8 +86,8 @@ impl Freshness {
         *self.installed.borrow()
     }
 
-    /// Runs `replace`, which hands `version` to the devices. [`Self::installed`] blocks meanwhile, so its result is
-    /// never older than a past decision and never newer than a future one.
+    /// Runs `replace`, which makes `version` visible to device actors. [`Self::installed`] blocks meanwhile, so its
+    /// result is never older than a past decision and never newer than a future one.
     pub fn install(&self, version: CatalogVersion, replace: impl FnOnce()) {
         self.installed.send_modify(|installed| {
             replace();
@@ -194,7 +194,7 @@ impl Freshness {
         tokio::time::timeout(timeout, renewed).await.unwrap_or(false)
     }
 
-    /// Returns when a renewal is wanted ahead of schedule.
+    /// Waits until an early renewal is requested.
     pub async fn renewal_requested(&self) {
         self.renewal.notified().await;
     }

@@ -1,4 +1,4 @@
-//! What `node` may ask of the cluster: one handle, plain types, no Raft.
+//! The cluster API used by `node`: a single handle with plain types that hides Raft.
 
 mod alarms;
 mod consumer_lag;
@@ -57,15 +57,15 @@ use crate::router::TraceSource;
 use crate::storage::log_watermark;
 use crate::storage::shard_watermarks;
 
-/// Between attempts of a call that was certainly not committed.
+/// Delay before retrying a call that was definitely not committed.
 const RETRY_PAUSE: Duration = Duration::from_millis(15);
-/// How long requests of peers that were being served may take to end before their group does.
+/// Time allowed for in-flight peer requests to finish before their groups shut down.
 const PEER_REQUEST_GRACE: Duration = Duration::from_millis(50);
-/// Groups whose audit records are searched at the same time: each may find 2 MiB, of which little is
-/// left beside what others find.
+/// Number of groups whose audit logs are searched concurrently. Each may return 2 MiB, most of which the merge
+/// discards.
 const AUDIT_SEARCH_CONCURRENCY: usize = 4;
 
-/// One node's part of the cluster. Cheap to clone, usable from any thread.
+/// A handle to the local cluster node. Cheap to clone and usable from any thread.
 #[derive(Clone)]
 pub struct Cluster {
     pub(crate) running: Arc<RunningNode>,
@@ -73,11 +73,11 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Opens the directory, joins the peers and starts every replica. Must be called inside an
-    /// actix `System`. Returns before the shards serve; see [`Self::wait_ready`].
+    /// Opens the data directory, connects to peers and starts all replicas. Must be called inside an actix `System`.
+    /// Returns before the shards are available; see [`Self::wait_ready`].
     ///
     /// # Errors
-    /// See [`ClusterStartError`]; nothing is left running.
+    /// See [`ClusterStartError`]. Nothing is left running.
     pub async fn start(
         config: ClusterConfig,
         clock: Arc<dyn Clock>,
@@ -88,13 +88,13 @@ impl Cluster {
         Ok(Self { running, methods })
     }
 
-    /// This run of this node, as sessions record it.
+    /// The identity of this node's process, as recorded in sessions.
     pub fn gateway(&self) -> GatewayId {
         self.running.me
     }
 
-    /// The arbiter threads; `node` puts its MQTT connections there, so that a message for a shard
-    /// led on the same arbiter crosses no thread.
+    /// The arbiter threads. `node` runs MQTT connections on them, so that a message for a shard on the same arbiter
+    /// stays on one thread.
     pub fn arbiters(&self) -> Vec<ArbiterHandle> {
         self.running.arbiter_handles.clone()
     }
@@ -103,21 +103,20 @@ impl Cluster {
         self.running.router.shard_of(device)
     }
 
-    /// Routes a command to the leader of its device's shard and hands the outcome to `reply`,
-    /// from any thread. One attempt: `NotLeader` and `Overloaded` mean that nothing was committed.
+    /// Routes a command to the leader of its device's shard and passes the result to `reply`, on any thread. Makes one
+    /// attempt; `NotLeader` and `Overloaded` mean that nothing was committed.
     ///
-    /// Commands of one session (same `Fence` generation) submitted in order from one thread
-    /// arrive in order unless one is refused on the way; the device then answers the later ones
-    /// with `OrdinalGap`.
+    /// Commands of one session (same `Fence` generation) submitted from one thread arrive in order. If one is rejected
+    /// in transit, the device rejects the later ones with `OrdinalGap`.
     pub fn submit(&self, device: DeviceKey, command: Command, reply: ReplyTo) {
         self.running.router.submit(device, command, reply);
     }
 
-    /// As [`Self::submit`], but tries again while nothing was committed, until `deadline`.
+    /// Like [`Self::submit`], but retries until `deadline` as long as nothing was committed.
     ///
     /// # Errors
-    /// `Unknown` when an attempt may have been committed (only reads are tried again then);
-    /// `TenantFull` for a new device of a tenant that has as many as it may.
+    /// `Unknown` if an attempt may have been committed (only reads are retried then). `TenantFull` if a new device
+    /// would exceed the tenant's quota.
     pub async fn call(&self, device: &DeviceKey, command: Command, deadline: Duration) -> CallResult {
         let end = Instant::now() + deadline;
         if matches!(command.without_audit(), Command::PutDevice { .. }) {
@@ -127,7 +126,7 @@ impl Cluster {
     }
 
     /// # Errors
-    /// The device would be one too many.
+    /// Fails if a new device would exceed the tenant's quota.
     async fn check_device_quota(&self, device: &DeviceKey, deadline: Duration) -> Result<(), CallError> {
         let quotas = &self.running.quotas;
         if quotas.admit_device(device.tenant).await {
@@ -167,10 +166,10 @@ impl Cluster {
         }
     }
 
-    /// Rows in order of seq, read after a linearizable look at the device.
+    /// Reads telemetry in seq order, after a linearizable read of the device.
     ///
     /// # Errors
-    /// `Refused(NotRegistered)`, or as for any read.
+    /// `Refused(NotRegistered)`, or any read error.
     pub async fn telemetry(
         &self,
         device: &DeviceKey,
@@ -184,10 +183,10 @@ impl Cluster {
         self.running.rpc.leader(self.shard_of(device), request, deadline).await
     }
 
-    /// Messages to a device with their content, read after a linearizable look at the device.
+    /// Reads a device's queued messages with their content, after a linearizable read of the device.
     ///
     /// # Errors
-    /// As for [`Self::telemetry`].
+    /// See [`Self::telemetry`].
     pub async fn messages(
         &self,
         device: &DeviceKey,
@@ -201,10 +200,10 @@ impl Cluster {
         self.running.rpc.leader(self.shard_of(device), request, deadline).await
     }
 
-    /// What became of a device's messages, in the order of their ends.
+    /// Reads the delivery outcomes of a device's messages, in completion order.
     ///
     /// # Errors
-    /// As for [`Self::telemetry`].
+    /// See [`Self::telemetry`].
     pub async fn feedback(
         &self,
         device: &DeviceKey,
@@ -219,10 +218,10 @@ impl Cluster {
         self.running.rpc.leader(self.shard_of(device), request, deadline).await
     }
 
-    /// Hands messages over to a connection; asking again is harmless.
+    /// Fetches queued messages for delivery on a connection. Safe to retry.
     ///
     /// # Errors
-    /// `Refused(StaleSession)` when the connection is not the live one any more, or as for a read.
+    /// `Refused(StaleSession)` if the connection has been superseded, or any read error.
     pub async fn take_messages(
         &self,
         device: &DeviceKey,
@@ -236,10 +235,10 @@ impl Cluster {
         self.running.rpc.leader(self.shard_of(device), request, deadline).await
     }
 
-    /// What became of the write a receipt names.
+    /// Looks up the state of the write that a receipt identifies.
     ///
     /// # Errors
-    /// As for a read.
+    /// Any read error.
     pub async fn receipt(&self, receipt: Receipt, deadline: Duration) -> Result<ReceiptState, CallError> {
         if receipt.shard.0 >= self.running.config.shards {
             return Ok(ReceiptState::Absent);
@@ -250,11 +249,11 @@ impl Cluster {
             .await
     }
 
-    /// One digest per replica, all taken at the same log index: at `index` if given and still
-    /// remembered (see the error text otherwise), else at a marker this call writes.
+    /// Returns one digest per replica, all at the same log index: `index` if given, or else a newly written marker. A
+    /// replica that no longer has the digest for `index` reports an error text.
     ///
     /// # Errors
-    /// `NotLeader` when the shard has no leader, or does not exist.
+    /// `NotLeader` if the shard has no leader or does not exist.
     pub async fn digest(
         &self,
         shard: ShardId,
@@ -281,13 +280,11 @@ impl Cluster {
         status::collect_status(&self.running).await
     }
 
-    /// Asks whoever leads the catalog for a change of the cluster as a whole.
+    /// Sends an administrative request to the catalog leader. If `by` is set, the change is audited in the same commit.
     ///
     /// # Errors
-    /// `NotLeader` when the catalog has no leader (nothing was changed), `Unknown` when it may have
-    /// been. What was denied is no error.
-    ///
-    /// The audit log tells of what is changed by somebody, in the commit that changes it.
+    /// `NotLeader` if the catalog has no leader (nothing changed); `Unknown` if the change may have been applied. A
+    /// denial is returned in the inner result.
     pub async fn admin(
         &self,
         by: Option<AuditOrigin>,
@@ -310,25 +307,25 @@ impl Cluster {
         }
     }
 
-    /// Without a majority nothing can be decided, however long it is tried.
+    /// Fails fast without a quorum, since retrying cannot succeed.
     fn lacks_majority(&self) -> Option<AdminRejection> {
         let voters = self.running.service.catalog.get()?.voters();
         admin::lacks_majority(&voters, &|id| self.running.peers.is_connected(id))
     }
 
-    /// Puts any [`Request`](crate::requests::Request) to a node.
+    /// Sends any [`Request`](crate::requests::Request) to a node.
     ///
     /// # Errors
-    /// `NotLeader` when it was not reached, `Unknown` when it did not answer.
+    /// `NotLeader` if the node was unreachable; `Unknown` if it did not respond.
     pub async fn send_request(&self, node: NodeId, request: AnyRequest, deadline: Duration) -> RpcResult {
         self.running.rpc.any(node, request, deadline).await
     }
 
-    /// Marks a node as draining (or not) in the catalog. The drained node moves its leaderships
-    /// away and then reports `drained()`.
+    /// Sets or clears a node's draining flag in the catalog. The node transfers its leaderships and then reports
+    /// `drained()`.
     ///
     /// # Errors
-    /// `NotLeader` when the catalog has no leader; nothing was changed.
+    /// `NotLeader` if the catalog has no leader; nothing was changed.
     pub async fn set_draining(
         &self,
         by: Option<AuditOrigin>,
@@ -337,7 +334,7 @@ impl Cluster {
     ) -> Result<(), CallError> {
         let command = CatalogCommand::SetDraining { node, draining };
         let rpc = &self.running.rpc;
-        // A node that the catalog does not know cannot be marked.
+        // The catalog rejects unknown nodes; that result is ignored.
         let _refused = match by {
             None => {
                 let request = ChangeCatalog(command);
@@ -352,21 +349,20 @@ impl Cluster {
         Ok(())
     }
 
-    /// The feature level that is used.
+    /// The active feature level.
     pub fn level(&self) -> Level {
         *self.running.level.borrow()
     }
 
-    /// Uses the highest feature level that all members speak, from now on. Versions that do not speak it cannot come
-    /// back after that.
+    /// Raises the feature level to the highest that all members support. Older versions cannot rejoin afterwards.
     ///
     /// # Errors
-    /// `NotLeader` when the catalog has no leader; nothing was changed.
+    /// `NotLeader` if the catalog has no leader; nothing was changed.
     pub async fn raise_level(&self, by: AuditOrigin, deadline: Duration) -> Result<Level, CallError> {
         let used = *self.running.level.borrow();
         let level = self.running.catalog.borrow().common_level();
         if level <= used {
-            // Not even asked for: a member of an older version could not read the question in the log.
+            // Do not propose it: a member on an older version could not decode the log entry.
             return Ok(used);
         }
         let request = AuditedCatalogChange {
@@ -374,24 +370,24 @@ impl Cluster {
             command: Box::new(CatalogCommand::RaiseLevel(level)),
         };
         let rpc = &self.running.rpc;
-        // Refused when a node of an older version has come meanwhile.
+        // Rejected if a node on an older version has joined in the meantime.
         let raised = rpc.leader(ShardId::CATALOG, request, deadline).await?;
         Ok(raised.map_or(used, |()| level))
     }
 
-    /// Writes notes into the audit log. In doubt they are written again, and stand there twice.
+    /// Appends records to the audit log. A retry after an unknown outcome may duplicate them.
     ///
     /// # Errors
-    /// As [`Self::admin`].
+    /// See [`Self::admin`].
     pub async fn write_audit_notes(&self, notes: Vec<AuditEvent>, deadline: Duration) -> Result<(), CallError> {
         let request = WriteAuditRecords(notes);
         self.running.rpc.leader(ShardId::CATALOG, request, deadline).await
     }
 
-    /// What the audit log says: behind everything committed, or on the replica of `node` as it is.
+    /// Reads the audit log: linearizably from the leader, or from the current state of the replica on `node`.
     ///
     /// # Errors
-    /// As for a read; `NotLeader` also for a node without a replica.
+    /// Any read error; also `NotLeader` if `node` has no replica.
     pub async fn audit(
         &self,
         request: AuditReadRequest,
@@ -408,10 +404,10 @@ impl Cluster {
         }
     }
 
-    /// Records of all chains that fit a search, in the order of their times.
+    /// Searches all audit chains and returns matching records in time order.
     ///
     /// # Errors
-    /// As [`Self::find_devices`].
+    /// See [`Self::find_devices`].
     pub async fn audit_search(&self, search: AuditSearch, deadline: Duration) -> Result<AuditSearchResult, CallError> {
         let end = Instant::now() + deadline;
         let groups: Vec<ShardId> = self.groups().collect();
@@ -444,11 +440,10 @@ impl Cluster {
         }
     }
 
-    /// The chains of these tenants, in the order of their names: as the leaders say, or as the
-    /// replicas of `node` do.
+    /// The heads of these tenants' audit chains, sorted by chain, from the leaders or from the replicas on `node`.
     ///
     /// # Errors
-    /// As [`Self::find_devices`]; of one node, what it has no replica of is left out.
+    /// See [`Self::find_devices`]. Shards without a replica on `node` are skipped.
     pub async fn audit_heads(
         &self,
         tenants: Vec<TenantId>,
@@ -479,52 +474,50 @@ impl Cluster {
         (0..shards).map(ShardId).chain([ShardId::CATALOG])
     }
 
-    /// The catalog as this node knows it; another may know a newer one.
+    /// This node's copy of the catalog, which may be stale.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.running.catalog.borrow().clone()
     }
 
-    /// Who may ask what, as far as this node has applied it; nobody at the very start and in
-    /// quarantine.
+    /// Tokens and policies as applied on this node. Empty during early startup and in quarantine.
     pub fn access(&self) -> tokio::sync::watch::Receiver<Arc<AccessControl>> {
         self.running.access.clone()
     }
 
-    /// Whose devices there may be, as far as this node has applied it; the default's alone at the
-    /// very start and in quarantine.
+    /// Tenants as applied on this node. Only the default tenant during early startup and in quarantine.
     pub fn tenants(&self) -> tokio::sync::watch::Receiver<Arc<Tenants>> {
         self.running.tenants.clone()
     }
 
-    /// Which images of firmware there are, as far as this node has applied it.
+    /// Firmware image metadata as applied on this node.
     pub fn images(&self) -> tokio::sync::watch::Receiver<Arc<ImageRegistry>> {
         self.running.images.clone()
     }
 
-    /// What people have defined, likewise.
+    /// Routes, rules and tables as applied on this node.
     pub fn definitions(&self) -> watch::Receiver<Arc<Definitions>> {
         self.running.definitions.clone()
     }
 
-    /// Those that this node has.
+    /// This node's firmware image files.
     pub fn image_store(&self) -> Arc<ImageStore> {
         self.running.service.images.clone()
     }
 
-    /// What tenants use, and how much of it they may.
+    /// Tenant usage and quotas.
     pub fn quotas(&self) -> Arc<QuotaTracker> {
         self.running.quotas.clone()
     }
 
-    /// The root key by which new keys are wrapped, as far as this node has applied it.
+    /// The root key that wraps new keys, as applied on this node.
     pub fn root(&self) -> tokio::sync::watch::Receiver<Option<RootId>> {
         self.running.root.clone()
     }
 
-    /// Says by which root key new keys are wrapped from now on.
+    /// Selects the root key that wraps new keys.
     ///
     /// # Errors
-    /// `NotLeader` when the catalog has no leader; nothing was changed.
+    /// `NotLeader` if the catalog has no leader; nothing was changed.
     pub async fn use_root(&self, root: RootId, deadline: Duration) -> Result<(), CallError> {
         // `UseRoot` has no timestamp. This entry has one, so a restore to an earlier time ends before the rotation.
         let is_rotation = self.running.root.borrow().is_some();
@@ -541,23 +534,23 @@ impl Cluster {
         self.quarantine().is_some() || self.running.catalog.borrow().is_draining(self.running.me.node)
     }
 
-    /// Why this node takes no part in anything, if it does not: what it promised is lost or in
-    /// doubt. It answers about itself and the cluster, and refuses devices as a draining one does.
+    /// The reason this node is quarantined, if it is: acknowledged data is lost or in doubt. A quarantined node still
+    /// answers status requests, but rejects devices like a draining node.
     pub fn quarantine(&self) -> Option<&str> {
         self.running.service.quarantine.as_deref()
     }
 
-    /// Whether this node is draining and leads nothing any more: gateways close gently now.
+    /// Whether this node is draining and no longer leads any shard, so that gateways can close gracefully.
     pub fn drained(&self) -> bool {
         self.quarantine().is_some() || self.draining() && self.running.leader_balancer.drained.load(Ordering::Acquire)
     }
 
-    /// What holds this node back. Whoever finds something else that does notes it here; see [`NodeHealth`].
+    /// This node's health issues. Other components report theirs here; see [`NodeHealth`].
     pub fn health(&self) -> Arc<NodeHealth> {
         self.running.peers.health.clone()
     }
 
-    /// Why devices should be sent to other nodes, if they should. Trouble of single shards is none.
+    /// The issues for which devices should use other nodes. Problems with individual shards do not count.
     pub fn unready(&self) -> Vec<NodeHealthIssue> {
         self.running.health_monitor.check();
         self.running.peers.unready()
@@ -578,7 +571,7 @@ impl Cluster {
         &self.running.service.freshness
     }
 
-    /// Waits until [`Self::ready`], at most `deadline`; says whether it is.
+    /// Waits up to `deadline` for [`Self::ready`] and returns its value.
     pub async fn wait_ready(&self, deadline: Duration) -> bool {
         let mut changes = self.leadership_changes();
         let mut catalog = self.freshness().state_changes();
@@ -602,8 +595,8 @@ impl Cluster {
         self.running.router.leader(shard)
     }
 
-    /// Whether the catalog has a leader that this node can hear, so that what was decided lately is known here.
-    /// A learner takes a dead one for the leader until it hears of the next.
+    /// Whether this node is connected to the catalog leader and has its recent changes. The known leader alone is not
+    /// enough: a learner reports a dead leader until it learns of the next one.
     pub fn is_connected_to_catalog(&self) -> bool {
         let leader = self.leader(ShardId::CATALOG);
         leader.is_some_and(|leader| self.running.peers.is_connected(leader)) && !self.freshness().is_overdue()
@@ -614,7 +607,7 @@ impl Cluster {
         self.running.router.leadership_changes()
     }
 
-    /// Hands leaderships over, settles what is pending, closes the stores. Idempotent.
+    /// Transfers leaderships, flushes pending state and closes the stores. Idempotent.
     pub async fn shutdown(&self, deadline: Duration) {
         let running = &self.running;
         let end = Instant::now() + deadline;
@@ -623,7 +616,7 @@ impl Cluster {
             .peers
             .health
             .report(UnhealthyReason::Stopping, Some(String::new()));
-        // Nothing that a drill holds up may hold up the stop.
+        // Injected faults must not block shutdown.
         running.faults.heal_all();
         let others = running
             .transport
@@ -640,7 +633,7 @@ impl Cluster {
         running.replicas.stop_all(Duration::from_secs(2)).await;
         let groups = running.peers.groups();
         let shards: Vec<ShardId> = groups.iter().map(|group| group.shard).collect();
-        // Whoever still asks a group that has ended would be told of an error where there is none.
+        // Unregister the groups first, so that late requests do not cause spurious errors.
         shards.iter().for_each(|shard| running.peers.remove(*shard));
         running.transport.shutdown();
         tokio::time::sleep(PEER_REQUEST_GRACE).await;
@@ -650,23 +643,23 @@ impl Cluster {
         let dir = running.config.data_dir.clone();
         let (state, log) = (running.state.clone(), running.log.clone());
         let closed = running.background.call(move || {
-            // Only saves replay at the next start.
+            // The flush only shortens log replay at the next start.
             let flushed = state.flush();
             log.close();
-            // What was queued is on the disk now, or the log has failed and claims no more.
+            // Queued writes are durable now, or the log has failed and reports only what is durable.
             log_watermark::record(&dir, log.durable_changes())?;
             shard_watermarks::record(&dir, &watermarks(&*log, &shards)?).and(flushed)
         });
         if let Ok(Err(error)) = closed.await {
-            tracing::warn!(%error, "state was not flushed; the next start replays the log");
+            tracing::warn!(%error, "failed to flush state; the next start will replay the log");
         }
-        for arbiter in std::mem::take(&mut *running.arbiters.lock().expect("no holder of this lock panics")) {
+        for arbiter in std::mem::take(&mut *running.arbiters.lock().expect("lock is not poisoned")) {
             arbiter.stop();
         }
-        running.lock.lock().expect("no holder of this lock panics").take();
+        running.lock.lock().expect("lock is not poisoned").take();
     }
 
-    /// Why this node takes no telemetry, if it does not.
+    /// The reason this node rejects telemetry, if it does.
     pub fn telemetry_rejection_reason(&self) -> Option<&'static str> {
         let env = &self.running.replicas.env;
         if env.disk.level() > crate::storage::reserve::DiskLevel::Ample {
@@ -675,8 +668,8 @@ impl Cluster {
         env.memory_full.load(Ordering::Relaxed).then_some("memory_full")
     }
 
-    /// Tells the shards how much memory the process uses: `pressed`, and idle devices leave memory
-    /// without waiting for their time; `full`, and telemetry is refused.
+    /// Reports memory pressure to the shards. With `pressed`, idle devices are evicted early; with `full`, telemetry is
+    /// rejected.
     pub fn set_memory_pressure(&self, pressed: bool, full: bool) {
         let env = &self.running.replicas.env;
         env.memory_pressure.store(pressed, Ordering::Relaxed);
@@ -690,17 +683,20 @@ impl Cluster {
             health.report(UnhealthyReason::Memory, None);
         }
         if env.memory_full.swap(full, Ordering::Relaxed) != full {
-            tracing::warn!(full, "memory limit: telemetry is refused while it is full");
+            tracing::warn!(
+                full,
+                "memory limit state changed; telemetry is rejected while memory is full"
+            );
         }
     }
 
-    /// Where the trace of the running task comes from, so that it crosses nodes with forwarded
-    /// commands. Without one, none is sent.
+    /// Sets the source of the current task's trace context, which is sent with forwarded commands. Without a source,
+    /// none is sent.
     pub fn set_trace_source(&self, source: TraceSource) {
         self.running.router.set_trace_source(source);
     }
 
-    /// The clock that this node goes by: a drill may bend it.
+    /// This node's clock, including injected clock faults.
     pub fn clock(&self) -> Arc<dyn Clock> {
         self.running.replicas.env.clock.clone()
     }
@@ -710,8 +706,7 @@ impl Cluster {
         self.running.faults.clone()
     }
 
-    /// Resolves, with the reason, when a part failed that ends the process (a failed fsync, a
-    /// corrupt replica).
+    /// Resolves with the error when a failure requires the process to exit (a failed fsync, a corrupt replica).
     pub async fn fatal(&self) -> FatalError {
         let mut fatal = self.running.fatal.clone();
         let reason = fatal
@@ -725,18 +720,18 @@ impl Cluster {
         }
     }
 
-    /// What devices are judged by; setting it takes effect with the next decision.
+    /// The policy applied to devices. Updates take effect with the next command.
     pub fn policy(&self) -> LivePolicy {
         self.running.config.policy.clone()
     }
 
-    /// What the two stores say of themselves, for a person: log, then state.
+    /// Human-readable properties of the log store and the state store, in that order.
     pub fn store_properties(&self) -> [Vec<(&'static str, String)>; 2] {
         [self.running.log.properties(), self.running.state.properties()]
     }
 
-    /// Resolves, with the reason, when damage was met: it is written down beside the data, and this
-    /// process must restart, so that the start does what there is to do.
+    /// Resolves with the reason when corruption is detected. It is recorded in the data directory, and the process must
+    /// restart to handle it.
     pub async fn must_restart(&self) -> String {
         let mut restart = self.running.restart_reason.clone();
         let reason = restart
@@ -750,12 +745,12 @@ impl Cluster {
         }
     }
 
-    /// What this node has for backups.
+    /// This node's data source for backups.
     pub fn backup_source(&self) -> backup::BackupSource {
         backup::BackupSource::new(self.running.clone())
     }
 
-    /// Fsyncs of the log since the start; for metrics.
+    /// Log fsync counters since startup, for metrics.
     pub fn log_counters(&self) -> crate::storage::LogCounters {
         self.running.log.counters()
     }

@@ -1,6 +1,6 @@
-//! The images of firmware that this node has: takes new ones, and reads pieces of them.
+//! This node's firmware image store: accepts uploads and serves byte ranges.
 //!
-//! Reads and writes on two threads of their own, so that neither waits for the other, and nothing else for them.
+//! Reads and writes each have a dedicated thread, so they block neither each other nor other work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,19 +17,19 @@ use crate::catalog::images::IMAGE_BYTES_MAX;
 use crate::disk::DiskGuard;
 use crate::storage::images::{ImageFiles, PartialImage};
 
-/// Images that are sent to this node at the same time.
+/// Maximum concurrent uploads per node.
 pub const UPLOADS_MAX: usize = 4;
-/// What is written at once.
+/// Write buffer size.
 const BLOCK_BYTES: usize = 1 << 20;
-/// Others go first.
+/// Nice value of the writer thread.
 const NICE: i32 = 10;
 
 type CompleteImages = Mutex<BTreeMap<ImageId, u64>>;
 
 pub struct ImageStore {
-    /// `None`: this node takes no part in anything.
+    /// `None` if this node is quarantined.
     files: Option<ImageFiles>,
-    /// Those that are whole, with their bytes.
+    /// Complete images and their sizes.
     complete: Arc<CompleteImages>,
     /// Images of the catalog that no connected node could supply at the last attempt.
     unavailable: Mutex<BTreeSet<ImageId>>,
@@ -38,40 +38,40 @@ pub struct ImageStore {
     disk: Arc<DiskGuard>,
     uploads: Arc<Semaphore>,
     number: AtomicU64,
-    /// Bytes a second that this node fetches from others.
+    /// Rate limit for downloads from peers, in bytes per second.
     rate: AtomicU64,
 }
 
-/// Why an image is not taken.
+/// The reason an image upload failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageUploadError {
-    #[error("{UPLOADS_MAX} images are being sent to this node already")]
+    #[error("this node is already receiving {UPLOADS_MAX} firmware images; retry later")]
     Busy,
     #[error("the disk of this node is nearly full")]
     DiskFull,
-    #[error("an image has at most {IMAGE_BYTES_MAX} bytes")]
+    #[error("a firmware image must be at most {IMAGE_BYTES_MAX} bytes")]
     TooLarge,
-    #[error("there are no bytes")]
+    #[error("the firmware image is empty")]
     Empty,
-    #[error("the bytes have the digest {0}")]
+    #[error("digest mismatch: the uploaded data has the digest {0}")]
     DigestMismatch(ImageId),
-    #[error("this node takes part in nothing")]
+    #[error("this node is quarantined and stores no firmware images; use another node")]
     Quarantined,
     #[error("the disk failed: {0}")]
     Disk(#[from] io::Error),
 }
 
 impl ImageStore {
-    /// In a directory that is no node's.
+    /// Opens a store outside a node's data directory.
     ///
     /// # Errors
-    /// As [`Self::open`].
+    /// See [`Self::open`].
     pub fn standalone(dir: &Path) -> io::Result<Self> {
         Self::open(Some(dir), Arc::new(DiskGuard::read_only(dir.to_owned())))
     }
 
     /// # Errors
-    /// The directory cannot be used, or the process may not start another thread.
+    /// Fails if the directory is unusable or a thread cannot be started.
     pub(crate) fn open(data_dir: Option<&Path>, disk: Arc<DiskGuard>) -> io::Result<Self> {
         let (files, complete) = match data_dir.map(ImageFiles::open).transpose()? {
             Some((files, complete)) => (Some(files), complete),
@@ -90,13 +90,13 @@ impl ImageStore {
         };
         store.writes.run(|| {
             if let Err(error) = rustix::process::nice(NICE) {
-                tracing::warn!(%error, "images are written at the priority of everything else");
+                tracing::warn!(%error, "failed to lower the priority of the firmware image writer");
             }
         });
         Ok(store)
     }
 
-    /// Bytes of an image that is here.
+    /// The size of an image, if it is stored locally.
     pub fn size(&self, id: ImageId) -> Option<u64> {
         self.complete().get(&id).copied()
     }
@@ -115,15 +115,15 @@ impl ImageStore {
         };
     }
 
-    /// Those that are here.
+    /// The ids of all locally stored images.
     pub fn all(&self) -> Vec<ImageId> {
         self.complete().keys().copied().collect()
     }
 
-    /// At most `bytes` of an image from `offset` on; fewer only at its end.
+    /// Reads `bytes` bytes at `offset`, or fewer at the end of the image.
     ///
     /// # Errors
-    /// `NotFound`: it is not here; otherwise the disk failed.
+    /// `NotFound` if the image is not stored locally, or a disk error.
     pub async fn read(&self, id: ImageId, offset: u64, bytes: usize) -> io::Result<Bytes> {
         let files = self.files.clone().filter(|_| self.size(id).is_some());
         let files = files.ok_or(io::ErrorKind::NotFound)?;
@@ -131,10 +131,10 @@ impl ImageStore {
         Ok(Bytes::from(read))
     }
 
-    /// Takes a new image; `bytes`, if that is known: how large it will be.
+    /// Starts an upload. `bytes` is its size, if known.
     ///
     /// # Errors
-    /// Why it cannot.
+    /// Returns the reason the upload is not accepted.
     pub async fn start_upload(self: &Arc<Self>, bytes: Option<u64>) -> Result<ImageUpload, ImageUploadError> {
         let files = self.files.clone().ok_or(ImageUploadError::Quarantined)?;
         if bytes.is_some_and(|bytes| bytes > IMAGE_BYTES_MAX) {
@@ -160,17 +160,17 @@ impl ImageStore {
         })
     }
 
-    /// Goes on with an image of which a part may be here.
+    /// Opens the partial file of an image to resume its download.
     ///
     /// # Errors
-    /// The disk failed.
+    /// Fails on a disk error.
     pub async fn resume(&self, id: ImageId) -> io::Result<PartialImage> {
         let files = self.files.clone().ok_or(io::ErrorKind::NotFound)?;
         self.writes.call(move || files.resume(id)).await?
     }
 
     /// # Errors
-    /// The disk failed, or has no room.
+    /// Fails on a disk error or if the disk is nearly full.
     pub async fn write(&self, mut part: PartialImage, bytes: Bytes) -> io::Result<PartialImage> {
         if !self.disk.has_space_for(bytes.len() as u64) {
             return Err(io::ErrorKind::StorageFull.into());
@@ -179,13 +179,13 @@ impl ImageStore {
         written.await?
     }
 
-    /// The image is here from now on, if it is the one that is `wanted`; otherwise nothing of it is. Gives what it is.
+    /// Stores the image if its digest matches `expected`, and discards it otherwise. Returns the actual digest.
     ///
     /// # Errors
-    /// The disk failed.
+    /// Fails on a disk error.
     pub async fn finish(&self, mut part: PartialImage, expected: Option<ImageId>) -> io::Result<ImageId> {
         let files = self.files.clone().ok_or(io::ErrorKind::NotFound)?;
-        // There as well, because whoever waits for it may go away.
+        // Update the index on the writer thread, because the caller may be cancelled.
         let complete = self.complete.clone();
         let finished = self.writes.call(move || {
             let id = part.finish()?;
@@ -200,19 +200,19 @@ impl ImageStore {
         finished.await?
     }
 
-    /// Deletes an image, and the parts of all but those in `wanted`.
+    /// Deletes the images in `obsolete` and all partial files that are not in `expected`.
     pub fn remove_unused(&self, obsolete: Vec<ImageId>, expected: BTreeMap<ImageId, u64>) {
         let Some(files) = self.files.clone() else { return };
         self.complete().retain(|id, _| !obsolete.contains(id));
         self.writes.run(move || {
             let removed = obsolete.iter().try_for_each(|id| files.remove(*id));
             if let Err(error) = removed.and_then(|()| files.remove_partials(|id| expected.contains_key(&id))) {
-                tracing::warn!(%error, "images that nobody needs are still on the disk");
+                tracing::warn!(%error, "failed to delete unused firmware images");
             }
         });
     }
 
-    /// Bytes a second that this node fetches from others.
+    /// Rate limit for downloads from peers, in bytes per second.
     pub fn rate(&self) -> u64 {
         self.rate.load(Ordering::Relaxed)
     }
@@ -227,19 +227,19 @@ impl ImageStore {
 }
 
 fn locked(complete: &CompleteImages) -> MutexGuard<'_, BTreeMap<ImageId, u64>> {
-    // Nothing panics while it holds this lock; a poisoned one is as good.
+    // No code panics while holding this lock, so poisoning can be ignored.
     complete.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Until the configuration says another one.
+/// Default download rate, until the configured one is set.
 const DEFAULT_RATE: u64 = 20_000_000;
 
-/// An image on its way here. Dropped before its end, nothing of it stays.
+/// An upload in progress. Dropping it before it finishes deletes its data.
 pub struct ImageUpload {
     store: Arc<ImageStore>,
     path: PathBuf,
     part: Option<PartialImage>,
-    /// Waits for more, to be written together.
+    /// Write buffer.
     block: Vec<u8>,
     bytes: u64,
     _permit: OwnedSemaphorePermit,
@@ -247,7 +247,7 @@ pub struct ImageUpload {
 
 impl ImageUpload {
     /// # Errors
-    /// Why no more is taken; the image has to be sent anew.
+    /// After any error, the upload must be restarted.
     pub async fn write(&mut self, bytes: &[u8]) -> Result<(), ImageUploadError> {
         self.bytes += bytes.len() as u64;
         if self.bytes > IMAGE_BYTES_MAX {
@@ -268,10 +268,10 @@ impl ImageUpload {
         Ok(())
     }
 
-    /// Returns once the image is durable here, with its id and its bytes.
+    /// Waits until the image is durable and returns its id and size.
     ///
     /// # Errors
-    /// It is another one than `wanted`, or as for [`Self::write`].
+    /// Fails if the digest differs from `expected`, or as for [`Self::write`].
     pub async fn finish(mut self, expected: Option<ImageId>) -> Result<(ImageId, u64), ImageUploadError> {
         if self.bytes == 0 {
             return Err(ImageUploadError::Empty);
@@ -286,7 +286,7 @@ impl ImageUpload {
     }
 }
 
-/// A write before this one failed.
+/// The error returned after an earlier write has failed.
 fn already_failed() -> ImageUploadError {
     ImageUploadError::Disk(io::ErrorKind::BrokenPipe.into())
 }
@@ -301,10 +301,10 @@ fn write_error(error: io::Error) -> ImageUploadError {
 impl Drop for ImageUpload {
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.path);
-        // Behind whatever is still being written; of an image that was finished, nothing has this name any more.
+        // Queued after any pending write. A finished image has been renamed, so this is then a no-op.
         self.store.writes.run(move || {
             if let Err(error) = ImageFiles::discard(&path) {
-                tracing::warn!(%error, "a part of an image is still on the disk; the next start deletes it");
+                tracing::warn!(%error, "failed to delete a partial firmware image; it will be deleted at the next start");
             }
         });
     }
@@ -361,7 +361,7 @@ mod tests {
             Err(ImageUploadError::TooLarge)
         ));
 
-        // The disk fills up while an image comes.
+        // The disk fills up during an upload.
         let mut upload = store.start_upload(None).await.unwrap();
         upload.write(&bytes[..1]).await.unwrap();
         faults.0.store(true, Ordering::Relaxed);
@@ -376,7 +376,7 @@ mod tests {
         faults.0.store(false, Ordering::Relaxed);
         guard.poll(0);
 
-        // Whatever was queued before is done by then.
+        // Wait for all queued work.
         store.writes.call(|| ()).await.unwrap();
         assert_eq!((files(dir.path()), store.all()), (1, vec![id]));
         store.remove_unused(vec![id], BTreeMap::new());

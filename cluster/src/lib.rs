@@ -1,6 +1,7 @@
-//! Where devices live: shards as Raft groups, one disk, one map, node-to-node transport.
+//! The replicated state of a cluster: shards as Raft groups, node storage, the shard map and the transport between
+//! nodes.
 //!
-//! `node` sees [`Cluster`] and the plain types of [`api`]; openraft and RocksDB stay inside.
+//! The `node` crates use [`Cluster`] and the plain types of [`api`]; openraft and RocksDB are not exposed.
 
 pub mod active_consumers;
 pub mod address;

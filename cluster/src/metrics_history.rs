@@ -21,22 +21,22 @@ pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// Samples kept per node: one hour, in 20 KiB.
 pub const SAMPLES_MAX: usize = 360;
 const RETENTION_MS: u64 = 3_600_000;
-/// In the data directory.
+/// File name in the data directory.
 const FILE: &str = "metrics-history";
 
-/// One moment of one node.
+/// One sample of a node's metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MetricsSample {
     pub at: Timestamp,
     /// Connected devices.
     pub connections: u32,
-    /// Telemetry messages that were acknowledged, in a second.
+    /// Acknowledged telemetry messages per second.
     pub messages: f64,
-    /// Telemetry messages that were refused, in a second.
+    /// Rejected telemetry messages per second.
     pub refused: f64,
-    /// The time within which 99 of 100 writes were stored; `None`: there were none.
+    /// p99 write latency. `None` if there were no writes.
     pub slowest_secs: Option<f64>,
-    /// Processors at work.
+    /// CPU cores in use.
     pub cpu: f64,
     pub memory_bytes: u64,
 }
@@ -58,7 +58,7 @@ type Samples = BTreeMap<NodeId, BTreeMap<Timestamp, MetricsSample>>;
 pub struct MetricsHistory(Mutex<Samples>);
 
 impl MetricsHistory {
-    /// Starts empty if the file is missing or damaged.
+    /// Starts empty if the file is missing or corrupt.
     pub fn load(dir: &Path) -> Self {
         let decode = |body: Vec<u8>| codec::decode::<Samples>(&body).map_err(|e| io::Error::other(e.to_string()));
         match file::read(&dir.join(FILE)).and_then(|body| body.map(decode).transpose()) {
@@ -110,7 +110,7 @@ impl MetricsHistory {
     }
 
     fn lock(&self) -> MutexGuard<'_, Samples> {
-        self.0.lock().expect("no holder of this lock panics")
+        self.0.lock().expect("lock is not poisoned")
     }
 }
 

@@ -1,6 +1,6 @@
-//! Enums of which each variant is a type of its own.
+//! A macro for enums whose variants each wrap a distinct type.
 
-/// An enum of types that become it, and that it becomes again.
+/// Defines an enum with `From` and `TryFrom` conversions for each wrapped type.
 macro_rules! one_of {
     ($(#[$about:meta])* $name:ident { $($variant:ident($type:ty),)* }) => {
         $(#[$about])*
@@ -17,7 +17,7 @@ macro_rules! one_of {
             }
 
             impl TryFrom<$name> for $type {
-                /// It is another one: of a newer peer, or damaged.
+                /// The value is a different variant: from a newer peer, or corrupt.
                 type Error = $name;
 
                 fn try_from(value: $name) -> Result<Self, $name> {

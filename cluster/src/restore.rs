@@ -46,7 +46,7 @@ async fn watch(cluster: &Cluster) {
     }
 }
 
-/// The audit records come first: a failure in between repeats them, and never omits them.
+/// Writes the audit records first, so that a failure between the two steps may repeat them but never omits them.
 async fn record_start(cluster: &Cluster, definitions: &Definitions, audited_at: &mut Option<Timestamp>) {
     let now = audited_at.unwrap_or_else(|| cluster.clock().now());
     let state = RestoreState {
@@ -65,7 +65,8 @@ async fn record_start(cluster: &Cluster, definitions: &Definitions, audited_at: 
     let update = AnyAdminRequest::ChangeDefinition(Box::new(definitions.restore_update(state)));
     match cluster.admin(None, update, DEADLINE).await {
         Ok(Ok(_)) => tracing::warn!(
-            "the cluster was restored from a backup: jobs and outbound actions are paused until `holdfast backup resume`"
+            "the cluster was restored from a backup: jobs and outbound actions are paused until `holdfast backup \
+             resume`"
         ),
         outcome => tracing::debug!(?outcome, "failed to record the start of the restored cluster; retrying"),
     }

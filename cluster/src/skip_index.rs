@@ -1,9 +1,9 @@
-//! What neighbouring devices hold together, so that a search passes over nearly all of those that cannot fit.
+//! A data-skipping index that lets a search skip nearly all devices that cannot match.
 //!
-//! Devices lie in the order of their ids; a *granule* is some that follow one another, with the prints of all of them
-//! ([`Fingerprint`]). Changes add prints and never take any away: a granule may be read in vain, but none is missed. Searches
-//! fill the index with what they read anyway, and renew granules that have changed. It lives in memory only, one for
-//! each replica, and knows nothing before the first search.
+//! Devices are ordered by ID. A *granule* is a run of consecutive devices with the union of their fingerprints
+//! ([`Fingerprint`]). Changes only add fingerprints, so there may be false positives but no false negatives. Searches
+//! populate the index from the rows they read anyway, and rebuild granules that have changed. Each replica has its own
+//! index, in memory only; it is empty before the first search.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -13,43 +13,43 @@ use actors::expr::{Fingerprint, Prefilter};
 
 use crate::storage::keys::KeyRange;
 
-/// Devices of a new granule.
+/// Number of devices in a new granule.
 const GRANULE_DEVICES: usize = 16;
-/// With fewer it is not worth its place, unless it was there before.
+/// Minimum number of devices for which a granule is created, unless it already existed.
 const DEVICES_MIN: usize = 4;
-/// Prints of a granule: with many more it would fit nearly everything.
+/// Maximum number of fingerprints per granule. With many more, it would match nearly everything.
 const FINGERPRINTS_MAX: usize = 4096;
-/// Of all granules of a replica: enough for a million devices with fifty members each.
+/// Memory limit per replica, enough for a million devices with fifty twin members each.
 const BYTES_MAX: usize = 32 * 1024 * 1024;
-/// About what a granule takes besides its prints.
+/// Approximate size of a granule without its fingerprints.
 const GRANULE_BYTES: usize = 160;
-/// Changes that are remembered for searches whose view is older.
+/// Number of recent changes retained for searches with an older view.
 const RECENT_MAX: usize = 512;
-/// Granules that follow one another and are read together: to begin a read costs as much as to read dozens of devices.
+/// Maximum number of consecutive granules per read. Starting a read costs as much as reading dozens of devices.
 const GRANULES_PER_READ: usize = 32;
-/// Granules that are passed over before changes get their turn.
+/// Number of granules skipped before the lock is released for writers.
 const GRANULES_PER_LOCK: usize = 1024;
 
 pub struct SkipIndex(Mutex<Granules>);
 
 struct Granules {
-    /// By where they begin, which is the key of a core row; each ends where the next one begins. There is always one at
-    /// the very beginning, and nothing is known of the last.
+    /// Keyed by the core row key at which each granule starts; it ends where the next one starts. The first starts at
+    /// the empty key, and the contents of the last are unknown.
     all: BTreeMap<Box<[u8]>, Granule>,
     bytes: usize,
     recent: VecDeque<IndexChange>,
-    /// Changes up to this entry of the log may be missing from `recent`.
+    /// Changes up to this log index may be missing from `recent`.
     evicted_through: u64,
     is_queried: bool,
 }
 
 #[derive(Clone, Default)]
 struct Granule {
-    /// In order; `None`: may fit everything.
+    /// Sorted. `None` may match anything.
     fingerprints: Option<Box<[Fingerprint]>>,
-    /// The last entry of the log that was known when its rows were read.
+    /// The applied index at which its rows were read.
     as_of: u64,
-    /// Nothing was added since.
+    /// No fingerprint has been added since.
     is_exact: bool,
 }
 
@@ -59,16 +59,16 @@ struct IndexChange {
     fingerprints: Vec<Fingerprint>,
 }
 
-/// Devices to read, because one of them may fit.
+/// A range of devices that must be read because one of them may match.
 #[derive(Debug, PartialEq, Eq)]
 pub struct CandidateRange {
     pub range: KeyRange,
-    /// They should be told to [`SkipIndex::index_range`].
+    /// The caller should pass these devices to [`SkipIndex::index_range`].
     pub needs_indexing: bool,
 }
 
 impl CandidateRange {
-    /// For those who ask nothing of which the index knows.
+    /// The entire range, for queries that cannot use the index.
     pub fn all(range: &KeyRange) -> Self {
         Self {
             range: range.clone(),
@@ -79,7 +79,7 @@ impl CandidateRange {
 
 impl Granule {
     fn of(mut fingerprints: Vec<Fingerprint>, as_of: u64) -> Self {
-        // Quick where most of them are in order, as after a change.
+        // The stable sort is fast on mostly sorted input, as after a change.
         fingerprints.sort();
         fingerprints.dedup();
         Self {
@@ -127,16 +127,16 @@ impl Default for Granules {
 }
 
 impl Granules {
-    /// Which holds this key.
+    /// Returns the granule that contains this key.
     fn containing(&self, key: &[u8]) -> &Granule {
         let up_to = self.all.range::<[u8], _>((Unbounded, Included(key)));
         up_to
             .map(|(_, granule)| granule)
             .next_back()
-            .expect("one begins before every key")
+            .expect("the first granule starts at the empty key")
     }
 
-    /// Whether nobody knows more already, and it is worth its place.
+    /// Whether the range is worth indexing and the index has no newer information about it.
     fn should_index(&self, range: &KeyRange, devices: usize, as_of: u64) -> bool {
         let within = self
             .all
@@ -182,7 +182,7 @@ impl SkipIndex {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The entry `at` of the log has made more of a device than it was. To be called before anybody can read that.
+    /// Adds the fingerprints that log entry `at` gave a device. Must be called before the change is visible to readers.
     pub fn add(&self, at: u64, change: impl FnOnce() -> (Vec<u8>, Vec<Fingerprint>)) {
         let mut granules = self.lock();
         if !granules.is_queried {
@@ -198,8 +198,8 @@ impl SkipIndex {
         }
     }
 
-    /// The first devices of `range` of which one may fit; `None` if none does. The reader's view knows of the log's
-    /// entries up to `as_of`.
+    /// Returns the first part of `range` that may contain a match, or `None`. `as_of` is the applied index of the
+    /// reader's view.
     pub fn next(&self, range: &KeyRange, prefilter: &Prefilter, as_of: u64) -> Option<CandidateRange> {
         let mut from = range.from.clone();
         while from < range.to {
@@ -222,7 +222,7 @@ impl SkipIndex {
                         from: begin.to_vec(),
                         to: next.map_or_else(|| range.to.clone(), |(key, _)| key.to_vec()),
                     };
-                    // What has no place is not worth computing.
+                    // Do not compute fingerprints that cannot be stored.
                     let has_capacity = granule.fingerprints.is_some() || granules.bytes < BYTES_MAX;
                     let needs_indexing = !granule.is_exact && has_capacity;
                     return Some(CandidateRange { range, needs_indexing });
@@ -234,8 +234,8 @@ impl SkipIndex {
         None
     }
 
-    /// Which devices there are in `range`, in their order and with their prints, in a view that knows of the log's
-    /// entries up to `as_of`.
+    /// Indexes the devices of `range`, given in order with their fingerprints, as read from a view with applied index
+    /// `as_of`.
     pub fn index_range(&self, range: &KeyRange, devices: &[(&[u8], Vec<Fingerprint>)], as_of: u64) {
         let mut granules = self.lock();
         if !granules.should_index(range, devices.len(), as_of) {
@@ -263,7 +263,7 @@ impl SkipIndex {
         granules.recent = recent;
     }
 
-    /// The rows were replaced.
+    /// Resets the index after the rows were replaced.
     pub fn clear(&self) {
         *self.lock() = Granules::default();
     }

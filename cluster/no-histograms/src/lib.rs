@@ -1,7 +1,8 @@
-//! Takes the place of the crate `base2histogram` (`[patch]` in the workspace's manifest), and counts nothing.
+//! A no-op replacement for the crate `base2histogram`, installed by `[patch]` in the workspace manifest.
 //!
-//! openraft fills sixteen histograms for each group, which can be read only with its feature `runtime-stats`. We do
-//! without that, and the real ones cost 20 MiB of tables in every process. Here is just what openraft names.
+//! openraft fills sixteen histograms per Raft group, which can be read only with its `runtime-stats` feature. Holdfast
+//! does not use that feature, and the real histograms cost 20 MiB of tables per process. This crate provides only the
+//! items that openraft references.
 
 use std::fmt;
 use std::marker::PhantomData;

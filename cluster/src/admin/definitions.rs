@@ -1,4 +1,4 @@
-//! What people define for their tenant.
+//! Creates, replaces and deletes the definitions of a tenant, such as rules and tables.
 
 use actors::level::Level;
 use actors::ports::CallError;
@@ -8,27 +8,28 @@ use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin
 use crate::catalog::definitions::{DefinitionRefusal, LEVEL_1_BYTES_MAX};
 use crate::catalog::{CatalogCommand, Definition, DefinitionChange};
 
-/// What came of a [`DefinitionChange`].
+/// The result of a [`DefinitionChange`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DefinitionChanged {
-    /// As it is now, or as it was before it was removed.
+    /// The stored definition, or the deleted one.
     pub definition: Definition,
     pub existed: bool,
 }
 
-/// Time and author are set here.
+/// The leader sets the time and author.
 impl AdminRequest for Box<DefinitionChange> {
     type Response = Box<DefinitionChanged>;
 
     async fn decide(mut self, admin: &CatalogAdmin) -> Result<Box<DefinitionChanged>, AdminError> {
         if *admin.level.borrow() < Level::FEEDS {
-            let reason = "not every node speaks it yet; end the upgrade with `holdfast cluster upgrade --finish`";
+            let reason = "not every node supports this feature yet; complete the upgrade with `holdfast cluster \
+                 upgrade --finish`";
             return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
         let is_large = matches!(&*self, DefinitionChange::Put { text, .. } if text.len() > LEVEL_1_BYTES_MAX);
         if is_large && *admin.level.borrow() < Level::LARGE_TABLES {
-            let reason =
-                "it has more than 1 MiB, which older nodes refuse; run `holdfast cluster upgrade --finish` first";
+            let reason = "the definition is larger than 1 MiB, which older nodes reject; run `holdfast cluster \
+                 upgrade --finish` first";
             return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
         if let DefinitionChange::Put {
@@ -51,10 +52,10 @@ impl AdminRequest for Box<DefinitionChange> {
         if !admin.write(CatalogCommand::Definitions(self)).await? {
             return Err(rejected(
                 AdminRejectionKind::Stale,
-                "somebody else changed it; try again",
+                "the definition was changed concurrently; try again",
             ));
         }
-        // It is applied here already, and told a moment later.
+        // The change is already applied on this node, but the watch channel is updated shortly afterwards.
         let mut updates = admin.definitions.clone();
         let after = match updates.wait_for(|all| all.version > definitions.version).await {
             Ok(all) => all.get(&key).cloned(),

@@ -1,4 +1,4 @@
-//! Enrollment groups, by which devices register themselves.
+//! Manages enrollment groups, through which devices register themselves.
 
 use actors::id::TenantId;
 use serde::{Deserialize, Serialize};
@@ -7,10 +7,10 @@ use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin
 use crate::catalog::enrollment::{GROUPS_MAX, GROUPS_TOTAL_MAX};
 use crate::catalog::{CatalogCommand, EnrollmentGroup};
 
-/// By their ids.
+/// Enrollment groups with their ids.
 pub type Enrollments = Vec<(String, EnrollmentGroup)>;
 
-/// Creates an enrollment group, or replaces it; `if_version` 0: it must not be there.
+/// Creates or replaces an enrollment group. With `if_version` 0, the group must not exist yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PutEnrollment {
     pub tenant: TenantId,
@@ -50,11 +50,12 @@ impl AdminRequest for PutEnrollment {
         }
         if existing.is_none() && !admin.current_catalog().has_capacity_for_group(tenant) {
             let reason = format!(
-                "there are {GROUPS_MAX} enrollment groups of the tenant already, or {GROUPS_TOTAL_MAX} of all; delete some"
+                "the limit of {GROUPS_MAX} enrollment groups per tenant, or {GROUPS_TOTAL_MAX} per cluster, is \
+                 reached; delete some"
             );
             return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
-        let reason = format!("enrollment group {id} is not as the condition says; read it again");
+        let reason = format!("the version of enrollment group {id} does not match the precondition; read it again");
         Err(rejected(AdminRejectionKind::Stale, reason))
     }
 }
@@ -84,7 +85,7 @@ impl AdminRequest for DeleteEnrollment {
     }
 }
 
-/// One group of the tenant, or all, as of now.
+/// Reads one enrollment group of the tenant, or all of them, from the up-to-date catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadEnrollments {
     pub tenant: TenantId,

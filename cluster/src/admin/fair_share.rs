@@ -59,7 +59,7 @@ impl AnyAdminRequest {
             }
             Self::ChangeImage(change) => {
                 let images = admin.images.borrow().clone();
-                // An invalid image is refused for that reason instead.
+                // An invalid image is rejected for that reason instead.
                 match images.validate(change) {
                     Ok(()) => check_image_share(&images, &tenants, change),
                     Err(_) => Ok(()),
@@ -74,7 +74,7 @@ impl AnyAdminRequest {
 /// Checks the tenant's share of the number of firmware images and of their bytes.
 ///
 /// # Errors
-/// The image needs capacity that is reserved for other tenants.
+/// Fails if the image needs capacity that is reserved for other tenants.
 pub fn check_image_share(images: &ImageRegistry, tenants: &Tenants, change: &ImageChange) -> Result<(), ShareExceeded> {
     let ImageChange::Add {
         tenant,
@@ -91,7 +91,7 @@ pub fn check_image_share(images: &ImageRegistry, tenants: &Tenants, change: &Ima
     let owners = images.by_id.keys().map(|(tenant, _)| *tenant);
     let limit = (Resource::Images, IMAGES_MAX, "the cluster's firmware images");
     check_one_more(tenants, *tenant, limit, owners)?;
-    // A file of several tenants is stored once, and is charged to the tenant that added it first.
+    // A file shared by several tenants is stored once, and is charged to the tenant that added it first.
     let mut entries: Vec<_> = images.by_id.iter().collect();
     entries.sort_by_key(|((_, id), image)| (*id, image.added));
     entries.dedup_by_key(|((_, id), _)| *id);
@@ -104,7 +104,7 @@ pub fn check_image_share(images: &ImageRegistry, tenants: &Tenants, change: &Ima
     }
 }
 
-/// `owners` names the tenant of each existing entry.
+/// Checks that the tenant may add one entry. `owners` yields the tenant of each existing entry.
 fn check_one_more(
     tenants: &Tenants,
     tenant: TenantId,

@@ -1,4 +1,4 @@
-//! Images of firmware, as their tenant's operators add and remove them.
+//! Adds and deletes the firmware images of a tenant.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,16 +6,16 @@ use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin
 use crate::catalog::images::ImageRefusal;
 use crate::catalog::{CatalogCommand, Image, ImageChange};
 
-/// What came of an [`ImageChange`].
+/// The result of an [`ImageChange`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageChanged {
-    /// As it is stored, or as it was before it was removed.
+    /// The stored image, or the deleted one.
     pub image: Image,
-    /// It was there already.
+    /// Whether the image existed before the change.
     pub existed: bool,
 }
 
-/// Time and author are set here.
+/// The leader sets the time and author.
 impl AdminRequest for ImageChange {
     type Response = ImageChanged;
 
@@ -51,7 +51,7 @@ impl AdminRequest for ImageChange {
             true => Ok(changed),
             false => Err(rejected(
                 AdminRejectionKind::Stale,
-                "somebody else changed the images; try again",
+                "the firmware images were changed concurrently; try again",
             )),
         }
     }

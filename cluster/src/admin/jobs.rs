@@ -1,4 +1,4 @@
-//! Jobs and standing configurations, as operators ask for them and steer them.
+//! Creates jobs and configurations, and pauses, resumes, advances and stops jobs.
 
 use actors::device::jobs::POSITIONS_END;
 use actors::device::{ExecutionReason, JobId};
@@ -11,20 +11,20 @@ use crate::catalog::jobs::{ConfigurationRecord, JobChange, JobRecord, JobStage, 
 use crate::catalog::plan::{JobPlan, JobTarget, Rate, SettingsText};
 use crate::catalog::{CatalogCommand, JobRegistry};
 
-/// Attempts at the next free id.
+/// Maximum attempts to claim the next free job id.
 const ATTEMPTS_MAX: usize = 20;
 
-/// A plan that was checked.
+/// Creates a job from a validated plan.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CreateJob {
     pub tenant: TenantId,
     pub name: String,
     pub plan: JobPlan,
-    /// What was asked for, as JSON, for people.
+    /// The original job specification as JSON, for display.
     pub spec_json: String,
-    /// Those that the plan's target counts.
+    /// The explicit device list that the plan's target refers to.
     pub devices: Vec<DeviceId>,
-    /// What the job brings.
+    /// The configuration that the job rolls out.
     pub configuration: Option<PutConfiguration>,
 }
 
@@ -32,9 +32,9 @@ pub struct CreateJob {
 pub struct PutConfiguration {
     pub id: String,
     pub priority: i32,
-    /// `None`: it is taken back.
+    /// `None` deletes the configuration.
     pub settings: Option<SettingsText>,
-    /// As [`ConfigurationRecord::more`].
+    /// See [`ConfigurationRecord::more`].
     pub more: String,
 }
 
@@ -47,7 +47,7 @@ impl AdminRequest for Box<CreateJob> {
     async fn decide(self, admin: &CatalogAdmin) -> Result<JobCreated, AdminError> {
         if *admin.level.borrow() < Level::JOBS {
             let reason =
-                "a node of an older version is in the cluster, which knows no jobs; `holdfast cluster status` names it";
+                "the cluster has a node of an older version that does not support jobs; `holdfast status` shows which";
             return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
         if *admin.level.borrow() < self.expression_level() {
@@ -60,7 +60,7 @@ impl AdminRequest for Box<CreateJob> {
             .any(|wave| wave.rate.is_some_and(Rate::is_hourly));
         if is_hourly && *admin.level.borrow() < Level::JOB_CONTROL {
             let reason =
-                "a rate that is no whole number per minute needs feature level 2; upgrade all nodes, then run \
+                "a rate that is not a whole number per minute needs feature level 2; upgrade all nodes, then run \
                  `holdfast cluster upgrade --finish`";
             return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
@@ -77,11 +77,11 @@ impl AdminRequest for Box<CreateJob> {
             if self.plan.target.is_from_rule() && !jobs.has_capacity_for_rule_job(self.tenant) {
                 return Err(rejected(
                     AdminRejectionKind::Conflict,
-                    "as many jobs run as rules may have",
+                    "the limit of running jobs started by rules is reached",
                 ));
             }
             if !jobs.has_capacity(self.tenant) {
-                let reason = format!("{RUNNING_MAX} jobs of the tenant run already; stop one, or wait");
+                let reason = format!("the tenant already has {RUNNING_MAX} running jobs; stop one, or wait");
                 return Err(rejected(AdminRejectionKind::Conflict, reason));
             }
             let id = JobId(jobs.last.0 + 1);
@@ -115,13 +115,13 @@ impl AdminRequest for Box<CreateJob> {
         }
         Err(rejected(
             AdminRejectionKind::Conflict,
-            "others kept creating jobs; try again",
+            "failed to allocate a job id because of concurrent requests; try again",
         ))
     }
 }
 
 impl CreateJob {
-    /// The feature level from which every node can parse its conditions.
+    /// The feature level that is required to parse the job's conditions.
     pub fn expression_level(&self) -> Level {
         let target = match &self.plan.target {
             JobTarget::Where(condition) | JobTarget::Group { condition, .. } => Some(condition),
@@ -134,7 +134,8 @@ impl CreateJob {
         conditions.map(|condition| condition.level()).max().unwrap_or_default()
     }
 
-    /// The job of the same notice. A job is written only as the next one after those that were looked at here.
+    /// The job that was already created for the same notification. This is free of races, because a job is written only
+    /// if its id directly follows those checked here.
     fn existing_job_for_notification(&self, jobs: &JobRegistry) -> Option<JobId> {
         let notification = |plan: &JobPlan| match &plan.target {
             JobTarget::Group { notification, .. } => Some(notification.clone()),
@@ -178,20 +179,21 @@ impl CreateJob {
                 return Err(rejected(AdminRejectionKind::NotFound, reason));
             }
             None if is_full => {
-                let reason = format!("there are {CONFIGURATIONS_MAX} configurations already; remove one");
+                let reason = format!("the limit of {CONFIGURATIONS_MAX} configurations is reached; delete one");
                 return Err(rejected(AdminRejectionKind::Conflict, reason));
             }
-            // What goes to everybody at once may be replaced on its way.
+            // A single-wave rollout may be replaced while it is running.
             Some(existing) if rollout.is_some_and(|job| !job.stage.is_finished() && job.plan.waves.len() > 1) => {
                 let reason = format!(
-                    "the last change of {} is still on its way to devices; wait for job {}, or stop it",
+                    "the last change of {} is still being rolled out; wait for job {}, or stop it",
                     requested.id, existing.job
                 );
                 return Err(rejected(AdminRejectionKind::Conflict, reason));
             }
             _ => {}
         }
-        // The settings of a stopped rollout must not reach the other devices as the former ones of the next.
+        // The settings of a stopped rollout must not reach the remaining devices as the previous settings of the next
+        // rollout.
         let was_stopped = |existing: &ConfigurationRecord| match rollout {
             Some(job) => matches!(job.stage, JobStage::Stopping(_) | JobStage::Stopped(_)),
             None => existing.opened < POSITIONS_END || existing.former.is_some(),
@@ -218,7 +220,7 @@ impl CreateJob {
 pub enum JobControlAction {
     Pause,
     Resume,
-    /// Opens the next wave whatever the last one has come to.
+    /// Opens the next wave regardless of the results of the current one.
     Advance,
     Stop,
 }
@@ -243,7 +245,7 @@ impl AdminRequest for ControlJob {
             .job(key)
             .ok_or_else(|| rejected(AdminRejectionKind::NotFound, format!("there is no job {}", self.job)))?;
         match (self.action, job.stage) {
-            // As it is wanted, perhaps because this was asked before.
+            // The job is already in the requested state, possibly because this is a retry.
             (JobControlAction::Pause, JobStage::Paused)
             | (JobControlAction::Resume, JobStage::Running)
             | (JobControlAction::Stop, JobStage::Stopping(_) | JobStage::Stopped(_)) => return Ok(JobControlled),
@@ -256,7 +258,10 @@ impl AdminRequest for ControlJob {
             JobControlAction::Resume => transition(JobStage::Running),
             JobControlAction::Stop => transition(JobStage::Stopping(ExecutionReason::ByOperator)),
             JobControlAction::Advance if job.opened >= POSITIONS_END => {
-                return Err(rejected(AdminRejectionKind::Conflict, "its last wave is open already"));
+                return Err(rejected(
+                    AdminRejectionKind::Conflict,
+                    "the last wave of the job is already open",
+                ));
             }
             JobControlAction::Advance => JobChange::SetThresholdMet {
                 at: key,

@@ -1,4 +1,4 @@
-//! Who belongs to the cluster and where replicas shall be.
+//! Changes cluster membership and the target placement of replicas.
 
 use std::collections::BTreeSet;
 
@@ -13,18 +13,18 @@ use crate::address::NodeAddress;
 use crate::catalog::placement::{self, NodeZone};
 use crate::catalog::{Catalog, CatalogCommand, NodeRecord, NodeStage};
 
-/// A node that wants to join.
+/// The request of a node to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeJoinRequest {
     pub uuid: u128,
-    /// The only id it will take.
+    /// The node id that the node requires, if any.
     pub wanted: Option<NodeId>,
     pub zone: String,
     pub version: String,
     pub mqtt: String,
     pub http: String,
     pub peer: String,
-    /// A join token, unless an operator vouches for it.
+    /// A join token; `None` if an operator authorized the request.
     pub token: Option<String>,
 }
 
@@ -32,7 +32,7 @@ pub struct NodeJoinRequest {
 pub struct NodeAdmitted {
     pub node: NodeId,
     pub shards: u16,
-    /// Everybody's id and peer address.
+    /// The id and peer address of every node.
     pub peers: Vec<(NodeId, String)>,
 }
 
@@ -48,7 +48,7 @@ impl AdminRequest for NodeJoinRequest {
         let level = *admin.level.borrow();
         if supported_level < level {
             let reason = format!(
-                "the new node runs version {version}, which cannot read what this cluster writes (it speaks feature \
+                "the new node runs version {version}, which cannot read this cluster's data (it supports feature \
                  level {supported_level}, the cluster uses {level}): install the version of the other nodes"
             );
             return Err(rejected(AdminRejectionKind::Conflict, reason));
@@ -75,14 +75,14 @@ impl AdminRequest for NodeJoinRequest {
             let other = requested.filter(|id| catalog.nodes.get(id).is_some_and(|existing| existing.uuid != uuid));
             if let Some(id) = other {
                 let reason = format!(
-                    "node {id} is registered with a different data directory; this one lacks its Raft log, so it cannot \
-                     rejoin under this id: replace the node (`holdfast cluster repair {id} --replace`)"
+                    "node {id} is registered with a different data directory; this one lacks its Raft log, so it \
+                     cannot rejoin under this id: replace the node (`holdfast cluster repair {id} --replace`)"
                 );
                 return Err(rejected(AdminRejectionKind::Conflict, reason));
             }
             let reason = format!(
-                "its id or one of its addresses belongs to another node, it was removed before, or the cluster is \
-                 full; the next free id is {next}"
+                "the node cannot join: its id or one of its addresses belongs to another node, it was removed before, \
+                 or the cluster is full; the next free id is {next}"
             );
             return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
@@ -105,7 +105,7 @@ impl AdminRequest for NodeJoinRequest {
 }
 
 impl CatalogAdmin {
-    /// Nodes that do not run, or take no part: another one may run where they did.
+    /// Nodes that are down or do not participate. A new node may reuse their addresses.
     fn vacant(&self) -> BTreeSet<NodeId> {
         let catalog = self.current_catalog();
         let nodes = catalog.present().map(|(id, _)| id);
@@ -113,11 +113,11 @@ impl CatalogAdmin {
     }
 }
 
-/// Its replicas move away, or are made anew from the others.
+/// Removes a node. Its replicas are moved, or rebuilt from the other replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveNode {
     pub node: NodeId,
-    /// It does not run and never will.
+    /// The node is down and will never return.
     pub dead: bool,
 }
 
@@ -148,15 +148,15 @@ impl AdminRequest for RemoveNode {
             }
         }
         Err(AdminError::Call(CallError::Overloaded {
-            what: "the catalog changes too fast".into(),
+            what: "too many concurrent catalog changes".into(),
         }))
     }
 }
 
-/// Replicas move until they are even.
+/// Moves replicas until they are evenly distributed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebalanceReplicas {
-    /// Voters each shard shall have, from now on.
+    /// The new number of voters per shard.
     pub replication: Option<u8>,
 }
 
@@ -189,7 +189,7 @@ impl AdminRequest for RebalanceReplicas {
             }
         }
         Err(AdminError::Call(CallError::Overloaded {
-            what: "the catalog changes too fast".into(),
+            what: "too many concurrent catalog changes".into(),
         }))
     }
 }
@@ -206,7 +206,10 @@ fn validate_join_request(request: &NodeJoinRequest) -> Result<(), AdminError> {
         ));
     }
     if !is_valid_zone {
-        return Err(rejected(AdminRejectionKind::Invalid, format!("{zone:?} is no zone")));
+        return Err(rejected(
+            AdminRejectionKind::Invalid,
+            format!("{zone:?} is not a valid zone"),
+        ));
     }
     match [&request.mqtt, &request.http, &request.peer]
         .into_iter()
@@ -214,14 +217,13 @@ fn validate_join_request(request: &NodeJoinRequest) -> Result<(), AdminError> {
     {
         Some(text) => Err(rejected(
             AdminRejectionKind::Invalid,
-            format!("{text:?} is no address; write HOST:PORT"),
+            format!("{text:?} is not a valid address; write HOST:PORT"),
         )),
         None => Ok(()),
     }
 }
 
-/// Why the catalog cannot decide who belongs to the cluster and where replicas shall be, if too few of its `voters` are
-/// alive.
+/// Returns a rejection if too few of the catalog's `voters` are alive to change membership or placement.
 pub fn lacks_majority(voters: &[NodeId], alive: &dyn Fn(NodeId) -> bool) -> Option<AdminRejection> {
     let (live, unreachable): (Vec<_>, Vec<_>) = voters.iter().copied().partition(|id| alive(*id));
     if voters.is_empty() || 2 * live.len() > voters.len() {
@@ -229,8 +231,7 @@ pub fn lacks_majority(voters: &[NodeId], alive: &dyn Fn(NodeId) -> bool) -> Opti
     }
     let unreachable: Vec<String> = unreachable.iter().map(ToString::to_string).collect();
     let reason = format!(
-        "the catalog has {} of {} replicas up, which is no majority, and nothing can be decided without one; bring \
-         back some of nodes {} first",
+        "the catalog has no majority ({} of {} replicas are up) and accepts no changes; restart some of nodes {} first",
         live.len(),
         voters.len(),
         unreachable.join(", ")
@@ -241,7 +242,7 @@ pub fn lacks_majority(voters: &[NodeId], alive: &dyn Fn(NodeId) -> bool) -> Opti
     })
 }
 
-/// `Some`: there is nothing left to do.
+/// Checks that the node can be removed. Returns `Some` if the removal is already in progress.
 fn check_removal(
     catalog: &Catalog,
     node: NodeId,
@@ -270,12 +271,12 @@ fn check_removal(
     }
     if dead && alive(node) {
         return conflict(format!(
-            "node {node} is up; remove it without --dead, so that it hands over what it has"
+            "node {node} is up; remove it without --dead, so that it hands over its replicas"
         ));
     }
     if !dead && !alive(node) {
         return conflict(format!(
-            "node {node} is down; start it, or if it is gone for good remove it with --dead"
+            "node {node} is down; start it, or remove it with --dead if it is permanently lost"
         ));
     }
     if dead {
@@ -289,8 +290,8 @@ fn check_removal(
             let live = placement.voters.iter().filter(|id| **id != node && alive(**id)).count();
             if live <= placement.voters.len() / 2 {
                 return conflict(format!(
-                    "{name} has {live} of {} replicas up without node {node}, which is no majority; bring the \
-                     others back first",
+                    "without node {node}, {name} has no majority ({live} of {} replicas are up); restart the other \
+                     nodes first",
                     placement.voters.len()
                 ));
             }
@@ -299,7 +300,7 @@ fn check_removal(
     Ok(None)
 }
 
-/// Where everything shall be, given who is a member.
+/// Computes the target placement for the current members.
 fn target_placement(
     catalog: &Catalog,
     replication_wanted: u8,
@@ -342,13 +343,16 @@ mod tests {
     fn missing_majority_is_rejected_and_names_down_nodes() {
         let check = |alive: &[NodeId]| lacks_majority(&[1, 2, 3], &|id| alive.contains(&id));
         assert_eq!(check(&[1, 3]), None);
-        let denied = check(&[1]).expect("one of three is none");
+        let denied = check(&[1]).expect("one of three is not a majority");
         assert_eq!(denied.kind, AdminRejectionKind::Conflict);
         assert!(
             denied.reason.contains("1 of 3 replicas") && denied.reason.contains("nodes 2, 3"),
             "{denied}"
         );
-        assert!(lacks_majority(&[1, 2], &|id| id == 1).is_some(), "half is no majority");
-        assert_eq!(lacks_majority(&[], &|_| false), None, "not known yet");
+        assert!(
+            lacks_majority(&[1, 2], &|id| id == 1).is_some(),
+            "half is not a majority"
+        );
+        assert_eq!(lacks_majority(&[], &|_| false), None, "the voters are not known yet");
     }
 }

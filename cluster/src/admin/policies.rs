@@ -1,4 +1,4 @@
-//! Shared access policies, as their tenant's operators change and read them.
+//! Changes and reads the shared access policies of a tenant.
 
 use actors::id::TenantId;
 use serde::{Deserialize, Serialize};
@@ -7,10 +7,10 @@ use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin
 use crate::catalog::policy::{is_valid_name, POLICIES_MAX, POLICIES_TOTAL_MAX};
 use crate::catalog::{AccessChange, AccessPolicy, CatalogCommand, PolicyChange};
 
-/// As it is stored; `None`: it is no more.
+/// The stored policy; `None` if it was deleted.
 pub type StoredPolicy = Option<Box<AccessPolicy>>;
 
-/// Its time is set here.
+/// The leader sets the time.
 impl AdminRequest for PolicyChange {
     type Response = StoredPolicy;
 
@@ -22,12 +22,13 @@ impl AdminRequest for PolicyChange {
         let existing = access.policy(tenant, &name);
         match (&change, existing) {
             (PolicyChange::Create { .. }, _) if !is_valid_name(&name) => {
-                let rule = "a policy's name has 1 to 64 letters, digits and -._";
+                let rule = "a policy name must have 1 to 64 letters, digits and -._";
                 return Err(rejected(AdminRejectionKind::Invalid, rule));
             }
             (PolicyChange::Create { .. }, None) if !access.has_capacity_for_policy(tenant) => {
                 let reason = format!(
-                    "there are {POLICIES_MAX} policies of the tenant already, or {POLICIES_TOTAL_MAX} of all; delete some"
+                    "the limit of {POLICIES_MAX} policies per tenant, or {POLICIES_TOTAL_MAX} per cluster, is \
+                     reached; delete some"
                 );
                 return Err(rejected(AdminRejectionKind::Conflict, reason));
             }
@@ -44,14 +45,14 @@ impl AdminRequest for PolicyChange {
         match creates {
             true => Err(rejected(
                 AdminRejectionKind::Conflict,
-                format!("there is a policy {name} already; renew its keys, or delete it first"),
+                format!("policy {name} already exists; renew its keys, or delete it first"),
             )),
             false => Err(not_found(&name)),
         }
     }
 }
 
-/// With its keys, which the audit log tells of before they are answered.
+/// Reads a policy including its keys. The read is audited before the keys are returned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadPolicy {
     pub tenant: TenantId,

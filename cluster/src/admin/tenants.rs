@@ -1,4 +1,4 @@
-//! Tenants, as operators change them.
+//! Creates and updates tenants.
 
 use actors::ports::CallError;
 
@@ -6,7 +6,7 @@ use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin
 use crate::catalog::tenants::TenantRefusal;
 use crate::catalog::{CatalogCommand, TenantChange, TenantRecord};
 
-/// Its time is set here; answered with the tenant as it is stored.
+/// The leader sets the time. The response is the stored tenant.
 impl AdminRequest for TenantChange {
     type Response = Box<TenantRecord>;
 
@@ -15,11 +15,12 @@ impl AdminRequest for TenantChange {
         let (TenantChange::Create { name, at, .. } | TenantChange::Set { name, at, .. }) = &mut change;
         *at = admin.clock.now();
         let name = name.clone();
-        // Judged first, because a refusal of the log does not say why.
+        // Validate first, because a rejection by the state machine carries no reason.
         let tenants = admin.tenants.borrow().clone();
         tenants.with_change(&change).map_err(to_admin_error)?;
         if !admin.write(CatalogCommand::Tenants(change)).await? {
-            let reason = format!("somebody else changed tenant {name}, or took one of its names; read it again");
+            let reason =
+                format!("tenant {name} was changed concurrently, or one of its names was taken; read it again");
             return Err(rejected(AdminRejectionKind::Stale, reason));
         }
         let changed = admin.tenants.borrow().by_name(&name).cloned();

@@ -1,4 +1,4 @@
-//! Tokens: those that let nodes join, and those of programs and people.
+//! Creates and revokes join tokens for nodes, and API tokens for applications and users.
 
 use actors::id::TenantId;
 use actors::time::Timestamp;
@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin};
 use crate::catalog::{access, token, AccessChange, ApiToken, CatalogCommand, JoinToken};
 
-/// Shortest and longest life of a join token.
+/// Minimum and maximum lifetime of a join token.
 pub const JOIN_TOKEN_LIFETIME_MS: std::ops::RangeInclusive<u64> = 60_000..=7 * 24 * 3_600_000;
 
-/// A token that lets nodes join.
+/// Creates a join token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateToken {
     pub life_ms: u64,
@@ -30,7 +30,7 @@ impl AdminRequest for CreateToken {
         if !JOIN_TOKEN_LIFETIME_MS.contains(&self.life_ms) {
             return Err(rejected(
                 AdminRejectionKind::Invalid,
-                "a join token lives from a minute to seven days",
+                "the lifetime of a join token must be between one minute and seven days",
             ));
         }
         let random = [(admin.nonces)(), (admin.nonces)(), (admin.nonces)()].concat();
@@ -47,7 +47,10 @@ impl AdminRequest for CreateToken {
             },
         };
         if !admin.write(command).await? {
-            let reason = format!("{} join tokens are valid already; revoke some", token::TOKENS_MAX);
+            let reason = format!(
+                "the limit of {} valid join tokens is reached; revoke some",
+                token::TOKENS_MAX
+            );
             return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
         Ok(TokenCreated {
@@ -81,16 +84,16 @@ impl AdminRequest for RevokeToken {
     }
 }
 
-/// Repeated, it does nothing twice: id and secret are chosen by who asks.
+/// Adds an API token. Idempotent, because the caller chooses the id and the secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddApiToken {
     pub id: String,
     pub life_ms: u64,
-    /// Its times are set here.
+    /// The leader sets its creation and expiry times.
     pub token: ApiToken,
 }
 
-/// As it is stored.
+/// The stored token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiTokenAdded {
     pub token: ApiToken,
@@ -111,17 +114,20 @@ impl AdminRequest for AddApiToken {
         }
         let reason = match token.tenant {
             Some(_) => format!(
-                "{} tokens of the tenant are valid already, or {} of all tenants; revoke some",
+                "the limit of {} valid tokens per tenant, or {} across all tenants, is reached; revoke some",
                 access::TOKENS_PER_TENANT_MAX,
                 access::TENANT_TOKENS_TOTAL_MAX
             ),
-            None => format!("{} tokens are valid already; revoke some", access::TOKENS_MAX),
+            None => format!(
+                "the limit of {} valid tokens is reached; revoke some",
+                access::TOKENS_MAX
+            ),
         };
         Err(rejected(AdminRejectionKind::Conflict, reason))
     }
 }
 
-/// As [`AddApiToken`], if there never was any.
+/// Like [`AddApiToken`], but only if the cluster has never had an API token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddFirstApiToken {
     pub id: String,
@@ -144,7 +150,7 @@ impl AdminRequest for AddFirstApiToken {
         }
         Err(rejected(
             AdminRejectionKind::Conflict,
-            "there is or was a token already",
+            "the cluster already has or had a token",
         ))
     }
 }
@@ -159,16 +165,16 @@ impl CatalogAdmin {
         }
         Err(rejected(
             AdminRejectionKind::Forbidden,
-            "the join token is unknown, revoked or expired; make another with `holdfast cluster token create`",
+            "the join token is unknown, revoked or expired; create another with `holdfast cluster token create`",
         ))
     }
 
-    /// With its times, which are this node's to say.
+    /// Sets the creation and expiry times from this node's clock.
     fn with_lifetime(&self, life_ms: u64, token: ApiToken) -> Result<ApiToken, AdminError> {
         if !access::LIFETIME_MS.contains(&life_ms) {
             return Err(rejected(
                 AdminRejectionKind::Invalid,
-                "a token lives from a minute to 366 days",
+                "the lifetime of a token must be between one minute and 366 days",
             ));
         }
         let created = self.clock.now();
@@ -183,7 +189,7 @@ impl CatalogAdmin {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokeApiToken {
     pub id: String,
-    /// Whose it must be; `None`: anybody's.
+    /// The tenant that must own the token; `None` matches any token.
     pub tenant: Option<TenantId>,
 }
 

@@ -1,4 +1,4 @@
-//! Alarms of devices, and who has still to be told of them.
+//! Query and result types for device alarms and their notifications.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,26 +8,26 @@ use actors::sums::RunningStats;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Which alarms, in the order of their devices.
+/// Selects alarms. Results are ordered by device id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlarmQuery {
     pub tenant: TenantId,
-    /// Only of this device.
+    /// Restricts the query to this device.
     pub device: Option<DeviceId>,
     /// Exclusive.
     pub after: Option<DeviceId>,
-    /// Devices; 1..=1000
+    /// Maximum number of devices; 1..=1000.
     pub limit: u32,
-    /// Those that have ended, and not those that are open.
+    /// Selects ended alarms instead of open ones.
     pub ended: bool,
-    /// Empty: in whatever state.
+    /// Empty matches every state.
     pub states: Vec<AlarmState>,
-    /// Empty: of every severity.
+    /// Empty matches every severity.
     pub severities: Vec<Severity>,
     pub rule: Option<String>,
-    /// Only raised since then.
+    /// Selects only alarms raised at or after this time.
     pub since: Option<Timestamp>,
-    /// A condition of devices, as it writes itself; empty: all of them.
+    /// A device filter in canonical text form; empty matches all devices.
     pub filter: String,
 }
 
@@ -45,7 +45,7 @@ impl AlarmQuery {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlarmEntry {
     pub rule: String,
-    /// Of the rule's definition by which it changed last.
+    /// The revision of the rule's definition at the alarm's last change.
     pub revision: u64,
     pub alarm: Alarm,
 }
@@ -53,7 +53,7 @@ pub struct AlarmEntry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceAlarms {
     pub device: DeviceId,
-    /// At least one.
+    /// Never empty.
     pub alarms: Vec<AlarmEntry>,
 }
 
@@ -63,19 +63,19 @@ pub struct AlarmPage {
     pub next: Option<DeviceId>,
 }
 
-/// Where a list of notices goes on: shard, when the device's were due, and the device.
+/// Pagination cursor for notifications: the shard, the due time of the device's notifications, and the device.
 pub type NotificationCursor = (ShardId, Timestamp, DeviceKey);
 
-/// Notices of the shards that one node leads, the longest waiting first within each.
+/// Selects the notifications in the shards that one node leads, oldest first within each shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NotificationQuery {
-    /// `None`: of all tenants.
+    /// `None` selects all tenants.
     pub tenant: Option<TenantId>,
-    /// Those that nobody took, too.
+    /// Also returns dead-lettered notifications.
     pub with_dead: bool,
     /// Exclusive.
     pub after: Option<NotificationCursor>,
-    /// Devices; 1..=1000
+    /// Maximum number of devices; 1..=1000.
     pub limit: u32,
 }
 
@@ -92,29 +92,29 @@ pub struct NotificationPage {
     pub next: Option<NotificationCursor>,
 }
 
-/// How one node goes by a rule.
+/// Evaluation statistics of one rule on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleNodeStats {
-    /// Open ones.
+    /// Open alarms.
     pub alarms: u64,
-    /// Messages that came too late for their window.
+    /// Messages that arrived too late for their window.
     pub late: u64,
-    /// It has failed there, and nobody goes by it.
+    /// The rule failed on this node and is quarantined there.
     pub is_quarantined: bool,
-    /// Messages whose time lay too far ahead.
+    /// Messages whose event time was too far in the future.
     pub early: u64,
-    /// As [`actors::rules::UndecidedCounter::undecided`].
+    /// See [`actors::rules::UndecidedCounter::undecided`].
     pub undecided: Option<u64>,
 }
 
-/// Groups of one rule; with more, it is not judged.
+/// Maximum number of groups per rule. A rule with more is not evaluated.
 pub const RULE_GROUPS_MAX: usize = 10_000;
 
-/// What devices say of a rule's window.
+/// The merged aggregates of a rule's window, by group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct GroupAggregates {
-    /// Every group that has devices; nothing: none of them was heard.
+    /// Every group that has devices. The list is empty if none of them sent data.
     pub groups: BTreeMap<String, Vec<Option<RunningStats>>>,
-    /// Groups that have an alarm now.
+    /// Groups that currently have an alarm.
     pub alarmed: BTreeSet<String>,
 }

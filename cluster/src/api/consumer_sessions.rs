@@ -1,6 +1,6 @@
-//! Consumer groups that belong to one client: the persistent MQTT sessions of back ends (`docs/adr/0075`).
+//! Consumer groups that belong to one client: the persistent MQTT sessions of applications (`docs/adr/0075`).
 //!
-//! These types are stored and exchanged from [`actors::level::Level::CONSUMER_SESSIONS`] on.
+//! These types are stored and exchanged starting with [`actors::level::Level::CONSUMER_SESSIONS`].
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,11 @@ use super::{FeedCursor, FeedPartition};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerSession {
-    /// The credential that opened the session last, as the audit log names it.
+    /// The credential that last opened the session, as named in the audit log.
     pub owner: String,
     /// The only connection that may commit; `None` after it has closed.
     pub connection: Option<u64>,
-    /// The group is deleted this long after its last commit; `None`: never.
+    /// The group is deleted this long after its last commit; `None` means never.
     pub ttl_secs: Option<u64>,
 }
 
@@ -22,9 +22,9 @@ pub struct ConsumerSession {
 pub enum SessionAction {
     /// Creates the session or takes it over, and fences its previous connection. The caller authorizes this.
     Open,
-    /// Refused unless the connection holds the session.
+    /// Rejected unless the connection holds the session.
     Renew,
-    /// As `Renew`, and releases the session. With a TTL of 0 it deletes the group.
+    /// Like `Renew`, and releases the session. With a TTL of 0 it deletes the group.
     Close,
 }
 

@@ -7,9 +7,9 @@ use actors::id::{DeviceId, ShardId, TenantId};
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Dead letters of one tenant in one shard.
+/// Maximum number of dead letters per tenant and shard.
 pub const DEAD_LETTERS_MAX: usize = 1_000;
-/// Total size of their records.
+/// Maximum total size of their records.
 pub const DEAD_LETTER_BYTES_MAX: u64 = 4 << 20;
 
 /// A route, by tenant and name.
@@ -36,7 +36,7 @@ pub struct DeadLetterHeader {
 pub struct DeadLetterRecord {
     pub id: DeadLetterId,
     pub header: DeadLetterHeader,
-    /// As the feed stored it; see [`actors::feed::Record::read`]. Empty unless the query asked for records.
+    /// The record as stored in the feed; see [`actors::feed::Record::read`]. Empty unless the query requested records.
     #[serde(with = "serde_bytes")]
     pub record: Vec<u8>,
 }
@@ -44,7 +44,7 @@ pub struct DeadLetterRecord {
 /// A change to the dead letters of one route in one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeadLetterChange {
-    /// `revision`: of the route's definition.
+    /// `revision` is the revision of the route's definition.
     Add { revision: u64, letter: DeadLetterRecord },
     /// Marks one dead letter, or all of them, for replay.
     Replay(Option<DeadLetterId>),
@@ -68,9 +68,9 @@ pub struct DeadLetterCount {
     /// The newest revision of the route that added to the list.
     pub revision: u64,
     pub records: u64,
-    /// Of `records`, those marked for replay.
+    /// How many of `records` are marked for replay.
     pub replaying: u64,
-    /// Evicted from a full list since the last purge of the whole list.
+    /// The number evicted from a full list since the entire list was last purged.
     pub dropped: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The feed of a shard, as those see it who read it from where they stopped.
+//! Types for reading a shard's feed by offset, and for the offsets of consumer groups.
 
 use std::collections::BTreeMap;
 
@@ -8,30 +8,31 @@ use actors::time::Timestamp;
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
-/// Consumer groups of one tenant in one shard, without those of routes; a further one is refused.
+/// Maximum number of consumer groups per tenant and shard, excluding those of routes.
 pub const FEED_GROUPS_MAX: usize = 100;
-/// The name of the group that holds a route's offsets begins with this.
+/// Name prefix of the group that stores a route's offsets.
 pub const ROUTE_GROUP_PREFIX: &str = "route/";
-/// A group's name.
+/// Maximum length of a group name.
 pub const GROUP_NAME_BYTES_MAX: usize = 255;
-/// What a consumer may keep with its place.
+/// Maximum size of the metadata that a consumer may commit with an offset.
 pub const CURSOR_METADATA_BYTES_MAX: usize = 1024;
 
-/// The smallest gap that a restore leaves in the numbers of a feed. A shorter distance is an exact count of records.
+/// The smallest gap that a restore leaves in the offsets of a feed. A shorter distance is an exact count of records.
 pub const FEED_GAP_MIN: u64 = 1 << 16;
 
-/// Where to begin.
+/// The start position of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FeedStart {
-    /// The record of this number, or the next one that is there.
+    /// The record at this offset, or the next one that exists.
     Number(u64),
-    /// The first record that is not older.
+    /// The first record at or after this time.
     Time(Timestamp),
     Oldest,
-    /// Only what comes from now on.
+    /// Only records written from now on.
     End,
-    /// Measures consumer lag across the gaps that restores leave: `end - from` of the answer is the count of retained
-    /// records from this number on. Use it with `bytes_max` 0. From [`actors::level::Level::RESTORE_PAUSE`] on.
+    /// Measures consumer lag across the gaps that restores leave: `end - from` of the response is the number of
+    /// retained records from this offset on. Use it with `bytes_max` 0. Requires
+    /// [`actors::level::Level::RESTORE_PAUSE`].
     Backlog(u64),
 }
 
@@ -40,30 +41,30 @@ pub struct FeedQuery {
     pub shard: ShardId,
     pub feed: FeedId,
     pub from: FeedStart,
-    /// 0: only says where the feed begins and ends. Otherwise at least one record is told, if there is any.
+    /// With 0, only the start and end offsets are returned. Otherwise at least one record is returned, if there is any.
     pub bytes_max: u64,
-    /// How long to wait for a record, at most some seconds.
+    /// How long to wait for a record; capped at a few seconds.
     pub wait_ms: u64,
 }
 
-/// A stretch of a feed.
+/// A range of records from a feed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedPage {
-    /// Whoever asked for an earlier record has missed some: they are no longer kept.
+    /// The oldest retained offset. A consumer that requested an earlier one has missed records.
     pub oldest: u64,
-    /// The number after the newest record.
+    /// The offset after the newest record.
     pub end: u64,
-    /// What the next record gets. Whoever asks for a later one means another feed.
+    /// The offset that the next record will get. A request for a later offset refers to a different feed.
     pub upcoming: u64,
-    /// Where the answer begins: the first record below, or where to ask again.
+    /// The start of the response: the offset of its first record, or the offset to request again.
     pub from: u64,
-    /// In order. Numbers follow one another within a run; between two there may be a leap.
+    /// In offset order. Offsets are consecutive within a run; there may be a gap between runs.
     pub runs: Vec<FeedRun>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedRun {
-    /// The number of its first record.
+    /// The offset of the first record.
     pub first: u64,
     /// See [`feed::split`].
     #[serde(with = "serde_bytes")]
@@ -71,14 +72,14 @@ pub struct FeedRun {
 }
 
 impl FeedPage {
-    /// Each record's number and bytes.
+    /// Each record's offset and bytes.
     pub fn records(&self) -> impl Iterator<Item = (u64, &[u8])> {
         self.runs
             .iter()
             .flat_map(|run| (run.first..).zip(feed::split(&run.records)))
     }
 
-    /// Where to go on.
+    /// The offset to read next.
     pub fn next(&self) -> u64 {
         self.records().last().map_or(self.from, |(number, _)| number + 1)
     }
@@ -88,8 +89,8 @@ impl FeedPage {
     }
 }
 
-/// Consumer lag in one partition: the records from `next` to `end`. In a restored cluster (`has_gaps`) a long distance
-/// may include a gap, and `read` then counts the records. `None`: that read failed.
+/// Consumer lag in one partition: the number of records from `next` to `end`. In a restored cluster (`has_gaps`) a long
+/// distance may include a gap, so `read` is used to count the records. Returns `None` if that read fails.
 pub async fn partition_lag<E, F: std::future::Future<Output = Result<FeedPage, E>>>(
     (next, end): (u64, u64),
     has_gaps: bool,
@@ -103,27 +104,27 @@ pub async fn partition_lag<E, F: std::future::Future<Output = Result<FeedPage, E
     Some(page.end.saturating_sub(page.from))
 }
 
-/// One shard's feed of the group's tenant.
+/// A partition: one topic in one shard, within the group's tenant.
 pub type FeedPartition = (FeedTopic, ShardId);
 
-/// How far a consumer group has come with one part.
+/// The committed offset of a consumer group in one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedCursor {
-    /// The record that it wants next.
+    /// The offset of the next record to consume.
     pub next: u64,
-    /// Its own words.
+    /// Metadata supplied by the consumer.
     pub metadata: String,
 }
 
 impl FeedCursor {
-    /// A value of `next` that means no offset. Commits can replace cursors, but not remove them.
+    /// A value of `next` that means no offset. Commits can replace cursors but cannot remove them.
     pub const UNSET: u64 = u64::MAX;
 }
 
-/// How far a consumer group has come.
+/// The committed offsets of a consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedGroup {
-    /// When it last told.
+    /// Time of the last commit.
     pub at: Timestamp,
     pub cursors: BTreeMap<FeedPartition, FeedCursor>,
 }
@@ -135,7 +136,7 @@ impl FeedGroup {
     }
 }
 
-/// A group of the cluster. All that is known of it lies in one shard.
+/// Identifies a consumer group. All its state is stored in one shard.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FeedGroupKey {
     pub tenant: TenantId,
@@ -143,20 +144,20 @@ pub struct FeedGroupKey {
 }
 
 impl FeedGroupKey {
-    /// Whether the group holds the offsets of a route.
+    /// Whether the group stores the offsets of a route.
     pub fn is_route(&self) -> bool {
         self.name.starts_with(ROUTE_GROUP_PREFIX)
     }
 
-    /// HTTP clients remove the path segments `.` and `..`, so they could not address a group of such a name.
+    /// HTTP clients remove the path segments `.` and `..`, so they could not address a group with such a name.
     pub fn is_dot_segment(&self) -> bool {
         matches!(self.name.as_str(), "." | "..")
     }
 
-    /// The one that keeps how far the group has come.
+    /// The shard that stores the group's offsets.
     pub fn shard(&self, shards: u16) -> ShardId {
         let hash = xxhash_rust::xxh3::xxh3_64(&codec::encode(self));
         let shard = hash % u64::from(shards.max(1));
-        ShardId(u16::try_from(shard).expect("there are fewer shards than that"))
+        ShardId(u16::try_from(shard).expect("the remainder is below the shard count"))
     }
 }

@@ -1,18 +1,18 @@
-//! What has become of the devices of a job.
+//! Query and result types for the executions of a job.
 
 use actors::device::{ExecutionReason, JobExecution, JobId};
 use actors::id::{DeviceId, TenantId};
 use actors::wire::receipt::Receipt;
 use serde::{Deserialize, Serialize};
 
-/// Which shares of a job, in the order of their devices.
+/// Selects executions of a job. Results are ordered by device id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobExecutionQuery {
     pub tenant: TenantId,
     pub job: JobId,
     /// Exclusive.
     pub after: Option<DeviceId>,
-    /// Empty: for whatever reason.
+    /// Empty matches every reason.
     pub reasons: Vec<ExecutionReason>,
     /// 1..=1000
     pub limit: u32,
@@ -22,7 +22,7 @@ pub struct JobExecutionQuery {
 pub struct JobExecutionEntry {
     pub device: DeviceId,
     pub execution: JobExecution,
-    /// Of the write that changed it last.
+    /// Receipt of the write that last changed the execution.
     pub receipt: Receipt,
 }
 

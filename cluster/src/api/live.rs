@@ -1,4 +1,4 @@
-//! What happens to devices, as those see it who watch.
+//! Types for the live event stream, which watchers read from a shard's log.
 
 use std::collections::BTreeSet;
 
@@ -7,16 +7,16 @@ use actors::id::{DeviceKey, NodeId, ShardId, TenantId};
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Devices and prefixes that are told apart; beyond, everything is sent to the watching node.
+/// Maximum number of devices and prefixes in a filter. Beyond that, all events are sent to the watching node.
 const PATTERNS_MAX: usize = 256;
 
-/// Whose events somebody watches, so that no others are sent between nodes.
+/// The devices that a node's watchers are interested in, so that other events are not sent between nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchFilter {
-    /// Every device of every tenant.
+    /// Matches every device of every tenant.
     everything: bool,
     devices: BTreeSet<DeviceKey>,
-    /// Beginnings of device ids.
+    /// Device id prefixes.
     prefixes: BTreeSet<(TenantId, String)>,
 }
 
@@ -54,27 +54,27 @@ impl WatchFilter {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveQuery {
     pub shard: ShardId,
-    /// Only what comes after this index; `None`: only what comes from now on.
+    /// Returns only entries after this index; with `None`, only entries from now on.
     pub after: Option<u64>,
-    /// Nothing beyond this index.
+    /// The last index to return.
     pub through: u64,
-    /// How long to wait for something new, at most [`WAIT_MAX`].
+    /// How long to wait for a new entry, at most [`WAIT_MAX`].
     pub wait_ms: u64,
     pub interest: WatchFilter,
 }
 
-/// A stretch of one shard's log, as far as it is applied.
+/// A range of the applied entries of one shard's log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LivePage {
-    /// Everything up to this index was looked at; ask for what comes after it.
+    /// The last index that was scanned. Request the entries after it next.
     pub through: u64,
-    /// Of the entry the page begins after; `None` where that is not known any more.
+    /// The term of the entry before this page; `None` if it is no longer known.
     pub term_before: Option<u64>,
-    /// Entries are missing before the first one here: the log does not reach back that far.
+    /// Entries are missing before this page because the log no longer contains them.
     pub gap: bool,
-    /// Entries that hold something of interest, or the first of their term.
+    /// Entries that match the filter or are the first of their term.
     pub entries: Vec<LiveEntry>,
-    /// Who leads, in which term, as the replica knows it.
+    /// The current term and leader, as known to the replica.
     pub leader: Option<(u64, NodeId)>,
 }
 
@@ -85,13 +85,13 @@ pub struct LiveEntry {
     pub items: Vec<LiveItem>,
 }
 
-/// What one command did to one device.
+/// The events of one command on one device.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LiveItem {
-    /// Within its entry, from 0.
+    /// Index of the command within its entry, from 0.
     pub position: u32,
     pub key: DeviceKey,
-    /// The device's version before the first event; each raises it by 1.
+    /// The device's version before the first event; each event increments it by 1.
     pub prev_version: u64,
     pub at: Timestamp,
     pub events: Vec<Event>,

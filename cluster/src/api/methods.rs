@@ -1,29 +1,29 @@
-//! Calls to connected devices: what goes to the gateway that holds the connection, and what comes back.
+//! Direct method calls to connected devices: the request to the gateway that holds the connection, and its result.
 
 use actors::device::Refusal;
 use actors::id::{DeviceKey, GatewayId};
 use serde::{Deserialize, Serialize};
 
-/// Bytes of a call's payload, and of its answer's.
+/// Maximum size of the payload of a call or of its response.
 pub const METHOD_BYTES_MAX: usize = 128 * 1024;
 
-/// A call on its way to the gateway that holds the device's connection.
+/// A call addressed to the gateway that holds the device's connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MethodCall {
     pub gateway: GatewayId,
     pub key: DeviceKey,
-    /// Of the session; a connection of another one does not take it.
+    /// The session generation. A connection of another generation rejects the call.
     pub generation: u64,
     pub name: String,
     /// JSON.
     pub payload: String,
-    /// From now on.
+    /// Relative to now.
     pub timeout_ms: u64,
     /// W3C `traceparent`, for the receiver's log.
     pub trace: Option<String>,
 }
 
-/// What the device said.
+/// The device's response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceMethodResponse {
     pub status: i32,
@@ -31,7 +31,7 @@ pub struct DeviceMethodResponse {
     pub payload: String,
 }
 
-/// Why there is no answer. Only `Unknown` and `InvalidResponse` may have reached the device.
+/// The reason why a call failed. Only with `Unknown` and `InvalidResponse` may the call have reached the device.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum MethodError {
     #[error(transparent)]
@@ -40,23 +40,23 @@ pub enum MethodError {
     NotConnected,
     #[error("the device has not subscribed to its methods")]
     NotSubscribed,
-    #[error("too much is waiting already ({what})")]
+    #[error("overloaded: a limit was reached ({what})")]
     Overloaded { what: String },
-    /// The connection is not held here, or not any more; ask again where it is.
-    #[error("the connection is not held here")]
+    /// The connection is not on this node, or no longer is. Look it up again and retry.
+    #[error("the device is not connected to this node")]
     NotHere,
     #[error("{reason}")]
     NotDelivered { reason: String },
-    /// It was sent, and no answer came.
-    #[error("no answer came")]
+    /// The call was sent, but no response arrived.
+    #[error("the device did not respond")]
     Unknown,
-    /// The device answered with something that is no answer.
+    /// The device sent a malformed response.
     #[error("{reason}")]
     InvalidResponse { reason: String },
 }
 
 impl MethodError {
-    /// As `holdfast_method_calls_total` names it.
+    /// The label value in `holdfast_method_calls_total`.
     pub fn label(&self) -> &'static str {
         match self {
             Self::Refused(_) => "refused",
@@ -72,7 +72,7 @@ impl MethodError {
 
 pub type MethodResult = Result<DeviceMethodResponse, MethodError>;
 
-/// Answers a call exactly once. Dropped, it says `Unknown` if the call was sent, else `NotHere`.
+/// Completes a call exactly once. If dropped, it reports `Unknown` if the call was sent, and `NotHere` otherwise.
 pub struct MethodReply {
     callback: Option<Box<dyn FnOnce(MethodResult) + Send>>,
     sent: bool,
@@ -86,7 +86,7 @@ impl MethodReply {
         }
     }
 
-    /// From now on the device may have got it.
+    /// Marks the call as sent: the device may now have received it.
     pub fn sent(&mut self) {
         self.sent = true;
     }
@@ -130,7 +130,7 @@ mod tests {
         rx.recv().unwrap().unwrap_err()
     }
 
-    /// What was not sent may be tried again; what was sent may not.
+    /// A call that was not sent may be retried; one that was sent may not.
     #[test]
     fn dropped_call_reports_whether_it_was_sent() {
         assert_eq!(error_on_drop(false), MethodError::NotHere);

@@ -1,4 +1,4 @@
-//! Which devices to list and to count, as `node` asks and as it travels to the leaders of shards.
+//! Queries that list and count devices: the form that `node` uses, and the form that is sent to shard leaders.
 
 use std::collections::BTreeMap;
 
@@ -9,65 +9,66 @@ use serde::{Deserialize, Serialize};
 
 use super::DevicePage;
 
-/// What the search for one page may cost over all shards, in rows of devices; a document that is read counts as
-/// another, and more the larger it is.
+/// Work budget for one page across all shards, in device rows. Reading a twin document counts as at least one more row,
+/// depending on its size.
 const WORK_MAX: u32 = 400_000;
-/// What each shard may do in any case, so that every page comes further.
+/// Minimum work budget per shard, so that every page makes progress.
 const WORK_MIN: u32 = 256;
-/// What a shard counts at once, so that what it says is of one moment unless it is very large.
+/// Work budget of one count request per shard. It is large so that the count is a consistent snapshot, except in very
+/// large shards.
 const COUNT_WORK: u32 = 50_000;
-/// Bytes of twins of one page, over all shards.
+/// Maximum total size of the twins in one page, across all shards.
 const TWIN_BYTES_MAX: u32 = 4 * 1024 * 1024;
-/// Names by which devices are counted at once.
+/// Maximum number of fields to group a count by.
 pub const GROUP_BY_MAX: usize = 3;
-/// Groups that are told when devices are counted.
+/// Maximum number of groups returned by a count.
 pub const GROUPS_MAX: usize = 1000;
-/// Bytes of a value that has a group of its own, as JSON.
+/// Maximum JSON size of a value that gets its own group.
 pub const LABEL_BYTES_MAX: usize = 256;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct DeviceQuery {
     pub tenant: TenantId,
-    /// Exclusive; devices come in the order of their ids.
+    /// Exclusive; devices are ordered by id.
     pub after: Option<DeviceId>,
     /// 1..=1000
     pub limit: u32,
-    /// `None`: all of them.
+    /// `None` matches all devices.
     pub filter: Option<Expr>,
 }
 
-/// What every version of a node reads.
+/// The list query that every node version supports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListQuery {
     pub tenant: TenantId,
-    /// As in [`DeviceQuery`].
+    /// See [`DeviceQuery`].
     pub after: Option<DeviceId>,
     /// 1..=1000
     pub limit: u32,
     pub id_prefix: Option<String>,
     pub status: Option<RegistrationStatus>,
     pub connected: Option<bool>,
-    /// The gateway device that may act for them.
+    /// The gateway device that may act for the devices.
     pub gateway: Option<DeviceId>,
-    /// The group that vouched for them when they registered themselves.
+    /// The enrollment group through which the devices registered themselves.
     pub enrollment: Option<String>,
 }
 
-/// From [`actors::level::Level::EXPRESSIONS`] on.
+/// A list query with an arbitrary filter. Requires [`actors::level::Level::EXPRESSIONS`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindQuery {
     pub tenant: TenantId,
     pub after: Option<DeviceId>,
     pub limit: u32,
-    /// An [`Expr`] as it writes itself.
+    /// An [`Expr`] in canonical text form.
     pub filter: String,
-    /// Rows to look at, at most, until the page ends early.
+    /// Maximum number of rows to scan before the page ends early.
     pub work: u32,
-    /// Twins are wanted, too, and the page ends after so many bytes of them.
+    /// If set, twins are included, and the page ends after this many bytes of them.
     pub twin_bytes: Option<u32>,
 }
 
-/// A device that was found, with its twin if that was asked for.
+/// A matching device, with its twin if that was requested.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "WireFoundDevice", into = "WireFoundDevice")]
 pub struct FoundDevice {
@@ -75,7 +76,7 @@ pub struct FoundDevice {
     pub twin: Option<TwinView>,
 }
 
-/// With what views do not say of themselves when they travel.
+/// Wire form of [`FoundDevice`], with the fields that the views do not serialize themselves.
 #[derive(Serialize, Deserialize)]
 struct WireFoundDevice {
     view: DeviceView,
@@ -88,50 +89,51 @@ struct WireFoundDevice {
 pub struct FoundPage {
     pub devices: Vec<FoundDevice>,
     pub next: Option<DeviceId>,
-    /// Of each shard in turn the last entry of its log that the page knows of. Empty below
+    /// For each shard in order, the last log index that the page reflects. Empty below
     /// [`actors::level::Level::EXPRESSIONS`].
     pub as_of: Vec<u64>,
 }
 
-/// Which devices to count.
+/// Selects the devices to count.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CountQuery {
     pub tenant: TenantId,
     /// Exclusive.
     pub after: Option<DeviceId>,
-    /// `None`: all of them.
+    /// `None` matches all devices.
     pub filter: Option<Expr>,
-    /// Names whose values make the groups, at most [`GROUP_BY_MAX`].
+    /// The fields to group by, at most [`GROUP_BY_MAX`].
     pub by: Vec<FieldPath>,
 }
 
-/// As [`CountQuery`] travels; from [`actors::level::Level::EXPRESSIONS`] on.
+/// Wire form of [`CountQuery`]. Requires [`actors::level::Level::EXPRESSIONS`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireCountQuery {
     pub tenant: TenantId,
     pub after: Option<DeviceId>,
-    /// An [`Expr`] as it writes itself.
+    /// An [`Expr`] in canonical text form.
     pub filter: String,
-    /// As names write themselves, with commas between them.
+    /// Comma-separated field names in canonical text form.
     pub by: String,
-    /// Rows to look at, at most.
+    /// Maximum number of rows to scan.
     pub work: u32,
 }
 
-/// How many devices there are.
+/// The result of a count.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceCount {
     pub total: u64,
-    /// By the values of [`CountQuery::by`] as [`FieldPath::label`] tells them: the first [`GROUPS_MAX`] in their order, so
-    /// that each group that is told is whole. Others, and those of very long values, are in the total only.
+    /// Counts by the values of [`CountQuery::by`], formatted by [`FieldPath::label`]. Only the first [`GROUPS_MAX`] in
+    /// sort order are returned, so every returned group is complete. Other groups, and those with very long values,
+    /// count only toward the total.
     pub groups: BTreeMap<Vec<String>, u64>,
     pub next: Option<DeviceId>,
-    /// As [`FoundPage::as_of`].
+    /// See [`FoundPage::as_of`].
     pub as_of: Vec<u64>,
 }
 
 impl DeviceQuery {
-    /// `None`: it says more than every version reads.
+    /// Returns `None` if the filter cannot be expressed in the form that every version supports.
     pub fn to_list(&self) -> Option<ListQuery> {
         let filters = self
             .filter
@@ -149,7 +151,7 @@ impl DeviceQuery {
         })
     }
 
-    /// For each of so many shards.
+    /// The query for each of `shards` shards, with the budgets divided among them.
     pub fn to_find(&self, shards: u16, with_twins: bool) -> FindQuery {
         let shards = u32::from(shards.max(1));
         FindQuery {
@@ -167,7 +169,7 @@ fn format_filter(filter: Option<&Expr>) -> String {
     filter.map(ToString::to_string).unwrap_or_default()
 }
 
-/// `None`: the filter says something that this version does not know.
+/// Returns `None` if this version cannot parse the filter.
 fn parse_filter(filter: &str) -> Option<Option<Expr>> {
     match filter {
         "" => Some(None),
@@ -176,7 +178,7 @@ fn parse_filter(filter: &str) -> Option<Option<Expr>> {
 }
 
 impl FoundDevice {
-    /// About what its twin takes.
+    /// The approximate size of the twin.
     pub fn twin_bytes(&self) -> usize {
         let sections = self.twin.iter().flat_map(|twin| &twin.sections);
         sections.map(|section| section.json.len()).sum()
@@ -244,7 +246,7 @@ impl CountQuery {
 }
 
 impl WireCountQuery {
-    /// `None`: it says something that this version does not know.
+    /// Returns `None` if this version cannot parse the query.
     pub fn parse(self) -> Option<CountQuery> {
         let by = match self.by.as_str() {
             "" => Vec::new(),
@@ -260,7 +262,7 @@ impl WireCountQuery {
 }
 
 impl DeviceCount {
-    /// So many devices with these values.
+    /// Adds `count` devices with these group values.
     pub fn add(&mut self, labels: Vec<String>, count: u64) {
         self.total += count;
         if labels.is_empty() || labels.iter().any(|label| label.len() > LABEL_BYTES_MAX) {
@@ -272,7 +274,7 @@ impl DeviceCount {
         }
     }
 
-    /// Adds the devices of another part; places in logs follow one another.
+    /// Merges the count of another shard and appends its log positions.
     pub fn merge(&mut self, other: Self) {
         let grouped: u64 = other.groups.values().sum();
         self.total += other.total - grouped;
@@ -303,7 +305,7 @@ impl From<ListQuery> for DeviceQuery {
 }
 
 impl FindQuery {
-    /// `None`: the filter says something that this version does not know.
+    /// Returns `None` if this version cannot parse the filter.
     pub fn parse(self) -> Option<DeviceQuery> {
         Some(DeviceQuery {
             tenant: self.tenant,

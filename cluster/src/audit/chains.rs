@@ -1,7 +1,7 @@
-//! The chains of one group, as its state machine keeps them: alike on every replica.
+//! The audit chains of one Raft group, maintained by its state machine and identical on every replica.
 //!
-//! Records are rows; heads are held back like changed devices and become rows when the group
-//! settles. Knows no clock: times and bounds come with what is recorded.
+//! Records are written as rows immediately. Heads are buffered like changed devices and written when the group flushes
+//! its state. This module reads no clock: times and retention limits arrive with each record.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,21 +18,21 @@ use crate::raft::machine::RowWriter;
 use crate::storage::keys::KeySpace;
 use crate::storage::StateStore;
 
-/// Records of one chain that go because of their age when one is added.
+/// Maximum number of expired records trimmed per append.
 const EXPIRED_PER_APPEND_MAX: usize = 64;
 
-/// A head, and what is needed to add to it and to trim it.
+/// A chain's head, plus the data needed to append to and trim the chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditChainState {
     pub head: AuditChainHead,
     /// Time of the newest record.
     last_at: Timestamp,
-    /// Time and hash of the oldest one that is kept.
+    /// Time and hash of the oldest retained record.
     first_at: Timestamp,
     first_hash: AuditHash,
 }
 
-/// What a record's row holds.
+/// The stored form of a record.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct AuditRow {
     pub record: AuditRecord,
@@ -45,7 +45,7 @@ pub struct AuditChains {
     store: Arc<dyn StateStore>,
     shard: ShardId,
     states: BTreeMap<AuditChainKey, (AuditChainState, bool)>,
-    /// Time and hash of records that the store does not hold yet.
+    /// Time and hash of records that are not yet in the store.
     unflushed: BTreeMap<(AuditChainKey, u64), (Timestamp, AuditHash)>,
 }
 
@@ -59,10 +59,10 @@ impl AuditChains {
         }
     }
 
-    /// Adds a record to the end of a chain; lets go of what is too much or too old.
+    /// Appends a record to a chain, and trims records beyond the retention count or age.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn append(
         &mut self,
         (tenant, lane): (TenantId, AuditChainKind),
@@ -73,7 +73,7 @@ impl AuditChains {
         let key = (tenant, lane.number());
         let mut state = self.load(key, rows.space)?;
         record.seq = state.head.last + 1;
-        // Leaders' clocks differ; the order of a chain does not.
+        // Leaders' clocks differ, but the times in a chain must not decrease.
         record.at = record.at.max(state.last_at);
         let chain = ChainId {
             tenant,
@@ -105,7 +105,7 @@ impl AuditChains {
     ) -> io::Result<()> {
         let from = state.head.first;
         let records_max = u64::from(retention.records_max.max(1));
-        // Not one by one: a range that is deleted costs more than a row.
+        // Trim in batches, because a range deletion costs more than a row.
         if state.head.last + 1 - state.head.first > records_max + records_max / 16 {
             let first = state.head.last + 1 - records_max;
             (_, state.head.anchor) = self.time_and_hash(key, first - 1, rows.space)?;
@@ -128,7 +128,7 @@ impl AuditChains {
         Ok(())
     }
 
-    /// Time and hash of a record that is there.
+    /// Time and hash of an existing record.
     fn time_and_hash(&self, key: AuditChainKey, seq: u64, space: KeySpace) -> io::Result<(Timestamp, AuditHash)> {
         if let Some(buffered) = self.unflushed.get(&(key, seq)) {
             return Ok(*buffered);
@@ -157,7 +157,7 @@ impl AuditChains {
         }
     }
 
-    /// Turns changed heads into rows.
+    /// Writes the changed heads as rows.
     pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
         for (key, (state, changed)) in &mut self.states {
             if std::mem::take(changed) {
@@ -167,7 +167,7 @@ impl AuditChains {
         self.unflushed.clear();
     }
 
-    /// The state was replaced by another.
+    /// Drops the cached state after the group's state was replaced.
     pub fn clear(&mut self) {
         self.states.clear();
         self.unflushed.clear();

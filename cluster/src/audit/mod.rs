@@ -1,10 +1,9 @@
-//! The audit log: who changed what, and who was refused, in chains of records each of which holds
-//! the hash of the one before it.
+//! The audit log: changes and rejected requests, stored in hash chains in which each record covers the hash of its
+//! predecessor.
 //!
-//! A chain belongs to a tenant and lies in the group whose changes it tells of, so that a change
-//! and its record are one commit. What is here is how a record is hashed ([`record`]), how chains
-//! grow and are trimmed in a group's state ([`chains`]), how they are read ([`reads`]), and how
-//! somebody who trusts nobody checks one ([`verify`]).
+//! A chain belongs to one tenant and is stored in the Raft group whose changes it records, so a change and its record
+//! are one commit. The submodules hash records ([`record`]), append to and trim chains ([`chains`]), read them
+//! ([`read`]), and verify them independently ([`verify`]).
 
 pub mod chains;
 mod read;
@@ -22,15 +21,15 @@ use serde::{Deserialize, Serialize};
 pub use read::{find, heads, merge, page};
 pub use record::{AuditHash, AuditRecord, AuditRecordKind, GENESIS};
 
-/// What is no tenant's but the cluster's: nodes, drains, drills, strangers.
+/// The pseudo-tenant for cluster-level records: nodes, drains, drills and unauthenticated callers.
 pub const CLUSTER: TenantId = TenantId(0);
 
-/// Chains of one tenant in one group.
+/// The kinds of chain that a tenant has in one Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AuditChainKind {
-    /// What was done.
+    /// Operations that were carried out.
     Changes,
-    /// What was refused; apart, so that whoever is refused often enough pushes no change out.
+    /// Rejected requests. They have their own chain so that a flood of rejections cannot evict changes.
     Refusals,
 }
 
@@ -69,7 +68,7 @@ impl fmt::Display for ChainId {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a chain is named TENANT-SHARD, TENANT-catalog or TENANT-refusals")]
+#[error("a chain name must be TENANT-SHARD, TENANT-catalog or TENANT-refusals")]
 pub struct InvalidChainId;
 
 impl FromStr for ChainId {
@@ -87,37 +86,37 @@ impl FromStr for ChainId {
             }
         };
         let chain = Self { tenant, shard, lane };
-        // One spelling only: names are compared as text.
+        // Accept only the canonical spelling, because names are compared as text.
         (chain.to_string() == text).then_some(chain).ok_or(InvalidChainId)
     }
 }
 
-/// Where a chain begins and ends.
+/// The first and last record of a chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditChainHead {
-    /// Seq of the oldest record that is kept; one more than `last` when there is none.
+    /// Seq of the oldest retained record; `last + 1` if the chain is empty.
     pub first: u64,
-    /// Hash of the record before that, which was trimmed; [`GENESIS`] if there was none.
+    /// Hash of the trimmed record before `first`; [`GENESIS`] if there was none.
     pub anchor: AuditHash,
-    /// Seq of the newest record; 0: there never was one.
+    /// Seq of the newest record; 0 if there never was one.
     pub last: u64,
     /// Hash of the newest record.
     pub hash: AuditHash,
 }
 
-/// Something to be recorded that no command of a group does by itself: what somebody did to one
-/// node, or was refused; like ones of a short while are one note.
+/// An audit event that is not part of a Raft command, such as an operation on one node or a rejected request. Identical
+/// events within a short period are merged into one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEvent {
     pub tenant: TenantId,
     pub kind: AuditRecordKind,
     pub by: AuditOrigin,
-    /// What it was about, such as `device lamp`; may be empty.
+    /// The affected object, such as `device lamp`; may be empty.
     pub object: String,
     /// JSON, or empty.
     pub before: String,
     pub after: String,
-    /// When the first and the last came, by the noting node's clock.
+    /// Times of the first and last occurrence, by the recording node's clock.
     pub since: Timestamp,
     pub until: Timestamp,
     pub count: u64,
@@ -132,15 +131,15 @@ impl AuditEvent {
     }
 }
 
-/// What is asked of one group about its chains. Of the leader behind everything committed, or of
-/// one replica as it is.
+/// A query about the chains of one Raft group. It is answered either by the leader after a read barrier, or by one
+/// replica from its current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuditReadRequest {
-    /// The chains of these tenants.
+    /// The heads of these tenants' chains.
     Heads { shard: ShardId, tenants: Vec<TenantId> },
-    /// Records after a seq, as they lie.
+    /// The records after a seq, as stored.
     Page { chain: ChainId, after: u64, limit: u32 },
-    /// Records that somebody looks for.
+    /// The records that match a search.
     Find { shard: ShardId, search: Box<AuditSearch> },
 }
 
@@ -160,8 +159,7 @@ pub enum AuditReadResponse {
     Found(AuditSearchResult),
 }
 
-/// A stretch of one chain. Each record comes with its own hash; `before` is that of the record
-/// before the first one here.
+/// A range of one chain. Each record comes with its hash; `before` is the hash of the record that precedes the range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditChainPage {
     pub head: AuditChainHead,
@@ -169,7 +167,7 @@ pub struct AuditChainPage {
     pub records: Vec<(AuditRecord, AuditHash)>,
 }
 
-/// What somebody looks for; empty texts fit everything.
+/// Search criteria. An empty string matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditSearch {
     pub tenants: Vec<TenantId>,
@@ -177,19 +175,19 @@ pub struct AuditSearch {
     /// Exclusive.
     pub until: Option<Timestamp>,
     pub kind: Option<AuditRecordKind>,
-    /// Exactly.
+    /// Exact match.
     pub who: String,
-    /// Somewhere in the operation.
+    /// Substring of the operation.
     pub what: String,
-    /// Exactly.
+    /// Exact match.
     pub object: String,
-    /// Only what comes after this place.
+    /// Returns only records after this cursor.
     pub after: Option<AuditCursor>,
     /// 1..=1000
     pub limit: u32,
 }
 
-/// Where a record stands among those of all chains: by time, then by chain.
+/// The position of a record across all chains: ordered by time, then by chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct AuditCursor {
     pub at: Timestamp,
@@ -197,15 +195,15 @@ pub struct AuditCursor {
     pub seq: u64,
 }
 
-/// Records in the order of their places.
+/// Matching records, in cursor order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditSearchResult {
     pub records: Vec<(ChainId, AuditRecord, AuditHash)>,
-    /// Where to go on; `None`: that was all.
+    /// The cursor for the next page; `None` if this is the last page.
     pub next: Option<AuditCursor>,
 }
 
-/// A command of a group, with what its record needs beside what it does.
+/// The caller, time and retention that accompany an audited Raft command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditContext {
     pub by: AuditOrigin,

@@ -1,5 +1,4 @@
-//! Reads of a group's chains. The caller has made sure, with a barrier, that the rows are as fresh
-//! as they must be.
+//! Reads the audit chains of a Raft group. The caller uses a barrier to ensure that the rows are fresh enough.
 
 use std::io;
 
@@ -15,15 +14,15 @@ use crate::raft::machine::GroupShared;
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
-/// Rows one search looks at per chain.
+/// Maximum number of rows that one search scans per chain.
 const SCAN_ROWS_MAX: usize = 20_000;
-/// Bytes of records on one page.
+/// Maximum size of the records in one page.
 const PAGE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// The chains of these tenants that this group has.
+/// The heads of these tenants' chains in this group.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub fn heads(shared: &GroupShared, tenants: &[TenantId]) -> io::Result<Vec<(ChainId, AuditChainHead)>> {
     let (space, view) = shared.pinned()?;
     heads_in(&*view, space, tenants)
@@ -37,7 +36,7 @@ fn heads_in(view: &dyn StateView, space: KeySpace, tenants: &[TenantId]) -> io::
         let parsed =
             keys::parse_audit_head(key).and_then(|(tenant, lane)| Some((tenant, AuditChainKind::from_number(lane)?)));
         let Some((tenant, lane)) = parsed else {
-            corruption = Some(invalid("the name of a chain cannot be read"));
+            corruption = Some(invalid("failed to parse the key of an audit chain"));
             return false;
         };
         match codec::decode::<AuditChainState>(value) {
@@ -57,10 +56,10 @@ fn heads_in(view: &dyn StateView, space: KeySpace, tenants: &[TenantId]) -> io::
     corruption.map_or(Ok(found), Err)
 }
 
-/// Records after `after`, as they lie.
+/// The records after `after`, as stored.
 ///
 /// # Errors
-/// As [`heads`].
+/// Same as [`heads`].
 pub fn page(shared: &GroupShared, chain: ChainId, after: u64, limit: u32) -> io::Result<AuditChainPage> {
     let (space, view) = shared.pinned()?;
     let lane = chain.lane.number();
@@ -91,14 +90,14 @@ pub fn page(shared: &GroupShared, chain: ChainId, after: u64, limit: u32) -> io:
     Ok(page)
 }
 
-/// Records of a group that fit a search, in the order of their places.
+/// The records of a group that match a search, in cursor order.
 ///
 /// # Errors
-/// As [`heads`].
+/// Same as [`heads`].
 pub fn find(shared: &GroupShared, search: &AuditSearch) -> io::Result<AuditSearchResult> {
     let (space, view) = shared.pinned()?;
     let mut found = AuditSearchResult::default();
-    // Any number of tenants has chains; what is kept at a time is two pages.
+    // Merge incrementally: any number of tenants may have chains, and only two pages are held at a time.
     for (chain, head) in heads_in(&*view, space, &search.tenants)? {
         let more = find_in(&*view, space, (chain, head), search)?;
         found = merge(vec![found, more], search.limit);
@@ -147,8 +146,8 @@ fn matches_search(search: &AuditSearch, record: &AuditRecord) -> bool {
         && record.what.contains(&search.what)
 }
 
-/// Seq of the first record that the search is about. A cursor names one record, and not only its time:
-/// any number of them may have the same.
+/// Seq of the first record that the search covers. A cursor identifies a record, not only a time, because many records
+/// may share one timestamp.
 fn start_seq(
     view: &dyn StateView,
     space: KeySpace,
@@ -160,14 +159,14 @@ fn start_seq(
     let after = match search.after {
         None => head.first,
         Some(after) if after.chain == chain => after.seq.saturating_add(1),
-        // Of the same time, those of earlier chains come before the cursor's.
+        // At equal times, records of earlier chains sort before the cursor.
         Some(after) if chain < after.chain => since(after.at.plus_millis(1))?,
         Some(after) => since(after.at)?,
     };
     Ok(first_in_range.max(after))
 }
 
-/// Seq of the first record not older than `since`. Times of a chain never fall.
+/// Seq of the first record at or after `since`. Times within a chain never decrease.
 fn first_since(
     view: &dyn StateView,
     space: KeySpace,
@@ -180,7 +179,7 @@ fn first_since(
         let bytes = view.get(&space.audit(chain.tenant, chain.lane.number(), middle))?;
         let older = match bytes {
             Some(bytes) => codec::decode::<AuditRow>(&bytes).map_err(invalid)?.record.at < since,
-            // A hole is for `verify` to tell of.
+            // A missing record is reported by `verify`, not here.
             None => false,
         };
         (low, high) = if older { (middle + 1, high) } else { (low, middle) };
@@ -188,7 +187,7 @@ fn first_since(
     Ok(low)
 }
 
-/// Calls `each` with the records `from..=last` and the sizes of their rows, until it returns `false`.
+/// Calls `each` with the records `from..=last` and their row sizes, until it returns `false`.
 fn scan_rows(
     view: &dyn StateView,
     space: KeySpace,
@@ -212,7 +211,7 @@ fn scan_rows(
     corruption.map_or(Ok(()), Err)
 }
 
-/// One page of several; nothing beyond the place where one of them stopped early.
+/// Merges pages into one. The result ends at the earliest cursor at which any of them stopped.
 pub fn merge(parts: Vec<AuditSearchResult>, limit: u32) -> AuditSearchResult {
     let stop_at = parts.iter().filter_map(|part| part.next).min();
     let mut records: Vec<_> = parts.into_iter().flat_map(|part| part.records).collect();

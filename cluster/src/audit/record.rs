@@ -1,4 +1,4 @@
-//! One record, and the hash that ties it to the one before it.
+//! An audit record, and the hash that links it to its predecessor.
 
 use actors::audit::AuditOrigin;
 use actors::id::NodeId;
@@ -11,17 +11,17 @@ use super::ChainId;
 /// SHA-256.
 pub type AuditHash = [u8; 32];
 
-/// What stands for the hash before the first record.
+/// The predecessor hash of the first record.
 pub const GENESIS: AuditHash = [0; 32];
 
-/// What every hashed record begins with; another form would get another name.
+/// Domain prefix of every hashed record. A new format must use a different prefix.
 const HASH_DOMAIN: &[u8] = b"holdfast audit 1\n";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AuditRecordKind {
     Changed,
-    /// Somebody was shown a secret, or called a device.
+    /// A secret was read, or a device method was called.
     Read,
     Refused,
 }
@@ -46,12 +46,12 @@ impl AuditRecordKind {
     }
 }
 
-/// Who did what, from where, and what there was before and after.
+/// An audit record: the actor, operation and source address, and the state before and after.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
-    /// From 1, without gaps.
+    /// Starts at 1 and has no gaps.
     pub seq: u64,
-    /// By the clock of the group's leader; never earlier than the record before it.
+    /// By the clock of the group's leader; never earlier than the previous record.
     pub at: Timestamp,
     pub kind: AuditRecordKind,
     pub who: String,
@@ -59,19 +59,19 @@ pub struct AuditRecord {
     pub from: String,
     pub node: NodeId,
     pub what: String,
-    /// What it was about.
+    /// The affected object.
     pub object: String,
     /// JSON, or empty.
     pub before: String,
     pub after: String,
-    /// So many like it, between `since` and `until`.
+    /// The number of identical events between `since` and `until`.
     pub count: u64,
     pub since: Timestamp,
     pub until: Timestamp,
 }
 
 impl AuditRecord {
-    /// Of one thing that happened at `at`; seq and order are the chain's to give.
+    /// A record of a single event at `at`. The chain assigns the seq and may adjust the time to keep the order.
     pub fn of(
         kind: AuditRecordKind,
         by: AuditOrigin,
@@ -96,8 +96,8 @@ impl AuditRecord {
         }
     }
 
-    /// SHA-256 over the hash of the record before this one and everything this one says, the name
-    /// of its chain included. Numbers are 64 bits, big-endian; texts follow their length in bytes.
+    /// SHA-256 over the previous record's hash, the chain name and all fields of this record. Numbers are 64-bit
+    /// big-endian; strings are prefixed with their length in bytes.
     pub fn hash(&self, chain: ChainId, before: &AuditHash) -> AuditHash {
         let mut hasher = Sha256::new();
         hasher.update(HASH_DOMAIN);

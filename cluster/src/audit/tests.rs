@@ -1,5 +1,5 @@
-//! Chains grow, are trimmed and read alike wherever they lie, and nothing can be changed in one
-//! that a check does not find.
+//! Tests that audit chains are appended, trimmed and read consistently, and that verification detects every
+//! modification.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ fn record(seq: u64, text: &str) -> AuditRecord {
     }
 }
 
-/// A sound chain of records `first..=last`.
+/// A valid chain of the records `first..=last`.
 fn chain(first: u64, last: u64) -> (AuditChainHead, Vec<HashedAuditRecord>) {
     let anchor = if first == 1 { GENESIS } else { [9; 32] };
     let mut before = anchor;
@@ -107,7 +107,7 @@ fn violations_are_classified() {
         (1, ChainViolationKind::Dropped { through: 1 })
     );
 
-    // With a hash to match, it no longer fits what follows.
+    // If the hash is recomputed too, the link from the next record breaks.
     let mut rewritten = intact.clone();
     rewritten[3].record.after = "{}".into();
     rewritten[3].hash = rewritten[3].record.hash(CHAIN, &rewritten[3].before);
@@ -121,8 +121,7 @@ fn violations_are_classified() {
     assert_eq!(first_violation(empty, &intact[..1]), (1, ChainViolationKind::PastHead));
 }
 
-/// Whoever writes the whole chain anew, hashes, head and all, is found by whoever remembers one
-/// hash of it.
+/// A rewrite of the entire chain, including hashes and head, is detected by a verifier that saved one earlier hash.
 #[test]
 fn rewritten_chain_is_detected_by_a_checkpoint() {
     let (_, original) = chain(1, 9);
@@ -143,14 +142,18 @@ fn rewritten_chain_is_detected_by_a_checkpoint() {
         last: 9,
         hash: before,
     };
-    assert_eq!(check(head, &records, &[]), Ok(()), "by itself it is sound");
+    assert_eq!(
+        check(head, &records, &[]),
+        Ok(()),
+        "the rewritten chain is internally consistent"
+    );
     let fault = check(head, &records, &checkpoints).unwrap_err();
     assert_eq!((fault.seq, fault.kind), (5, ChainViolationKind::CheckpointMismatch));
-    // Nor can it be made shorter than it was known to be.
+    // The chain cannot be shorter than it was known to be either.
     let (head, records) = chain(1, 4);
     let fault = check(head, &records, &checkpoints).unwrap_err();
     assert_eq!((fault.seq, fault.kind), (4, ChainViolationKind::Truncated { last: 5 }));
-    // Nor may it begin behind what is remembered, as if that had only been trimmed.
+    // It also cannot start after the saved hash, as if that record had only been trimmed.
     let (intact, records) = chain(1, 9);
     let starts_late = AuditChainHead {
         first: 7,
@@ -168,7 +171,7 @@ fn rewritten_chain_is_detected_by_a_checkpoint() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// One change anywhere: of any field, of the order, of the number.
+    /// Applies one change: to any field, to the order, or to the number of records.
     #[test]
     fn any_single_change_is_detected(
         first in 1u64..4, len in 1u64..12, at in any::<prop::sample::Index>(), to in any::<prop::sample::Index>(),
@@ -190,7 +193,7 @@ proptest! {
         }
     }
 
-    /// So that a search need not hold the pages of all groups.
+    /// This lets a search avoid holding the pages of all groups.
     #[test]
     fn incremental_merge_equals_single_merge(
         chains in proptest::collection::vec((0u64..8, 1u64..4, any::<bool>()), 1..6),
@@ -229,7 +232,7 @@ fn edit(entry: &mut HashedAuditRecord, field: usize) {
         4 => record.name.clear(),
         5 => record.from = "10.0.0.1".into(),
         6 => record.node += 1,
-        // From one text into the next: lengths are hashed too.
+        // Moving a character between fields is detected, because lengths are hashed too.
         7 => {
             let moved = record.what.remove(0);
             record.from.push(moved);
@@ -261,7 +264,7 @@ mod stored {
     use crate::storage::memory::MemoryState;
     use crate::storage::StateStore;
 
-    /// A group's state with chains and nothing else.
+    /// The state of a Raft group that contains only audit chains.
     struct AuditChainFixture {
         shared: GroupShared,
         store: Arc<dyn StateStore>,
@@ -304,7 +307,7 @@ mod stored {
             .unwrap();
         }
 
-        /// The head and all that is kept, found sound.
+        /// Verifies the chain, and returns its head and the seqs of all retained records.
         fn verify_all(&mut self) -> (AuditChainHead, Vec<u64>) {
             self.flush();
             let (mut after, mut records) = (0, Vec::new());
@@ -345,7 +348,7 @@ mod stored {
         assert_eq!((chain, head.first, head.last), (CHAIN, 1, 6));
     }
 
-    /// A leader whose clock is behind its predecessor's does not turn the order of times around.
+    /// A leader whose clock is behind its predecessor's does not make the times decrease.
     #[test]
     fn chain_times_never_decrease() {
         let mut fixture = AuditChainFixture::new();
@@ -376,11 +379,11 @@ mod stored {
             assert_eq!((head.last, retained.last()), (100, Some(&100)));
             assert!((16..=17).contains(&retained.len()), "{retained:?}");
             assert!(head.anchor != GENESIS);
-            // A second later than a thousand after the oldest …
+            // Append a record more than 1,000 s after all others.
             let oldest = head.first;
             fixture.add((oldest + 2) * 1000 + 1_000_000, short_retention);
             let (_, retained) = fixture.verify_all();
-            assert_eq!(retained, [101], "all others are a thousand seconds old");
+            assert_eq!(retained, [101], "all other records have expired");
         }
     }
 
@@ -436,7 +439,7 @@ mod stored {
         }
     }
 
-    /// More of them than one search looks at: a cursor names a record, not a time.
+    /// Many pages of records share one timestamp, so the cursor must identify a record, not a time.
     #[test]
     fn records_with_equal_time_are_paginated() {
         const RECORDS: u64 = 12_000;
@@ -462,7 +465,7 @@ mod stored {
         assert_eq!(seqs, (1..=RECORDS).collect::<Vec<_>>());
     }
 
-    /// The record of a row that somebody edited below the log is found.
+    /// A row that was edited directly in the store, bypassing the log, is detected.
     #[test]
     fn edited_row_is_detected() {
         let mut fixture = AuditChainFixture::new();

@@ -1,12 +1,12 @@
-//! Whether a chain is what it was: every record hashed again, one after another.
+//! Verifies an audit chain by recomputing the hash of every record in order.
 //!
-//! Pure, and trusts nothing that it is given but what the caller remembered.
+//! The verifier is pure and trusts only the checkpoints that the caller saved earlier.
 
 use std::fmt;
 
 use super::{AuditChainHead, AuditHash, AuditRecord, ChainId, GENESIS};
 
-/// A record as somebody hands it over: with its hash, and with that of the record before it.
+/// A record to verify, with its claimed hash and the claimed hash of its predecessor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HashedAuditRecord {
     pub record: AuditRecord,
@@ -14,7 +14,7 @@ pub struct HashedAuditRecord {
     pub hash: AuditHash,
 }
 
-/// What is wrong with a chain, by the first record of which that can be said.
+/// The first violation found in a chain, and the record at which it was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChainViolation {
     pub chain: ChainId,
@@ -24,24 +24,23 @@ pub struct ChainViolation {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChainViolationKind {
-    /// Its hash is not the hash of what it says.
+    /// The record's hash does not match its content.
     Edited,
-    /// It, and those up to this one, are not there.
+    /// This record and those up to `through` are missing.
     Dropped { through: u64 },
-    /// Another one, of this seq, stands in its place; it comes later.
+    /// The record `found` is in this record's position, and this record appears later.
     Reordered { found: u64 },
-    /// It stands there a second time, or where the chain had passed it.
+    /// The record appears twice, or after a record with a higher seq.
     Repeated,
-    /// It was not made after the record that stands before it: that one, or this one, was written
-    /// anew with a hash to match.
+    /// The record does not link to its predecessor: one of the two was rewritten with a matching hash.
     Rewritten,
-    /// The chain ends with it, and should go on up to this one.
+    /// The chain ends at this record but should continue up to `last`.
     Truncated { last: u64 },
-    /// The chain goes on behind what its head says.
+    /// The chain continues past the end recorded in its head.
     PastHead,
-    /// Its hash is another one than was remembered, or than the head says.
+    /// The record's hash differs from a checkpoint or from the head.
     CheckpointMismatch,
-    /// It is the first one there, and what was remembered ends too far before it to be compared.
+    /// This is the first available record, and the newest checkpoint is too far before it to be compared.
     CheckpointTooOld { checkpoint: u64 },
 }
 
@@ -50,46 +49,46 @@ impl fmt::Display for ChainViolation {
         let Self { chain, seq, kind } = self;
         write!(f, "record {chain}:{seq} ")?;
         match kind {
-            ChainViolationKind::Edited => write!(f, "was edited: its hash is not that of what it says"),
+            ChainViolationKind::Edited => write!(f, "was edited: its hash does not match its content"),
             ChainViolationKind::Dropped { through } if through == seq => write!(f, "was dropped"),
-            ChainViolationKind::Dropped { through } => write!(f, "was dropped, and so were those up to {through}"),
-            ChainViolationKind::Reordered { found } => write!(f, "was moved: in its place stands {found}"),
-            ChainViolationKind::Repeated => write!(f, "was moved or repeated: the chain had passed it"),
-            ChainViolationKind::Rewritten => write!(
-                f,
-                "does not follow from the one before it: one of the two was written anew"
-            ),
-            ChainViolationKind::Truncated { last } => {
-                write!(f, "is the last one there, and the chain went on up to {last}")
+            ChainViolationKind::Dropped { through } => write!(f, "was dropped, along with the records up to {through}"),
+            ChainViolationKind::Reordered { found } => write!(f, "was moved: record {found} is in its position"),
+            ChainViolationKind::Repeated => write!(f, "was moved or repeated: it appears after a later record"),
+            ChainViolationKind::Rewritten => {
+                write!(f, "does not link to the previous record: one of the two was rewritten")
             }
-            ChainViolationKind::PastHead => write!(f, "stands behind the end of its chain"),
+            ChainViolationKind::Truncated { last } => write!(
+                f,
+                "is the last available record, but the chain should continue up to {last}"
+            ),
+            ChainViolationKind::PastHead => write!(f, "is past the recorded end of its chain"),
             ChainViolationKind::CheckpointMismatch => {
-                write!(f, "is another one than was remembered: the chain was written anew")
+                write!(f, "does not match the saved hash: the chain was rewritten")
             }
             ChainViolationKind::CheckpointTooOld { checkpoint } => write!(
                 f,
-                "is the first one there, and the last one remembered is {checkpoint}: either those between were too \
-                 old to be kept, or the chain was written anew"
+                "is the first available record, but the last saved hash is for record {checkpoint}: either the \
+                 records between them expired, or the chain was rewritten"
             ),
         }
     }
 }
 
-/// Checks one chain, record by record. At the end ask [`Self::finish`].
+/// Verifies one chain record by record. Call [`Self::finish`] for the result.
 pub struct AuditChainVerifier {
     chain: ChainId,
     head: AuditChainHead,
     next: u64,
     before: AuditHash,
-    /// Seqs that were passed over, in case they come later.
+    /// Range of skipped seqs, in case they appear later.
     missing: Option<(u64, u64)>,
     violation: Option<ChainViolation>,
-    /// (seq, hash) that the chain must go through.
+    /// Known (seq, hash) pairs that the chain must contain.
     checkpoints: Vec<(u64, AuditHash)>,
 }
 
 impl AuditChainVerifier {
-    /// `head` is what is said of the chain; `remembered` is what is known of it from before.
+    /// `head` is the untrusted head of the chain; `checkpoints` are trusted hashes saved earlier.
     pub fn new(chain: ChainId, head: AuditChainHead, checkpoints: Vec<(u64, AuditHash)>) -> Self {
         let mut verifier = Self {
             chain,
@@ -107,11 +106,11 @@ impl AuditChainVerifier {
         verifier
     }
 
-    /// The next record, in the order in which they were given.
+    /// Verifies the next record in the order received.
     pub fn verify_next(&mut self, entry: &HashedAuditRecord) {
         let seq = entry.record.seq;
         if let Some((from, through)) = self.missing {
-            // What was missing comes after all: it was moved, not dropped.
+            // A missing record appeared later, so it was moved, not dropped.
             let moved = (from..=through).contains(&seq);
             if let (true, Some(violation)) = (moved, &mut self.violation) {
                 if let ChainViolationKind::Dropped { through } = violation.kind {
@@ -124,7 +123,7 @@ impl AuditChainVerifier {
             return;
         }
         if entry.record.hash(self.chain, &entry.before) != entry.hash {
-            // A changed seq would look like a hole.
+            // An edited seq would otherwise look like a gap.
             let is_in_position = entry.before == self.before;
             return self.fail(if is_in_position { self.next } else { seq }, ChainViolationKind::Edited);
         }
@@ -158,7 +157,7 @@ impl AuditChainVerifier {
     }
 
     /// # Errors
-    /// The first thing that is wrong.
+    /// Returns the first violation.
     pub fn finish(mut self) -> Result<(), ChainViolation> {
         let last = self.next.saturating_sub(1);
         if self.violation.is_none() && last < self.head.last {

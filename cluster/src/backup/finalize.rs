@@ -1,4 +1,5 @@
-//! What a restored group does not take over: terms that the former cluster may have used, and erased devices.
+//! Prepares a restored Raft group for the new cluster: skips the terms that the original cluster may have used, and
+//! removes erased devices.
 
 use std::io;
 
@@ -18,18 +19,18 @@ use crate::shard::renumbering::Renumbering;
 use crate::shard::rows;
 use crate::storage::keys::KeyRange;
 
-/// Terms that the former cluster may have had after the moment of the backup: receipts of what was written in them
-/// are told to be absent.
+/// The number of terms to skip, because the original cluster may have used them after the restore point. Receipts from
+/// those terms are reported as absent.
 const TERMS_SKIPPED: u64 = 1 << 20;
 
-/// What there is of a group after its restore.
+/// Summary of a Raft group after its restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestoredGroup {
     pub shard: ShardId,
-    /// Where its log goes on.
+    /// The position after which its log continues.
     pub position: RaftPosition,
     pub devices: u64,
-    /// Devices that the backup had and somebody asked to forget.
+    /// The number of devices in the backup that were deleted because of an erasure request.
     pub erased: u64,
 }
 
@@ -38,7 +39,7 @@ pub(super) fn start_new_term(group: &mut GroupReplay) -> io::Result<()> {
     group.apply_next(term, Some(Bytes::from_static(&[PAYLOAD_BARRIER])))
 }
 
-/// Deletes those devices that are still the ones which somebody asked to erase, as an operator would.
+/// Deletes the erased devices as an operator would, except those that were registered again after the erasure.
 pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) -> io::Result<u64> {
     let mut count = 0;
     for (key, at) in erased {
@@ -66,8 +67,8 @@ pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) 
     Ok(count)
 }
 
-/// Removes erased devices from the feeds, and marks the shard to be renumbered at its first start. Returns the count of
-/// registered devices. `term` is the shard's first term after the restore.
+/// Removes erased devices from the feeds, and marks the shard to be renumbered at its first start. Returns the number
+/// of registered devices. `term` is the shard's first term after the restore.
 pub(super) fn prepare_shard(shared: &GroupShared, erased: &[(DeviceKey, Timestamp)], term: u64) -> io::Result<u64> {
     let space = shared.space();
     feed::erase(shared, erased)?;

@@ -1,4 +1,4 @@
-//! The rows of one shard at one moment.
+//! A full backup of one shard: all its rows at one log position.
 
 use std::io;
 
@@ -10,41 +10,46 @@ use crate::raft::machine::{hash_rows, CanonicalScan, GroupShared, RaftPosition};
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
-/// Key and value. The key begins behind what names shard and generation.
+/// A key and a value. The key excludes the prefix with the shard and generation.
 pub type BackupRow = (Vec<u8>, Vec<u8>);
 
-/// What a restore has to know of a base before its rows.
+/// The metadata that a restore needs before it reads the rows of a full backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FullBackupHeader {
     pub shard: ShardId,
-    /// The last entry that the rows contain.
+    /// The last log entry that the rows reflect.
     pub position: RaftPosition,
-    /// (term, its first applied index), oldest first.
+    /// (term, first applied index of that term), oldest first.
     pub terms: Vec<(u64, u64)>,
-    /// What a program must speak to read it.
+    /// The feature level that a binary must support to read the backup.
     pub level: Level,
 }
 
-/// A view of one moment, read piece by piece. Reading blocks.
+/// A consistent snapshot of a shard, read in chunks. Reads block.
 pub struct FullBackup {
     pub head: FullBackupHeader,
     view: Box<dyn StateView>,
     space: KeySpace,
     digest_format: CanonicalScan,
-    /// Where the next piece begins; `None` after the last.
+    /// The first key of the next chunk; `None` after the last chunk.
     next: Option<Vec<u8>>,
 }
 
 impl FullBackup {
     /// # Errors
-    /// As [`super::Source::base`].
+    /// Same as [`super::Source::base`].
     pub(super) fn of(group: &GroupShared, level: Level) -> io::Result<Self> {
         let shard = group.shard;
         let (meta, view) = group.consistent_view()?;
         let index = meta.applied_index();
-        let empty_error = || io::Error::new(io::ErrorKind::NotFound, "nothing has happened to this shard yet");
+        let empty_error = || {
+            io::Error::new(
+                io::ErrorKind::NotFound,
+                "this shard has not applied any log entries yet",
+            )
+        };
         let term = meta.term_at(index).ok_or_else(empty_error)?;
-        let stopped_error = || io::Error::new(io::ErrorKind::NotConnected, "this replica has ended");
+        let stopped_error = || io::Error::new(io::ErrorKind::NotConnected, "this replica has stopped");
         let space = KeySpace {
             shard,
             generation: meta.generation,
@@ -63,10 +68,10 @@ impl FullBackup {
         })
     }
 
-    /// The next rows in the order of their keys, about `bytes_max` bytes; none at the end.
+    /// Returns the next rows in key order, about `bytes_max` bytes of them; empty at the end.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn rows(&mut self, bytes_max: usize) -> io::Result<Vec<BackupRow>> {
         let Some(from) = self.next.take() else {
             return Ok(Vec::new());
@@ -86,10 +91,10 @@ impl FullBackup {
         Ok(rows)
     }
 
-    /// The digest of everything in it, as replicas are compared by: equal to what a restore up to its position says.
+    /// The digest of all rows, as used to compare replicas. A restore up to the same position yields the same digest.
     ///
     /// # Errors
-    /// As [`Self::rows`].
+    /// Same as [`Self::rows`].
     pub fn digest(&self) -> io::Result<String> {
         hash_rows(&*self.view, self.space, self.digest_format)
     }

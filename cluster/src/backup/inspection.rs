@@ -1,4 +1,4 @@
-//! Queries on a replayed group: the root keys that it needs, its devices and its erasures.
+//! Queries on a replayed Raft group: the root keys that it needs, its devices and its erasures.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,7 +14,7 @@ impl GroupReplay {
     /// The root keys that wrap keys in the applied state.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn roots(&self) -> io::Result<BTreeSet<RootId>> {
         let (space, view) = self.shared.pinned()?;
         let (mut roots, mut outcome) = (BTreeSet::new(), Ok(()));
@@ -30,16 +30,16 @@ impl GroupReplay {
         outcome.map(|()| roots)
     }
 
-    /// Only for the catalog's group.
+    /// The erased devices. Valid only for the catalog group.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn erasures(&self) -> io::Result<Vec<ErasedDevice>> {
         erasures::read(&self.shared)
     }
 
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn for_each_device(&self, visit: &mut dyn FnMut(DeviceKey)) -> io::Result<()> {
         let (space, view) = self.shared.pinned()?;
         let KeyRange { from, to } = space.devices();

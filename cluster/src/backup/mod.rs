@@ -1,7 +1,8 @@
-//! What leaves a cluster for a backup, and how data directories are made of it again (`docs/adr/0055`).
+//! Reads a cluster's data for backups, and restores data directories from them (`docs/adr/0055`).
 //!
-//! Rows of one moment ([`FullBackup`]) and the committed log behind them ([`BackupSource::entries`]). Knows nothing of where
-//! backups lie, and of how their objects are written.
+//! A backup of a Raft group consists of its rows at one log position ([`FullBackup`]) and the committed log entries
+//! after it ([`BackupSource::entries`]). This module does not know where backups are stored or how their objects are
+//! encoded.
 
 mod finalize;
 mod full_backup;

@@ -1,4 +1,4 @@
-//! The receipts of messages in a log entry.
+//! Extracts the receipts of the telemetry messages in a log entry.
 
 use actors::device::Event;
 use actors::id::{DeviceKey, ShardId};
@@ -8,7 +8,7 @@ use super::PlainLogEntry;
 use crate::raft::machine::PAYLOAD_APP;
 use crate::shard::batch;
 
-/// The messages that the entry stores, in their order, with what their senders were told.
+/// The telemetry messages in the entry, in order, each as its device and the receipt that its sender received.
 pub fn receipts_of(shard: ShardId, entry: &PlainLogEntry) -> std::vec::IntoIter<(DeviceKey, Receipt)> {
     let payload = entry.payload.as_deref().unwrap_or_default();
     let mut receipts = Vec::new();

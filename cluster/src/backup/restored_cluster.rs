@@ -1,4 +1,4 @@
-//! Makes the data directories of a new cluster's nodes out of a restored state.
+//! Creates the data directories of a new cluster's nodes from a restored state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -27,37 +27,39 @@ use crate::storage::rocks::{BlockCache, RocksState, StateOptions};
 use crate::storage::segments::{LogOptions, SegmentLog};
 use crate::storage::{LogOp, LogRecord, LogStore, StateBatch, StateOp, StateStore};
 
-/// The new cluster.
+/// The parameters of the new cluster.
 pub struct RestoredCluster {
     pub cluster_id: String,
     pub shards: u16,
     pub nodes: Vec<RestoredNode>,
     pub now: Timestamp,
-    /// What tells this cluster from a former one of the same name and moment.
+    /// Distinguishes this cluster from an earlier restore with the same name and restore point.
     pub salt: String,
-    /// Its nodes have the root key by which keys are wrapped. Without it they would refuse to start, unless nothing
-    /// says that there was one.
+    /// Whether the nodes have the root key that wraps stored keys. If not, the catalog's reference to it is removed,
+    /// because the nodes would otherwise refuse to start.
     pub has_root_key: bool,
 }
 
 pub struct RestoredNode {
     pub member: ClusterMember,
-    /// Where its data will lie; created. `None`: on another machine, where the same is done.
+    /// The node's data directory, which is created. `None` if the node is on another machine, which runs the same
+    /// restore.
     pub data_dir: Option<PathBuf>,
 }
 
 impl RestoredCluster {
-    /// Gives every node its directory. `groups` are all groups, the catalog's included, as they were finished.
+    /// Creates the data directory of every local node. `groups` are all finished groups, including the catalog.
     ///
     /// # Errors
-    /// The disk is full or failed. The directories are then of no use.
+    /// Fails if the disk is full or has an error. The directories are then unusable.
     pub fn create_data_dirs(&self, restored: StateRestore, groups: &[RestoredGroup]) -> io::Result<()> {
         let members: Vec<ClusterMember> = self.nodes.iter().map(|node| node.member.clone()).collect();
         let uuid_of = |node| node_uuid(&self.cluster_id, &self.salt, node, groups);
         let catalog = self.rewrite_catalog(&*restored.store, &members, &uuid_of)?;
         for group in groups {
             let voters = catalog.placement(group.shard).map(|placement| &placement.voters[..]);
-            let voters = voters.ok_or_else(|| io::Error::other(format!("shard {} is in no catalog", group.shard)))?;
+            let voters =
+                voters.ok_or_else(|| io::Error::other(format!("shard {} is missing from the catalog", group.shard)))?;
             write_membership(&*restored.store, group, voters)?;
         }
         let level = catalog::level_on_disk(&*restored.store)?;
@@ -84,7 +86,7 @@ impl RestoredCluster {
         Ok(())
     }
 
-    /// Names the new nodes, and places the shards on them as a first start would.
+    /// Registers the new nodes in the catalog, and places the shards on them as a first start would.
     fn rewrite_catalog(
         &self,
         store: &dyn StateStore,
@@ -126,7 +128,7 @@ impl RestoredCluster {
     ) -> io::Result<()> {
         let lock = DirLock::acquire(dir).map_err(io::Error::other)?;
         if DirIdentity::read(dir).map_err(io::Error::other)?.is_some() {
-            let reason = format!("{} holds a node's data", dir.display());
+            let reason = format!("{} already contains a node's data", dir.display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
         }
         let unfinished = dir.join(RESTORE_IN_PROGRESS);
@@ -152,7 +154,7 @@ impl RestoredCluster {
         }
         create_log(dir, (node, uuid), &hosted)?;
         identity.mark_initialised(dir).map_err(io::Error::other)?;
-        // Its peers would reject it otherwise.
+        // Otherwise the node's peers would reject it.
         DirIdentity::mark_level(dir, level).map_err(io::Error::other)?;
         fs::remove_dir_all(unfinished)?;
         drop(lock);
@@ -160,20 +162,21 @@ impl RestoredCluster {
     }
 }
 
-/// The uuid of a restored node: the same on every machine that restores the same state for the same cluster, and
-/// different otherwise, so that nodes with different states reject each other.
+/// The uuid of a restored node. It is the same on every machine that restores the same state for the same cluster, and
+/// differs otherwise, so that nodes with different states reject each other.
 pub fn node_uuid(cluster_id: &str, salt: &str, node: NodeId, groups: &[RestoredGroup]) -> u128 {
     let mut positions: Vec<_> = groups.iter().map(|group| (group.shard, group.position)).collect();
     positions.sort_unstable();
     xxhash_rust::xxh3::xxh3_128(&codec::encode(&(cluster_id, salt, node, positions)))
 }
 
-/// All replicas have the same rows, so they begin with the same membership, as if the last entry had brought it.
+/// Writes the membership as if the last log entry had set it. All replicas have the same rows, so they start with the
+/// same membership.
 fn write_membership(store: &dyn StateStore, group: &RestoredGroup, voters: &[NodeId]) -> io::Result<()> {
     let key = keys::meta(group.shard);
     let bytes = store
         .get(&key)?
-        .ok_or_else(|| io::Error::other("a group has no record"))?;
+        .ok_or_else(|| io::Error::other("the metadata of a restored Raft group is missing"))?;
     let mut meta: GroupMeta = codec::decode(&bytes).map_err(io::Error::other)?;
     let members: BTreeMap<NodeId, ()> = voters.iter().map(|id| (*id, ())).collect();
     let voters: BTreeSet<NodeId> = voters.iter().copied().collect();
@@ -185,10 +188,10 @@ fn write_membership(store: &dyn StateStore, group: &RestoredGroup, voters: &[Nod
     })
 }
 
-/// The last copy is the original.
+/// Moves the directory. Used for the last node, which needs no copy.
 fn move_dir(from: &Path, to: &Path) -> io::Result<()> {
     match fs::rename(from, to) {
-        // On another disk, or under a mount.
+        // The target is on another file system.
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
             copy_dir(from, to)?;
             fs::remove_dir_all(from)
@@ -201,7 +204,7 @@ fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in from.read_dir()? {
         let entry = entry?;
-        // The lock of whoever had it open, and the old text logs.
+        // Skip RocksDB's lock file and its old info logs.
         let name = entry.file_name();
         if entry.file_type()?.is_file() && name != "LOCK" && !name.to_string_lossy().starts_with("LOG") {
             let copied = to.join(&name);
@@ -226,13 +229,13 @@ fn drop_groups(state: &Path, groups: &[&RestoredGroup]) -> io::Result<()> {
     store.flush()
 }
 
-/// A log without entries, which goes on behind what the rows contain.
+/// Creates an empty Raft log that continues after the position of the restored rows.
 fn create_log(dir: &Path, (node, uuid): (NodeId, u128), groups: &[&RestoredGroup]) -> io::Result<()> {
     let options = LogOptions {
         salt: log_salt(uuid),
         ..LogOptions::default()
     };
-    let on_fatal = |fatal: crate::fatal::FatalError| tracing::error!(%fatal, "the new log cannot be written");
+    let on_fatal = |fatal: crate::fatal::FatalError| tracing::error!(%fatal, "failed to write the new Raft log");
     let log = SegmentLog::open(&dir.join("log"), options, Box::new(on_fatal)).map_err(io::Error::other)?;
     let log: Arc<dyn LogStore> = Arc::new(log);
     for group in groups {

@@ -1,5 +1,5 @@
-//! Finds the access that a restore grants again: what is valid at the restore point, and was revoked, disabled, deleted
-//! or given other keys in a later state of the same backup.
+//! Finds the access that a restore would grant again: everything that is valid at the restore point but was revoked,
+//! disabled, deleted or given new keys in a later state of the same backup.
 
 use std::io;
 
@@ -28,7 +28,7 @@ pub enum RevertedKind {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct RevertedChange {
     pub kind: RevertedKind,
-    /// The tenant's name; `None` for a token of the whole cluster.
+    /// The tenant's name; `None` for a cluster-wide token.
     pub tenant: Option<String>,
     pub id: String,
     /// Name and role of a token.
@@ -41,11 +41,11 @@ pub struct RevertedChange {
 const CREDENTIALS_CHANGED: &str = "credentials changed";
 
 impl StateRestore {
-    /// Compares a restored group with `later`, a later state of it. The catalog must be restored already. Tokens that
-    /// have expired by `now` are left out.
+    /// Compares a restored group with `later`, a later state of it. The catalog must already be restored. Tokens that
+    /// have expired by `now` are omitted.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn reverted(&self, later: &GroupReplay, now: Timestamp) -> io::Result<Vec<RevertedChange>> {
         let restored = Grants::read(&*self.store)?;
         let (later_space, later_view) = later.shared.pinned()?;

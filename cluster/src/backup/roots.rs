@@ -1,4 +1,4 @@
-//! Which root keys the rows of a backup are useless without.
+//! Determines which root keys are required to use the rows of a backup.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,10 +12,10 @@ use crate::catalog::{AccessControl, Catalog, CatalogCommand, ACCESS_ROW, ROOT_RO
 use crate::raft::machine::PAYLOAD_APP;
 use crate::storage::keys::{DEVICE, EXTRA};
 
-/// Adds the root keys by which keys in this row are wrapped.
+/// Adds the root keys that wrap the keys in this row to `roots`.
 ///
 /// # Errors
-/// The row holds damaged bytes.
+/// Fails if the row is corrupt.
 pub fn roots_of((key, value): &BackupRow, roots: &mut BTreeSet<RootId>) -> io::Result<()> {
     let Some((kind, name)) = key.split_first() else {
         return Ok(());
@@ -52,7 +52,7 @@ pub fn roots_of((key, value): &BackupRow, roots: &mut BTreeSet<RootId>) -> io::R
     Ok(())
 }
 
-/// The root key that wraps new keys, if this row of the catalog names it.
+/// The root key that wraps new keys, if this catalog row names it.
 pub fn active_root_in_row((key, value): &BackupRow) -> Option<RootId> {
     match key.split_first()? {
         (&EXTRA, ROOT_ROW) => decode(value).ok()?,
@@ -60,7 +60,7 @@ pub fn active_root_in_row((key, value): &BackupRow) -> Option<RootId> {
     }
 }
 
-/// The root key that wraps new keys from this entry of the catalog's log on, if the entry changes it.
+/// The root key that wraps new keys from this catalog log entry on, if the entry changes it.
 pub fn active_root_in_entry(entry: &PlainLogEntry) -> Option<RootId> {
     let command = entry.payload.as_ref()?.strip_prefix(&[PAYLOAD_APP])?;
     match decode::<CatalogCommand>(command).ok()? {

@@ -1,4 +1,4 @@
-//! Reads what a node has for backups: of the groups that it leads.
+//! Reads backup data from the Raft groups that this node leads.
 
 use std::io;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::node::replicas::run_on;
 use crate::node::start::RunningNode;
 use crate::raft::group::{seeded, RaftGroup};
 
-/// A node's groups, read for backups. Cheap to clone, usable from any thread.
+/// Read access to a node's Raft groups for backups. Cheap to clone, and usable from any thread.
 #[derive(Clone)]
 pub struct BackupSource {
     running: Arc<RunningNode>,
@@ -22,20 +22,20 @@ impl BackupSource {
         Self { running }
     }
 
-    /// Number of shards; the catalog's group, [`ShardId::CATALOG`], is not counted.
+    /// The number of shards, excluding the catalog group [`ShardId::CATALOG`].
     pub fn shards(&self) -> u16 {
         self.running.config.shards
     }
 
-    /// The groups that this node leads, as far as it knows, the catalog's among them.
+    /// The groups that this node believes it leads, possibly including the catalog.
     pub fn led_groups(&self) -> Vec<ShardId> {
         let groups = self.running.peers.groups();
         let led = groups.into_iter().filter(|group| group.role().leading);
         led.map(|group| group.shard).collect()
     }
 
-    /// How far the group's log had come when this was asked: everything that was acknowledged before lies at or before
-    /// it. `None`: this node does not lead the group.
+    /// A log position that covers every write acknowledged before this call. `None` if this node does not lead the
+    /// group.
     pub async fn committed_position(&self, shard: ShardId) -> Option<RaftPosition> {
         let group = self.group(shard)?;
         let arbiter = self.running.arbiter_handles.first()?;
@@ -50,11 +50,12 @@ impl BackupSource {
         run_on(arbiter, task).await.ok().flatten()
     }
 
-    /// Committed entries behind `after`, which nobody will ask for again; consecutive, up to about `bytes_max` bytes and at least one if there is any.
-    /// The first is not the next one if the log no longer reaches that far back.
+    /// Returns consecutive committed entries after `after`: about `bytes_max` bytes, and at least one if there is any.
+    /// The call also releases the entries up to `after`. If the log has been purged past `after`, the result starts at
+    /// a later index.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes; `NotConnected`: this node has no replica of the group.
+    /// Fails on a disk error or corrupt data, or with `NotConnected` if this node has no replica of the group.
     pub fn entries(&self, shard: ShardId, after: u64, bytes_max: usize) -> io::Result<Vec<PlainLogEntry>> {
         let group = self.group(shard).ok_or_else(no_replica)?;
         group.record_log_reader(after);
@@ -65,10 +66,10 @@ impl BackupSource {
         }
     }
 
-    /// A view of everything that is applied here. Costs memory and disk for as long as it is kept.
+    /// A snapshot of everything applied on this node. It holds memory and disk space until it is dropped.
     ///
     /// # Errors
-    /// As [`Self::entries`]; `NotFound` for a group to which nothing has happened yet.
+    /// Same as [`Self::entries`]; `NotFound` if the group has not applied any entries yet.
     pub fn full_backup(&self, shard: ShardId) -> io::Result<FullBackup> {
         let group = self.group(shard).ok_or_else(no_replica)?;
         FullBackup::of(&group.shared, *self.running.level.borrow())
@@ -77,7 +78,7 @@ impl BackupSource {
     /// The erasures in this node's replica of the catalog. Blocks.
     ///
     /// # Errors
-    /// As [`Self::entries`].
+    /// Same as [`Self::entries`].
     pub fn erasures(&self) -> io::Result<Vec<ErasedDevice>> {
         let group = self.group(ShardId::CATALOG).ok_or_else(no_replica)?;
         erasures::read(&group.shared)

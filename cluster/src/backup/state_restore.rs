@@ -1,4 +1,5 @@
-//! Makes a state store anew out of bases and log entries, group by group. Blocks: to be called from threads of its own.
+//! Rebuilds a state store from full backups and log entries, one Raft group at a time. All calls block, so use
+//! dedicated threads.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,12 +26,13 @@ use crate::storage::keys::{self, KeySpace};
 use crate::storage::rocks::{BlockCache, RocksState, StateOptions};
 use crate::storage::{StateBatch, StateOp, StateStore};
 
-/// Bytes of RocksDB's block cache: replaying reads a device's row once, and then holds it.
+/// Size of RocksDB's block cache. It can be small because replay reads each device's row once and then keeps the device
+/// in memory.
 const CACHE_BYTES: usize = 64 << 20;
-/// All rows of a restored store are of this generation.
+/// The generation of all rows in a restored store.
 pub(super) const GENERATION: u32 = 1;
 
-/// A state store that is being filled.
+/// A state store that is being restored.
 pub struct StateRestore {
     pub(super) dir: PathBuf,
     pub(super) store: Arc<dyn StateStore>,
@@ -38,10 +40,10 @@ pub struct StateRestore {
 }
 
 impl StateRestore {
-    /// Begins an empty store in `dir`, which is created.
+    /// Creates `dir` and an empty store in it.
     ///
     /// # Errors
-    /// The disk failed, or the directory holds something.
+    /// Fails on a disk error, or if the directory is not empty.
     pub fn create(dir: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
         if dir.read_dir()?.next().is_some() {
@@ -56,14 +58,14 @@ impl StateRestore {
         })
     }
 
-    /// Begins a group. Several may be filled at the same time.
+    /// Starts the restore of a Raft group. Several groups may be restored concurrently.
     ///
     /// # Errors
-    /// It was written by a later version.
+    /// Fails if the backup was written by a later version.
     pub fn group(&self, header: FullBackupHeader) -> io::Result<GroupRowWriter> {
         if header.level > Level::MAX_SUPPORTED {
             let reason = format!(
-                "the backup was written by a later version (feature level {}, this program knows {})",
+                "the backup was written by a later version (feature level {}, this binary supports {})",
                 header.level,
                 Level::MAX_SUPPORTED
             );
@@ -77,7 +79,7 @@ impl StateRestore {
     }
 }
 
-/// A group whose rows are written.
+/// Writes the rows of a Raft group's full backup.
 pub struct GroupRowWriter {
     store: Arc<dyn StateStore>,
     background: Arc<BackgroundWorker>,
@@ -86,7 +88,7 @@ pub struct GroupRowWriter {
 
 impl GroupRowWriter {
     /// # Errors
-    /// The disk is full or failed.
+    /// Fails if the disk is full or has an error.
     pub fn write(&self, rows: Vec<BackupRow>) -> io::Result<()> {
         let prefix = self.space().all().from;
         let put = |(key, value): BackupRow| StateOp::Put {
@@ -97,10 +99,10 @@ impl GroupRowWriter {
         self.store.write(StateBatch { ops })
     }
 
-    /// All rows are there: from here on the log is replayed.
+    /// Finishes writing rows and starts the log replay.
     ///
     /// # Errors
-    /// The disk failed, or the rows are none of such a group.
+    /// Fails on a disk error, or if the rows are not valid for this kind of group.
     pub fn complete(self) -> io::Result<GroupReplay> {
         let shard = self.header.shard;
         let meta = GroupMeta {
@@ -140,19 +142,19 @@ impl GroupRowWriter {
     }
 }
 
-/// What became of an entry.
+/// The result of replaying a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplayOutcome {
     Applied,
-    /// It is in the rows already.
+    /// The rows already include the entry.
     AlreadyApplied,
-    /// Entries before it are missing; nothing was done.
+    /// Earlier entries are missing; nothing was applied.
     Gap,
-    /// It is from after the wanted moment, at least in part: nothing behind it may be applied.
+    /// The entry is at least partly after the restore point. No further entries may be applied.
     PastRestorePoint,
 }
 
-/// A group whose log is replayed.
+/// A Raft group whose log is being replayed.
 pub struct GroupReplay {
     pub(super) shared: Arc<GroupShared>,
     pub(super) machine: GroupMachine,
@@ -164,15 +166,15 @@ impl GroupReplay {
         self.shared.shard
     }
 
-    /// The last entry that was applied.
+    /// The last applied entry.
     pub fn position(&self) -> RaftPosition {
         self.at
     }
 
-    /// Applies an entry, or what of it happened up to `until`.
+    /// Applies an entry, or the part of it up to `until`.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn apply(&mut self, entry: &PlainLogEntry, until: Option<Timestamp>) -> io::Result<ReplayOutcome> {
         if entry.index <= self.at.index {
             return Ok(ReplayOutcome::AlreadyApplied);
@@ -196,7 +198,7 @@ impl GroupReplay {
         })
     }
 
-    /// What of a payload happened up to `until`.
+    /// The part of a payload that is not later than `until`.
     fn payload_until(&self, payload: &Bytes, until: Timestamp) -> Option<Bytes> {
         if payload.first() != Some(&PAYLOAD_APP) {
             return Some(payload.clone());
@@ -217,39 +219,39 @@ impl GroupReplay {
         self.machine.replay(self.at, payload)
     }
 
-    /// Devices that were not met since the last call leave memory. To be called now and then.
+    /// Evicts the devices that were not used since the last call. Call it periodically.
     ///
     /// # Errors
-    /// The disk is full or failed.
+    /// Fails if the disk is full or has an error.
     pub fn evict_idle(&self) -> io::Result<()> {
         self.shared.write_back()?;
         self.shared.evict_unused();
         Ok(())
     }
 
-    /// The device as it was after what has been applied.
+    /// The device's state after the entries applied so far.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn device(&self, key: &DeviceKey) -> io::Result<DeviceState> {
         let (space, view) = self.shared.pinned()?;
         rows::load(&*view, space, key)
     }
 
-    /// The id of the tenant with this name. Only for the catalog's group.
+    /// The id of the tenant with this name. Valid only for the catalog group.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn tenant_named(&self, name: &str) -> io::Result<Option<TenantId>> {
         self.shared.write_back()?;
         let grants = crate::catalog::restore::Grants::read(&*self.shared.store)?;
         Ok(grants.tenants.by_name(name).map(|tenant| tenant.id))
     }
 
-    /// The ids of the tenant's devices that match `filter`, after what has been applied.
+    /// The ids of the tenant's devices that match `filter` after the entries applied so far.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn matching(&self, tenant: TenantId, filter: &Expr) -> io::Result<Vec<DeviceId>> {
         let mut query = DeviceQuery {
             tenant,
@@ -268,31 +270,32 @@ impl GroupReplay {
         }
     }
 
-    /// The digest of everything applied; equal to [`super::FullBackup::digest`] at the same position.
+    /// The digest of the applied state; equal to [`super::FullBackup::digest`] at the same position.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn digest(&self) -> io::Result<String> {
         let (space, view) = self.shared.pinned()?;
         let digest_format = self
             .shared
             .canonical_scan()
-            .ok_or_else(|| io::Error::other("the group has ended"))?;
+            .ok_or_else(|| io::Error::other("the Raft group has stopped"))?;
         hash_rows(&*view, space, digest_format)
     }
 
-    /// Makes of the group what a new cluster begins with: without the erased devices, marked for renumbering, and
-    /// paused. The result depends on no clock, so every machine that restores the same point gets the same rows.
+    /// Turns the group into the initial state of a new cluster: erased devices are removed, shards are marked for
+    /// renumbering, and the cluster is paused. The result depends on no clock, so every machine that restores the same
+    /// point gets the same rows.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn finish(mut self, erased: &[(DeviceKey, Timestamp)], restored_to: Timestamp) -> io::Result<RestoredGroup> {
         finalize::start_new_term(&mut self)?;
         let all_erased = erased;
         let erased = finalize::erase(&mut self, erased)?;
         self.shared.write_back()?;
         let (shared, at) = (self.shared.clone(), self.at);
-        // It would write the rows that it remembers over the new ones.
+        // Otherwise the state machine would overwrite the new rows with its cached ones.
         drop(self.machine);
         crate::shard::fence::clear(&shared)?;
         let devices = match shared.shard == ShardId::CATALOG {

@@ -1,4 +1,4 @@
-//! What a group that is restored has in common with the former one, and what it has not.
+//! Tests of what a restored Raft group keeps from the original one, and what changes.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::storage::memory::MemoryState;
 use crate::testing::fleet::{device, payload, TestFleet};
 use crate::testing::{stored, SHARD};
 
-/// A group that lives, and its log.
+/// A running Raft group and its log.
 struct LiveGroup {
     shared: Arc<GroupShared>,
     machine: GroupMachine,
@@ -97,12 +97,13 @@ fn restore(full_backup: &mut FullBackup) -> (tempfile::TempDir, StateRestore, Gr
 
 const FIRST_START: Timestamp = Timestamp(1_800_000_000_000);
 
-/// Opens a restored shard and applies what its first leader proposes. `settles`: this replica writes after each entry.
+/// Opens a restored shard and applies the proposals of its first leader. With `flushes`, the replica flushes after each
+/// entry.
 fn start(shared: &Arc<GroupShared>, now: Timestamp, flushes: bool) -> GroupMachine {
     let mut machine = GroupMachine::new(shared.clone(), Box::new(ShardApply::new(shared).unwrap()));
     let mut renumber = vec![PAYLOAD_RENUMBER];
     codec::encode_into(&mut renumber, &now);
-    // More entries than needed: a new leader repeats them.
+    // More entries than needed, because a new leader repeats them.
     for _ in 0..4 {
         let index = shared.meta().applied_index() + 1;
         let at = RaftPosition { term: 1 << 21, index };
@@ -174,7 +175,7 @@ fn restore_can_stop_within_an_entry() {
         group.apply(&live.log[2], Some(until)).unwrap(),
         ReplayOutcome::PastRestorePoint
     );
-    assert_eq!(group.position().index, 2, "none of it");
+    assert_eq!(group.position().index, 2, "no part of the entry is applied");
 }
 
 #[test]
@@ -195,7 +196,7 @@ fn restored_device_reuses_no_sequence_numbers() {
         after.telemetry.last_seq,
         after_restore(before.telemetry.last_seq, FIRST_START)
     );
-    assert_eq!(after.telemetry.first_seq, 1, "what there was is kept");
+    assert_eq!(after.telemetry.first_seq, 1, "existing telemetry is retained");
     assert_eq!(after.version, after_restore(before.version, FIRST_START));
     let desired = |state: &actors::device::DeviceState| state.twin.section(TwinSection::Desired).clone();
     assert_eq!(
@@ -205,7 +206,7 @@ fn restored_device_reuses_no_sequence_numbers() {
     assert_eq!(desired(&after).json, desired(&before).json);
 }
 
-/// A consumer goes on in a restored feed; nobody finds an erased device there, and no number names two records.
+/// A consumer can continue in a restored feed, the feed contains no erased device, and no offset is reused.
 #[test]
 fn restored_feed_continues_without_erased_devices() {
     let mut live = LiveGroup::new();
@@ -229,7 +230,7 @@ fn restored_feed_continues_without_erased_devices() {
     assert_eq!((end.end, end.next), (6, 1_000_000 << 10));
     let tenant = TenantId(7);
     let new_feed = feeds.end(FeedId { tenant, ..feed }, 0, 0);
-    assert_eq!(new_feed.next, end.next, "the former cluster may have had this feed");
+    assert_eq!(new_feed.next, end.next, "the original cluster may have had this feed");
     assert_eq!(crate::feed::backlog::count(&shared, feed, 2..end.next).unwrap(), 4);
     let KeyRange { from, to } = shared.space().feed_records_from(feed, 0);
     let mut remaining = Vec::new();

@@ -1,9 +1,7 @@
-//! Who may ask what: the tokens of people and programs, and shared access policies ([`super::policy`]),
-//! alike on every node.
+//! API tokens and shared access policies ([`super::policy`]), replicated to every node.
 //!
-//! A document of its own beside the catalog, because it changes for other reasons and moves no
-//! epoch. Which role permits what is `node`'s: here a role and its scopes are words, and a word that
-//! a node does not know permits nothing there.
+//! Stored separately from the catalog, so changes do not increment its epoch. Roles and scopes are opaque strings here:
+//! `node` maps them to permissions, and an unknown one grants nothing.
 
 use std::collections::BTreeMap;
 
@@ -14,28 +12,28 @@ use sha2::{Digest, Sha256};
 
 use super::policy::{AccessPolicy, PolicyChange};
 
-/// Tokens that are kept at once; expired ones make room for new ones.
+/// Maximum number of stored tokens. Expired tokens are evicted when a limit is reached.
 pub const TOKENS_MAX: usize = 1_000;
-/// … of one tenant.
+/// Maximum number of tokens per tenant.
 pub const TOKENS_PER_TENANT_MAX: usize = 100;
-/// … of all tenants together: the rest is kept for the cluster's own.
+/// Maximum for all tenants combined. The remainder is reserved for cluster-wide tokens.
 pub const TENANT_TOKENS_TOTAL_MAX: usize = 900;
-/// What every token begins with, so that one is recognised in a log or a paste.
+/// Token prefix, which makes tokens recognisable in logs and pasted text.
 pub const PREFIX: &str = "hft";
-/// Bytes of chance in a token.
+/// Number of random bytes in a token.
 pub const SECRET_BYTES: usize = 32;
-/// Shortest and longest life of a token.
+/// Allowed token lifetime.
 pub const LIFETIME_MS: std::ops::RangeInclusive<u64> = 60_000..=366 * 24 * 3_600_000;
-/// Bytes of a token's id, as 12 hexadecimal digits.
+/// Length of a token id, which is written as 12 hexadecimal digits.
 pub const ID_BYTES: usize = 6;
-/// Bytes of a name, of a role, of a scope, and of who made a token.
+/// Maximum length of a token's name, role, creator and each scope.
 pub const FIELD_BYTES_MAX: usize = 64;
-/// Scopes of a token.
+/// Maximum number of scopes per token.
 pub const SCOPES_MAX: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessControl {
-    /// Raised by every change.
+    /// Incremented on every change.
     pub version: u64,
     /// By id.
     pub tokens: BTreeMap<String, ApiToken>,
@@ -45,24 +43,24 @@ pub struct AccessControl {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiToken {
-    /// SHA-256 of the secret part. It has 256 bits of chance, so no slow hash is needed.
+    /// SHA-256 of the secret. The secret has 256 bits of entropy, so no slow hash is needed.
     pub hash: [u8; 32],
-    /// What people call it.
+    /// Display name.
     pub name: String,
-    /// The only tenant it is good for; `None`: the cluster's own, for each tenant it names.
+    /// The tenant that the token is restricted to. `None` for a cluster-wide token, which is valid for any tenant.
     pub tenant: Option<TenantId>,
     pub role: String,
-    /// The permissions that it is narrowed to; none: all of its role.
+    /// Restricts the token to these permissions. Empty means all permissions of its role.
     pub scopes: Vec<String>,
     pub created: Timestamp,
-    /// Id of the token that made it, or `config` for the one of the configuration.
+    /// Id of the creating token, or `config` for the token from the configuration.
     pub created_by: String,
     pub expires: Timestamp,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessChange {
-    /// Repeated with the same id and secret, it changes nothing.
+    /// Idempotent for the same id and secret.
     AddToken {
         id: String,
         token: ApiToken,
@@ -70,7 +68,7 @@ pub enum AccessChange {
     RevokeToken {
         id: String,
     },
-    /// As `AddToken`, and refused unless it is the first token that ever was.
+    /// Like `AddToken`, but only accepted for the cluster's first token.
     AddFirst {
         id: String,
         token: ApiToken,
@@ -79,7 +77,7 @@ pub enum AccessChange {
 }
 
 impl AccessControl {
-    /// `false` when the change was refused. One that changes nothing is not.
+    /// Returns `false` if the change was rejected. A no-op counts as accepted.
     pub(super) fn apply(&mut self, change: AccessChange) -> bool {
         match change {
             AccessChange::AddToken { id, token } => self.add(id, token),
@@ -103,7 +101,7 @@ impl AccessControl {
             return false;
         }
         if !self.has_capacity_for(token.tenant, Timestamp(0)) {
-            // Refused, it must not have changed anything.
+            // Check before evicting: a rejected change must not modify the state.
             if !self.has_capacity_for(token.tenant, token.created) {
                 return false;
             }
@@ -114,7 +112,7 @@ impl AccessControl {
         true
     }
 
-    /// No tenant takes the others' room, nor the cluster's. Tokens that had expired at `at` take none.
+    /// Checks the per-tenant and cluster-wide limits, ignoring tokens that had expired by `at`.
     fn has_capacity_for(&self, tenant: Option<TenantId>, at: Timestamp) -> bool {
         let valid = || self.tokens.values().filter(|known| known.expires > at);
         let count = |of: &dyn Fn(Option<TenantId>) -> bool| valid().filter(|known| of(known.tenant)).count();
@@ -126,9 +124,9 @@ impl AccessControl {
 }
 
 impl ApiToken {
-    /// Whether the secret is this token's. Says nothing of whether it has expired.
+    /// Checks the secret, but not the expiry.
     pub fn matches_secret(&self, secret: &str) -> bool {
-        // Both are hashes: comparing them byte by byte tells nobody anything.
+        // Both sides are hashes, so the comparison need not be constant-time.
         self.hash == hash(secret)
     }
 
@@ -139,7 +137,7 @@ impl ApiToken {
     }
 }
 
-/// `hft-ID-SECRET`, id and secret in hexadecimal.
+/// Formats a token as `hft-ID-SECRET`, with id and secret in hexadecimal.
 pub fn compose(id: &str, secret: &str) -> String {
     format!("{PREFIX}-{id}-{secret}")
 }
@@ -148,7 +146,7 @@ pub fn hash(secret: &str) -> [u8; 32] {
     Sha256::digest(secret.as_bytes()).into()
 }
 
-/// Id and secret; `None` for text that is no token.
+/// Splits a token into id and secret. Returns `None` if it is malformed.
 pub fn parse(text: &str) -> Option<(&str, &str)> {
     let (prefix, rest) = text.split_once('-')?;
     let (id, secret) = rest.split_once('-')?;
@@ -235,7 +233,7 @@ mod tests {
         assert_eq!((access.version, access.tokens.len()), (2, 0));
     }
 
-    /// Replicas must agree on who is known, whether they saw the refusal or only what came of it.
+    /// Replicas must have the same tokens whether they applied the rejected command or installed a snapshot.
     #[test]
     fn rejected_add_evicts_no_tokens() {
         let of_tenant = |number: u64, created: u64| {
@@ -261,8 +259,7 @@ mod tests {
         assert_eq!(access.tokens.len(), 1);
     }
 
-    /// Once in the life of a cluster, however many nodes want to make it; also not when all tokens
-    /// are gone.
+    /// Holds even if several nodes race to create it, or all tokens have been revoked.
     #[test]
     fn first_token_is_created_once() {
         let first = |number: u64| AccessChange::AddFirst {
@@ -272,14 +269,14 @@ mod tests {
         let mut access = AccessControl::default();
         assert!(access.apply(first(1)));
         assert!(!access.apply(first(2)) && access.tokens.len() == 1);
-        assert!(access.apply(first(1)), "asked again, because the answer was lost");
+        assert!(access.apply(first(1)), "a retry after a lost response succeeds");
         assert!(access.apply(AccessChange::RevokeToken {
             id: "000000000001".into()
         }));
         assert!(!access.apply(first(1)) && !access.apply(first(3)) && access.tokens.is_empty());
         let mut access = AccessControl::default();
         assert!(access.apply(add(7, 0)));
-        assert!(!access.apply(first(1)), "there was one that somebody made");
+        assert!(!access.apply(first(1)), "a token already exists");
     }
 
     #[test]
@@ -315,7 +312,7 @@ mod tests {
         assert!(add(Some(1), 10), "all have expired");
     }
 
-    /// Whatever a peer may send, a token stays small.
+    /// A peer must not be able to store an oversized token.
     #[test]
     fn oversized_token_fields_are_rejected() {
         let long = || "x".repeat(FIELD_BYTES_MAX + 1);

@@ -1,5 +1,5 @@
-//! What the audit log says of changes of the catalog's group: who asked, and what the thing that
-//! changed was before and is after. Never a secret: tokens are hashes already, keys become digests.
+//! Builds audit records for changes to the catalog group: the requester and the object's state before and after.
+//! Records contain no secrets: tokens are already hashed, and keys are replaced by digests.
 
 use std::io;
 
@@ -17,9 +17,9 @@ use super::{
 use crate::audit::{AuditChainKind, AuditContext, AuditEvent, AuditRecord, AuditRecordKind, CLUSTER};
 use crate::raft::machine::RowWriter;
 
-/// What a command changes.
+/// The object that a command modifies.
 enum AuditSubject {
-    /// The map of replicas, and who takes part.
+    /// Replica placement and membership.
     Placement,
     Node(NodeId),
     /// A node that may have no id yet.
@@ -27,7 +27,7 @@ enum AuditSubject {
     JoinToken(String),
     Enrollment(TenantId, String),
     Tenant(String),
-    /// A token, and whose it is.
+    /// A token and its tenant.
     ApiToken(String, TenantId),
     Policy(TenantId, String),
     Image(TenantId, ImageId),
@@ -86,7 +86,7 @@ impl AuditSubject {
         }
     }
 
-    /// Whose chain tells of it.
+    /// The tenant whose audit chain receives the record.
     fn tenant(&self) -> TenantId {
         match self {
             Self::ApiToken(_, tenant) => *tenant,
@@ -119,7 +119,7 @@ impl AuditSubject {
         }
     }
 
-    /// As it is now; null where there is none.
+    /// The object's current state, or null if it does not exist.
     fn to_json(&self, state: &CatalogApply) -> Value {
         let (catalog, access, tenants, images) = (&state.catalog, &state.access, &state.tenants, &state.images);
         match self {
@@ -188,10 +188,10 @@ fn enrollment_json(group: &EnrollmentGroup) -> Value {
 }
 
 impl CatalogApply {
-    /// As [`Self::change`], with a record of what changed, if something did.
+    /// Like [`Self::change`], but appends an audit record if the object changed.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub(super) fn change_audited(
         &mut self,
         request: AuditContext,
@@ -212,8 +212,10 @@ impl CatalogApply {
         Ok(accepted)
     }
 
+    /// Appends `notes` to the audit log.
+    ///
     /// # Errors
-    /// As [`Self::change_audited`].
+    /// See [`Self::change_audited`].
     pub(super) fn append_notes(
         &mut self,
         at: Timestamp,

@@ -1,4 +1,4 @@
-//! What may change the catalog, and what each change does. Pure and the same on every replica.
+//! Catalog commands and their effects. Applying a command is pure and deterministic, so all replicas agree.
 
 use std::collections::BTreeSet;
 
@@ -17,17 +17,17 @@ use super::{
 use crate::audit::{AuditContext, AuditEvent};
 use crate::raft::machine::RaftPosition;
 
-/// Nodes a cluster may have at once.
+/// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 256;
-/// Nodes a cluster may ever have had: their records stay.
+/// Maximum number of nodes over a cluster's lifetime. Records of removed nodes are retained.
 const NODES_EVER_MAX: usize = 10_000;
-/// Node ids go up to here.
+/// Largest valid node id.
 pub const NODE_ID_MAX: NodeId = u32::MAX as NodeId;
 
-/// A change of the catalog.
+/// A replicated change to the catalog.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum CatalogCommand {
-    /// Once, by whoever leads the catalog first; later ones change nothing.
+    /// Sets the initial placement. Proposed by the first catalog leader; later ones are no-ops.
     InitPlacement {
         replication: u8,
         replication_wanted: u8,
@@ -35,7 +35,7 @@ pub enum CatalogCommand {
         group: Vec<NodeId>,
         shards: Vec<Vec<NodeId>>,
     },
-    /// A node has started. Refused when its id is bound to another uuid, or was never given.
+    /// Registers a started node. Rejected if its id is unassigned or bound to another uuid.
     Register {
         node: NodeId,
         record: NodeRecord,
@@ -44,15 +44,15 @@ pub enum CatalogCommand {
         node: NodeId,
         draining: bool,
     },
-    /// A new node asks for an id. Repeated with the same uuid, it gets the same.
+    /// Assigns an id to a joining node. Idempotent for the same uuid.
     Admit {
-        /// The only one it may get; `None`: any.
+        /// The requested id. `None` accepts any.
         wanted: Option<NodeId>,
         record: NodeRecord,
-        /// Nodes that do not run, whose addresses it may have: it comes in the place of one.
+        /// Stopped nodes whose addresses the new node may reuse as their replacement.
         vacant: BTreeSet<NodeId>,
     },
-    /// Where replicas shall be. Refused unless decided on this very epoch.
+    /// Sets the target placement. Rejected unless `epoch` is the current epoch.
     SetTargets {
         epoch: u64,
         at: Timestamp,
@@ -60,10 +60,10 @@ pub enum CatalogCommand {
         replication_wanted: u8,
         shards: Vec<Vec<NodeId>>,
         group: Vec<NodeId>,
-        /// Which node shall leave with that, and whether it is dead.
+        /// The node that this placement removes, and whether it is dead.
         leaving: Option<(NodeId, bool)>,
     },
-    /// What a group's leader said of its committed membership. An older one changes nothing.
+    /// Records the committed membership reported by a group's leader. Stale reports are rejected.
     RecordMembership {
         shard: ShardId,
         at: RaftPosition,
@@ -71,7 +71,7 @@ pub enum CatalogCommand {
         /// Voters and learners.
         members: BTreeSet<NodeId>,
     },
-    /// A leaving node holds nothing any more.
+    /// Marks a leaving node as removed once it holds no replicas.
     MarkRemoved {
         node: NodeId,
     },
@@ -82,8 +82,7 @@ pub enum CatalogCommand {
     RevokeToken {
         id: String,
     },
-    /// Refused when there are too many, or when the group's version is not `if_version` (0: there is
-    /// none).
+    /// Rejected if the group limit is reached or the group's version differs from `if_version` (0: must not exist).
     PutEnrollment {
         tenant: TenantId,
         id: String,
@@ -94,41 +93,40 @@ pub enum CatalogCommand {
         tenant: TenantId,
         id: String,
     },
-    /// Of another document of this group; it raises no epoch.
+    /// Changes tokens or policies. Does not increment the epoch.
     Access(AccessChange),
-    /// Likewise.
+    /// Changes tenants. Does not increment the epoch.
     Tenants(TenantChange),
-    /// Another change, of which the audit log shall say who asked for it.
+    /// Wraps a command with its requester, for the audit log.
     Audited {
         asked: Box<AuditContext>,
         #[serde(deserialize_with = "unnested")]
         command: Box<CatalogCommand>,
     },
-    /// For the audit log alone.
+    /// Only appends records to the audit log.
     AuditNotes {
         at: Timestamp,
         keep: AuditRetention,
         notes: Vec<AuditEvent>,
     },
-    /// New keys are wrapped by this root key from now on. Of a third document of this group.
+    /// Selects the root key that wraps new keys.
     UseRoot(RootId),
-    /// From now on this level is used; refused while somebody does not speak it. Of a fourth document of this group.
+    /// Raises the feature level. Rejected while any node does not support it.
     RaiseLevel(Level),
-    /// Of jobs and standing configurations, another document of this group. From
-    /// [`Level::JOBS`] on.
+    /// Changes jobs or configurations. Requires [`Level::JOBS`].
     Jobs(Box<JobChange>),
-    /// Of a fifth document of this group.
+    /// Adds or removes a firmware image.
     Images(ImageChange),
-    /// Of a sixth, from [`Level::FEEDS`] on.
+    /// Changes a definition. Requires [`Level::FEEDS`].
     Definitions(Box<DefinitionChange>),
-    /// Replaces the progress of group rules. From [`Level::GROUP_WINDOWS`] on.
+    /// Replaces the progress of group rules. Requires [`Level::GROUP_WINDOWS`].
     GroupWindows(super::group_windows::GroupWindows),
-    /// From [`Level::ERASURES`] on.
+    /// Requires [`Level::ERASURES`].
     Erasures(super::ErasureChange),
 }
 
 impl Catalog {
-    /// `false` when the command was refused. One that changes nothing is not.
+    /// Returns `false` if the command was rejected. A no-op counts as accepted.
     pub(super) fn apply(&mut self, command: CatalogCommand) -> bool {
         let before = self.clone();
         let accepted = self.change(command);
@@ -217,7 +215,7 @@ impl Catalog {
                 if_version,
             } => self.put_enrollment((tenant, id), *group, if_version),
             CatalogCommand::DropEnrollment { tenant, id } => self.enrollments.remove(&(tenant, id)).is_some(),
-            // `CatalogApply` gives them to where they belong.
+            // `CatalogApply` dispatches these to their own state.
             CatalogCommand::Access(_)
             | CatalogCommand::Tenants(_)
             | CatalogCommand::UseRoot(_)
@@ -255,7 +253,7 @@ impl Catalog {
         }
         let stage = match known.stage {
             NodeStage::Joining => NodeStage::Member,
-            // It lives after all; its replicas go all the same.
+            // The node was declared dead but is alive. Its removal continues.
             NodeStage::Lost => NodeStage::Leaving,
             stage => stage,
         };
@@ -274,7 +272,7 @@ impl Catalog {
         if let Some((id, known)) = known {
             return requested_id.is_none_or(|requested_id| requested_id == *id) && known.stage != NodeStage::Removed;
         }
-        // One that was given an id and never came leaves its addresses to the next.
+        // The addresses of a node that was admitted but never registered can be reused.
         let taken =
             |known: &NodeRecord| known.peer == record.peer || known.mqtt == record.mqtt || known.http == record.http;
         let conflicts = self.present().filter(|(_, known)| taken(known));
@@ -320,7 +318,7 @@ impl Catalog {
         }
     }
 
-    /// How much there is to move from now on; what is under way counts on.
+    /// Updates the number of replicas to move, preserving the progress of a running rebalance.
     fn update_rebalance_progress(&mut self, at: Timestamp) {
         let missing = self.replicas_missing();
         let moving = self.moving.unwrap_or(ReplicaMove { since: at, replicas: 0 });
@@ -349,7 +347,7 @@ impl Catalog {
             return false;
         }
         placement.noted = at;
-        // In the order of the target, so that the preferred leader stays first.
+        // Keep the target's order so that the preferred leader stays first.
         let mut ordered: Vec<NodeId> = placement
             .target
             .iter()

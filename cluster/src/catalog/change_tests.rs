@@ -1,4 +1,4 @@
-//! Ids are given once, holders are never forgotten too early, decisions on old epochs are refused.
+//! Tests for catalog commands: node id assignment, replica holder tracking and epoch checks.
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn record(uuid: u128, port: u16) -> NodeRecord {
     }
 }
 
-/// Three founders, two shards.
+/// A catalog with three initial nodes and two shards.
 fn initial_catalog() -> Catalog {
     let mut catalog = Catalog::default();
     let nodes = (1..=3)
@@ -65,13 +65,13 @@ fn admit_with_vacant(uuid: u128, port: u16, requested_id: Option<NodeId>, vacant
     }
 }
 
-/// A damaged node's host may run its replacement before the cluster lets go of the old one.
+/// A replacement may start on a failed node's host before the old node is removed.
 #[test]
 fn new_node_may_reuse_address_of_stopped_node() {
     let mut catalog = initial_catalog();
     assert!(
         !catalog.apply(admit_with_vacant(77, 200, None, &[1, 3])),
-        "2 runs there"
+        "node 2 is running at that address"
     );
     assert!(catalog.apply(admit_with_vacant(77, 200, None, &[2])));
     assert_eq!(
@@ -86,30 +86,33 @@ fn node_id_is_bound_to_one_data_directory() {
     assert!(catalog.apply(admit(77, 400, None)));
     assert_eq!((catalog.stage(4), catalog.next_node), (Some(NodeStage::Joining), 5));
     let epoch = catalog.epoch;
-    assert!(catalog.apply(admit(77, 400, None)), "it asks again");
+    assert!(catalog.apply(admit(77, 400, None)), "a retry is accepted");
     assert!(catalog.apply(admit(77, 400, Some(4))));
-    assert_eq!(catalog.epoch, epoch, "which changes nothing");
+    assert_eq!(catalog.epoch, epoch, "a retry is a no-op");
     assert!(!catalog.apply(admit(77, 400, Some(9))), "it is node 4");
-    assert!(!catalog.apply(admit(78, 500, Some(3))), "3 is somebody's");
+    assert!(!catalog.apply(admit(78, 500, Some(3))), "id 3 is taken");
     assert!(!catalog.apply(admit(79, 100, None)), "node 1 listens there");
-    assert!(catalog.apply(admit(80, 400, None)), "node 4 never came");
+    assert!(catalog.apply(admit(80, 400, None)), "node 4 never registered");
     assert_eq!(
         (catalog.stage(4), catalog.stage(5)),
         (Some(NodeStage::Removed), Some(NodeStage::Joining))
     );
-    assert!(!catalog.apply(admit(77, 600, None)), "4 is over for good");
+    assert!(!catalog.apply(admit(77, 600, None)), "node 4 is permanently removed");
 }
 
-/// Founders may have any ids there are.
+/// Initial nodes may have any valid id.
 #[test]
 fn ids_continue_after_highest_assigned() {
     let mut catalog = initial_catalog();
     assert!(catalog.apply(admit(77, 400, Some(70_000))));
     assert!(catalog.apply(admit(78, 500, None)));
     assert_eq!(catalog.stage(70_001), Some(NodeStage::Joining));
-    assert!(!catalog.apply(admit(79, 600, Some(NODE_ID_MAX + 1))), "it is no id");
+    assert!(
+        !catalog.apply(admit(79, 600, Some(NODE_ID_MAX + 1))),
+        "the id is out of range"
+    );
     assert!(catalog.apply(admit(80, 700, Some(NODE_ID_MAX))));
-    assert!(!catalog.apply(admit(81, 800, None)), "there is none after it");
+    assert!(!catalog.apply(admit(81, 800, None)), "ids are exhausted");
 }
 
 #[test]
@@ -127,7 +130,7 @@ fn register_requires_admitted_uuid() {
         node: 9,
         record: record(9, 900),
     };
-    assert!(!catalog.apply(unknown_node), "no id was given");
+    assert!(!catalog.apply(unknown_node), "the id was never assigned");
 }
 
 #[test]
@@ -141,7 +144,7 @@ fn target_from_stale_epoch_is_rejected() {
     assert!(!catalog.apply(stale));
 }
 
-/// Whoever may have a replica is a holder until the group's own membership says otherwise.
+/// A node that may have a replica remains a holder until the group's membership excludes it.
 #[test]
 fn holder_remains_until_membership_excludes_it() {
     let mut catalog = initial_catalog();
@@ -152,8 +155,8 @@ fn holder_remains_until_membership_excludes_it() {
     catalog.apply(membership_report(0, 5, &[1, 2, 4], &[1, 2, 4]));
     assert_eq!(catalog.shards[0].voters, [1, 2, 4]);
     assert_eq!(catalog.shards[0].holders, BTreeSet::from([1, 2, 4]));
-    assert_eq!(catalog.moving, None, "all is where it shall be");
-    // Aimed elsewhere in the middle: who votes now is kept.
+    assert_eq!(catalog.moving, None, "the rebalance is complete");
+    // The target changes during a move: current voters remain holders.
     let change = set_targets(&catalog, vec![vec![5, 6, 7], vec![1, 2, 3]], None);
     catalog.apply(change);
     catalog.apply(membership_report(0, 6, &[1, 4, 5], &[1, 4, 5, 6]));
@@ -164,7 +167,7 @@ fn holder_remains_until_membership_excludes_it() {
         .is_superset(&BTreeSet::from([1, 2, 3, 4, 5, 6])));
     assert!(
         !catalog.apply(membership_report(0, 5, &[1, 2, 4], &[1, 2, 4])),
-        "older news"
+        "stale report"
     );
 }
 
@@ -178,7 +181,7 @@ fn node_is_removed_only_when_unreferenced() {
     });
     assert!(
         !catalog.apply(CatalogCommand::MarkRemoved { node: 3 }),
-        "it is not even leaving"
+        "the node is not leaving"
     );
     let change = set_targets(&catalog, vec![vec![1, 2, 4]; 2], Some((3, false)));
     catalog.apply(change);
@@ -204,7 +207,7 @@ fn node_is_removed_only_when_unreferenced() {
         node: 3,
         record: record(3, 300),
     };
-    assert!(!catalog.apply(register), "it does not come back");
+    assert!(!catalog.apply(register), "a removed node cannot register");
 }
 
 #[test]
@@ -228,13 +231,13 @@ fn join_tokens_are_limited_and_expire() {
     assert!(!catalog.apply(CatalogCommand::RevokeToken { id: "999".into() }));
 }
 
-/// Whoever cannot read what would be written holds the level down, unless it is gone or never came.
+/// The oldest version limits the feature level. Lost and never-started nodes are ignored.
 #[test]
 fn feature_level_is_minimum_of_active_nodes() {
     let mut catalog = initial_catalog();
     let new = Level::MAX_SUPPORTED.tag_version("1.0");
     let set_version = |catalog: &mut Catalog, node: NodeId, version: &str| {
-        catalog.nodes.get_mut(&node).expect("is known").version = version.to_owned();
+        catalog.nodes.get_mut(&node).expect("node exists").version = version.to_owned();
     };
     set_version(&mut catalog, 1, &new);
     set_version(&mut catalog, 2, &new);
@@ -244,7 +247,7 @@ fn feature_level_is_minimum_of_active_nodes() {
         "node 3 runs a version without a level"
     );
     let mut gone = catalog.clone();
-    gone.nodes.get_mut(&3).expect("is known").stage = NodeStage::Lost;
+    gone.nodes.get_mut(&3).expect("node exists").stage = NodeStage::Lost;
     assert_eq!(gone.common_level(), Level::MAX_SUPPORTED);
     set_version(&mut catalog, 3, "");
     assert_eq!(catalog.common_level(), Level::MAX_SUPPORTED, "node 3 has never started");
@@ -252,6 +255,6 @@ fn feature_level_is_minimum_of_active_nodes() {
     assert_eq!(
         catalog.common_level(),
         Level::MAX_SUPPORTED,
-        "what node 3 speaks besides is not known here"
+        "higher levels of node 3 are ignored"
     );
 }

@@ -1,7 +1,7 @@
-//! What people define for their tenant and nodes go by, as text with a name: routes, rules, and the tables of those.
+//! Named per-tenant definitions stored as text: routes, rules and lookup tables.
 //!
-//! A document of the catalog's group, which every node has; its entries lie in rows of their own. What a text says is
-//! judged by whoever takes it in and goes by it, not here.
+//! They are replicated to every node by the catalog group, one row each. The components that accept and use a
+//! definition validate its content; this module does not.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,19 +15,19 @@ use serde::{Deserialize, Serialize};
 use super::rows;
 use crate::raft::machine::{GroupShared, RowWriter};
 
-/// Nodes of level 1 skip a longer text when they apply it.
+/// Nodes at feature level 1 skip longer definitions when applying them.
 pub const LEVEL_1_BYTES_MAX: usize = 1 << 20;
 
-/// Order is the stored format: append only.
+/// The variant order is part of the storage format: append only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DefinitionKind {
-    /// Sends records of a feed somewhere.
+    /// Forwards feed records to a destination.
     Route,
-    /// What is watched for, and what happens then. From [`actors::level::Level::RULES`] on, like the next.
+    /// A condition and its actions. Requires [`actors::level::Level::RULES`], as does `Table`.
     Rule,
     /// Values that rules look up.
     Table,
-    /// The state of the last restore; see [`super::restore`]. From [`actors::level::Level::RESTORE_PAUSE`] on.
+    /// The state of the last restore; see [`super::restore`]. Requires [`actors::level::Level::RESTORE_PAUSE`].
     Restore,
 }
 
@@ -41,7 +41,7 @@ impl DefinitionKind {
         }
     }
 
-    /// How many a tenant may have.
+    /// Maximum number of definitions of this kind per tenant.
     pub fn count_max(self) -> usize {
         match self {
             Self::Route => 100,
@@ -51,7 +51,7 @@ impl DefinitionKind {
         }
     }
 
-    /// Bytes of one text.
+    /// Maximum size of one definition.
     pub fn bytes_max(self) -> usize {
         match self {
             Self::Route | Self::Rule => 16 << 10,
@@ -65,12 +65,12 @@ pub type DefinitionKey = (TenantId, DefinitionKind, String);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definition {
-    /// Counts the changes of all definitions, so that none of one name has a number that another one had.
+    /// Taken from a counter shared by all definitions, so a recreated definition never reuses a revision.
     pub revision: u64,
     /// JSON.
     pub text: String,
     pub changed: Timestamp,
-    /// Id of who changed it.
+    /// Id of the caller that last changed it.
     pub changed_by: String,
 }
 
@@ -79,10 +79,10 @@ pub enum DefinitionChange {
     Put {
         at: DefinitionKey,
         text: String,
-        /// Set where it is decided, as who changes it.
+        /// Set by the proposing node, as is `changed_by`.
         changed: Timestamp,
         changed_by: String,
-        /// Only in the place of this revision; 0: only if there is none.
+        /// Required current revision. 0 means that the definition must not exist.
         if_revision: Option<u64>,
     },
     Remove {
@@ -90,22 +90,22 @@ pub enum DefinitionChange {
     },
 }
 
-/// Why nothing is defined anew.
+/// The reason a definition change was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DefinitionRefusal {
-    #[error("the tenant has {0} of them already; remove some")]
+    #[error("the tenant has reached the limit of {0} definitions of this kind; remove some")]
     TooMany(usize),
-    #[error("it has more than {0} bytes")]
+    #[error("the definition is larger than {0} bytes")]
     TooLarge(usize),
-    #[error("the tenant has none of this name")]
+    #[error("the tenant has no definition with this name")]
     Missing,
-    #[error("it has changed meanwhile")]
+    #[error("the definition has changed since it was read")]
     Stale,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Definitions {
-    /// Raised by every change.
+    /// Incremented on every change.
     pub version: u64,
     by_key: BTreeMap<DefinitionKey, Arc<Definition>>,
 }
@@ -115,7 +115,7 @@ impl Definitions {
         self.by_key.get(at)
     }
 
-    /// Those of one tenant, in the order of their names.
+    /// A tenant's definitions of one kind, sorted by name.
     pub fn for_tenant(&self, tenant: TenantId, kind: DefinitionKind) -> impl Iterator<Item = (&str, &Arc<Definition>)> {
         let range = self.by_key.range((tenant, kind, String::new())..);
         range
@@ -123,15 +123,17 @@ impl Definitions {
             .map(|((_, _, name), definition)| (name.as_str(), definition))
     }
 
-    /// Those of all tenants.
+    /// All tenants' definitions of one kind.
     pub fn all(&self, kind: DefinitionKind) -> impl Iterator<Item = (&DefinitionKey, &Arc<Definition>)> {
         self.by_key
             .iter()
             .filter(move |((_, entry_kind, _), _)| *entry_kind == kind)
     }
 
+    /// Validates a change without applying it.
+    ///
     /// # Errors
-    /// The change is refused.
+    /// Returns the reason for the rejection.
     pub fn validate(&self, change: &DefinitionChange) -> Result<(), DefinitionRefusal> {
         let known = self.get(change.key());
         match change {
@@ -155,13 +157,13 @@ impl Definitions {
         }
     }
 
-    /// The definition that `change` would replace with the same content. Such a change is not written, so that the
-    /// revision stays. The leader asks this before it proposes; replicas apply every change as earlier versions did.
+    /// Returns the existing definition if `change` has the same content. Such a change is skipped to preserve the
+    /// revision. The leader checks this before proposing; replicas apply every change, as earlier versions did.
     pub fn unchanged_by(&self, change: &DefinitionChange) -> Option<&Arc<Definition>> {
         let DefinitionChange::Put { at, text, .. } = change else {
             return None;
         };
-        // Members of an object may come in any order.
+        // The order of JSON object members is irrelevant.
         let json = |text: &str| serde_json::from_str::<serde_json::Value>(text).ok();
         // Tables are stored in one canonical form, and are too large to parse here.
         let is_equivalent =
@@ -170,7 +172,7 @@ impl Definitions {
         self.get(at).filter(|known| is_same(known.text.as_str()))
     }
 
-    /// Says what has to be written; `None`: the change was refused.
+    /// Returns the key to persist, or `None` if the change was rejected.
     pub(super) fn apply(&mut self, change: DefinitionChange) -> Option<DefinitionKey> {
         self.validate(&change).ok()?;
         self.version += 1;
@@ -205,7 +207,7 @@ impl Definitions {
     }
 
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub(super) fn read(shared: &GroupShared) -> io::Result<Self> {
         let mut all = Self {
             version: rows::read(shared, HEAD)?,
@@ -258,7 +260,7 @@ mod tests {
         assert!(all.apply(remove.clone()).is_some());
         assert_eq!(all.validate(&remove), Err(DefinitionRefusal::Missing));
         all.apply(put(at(1, "a"), None)).unwrap();
-        assert_eq!(all.get(&at(1, "a")).unwrap().revision, 4, "a number returned");
+        assert_eq!(all.get(&at(1, "a")).unwrap().revision, 4, "a revision was reused");
     }
 
     #[test]

@@ -1,6 +1,5 @@
-//! Enrollment groups: what vouches for devices that register themselves, and what such a device
-//! begins with. Either two keys, for every device whose own key is derived from one of them, or
-//! authorities, for every device whose certificate one of them issued.
+//! Enrollment groups authenticate self-registering devices and define their initial twin. A group has either two keys,
+//! from which device keys are derived, or CA certificates that issue device certificates.
 
 use actors::device::{DeviceCredentials, KeyOwner, KeyProtection, Refusal, SecretKey};
 use actors::id::{DeviceId, TenantId};
@@ -9,14 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use super::Catalog;
 
-/// Groups a tenant may have: each attempt to register tries the keys of all.
+/// Maximum number of groups per tenant. Each registration attempt tries the keys of all of them.
 pub const GROUPS_MAX: usize = 100;
-/// Authorities of a group, so that one can take the other's place, and the bytes of each.
+/// Maximum number of CA certificates per group. Two allow rotation.
 pub const AUTHORITIES_MAX: usize = 2;
 pub const AUTHORITY_BYTES_MAX: usize = 4096;
-/// Groups of all tenants together: the catalog is written whole.
+/// Maximum for all tenants combined, because the catalog is written as a single value.
 pub const GROUPS_TOTAL_MAX: usize = 500;
-/// Bytes of each initial section.
+/// Maximum size of each initial twin section.
 pub const SECTION_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,30 +23,30 @@ pub struct EnrollmentGroup {
     pub primary: SecretKey,
     pub secondary: SecretKey,
     pub enabled: bool,
-    /// What registers is a disabled device, until somebody enables it.
+    /// Newly registered devices are disabled until an operator enables them.
     pub quarantine: bool,
     pub reprovision: Reprovision,
-    /// JSON objects: what a device's twin begins with.
+    /// The initial twin sections, as JSON objects.
     pub desired: String,
     pub tags: String,
-    /// The catalog's epoch that its last write made.
+    /// The catalog epoch of the last write.
     pub version: u64,
     pub created: Timestamp,
     pub updated: Timestamp,
-    /// Certificates in DER that may issue others; where there are some, the keys are empty.
+    /// DER-encoded CA certificates. If any are present, the keys are empty.
     pub authorities: Vec<Vec<u8>>,
 }
 
-/// What becomes of a device that registers again.
+/// The policy for a device that registers again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Reprovision {
-    /// It is told where it belongs; its twin stays, its keys become those of the group.
+    /// Returns the device's assignment, keeps its twin, and replaces its keys with those derived from the group.
     #[default]
     Keep,
-    /// As a new device: its twin begins again.
+    /// Treats the device as new and resets its twin.
     Reset,
-    /// Nothing about it changes, keys included.
+    /// Leaves the device unchanged, including its keys.
     Never,
 }
 
@@ -65,12 +64,12 @@ impl Catalog {
 }
 
 impl EnrollmentGroup {
-    /// … and not authorities.
+    /// Whether the group uses symmetric keys instead of CA certificates.
     pub fn has_keys(&self) -> bool {
         self.authorities.is_empty()
     }
 
-    /// The credentials of a device of a group with keys: HMAC-SHA256 of its registration id.
+    /// Derives a device's keys as the HMAC-SHA256 of its registration id. `None` for a group without keys.
     pub fn derive(&self, registration: &str) -> Option<DeviceCredentials> {
         let derived = |key: &SecretKey| SecretKey(key.sign(registration.as_bytes()).to_vec());
         self.has_keys().then(|| DeviceCredentials::Keys {
@@ -79,18 +78,18 @@ impl EnrollmentGroup {
         })
     }
 
-    /// With its keys as they are to be kept.
+    /// Returns a copy with its keys in stored form.
     ///
     /// # Errors
-    /// One of them is none, or cannot be wrapped.
+    /// Fails if a key is invalid or cannot be wrapped.
     pub fn with_wrapped_keys(&self, of: (TenantId, &str), care: KeyProtection) -> Result<Self, Refusal> {
         self.map_keys(of, |key, owner| care.import(key, owner))
     }
 
-    /// With the keys themselves.
+    /// Returns a copy with plaintext keys.
     ///
     /// # Errors
-    /// They are wrapped by a root key that is not here.
+    /// Fails if the wrapping root key is not available on this node.
     pub fn with_plaintext_keys(&self, of: (TenantId, &str), care: KeyProtection) -> Result<Self, Refusal> {
         self.map_keys(of, |key, owner| care.to_plaintext(key, owner))
     }
@@ -112,25 +111,30 @@ impl EnrollmentGroup {
     }
 
     /// # Errors
-    /// What is wrong with it.
+    /// Describes the first invalid field.
     pub fn check(&self, id: &str) -> Result<(), String> {
-        DeviceId::parse(id).map_err(|_| "an id has 1 to 128 of the characters of device ids".to_owned())?;
+        DeviceId::parse(id).map_err(|_| {
+            "an enrollment group id must have 1 to 128 characters that are valid in a device id".to_owned()
+        })?;
         let (keys, authorities) = ([&self.primary, &self.secondary], &self.authorities);
         let certified = !authorities.is_empty();
         if certified && keys.iter().any(|key| !key.0.is_empty()) {
-            return Err("a group has keys or authorities, not both".into());
+            return Err("an enrollment group must have either keys or CA certificates, not both".into());
         }
         let long = |der: &Vec<u8>| der.len() > AUTHORITY_BYTES_MAX;
         if authorities.len() > AUTHORITIES_MAX || authorities.iter().any(long) {
             return Err(format!(
-                "a group has at most {AUTHORITIES_MAX} authorities of {AUTHORITY_BYTES_MAX} bytes each"
+                "an enrollment group may have at most {AUTHORITIES_MAX} CA certificates of {AUTHORITY_BYTES_MAX} \
+                 bytes each"
             ));
         }
         for key in keys.into_iter().filter(|_| !certified) {
             key.check().map_err(|error| error.to_string())?;
         }
         if self.desired.len() > SECTION_BYTES_MAX || self.tags.len() > SECTION_BYTES_MAX {
-            return Err(format!("an initial section has at most {SECTION_BYTES_MAX} bytes"));
+            return Err(format!(
+                "an initial twin section must be at most {SECTION_BYTES_MAX} bytes"
+            ));
         }
         Ok(())
     }
@@ -143,7 +147,7 @@ mod tests {
 
     use super::*;
 
-    /// As the cloud's own tools derive it.
+    /// The derived key must match the one from Azure's tools.
     #[test]
     fn key_derivation_matches_azure() {
         let encoding = base64::engine::general_purpose::STANDARD;

@@ -1,6 +1,7 @@
-//! The devices that were erased from backups, one row for each erasure (`docs/adr/0076`).
+//! Records of devices erased from backups, one row per erasure (`docs/adr/0076`).
 //!
-//! The rows are not kept in memory. The backup service compares them with the store, and removes expired ones.
+//! The rows are not cached in memory. The backup service reconciles them with the backup store and removes expired
+//! ones.
 
 use std::io;
 
@@ -17,7 +18,7 @@ const PREFIX: &[u8] = b"erasure/";
 /// A device, and when it was erased.
 pub type ErasedDevice = (DeviceKey, Timestamp);
 
-/// Idempotent.
+/// Adds and removes erasure records. Idempotent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErasureChange {
     pub added: Vec<ErasedDevice>,
@@ -38,7 +39,7 @@ impl ErasureChange {
 }
 
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub(crate) fn read(shared: &GroupShared) -> io::Result<Vec<ErasedDevice>> {
     shared.write_back()?;
     let mut all = Vec::new();
@@ -46,7 +47,7 @@ pub(crate) fn read(shared: &GroupShared) -> io::Result<Vec<ErasedDevice>> {
     Ok(all)
 }
 
-/// For a restored catalog: its erasures belong to the backup that it came from.
+/// Deletes all records after a restore, because they belong to the source backup.
 pub(super) fn clear(batch: &mut RowWriter<'_>) {
     batch.delete_range(batch.space.extras(PREFIX));
 }

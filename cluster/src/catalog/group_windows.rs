@@ -14,7 +14,7 @@ pub(super) const ROW: &[u8] = b"group-windows";
 pub type GroupWindows = BTreeMap<(TenantId, String), (u64, Timestamp)>;
 
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub(crate) fn read(shared: &GroupShared) -> io::Result<GroupWindows> {
     shared.write_back()?;
     super::rows::read(shared, ROW)

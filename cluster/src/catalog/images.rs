@@ -1,7 +1,7 @@
-//! Which images of firmware there are: whose, how large, and what people call them.
+//! Firmware image metadata: owner, size and name.
 //!
-//! A document of its own beside the catalog. The bytes lie in files of every node ([`crate::images`]), which are
-//! fetched and deleted as this document says.
+//! Stored separately from the catalog. Every node keeps the image files ([`crate::images`]) and downloads or deletes
+//! them to match this metadata.
 
 use std::collections::BTreeMap;
 
@@ -9,39 +9,39 @@ use actors::id::{ImageId, TenantId};
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Images of all tenants together.
+/// Maximum number of images across all tenants.
 pub const IMAGES_MAX: usize = 1_000;
-/// Bytes of one image.
+/// Maximum size of one image.
 pub const IMAGE_BYTES_MAX: u64 = 2 << 30;
-/// Characters of a name.
+/// Maximum length of an image name.
 pub const NAME_CHARS_MAX: usize = 128;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageRegistry {
-    /// Raised by every change.
+    /// Incremented on every change.
     pub version: u64,
     pub by_id: BTreeMap<(TenantId, ImageId), Image>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
-    /// What people call it.
+    /// Display name.
     pub name: String,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
     pub added: Timestamp,
-    /// Id of who added it.
+    /// Id of the caller that added it.
     pub added_by: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImageChange {
-    /// Of an image that the tenant has already, it changes nothing.
+    /// A no-op if the tenant already has the image.
     Add {
         tenant: TenantId,
         id: ImageId,
         image: Image,
-        /// Bytes that all images together may have.
+        /// Limit on the total size of all images.
         bytes_max: u64,
     },
     Remove {
@@ -50,16 +50,16 @@ pub enum ImageChange {
     },
 }
 
-/// Why there cannot be another image.
+/// The reason an image change was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImageRefusal {
-    #[error("there are {IMAGES_MAX} images already; remove some")]
+    #[error("the limit of {IMAGES_MAX} firmware images is reached; remove some")]
     TooMany,
-    #[error("the images would have {sum} bytes together, and artifacts.bytes_max allows {max}; remove some")]
+    #[error("firmware images would total {sum} bytes, but artifacts.bytes_max is {max}; remove some")]
     TotalTooLarge { sum: u64, max: u64 },
-    #[error("a name has 1 to {NAME_CHARS_MAX} characters, none of them a control character")]
+    #[error("a name must have 1 to {NAME_CHARS_MAX} characters and no control characters")]
     InvalidName,
-    #[error("an image has 1 to {IMAGE_BYTES_MAX} bytes")]
+    #[error("a firmware image must have 1 to {IMAGE_BYTES_MAX} bytes")]
     InvalidSize,
     #[error("the tenant has no such image")]
     Missing,
@@ -70,26 +70,28 @@ impl ImageRegistry {
         self.by_id.get(&(tenant, id))
     }
 
-    /// Those of one tenant, in the order of their ids.
+    /// A tenant's images, sorted by id.
     pub fn for_tenant(&self, tenant: TenantId) -> impl Iterator<Item = (ImageId, &Image)> {
         let own = self.by_id.iter().filter(move |((owner, _), _)| *owner == tenant);
         own.map(|((_, id), image)| (*id, image))
     }
 
-    /// Who has it.
+    /// The tenants that own the image.
     pub fn owners(&self, id: ImageId) -> impl Iterator<Item = TenantId> + '_ {
         let known = self.by_id.keys().filter(move |(_, known)| *known == id);
         known.map(|(tenant, _)| *tenant)
     }
 
-    /// Every file there has to be, and its bytes: what several tenants have is there once.
+    /// The required files and their sizes. An image shared by several tenants is stored once.
     pub fn files(&self) -> BTreeMap<ImageId, u64> {
         let files = self.by_id.iter().map(|((_, id), image)| (*id, image.size));
         files.collect()
     }
 
+    /// Validates a change without applying it.
+    ///
     /// # Errors
-    /// The change is refused.
+    /// Returns the reason for the rejection.
     pub fn validate(&self, change: &ImageChange) -> Result<(), ImageRefusal> {
         let (tenant, id, image, bytes_max) = match change {
             ImageChange::Remove { tenant, id } => {
@@ -125,10 +127,10 @@ impl ImageRegistry {
         }
     }
 
-    /// A change that does nothing is no refusal.
+    /// Applies a change. A no-op counts as accepted.
     ///
     /// # Errors
-    /// It is refused, and changes nothing.
+    /// Returns the reason for the rejection; the state is unchanged.
     pub fn apply(&mut self, change: ImageChange) -> Result<(), ImageRefusal> {
         self.validate(&change)?;
         match change {

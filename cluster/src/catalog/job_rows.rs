@@ -1,4 +1,5 @@
-//! How jobs and configurations lie in the catalog's group: a row each, so that a change writes only what it touches.
+//! Storage layout of jobs and configurations in the catalog group. Each has its own row, so a change writes only the
+//! affected rows.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,11 +16,11 @@ use crate::storage::keys::KeySpace;
 const HEAD: &[u8] = b"jobs";
 const JOBS: &[u8] = b"job/";
 const CONFIGURATIONS: &[u8] = b"configuration/";
-/// Devices that a job names, of one shard each.
+/// Key prefix of a job's explicit device lists, one row per shard.
 const DEVICE_LISTS: &[u8] = b"listed/";
 
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub(super) fn read(shared: &GroupShared) -> io::Result<JobRegistry> {
     let mut jobs = JobRegistry::default();
     (jobs.version, jobs.last) = rows::read(shared, HEAD)?;
@@ -42,7 +43,7 @@ pub(super) fn write(jobs: &JobRegistry, touched: &ModifiedEntries, rows: &mut Ro
     }
 }
 
-/// Keeps the devices that a new job names until all have their shares.
+/// Stores a new job's device lists, and deletes them once all job executions have been created.
 pub(super) fn write_lists(jobs: &JobRegistry, change: &JobChange, shards: u16, rows: &mut RowWriter<'_>) {
     match change {
         JobChange::Create { at, devices, .. } => {
@@ -66,10 +67,10 @@ fn list_key(space: KeySpace, at: JobKey, shard: ShardId) -> Vec<u8> {
     space.extra(&[DEVICE_LISTS, &codec::encode(&(at, shard))].concat())
 }
 
-/// The devices of one shard that a job names.
+/// Reads a job's device list for one shard.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub fn list(shared: &GroupShared, at: JobKey, shard: ShardId) -> io::Result<ShardDeviceList> {
     let (space, view) = shared.pinned()?;
     let bytes = view.get(&list_key(space, at, shard))?;

@@ -1,7 +1,7 @@
-//! Jobs and standing configurations of all tenants: what was asked for, and how far each job has come.
+//! Jobs and configurations of all tenants: their specification and rollout stage.
 //!
-//! A document of the catalog's group, which every node has; its entries lie in rows of their own. What became of each
-//! device is in the device's shard. Nothing here reads a clock or counts devices.
+//! They are replicated to every node by the catalog group, one row each. Per-device results are stored in the device's
+//! shard. This module does not read a clock or count devices.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,38 +14,38 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::{JobPlan, Rate, SettingsText};
 
-/// Jobs of one tenant that have not ended.
+/// Maximum number of unfinished jobs per tenant.
 pub const RUNNING_MAX: usize = 64;
-/// … of those, jobs that rules have made: people can always make some.
+/// Maximum number of unfinished rule-created jobs per tenant, so that operators can always create jobs.
 pub const RULE_JOBS_MAX: usize = 48;
-/// Jobs of one tenant that are kept; the oldest that have ended give way.
+/// Number of jobs retained per tenant. The oldest finished jobs are evicted first.
 pub const RETAINED_MAX: usize = 1_000;
-/// Configurations of one tenant.
+/// Maximum number of configurations per tenant.
 pub const CONFIGURATIONS_MAX: usize = 100;
-/// Devices that a job can name one by one.
+/// Maximum length of a job's explicit device list.
 pub const LISTED_MAX: usize = 100_000;
-/// Bytes of their ids. The list is one log entry, which must fit into a peer frame.
+/// Maximum total size of the listed ids. The list is one log entry, which must fit into a peer frame.
 pub const LISTED_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobRecord {
     pub name: String,
-    /// Who asked for it.
+    /// The caller that created the job.
     pub by: String,
     pub created: Timestamp,
     pub plan: JobPlan,
-    /// What was asked for, as JSON, for people.
+    /// The original request as JSON, for display.
     pub request_json: String,
     pub stage: JobStage,
-    /// Shards in which every device that it addresses has its share.
+    /// Shards in which all job executions have been created.
     pub addressed: BTreeSet<ShardId>,
-    /// Devices that were named and do not exist.
+    /// Number of listed devices that do not exist.
     pub unknown: u64,
-    /// Shares below this place may begin.
+    /// Executions below this rollout position may start.
     pub opened: u64,
     /// When each wave opened.
     pub waves: Vec<Timestamp>,
-    /// Since when enough of the last wave are done.
+    /// When the current wave reached its success threshold.
     pub proven_since: Option<Timestamp>,
     pub ended: Option<Timestamp>,
 }
@@ -54,17 +54,17 @@ pub struct JobRecord {
 pub enum JobStage {
     Addressing,
     Running,
-    /// By a person.
+    /// Paused by an operator.
     Paused,
-    /// Its shares end, for this reason.
+    /// Its executions are being stopped for this reason.
     Stopping(ExecutionReason),
-    /// … and have.
+    /// All its executions have stopped.
     Stopped(ExecutionReason),
     Ended,
 }
 
 impl JobStage {
-    /// In a word, as `holdfast job show` has it.
+    /// The state name shown by `holdfast job show`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Addressing => "addressing",
@@ -88,30 +88,29 @@ impl JobStage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigurationRecord {
     pub priority: i32,
-    /// `None`: it is being taken back.
+    /// `None` while the configuration is being deleted.
     pub current: Option<SettingsText>,
-    /// What holds where the job has not come yet.
+    /// The previous settings, which apply to devices that the rollout has not reached.
     pub former: Option<SettingsText>,
-    /// Brings it to those it concerns.
+    /// The job that rolls out this configuration.
     pub job: JobId,
     pub opened: u64,
     pub updated: Timestamp,
     pub by: String,
-    /// What whoever asked for it wants to read again; JSON.
+    /// Caller-supplied JSON, returned when the configuration is read.
     pub more: String,
 }
 
-/// Of which tenant, and which one.
 pub type JobKey = (TenantId, JobId);
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum JobChange {
-    /// Refused when the id is not the next one.
+    /// Rejected unless the id is the next one in sequence.
     Create {
         at: JobKey,
         job: Box<JobRecord>,
         devices: Vec<DeviceId>,
-        /// The configuration that the job brings.
+        /// The configuration that the job rolls out.
         configuration: Option<(String, Box<ConfigurationRecord>)>,
     },
     Addressed {
@@ -119,24 +118,24 @@ pub enum JobChange {
         shard: ShardId,
         unknown: u64,
     },
-    /// The next wave may begin.
+    /// Opens the next wave.
     OpenWave {
         at: JobKey,
         opened: u64,
         now: Timestamp,
     },
-    /// Enough of the last wave are done, or no more.
+    /// Records whether the current wave meets its success threshold.
     SetThresholdMet {
         at: JobKey,
         since: Option<Timestamp>,
     },
-    /// Refused when the job is over, or the step makes no sense.
+    /// Changes the stage. Rejected if the job has finished or the transition is invalid.
     SetStage {
         at: JobKey,
         to: JobStage,
         now: Timestamp,
     },
-    /// Adds devices to the current wave. From [`actors::level::Level::JOB_CONTROL`] on.
+    /// Adds devices to the current wave. Requires [`actors::level::Level::JOB_CONTROL`].
     Extend {
         at: JobKey,
         opened: u64,
@@ -144,7 +143,7 @@ pub enum JobChange {
 }
 
 impl JobChange {
-    /// When it was asked for, where it says so.
+    /// The time of the request, if the change carries one.
     pub(super) fn requested_at(&self) -> Option<Timestamp> {
         match self {
             Self::Create { job, .. } => Some(job.created),
@@ -167,15 +166,15 @@ impl JobChange {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct JobRegistry {
-    /// Raised by every change.
+    /// Incremented on every change.
     pub version: u64,
-    /// The last id that was given out.
+    /// The most recently assigned id.
     pub last: JobId,
     jobs: BTreeMap<JobKey, Arc<JobRecord>>,
     configurations: BTreeMap<(TenantId, String), Arc<ConfigurationRecord>>,
 }
 
-/// Which entries a change has touched.
+/// The entries modified by a change.
 #[derive(Debug, Default)]
 pub struct ModifiedEntries {
     pub jobs: Vec<JobKey>,
@@ -187,19 +186,19 @@ impl JobRegistry {
         self.jobs.get(&at)
     }
 
-    /// Of one tenant, the newest first.
+    /// A tenant's jobs, newest first.
     pub fn for_tenant(&self, tenant: TenantId) -> impl Iterator<Item = (JobId, &Arc<JobRecord>)> {
         let range = self.jobs.range((tenant, JobId(0))..=(tenant, JobId(u64::MAX)));
         range.rev().map(|((_, id), job)| (*id, job))
     }
 
-    /// Those of all tenants that are not over.
+    /// Unfinished jobs of all tenants.
     pub fn unfinished(&self) -> impl Iterator<Item = (JobKey, &Arc<JobRecord>)> {
         let unfinished = self.jobs.iter().filter(|(_, job)| !job.stage.is_finished());
         unfinished.map(|(at, job)| (*at, job))
     }
 
-    /// In the order of their names.
+    /// A tenant's configurations, sorted by name.
     pub fn configurations(&self, tenant: TenantId) -> impl Iterator<Item = (&str, &Arc<ConfigurationRecord>)> {
         let from = (tenant, String::new());
         let range = self.configurations.range(from..);
@@ -212,7 +211,7 @@ impl JobRegistry {
         self.configurations.get(&(tenant, id.to_owned()))
     }
 
-    /// Entries as they lie on the disk.
+    /// Inserts an entry without validation, for example when loading from disk.
     pub(super) fn put_job(&mut self, at: JobKey, job: JobRecord) {
         self.jobs.insert(at, Arc::new(job));
     }
@@ -221,7 +220,7 @@ impl JobRegistry {
         self.configurations.insert(at, Arc::new(record));
     }
 
-    /// What has to be written; `None`: the change was refused.
+    /// Returns the entries to persist, or `None` if the change was rejected.
     pub(crate) fn apply(&mut self, change: &JobChange) -> Option<ModifiedEntries> {
         let mut touched = ModifiedEntries::default();
         match change {
@@ -255,7 +254,7 @@ impl JobRegistry {
         Some(touched)
     }
 
-    /// Whether the job driver decided this change before an operator advanced the job, and would overwrite that.
+    /// Whether this change from the job driver is stale and would overwrite an operator's manual advance.
     pub(crate) fn undoes_advance(&self, change: &JobChange) -> bool {
         let JobChange::SetThresholdMet { at, since } = change else {
             return false;
@@ -264,7 +263,8 @@ impl JobRegistry {
         *since != advanced && self.job(*at).is_some_and(|job| job.proven_since == advanced)
     }
 
-    /// The job whose end has revoked the download link with this signature. A link of no job is not revoked.
+    /// The finished job that revoked the download link with this signature. Links that belong to no job are never
+    /// revoked.
     pub fn link_revoked_by(&self, tenant: TenantId, signature: &str) -> Option<JobId> {
         let mut revoked_by = None;
         for (id, job) in self
@@ -303,7 +303,7 @@ impl JobRegistry {
         Some(oldest)
     }
 
-    /// The configuration that a job brings goes as far as the job.
+    /// Copies a job's rollout progress to the configuration that it rolls out.
     fn sync_configuration(&mut self, (tenant, id): JobKey, job: &JobRecord) -> Vec<(TenantId, String)> {
         let rolled_out = self.configurations(tenant).find(|(_, record)| record.job == id);
         let Some(name) = rolled_out.map(|(name, _)| (tenant, name.to_owned())) else {
@@ -321,7 +321,8 @@ impl JobRegistry {
         vec![name]
     }
 
-    /// The same, as devices go by it. What a later version has written and this one cannot read holds for nobody.
+    /// Builds the view that device actors use. Entries written by a later version that cannot be parsed apply to no
+    /// device.
     pub fn standing(&self) -> ActiveJobSet {
         let orders = self
             .unfinished()
@@ -351,7 +352,7 @@ impl JobRegistry {
 }
 
 impl JobRecord {
-    /// In the place of [`JobRecord::proven_since`]: a person lets the next wave begin.
+    /// Sentinel for [`JobRecord::proven_since`]: an operator advanced the job to the next wave.
     pub const ADVANCED: Timestamp = Timestamp(0);
 
     fn change(&mut self, change: &JobChange) -> bool {
@@ -424,17 +425,17 @@ impl JobRecord {
         self.plan.waves.get(self.waves.len().checked_sub(1)?)?.rate
     }
 
-    /// Whether every device that it addresses has its share, given so many shards.
+    /// Whether executions have been created in all `shards` shards.
     pub fn is_addressed(&self, shards: u16) -> bool {
         self.addressed.len() >= usize::from(shards)
     }
 }
 
-/// What a job has come to, over all shards.
+/// A job's execution counts, summed over all shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobTotals {
     pub counts: ExecutionCounts,
-    /// Shares that may begin and have not, at most a thousand of each shard.
+    /// Executions that may start but have not, capped at 1,000 per shard.
     pub queued: u64,
 }
 

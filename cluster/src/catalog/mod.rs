@@ -1,9 +1,9 @@
-//! The catalog: the nodes and their state, and where the replicas of each shard are and shall be; beside it,
-//! access ([`access`]), tenants ([`tenants`]), images of firmware ([`images`]), jobs ([`jobs`]) and what else people
-//! define ([`definitions`]).
+//! The catalog: the cluster's nodes, and the current and target placement of each shard's replicas. Its Raft group also
+//! stores tokens and policies ([`access`]), tenants ([`tenants`]), firmware images ([`images`]), jobs ([`jobs`]) and
+//! other user definitions ([`definitions`]).
 //!
-//! A small replicated document with an epoch that every change raises. Each node holds a replica
-//! and reads it without asking anyone; nothing here sends messages.
+//! The catalog is a small replicated document with an epoch that every change increments. Each node has a replica and
+//! reads it locally; this module sends no messages.
 
 pub mod access;
 mod audited;
@@ -63,21 +63,21 @@ use crate::storage::{StateBatch, StateOp, StateStore};
 /// The replicated document.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Catalog {
-    /// Raised by every change; requests carry it, so that a stale map is noticed.
+    /// Incremented by every change. Requests carry it so that a stale shard map is detected.
     pub epoch: u64,
     pub nodes: BTreeMap<NodeId, NodeRecord>,
-    /// Voters each shard shall have now.
+    /// The current number of voters per shard.
     pub replication: u8,
     pub shards: Vec<Placement>,
-    /// … and would have with enough nodes.
+    /// The configured number of voters per shard, which applies once there are enough nodes.
     pub replication_wanted: u8,
-    /// The catalog's own voters. Every other node is a learner of it.
+    /// The voters of the catalog itself. Every other node is a learner.
     pub group: Placement,
-    /// The id the next node gets. Only ever raised.
+    /// The id that the next node will get. It never decreases.
     pub next_node: NodeId,
-    /// By id.
+    /// Join tokens by id.
     pub tokens: BTreeMap<String, JoinToken>,
-    /// Replicas are being moved.
+    /// Set while replicas are being moved.
     pub moving: Option<ReplicaMove>,
     /// By tenant and id.
     pub enrollments: BTreeMap<(TenantId, String), EnrollmentGroup>,
@@ -85,9 +85,9 @@ pub struct Catalog {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeRecord {
-    /// Of its directory; a node id is bound to it for ever. 0: not known yet.
+    /// The uuid of the node's data directory, to which the node id is bound permanently; 0 if not known yet.
     pub uuid: u128,
-    /// Of its last start; 0: it has not started yet.
+    /// Identifies the node's last start; 0 if it has not started yet.
     pub boot: u64,
     pub zone: String,
     pub version: String,
@@ -100,30 +100,30 @@ pub struct NodeRecord {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeStage {
-    /// Has an id and has not started yet.
+    /// Has an id but has not started yet.
     Joining,
     #[default]
     Member,
-    /// Its replicas are being moved away.
+    /// Its replicas are being moved to other nodes.
     Leaving,
-    /// … and it does not run.
+    /// Like `Leaving`, but the node is permanently down.
     Lost,
-    /// Nothing of it is left. The record stays, because the id is never used again.
+    /// Fully removed. The record stays because the id is never reused.
     Removed,
 }
 
-/// Where one shard's replicas are; see `docs/adr/0021`.
+/// The placement of one shard's replicas; see `docs/adr/0021`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// Where its voters were when the rebalancer last looked.
+    /// The voters as last observed by the rebalancer.
     pub voters: Vec<NodeId>,
-    /// Where they shall be; the first is the preferred leader.
+    /// The target voters; the first is the preferred leader.
     pub target: Vec<NodeId>,
     /// Every node that may have a replica.
     pub holders: BTreeSet<NodeId>,
-    /// The first voters, who write the first membership.
+    /// The initial voters, which write the first membership.
     pub founders: Vec<NodeId>,
-    /// The membership that `voters` tells of.
+    /// The log position of the membership that `voters` reflects.
     pub noted: RaftPosition,
 }
 
@@ -138,19 +138,19 @@ impl Placement {
         }
     }
 
-    /// The voters are where they shall be, and nobody else has a replica.
+    /// Whether the voters match the target and no other node has a replica.
     pub fn is_settled(&self) -> bool {
         let target: BTreeSet<NodeId> = self.target.iter().copied().collect();
         target == self.voters.iter().copied().collect() && target == self.holders
     }
 
-    /// Voters that are not there yet.
+    /// Target voters that are not voters yet.
     pub fn missing(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.target.iter().copied().filter(|node| !self.voters.contains(node))
     }
 }
 
-/// Since when replicas are being moved, and how many there were to be moved.
+/// The start time and the total number of replicas of an ongoing move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaMove {
     pub since: Timestamp,
@@ -169,7 +169,7 @@ impl Catalog {
         self.nodes.get(&node).is_some_and(|record| record.draining)
     }
 
-    /// Everybody whose process may take part.
+    /// All nodes that have not been removed.
     pub fn present(&self) -> impl Iterator<Item = (NodeId, &NodeRecord)> {
         let present = self
             .nodes
@@ -178,18 +178,18 @@ impl Catalog {
         present.map(|(id, record)| (*id, record))
     }
 
-    /// Those that may be given replicas.
+    /// The nodes that may be assigned replicas.
     pub fn members(&self) -> impl Iterator<Item = (NodeId, &NodeRecord)> {
         self.present().filter(|(_, record)| record.stage == NodeStage::Member)
     }
 
-    /// The level that all speak who have ever started; `FIRST` while there is nobody.
+    /// The highest feature level supported by all nodes that have started; `FIRST` if there are none.
     pub fn common_level(&self) -> Level {
         let levels = self.levels().map(|(_, level)| level);
         levels.min().unwrap_or_default().min(Level::MAX_SUPPORTED)
     }
 
-    /// What each speaks who may run.
+    /// The supported feature level of each node that may be running.
     pub fn levels(&self) -> impl Iterator<Item = (NodeId, Level)> + '_ {
         let may_run = |record: &&NodeRecord| record.stage != NodeStage::Lost && !record.version.is_empty();
         let present = self.present().filter(move |(_, record)| may_run(record));
@@ -200,20 +200,20 @@ impl Catalog {
         self.nodes.get(&node).map(|record| record.stage)
     }
 
-    /// Whom to dial, and where.
+    /// The peer address of each node.
     pub fn addresses(&self) -> BTreeMap<NodeId, NodeAddress> {
         self.present()
             .filter_map(|(id, record)| Some((id, record.peer.parse().ok()?)))
             .collect()
     }
 
-    /// Replicas that are still to be moved.
+    /// The number of replicas that still have to be moved.
     pub fn replicas_missing(&self) -> u32 {
         let missing: usize = self.shards.iter().map(|placement| placement.missing().count()).sum();
         u32::try_from(missing).unwrap_or(u32::MAX)
     }
 
-    /// Whether some list of some group names the node as one that has, or shall have, a replica.
+    /// Whether any group lists the node as a current or future holder of a replica.
     pub fn is_needed(&self, node: NodeId) -> bool {
         let lists_node = |placement: &Placement| {
             placement.holders.contains(&node) || placement.voters.contains(&node) || placement.target.contains(&node)
@@ -229,7 +229,8 @@ impl Catalog {
     }
 }
 
-/// Keeps the group's rows, and tells this node of every change.
+/// The state machine of the catalog group. It writes the group's rows and publishes every change to this node's
+/// watchers.
 pub struct CatalogApply {
     shared: Arc<GroupShared>,
     catalog: Catalog,
@@ -251,15 +252,15 @@ pub struct CatalogApply {
     definitions_published: watch::Sender<Arc<Definitions>>,
 }
 
-/// What this node has applied of the catalog's group.
+/// Watch channels for the catalog state that this node has applied.
 pub struct CatalogWatches {
     pub catalog: watch::Receiver<Arc<Catalog>>,
     pub access: watch::Receiver<Arc<AccessControl>>,
     pub tenants: watch::Receiver<Arc<Tenants>>,
     pub images: watch::Receiver<Arc<ImageRegistry>>,
-    /// The root key that wraps, by its check value; `None`: keys are kept as they are.
+    /// The active root key, by its check value; `None` if keys are stored unwrapped.
     pub root: watch::Receiver<Option<RootId>>,
-    /// The feature level that is used.
+    /// The active feature level.
     pub level: watch::Receiver<Level>,
     pub jobs: watch::Receiver<Arc<JobRegistry>>,
     pub definitions: watch::Receiver<Arc<Definitions>>,
@@ -274,7 +275,7 @@ const LEVEL_ROW: &[u8] = b"level";
 
 impl CatalogApply {
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn open(shared: Arc<GroupShared>) -> io::Result<(Self, CatalogWatches)> {
         let catalog: Catalog = read(&shared, ROW)?;
         let access: AccessControl = read(&shared, ACCESS_ROW)?;
@@ -332,7 +333,7 @@ impl CatalogApply {
         self.shared.clone()
     }
 
-    /// Whether the command was accepted by the document it is for.
+    /// Applies a command to the document that it targets. Returns whether it was accepted.
     fn change(&mut self, command: CatalogCommand, rows: &mut RowWriter<'_>) -> bool {
         let (epoch, version) = (self.catalog.epoch, self.access.version);
         let (tenants, images) = (self.tenants.version, self.images.version);
@@ -408,10 +409,10 @@ impl CatalogApply {
     }
 }
 
-/// The catalog as it lies on the disk, before anything of it is opened; an empty one if there is none.
+/// Reads the catalog directly from the store, before its group is opened. Returns an empty catalog if there is none.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub fn on_disk(store: &dyn StateStore) -> io::Result<Catalog> {
     row_on_disk(store, ROW)
 }
@@ -429,23 +430,23 @@ fn row_on_disk<T: DeserializeOwned + Default>(store: &dyn StateStore, row: &[u8]
     }
 }
 
-/// The feature level that was used when the catalog was written that lies on the disk.
+/// The active feature level according to the catalog in the store.
 ///
 /// # Errors
-/// As [`on_disk`].
+/// Same as [`on_disk`].
 pub fn level_on_disk(store: &dyn StateStore) -> io::Result<Level> {
     row_on_disk(store, LEVEL_ROW)
 }
 
-/// Puts another document in the place of the catalog that lies on the disk, and forgets which root key wraps unless
-/// that is kept. Only for a group that does not run.
+/// Replaces the catalog in the store, and deletes the reference to the root key unless `keeps_root` is set. The group
+/// must not be running.
 ///
 /// # Errors
-/// As [`on_disk`]; there is no such group.
+/// Same as [`on_disk`]; also fails if the catalog group does not exist.
 pub fn replace_on_disk(store: &dyn StateStore, catalog: &Catalog, keeps_root: bool) -> io::Result<()> {
     let shard = ShardId::CATALOG;
     let meta = store.get(&keys::meta(shard))?;
-    let meta = meta.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "there is no catalog"))?;
+    let meta = meta.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the store contains no catalog"))?;
     let meta: GroupMeta =
         codec::decode(&meta).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.to_string()))?;
     let generation = meta.generation;
@@ -462,7 +463,7 @@ pub fn replace_on_disk(store: &dyn StateStore, catalog: &Catalog, keeps_root: bo
     store.write(StateBatch { ops })
 }
 
-/// When a change of the catalog was asked for, where it says so.
+/// The time at which a catalog command was requested, if the command records it.
 pub fn command_time(payload: &[u8]) -> Option<Timestamp> {
     match codec::decode::<CatalogCommand>(payload).ok()? {
         CatalogCommand::Audited { asked: context, .. } => Some(context.at),
@@ -472,7 +473,7 @@ pub fn command_time(payload: &[u8]) -> Option<Timestamp> {
     }
 }
 
-/// What an entry answers that changed nothing, because it was refused.
+/// The result code of an entry that was rejected and changed nothing.
 const REJECTED: u32 = 0;
 
 impl GroupApplication for CatalogApply {
@@ -493,7 +494,7 @@ impl GroupApplication for CatalogApply {
                     applied.mismatched.push(REJECTED);
                 }
             }
-            Err(error) => tracing::error!(index = at.index, %error, "catalog command cannot be read"),
+            Err(error) => tracing::error!(index = at.index, %error, "failed to decode catalog command"),
         }
         Ok(applied)
     }

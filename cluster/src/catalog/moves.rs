@@ -1,5 +1,5 @@
-//! The rebalancer's next step for one group, from what its leader says and where its voters shall be.
-//! Pure: a crash of whoever drives costs nothing, because nothing is remembered between steps.
+//! Computes the rebalancer's next membership change for one Raft group from the leader's report and the target voters.
+//! The function is pure and keeps no state between steps, so the rebalancer can crash at any point.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,20 +7,20 @@ use actors::id::NodeId;
 
 use crate::raft::membership::{GroupMembership, MembershipStep};
 
-/// Entries a learner may be behind and yet become a voter.
+/// Maximum lag, in log entries, at which a learner can be promoted to voter.
 pub const LAG_MAX: u64 = 256;
-/// Copies one node takes in at a time.
+/// Maximum number of replicas that a node receives concurrently.
 pub const TRANSFERS_PER_NODE_MAX: usize = 2;
 
-/// Copies that are being taken in, per node.
+/// The number of incoming replica transfers per node.
 ///
-/// A learner that has all of it is none any more, even while its group waits for another one: two
-/// groups that each held the place the other one needs would wait for ever.
+/// A learner that has caught up no longer counts, even if its group is waiting for another learner. Otherwise two
+/// groups could deadlock, each holding the slot that the other needs.
 #[derive(Clone, Debug, Default)]
 pub struct IncomingTransfers(BTreeMap<NodeId, usize>);
 
 impl IncomingTransfers {
-    /// Counts those of a group whose voters shall be `target`.
+    /// Counts a group's learners that are in `target` and still catching up.
     pub fn count(&mut self, membership: &GroupMembership, target: &[NodeId]) {
         for id in membership.learners.iter().filter(|id| target.contains(id)) {
             if !is_caught_up(membership, *id) {
@@ -41,24 +41,24 @@ impl IncomingTransfers {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RebalanceAction {
     Step(MembershipStep),
-    /// Something must happen first that takes no step: a copy, a commit, a change of leader.
+    /// Wait for a transfer, a commit or a leader change.
     Wait,
-    /// The members are as they shall be.
+    /// The membership matches the target.
     Settled,
 }
 
-/// What is known beside the group itself.
+/// Cluster state that the decision depends on, other than the group's membership.
 pub struct RebalanceContext<'a> {
-    /// Where the voters shall be.
+    /// The target voters.
     pub target: &'a [NodeId],
-    /// Who shall follow along as learner for good; of the catalog only.
+    /// Nodes that must be at least learners. Only used for the catalog group.
     pub required_members: &'a BTreeSet<NodeId>,
     pub alive: &'a dyn Fn(NodeId) -> bool,
-    /// Whether a node may take in one more copy now.
+    /// Whether a node can start another replica transfer.
     pub may_receive: &'a dyn Fn(NodeId) -> bool,
 }
 
-/// One step at most, and none from a membership that is not committed.
+/// Returns at most one step. Waits while the membership is uncommitted.
 pub fn next(membership: &GroupMembership, context: &RebalanceContext<'_>) -> RebalanceAction {
     if !membership.committed {
         return RebalanceAction::Wait;
@@ -99,7 +99,7 @@ pub fn next(membership: &GroupMembership, context: &RebalanceContext<'_>) -> Reb
     }
 }
 
-/// Who shall be a member and is none. Of replacements one at a time; of a growing group all.
+/// The next node to add as a learner. Replacements are added one at a time; a growing group adds all new members.
 fn missing_learner(
     membership: &GroupMembership,
     voters: &BTreeSet<NodeId>,
@@ -127,7 +127,7 @@ fn missing_learner(
     context.required_members.iter().find(outside).copied()
 }
 
-/// The voters to go to from here, if it is time.
+/// The next voter set, or `None` if the group is not ready for it.
 fn next_voters(
     membership: &GroupMembership,
     voters: &BTreeSet<NodeId>,
@@ -143,7 +143,7 @@ fn next_voters(
     let replaced = voters.len() == target.len();
     let proposed = if replaced {
         let new = context.target.iter().copied().find(|id| ready.contains(id))?;
-        // A dead one first, the leader last.
+        // Remove dead voters first and the leader last.
         let old = voters
             .difference(target)
             .copied()
@@ -160,8 +160,8 @@ fn next_voters(
     if proposed.contains(&membership.leader) {
         return Some(proposed);
     }
-    // The leader must hand over before it goes, to somebody who stays. Without one, the new come in
-    // beside it first.
+    // The leader must transfer leadership to a remaining voter before it is removed. If there is none, add the new
+    // voters first.
     let has_successor = voters.intersection(target).any(|id| (context.alive)(*id));
     let combined: BTreeSet<NodeId> = voters.union(&proposed).copied().collect();
     (!has_successor && combined != *voters).then_some(combined)
@@ -175,7 +175,7 @@ fn is_caught_up(membership: &GroupMembership, node: NodeId) -> bool {
     membership.lag.get(&node).is_some_and(|lag| *lag <= LAG_MAX)
 }
 
-/// Never into a membership that could not commit anything.
+/// Prevents a change to a voter set that has no live quorum.
 fn has_live_quorum(membership: &GroupMembership, voters: &BTreeSet<NodeId>, context: &RebalanceContext<'_>) -> bool {
     let is_live = |id: &&NodeId| **id == membership.leader || (context.alive)(**id);
     voters.iter().filter(is_live).count() > voters.len() / 2

@@ -1,4 +1,4 @@
-//! Every target is reached, from wherever somebody else left off, and no step endangers a majority.
+//! Tests that the rebalancer reaches every target from any intermediate state without losing quorum.
 
 use actors::id::ShardId;
 use proptest::prelude::*;
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::raft::machine::RaftPosition;
 
-/// A group that does what it is told, as openraft would.
+/// A simulated Raft group that applies membership changes as openraft would.
 #[derive(Clone, Debug)]
 struct SimulatedGroup {
     membership: GroupMembership,
@@ -74,7 +74,7 @@ impl SimulatedGroup {
         self.check();
     }
 
-    /// A leader can go on: a majority of each set of voters lives.
+    /// Asserts that every voter set has a live majority.
     fn check(&self) {
         for voters in &self.membership.voters {
             let living = voters.iter().filter(|id| !self.dead.contains(id)).count();
@@ -86,7 +86,7 @@ impl SimulatedGroup {
         }
     }
 
-    /// What others do while the rebalancer waits: copies arrive, the leader balancer hands leads over.
+    /// Simulates background progress: learners catch up and the leader balancer transfers leadership.
     fn wait(&mut self) -> bool {
         let mut moved = false;
         for (id, lag) in &mut self.membership.lag {
@@ -116,10 +116,10 @@ impl SimulatedGroup {
                     steps.push(step.clone());
                     self.apply_step(step);
                 }
-                RebalanceAction::Wait => assert!(self.wait(), "nothing will ever happen: {self:?}"),
+                RebalanceAction::Wait => assert!(self.wait(), "no progress is possible: {self:?}"),
             }
         }
-        panic!("does not settle: {self:?}");
+        panic!("the group does not converge: {self:?}");
     }
 }
 
@@ -148,8 +148,7 @@ fn group_grows_without_even_voter_count() {
     assert_eq!(changes, [&MembershipStep::Voters(set(&[1, 2, 3]))]);
 }
 
-/// Each needs a place on both nodes, and places are few: none may keep one while it waits for the
-/// other, or nobody ever gets both.
+/// Each group needs a transfer slot on both nodes. Holding one while waiting for the other would deadlock.
 #[test]
 fn concurrent_growth_respects_transfer_limit() {
     let mut groups: Vec<SimulatedGroup> = (0..16).map(|_| SimulatedGroup::new(&[1], 1, &[1, 2, 3])).collect();
@@ -180,7 +179,7 @@ fn concurrent_growth_respects_transfer_limit() {
     }
 }
 
-/// Nothing is known of it yet: that is not the same as being close.
+/// Unknown lag does not count as caught up.
 #[test]
 fn learner_with_unknown_lag_is_not_promoted() {
     let mut world = SimulatedGroup::new(&[1], 1, &[1, 2, 3]);
@@ -272,8 +271,7 @@ fn catalog_keeps_non_voters_as_learners() {
 }
 
 proptest! {
-    /// Whatever is aimed at, at whatever moment, and whoever of a minority is dead: the group gets
-    /// there, and could commit all the way.
+    /// The group reaches its target and keeps quorum throughout, despite target changes and a dead minority node.
     #[test]
     fn every_target_is_reached(
         voters in prop::sample::subsequence((1..=7u64).collect::<Vec<_>>(), 1..=5),
@@ -292,7 +290,7 @@ proptest! {
             }
             world.target = target;
         }
-        // One that the group can do without, and nobody wants.
+        // Kill only a node that is not needed for quorum and is not in the target.
         if let Some(dead) = dead {
             let spare = world.membership.voters.iter().all(|set| !set.contains(&dead) || set.len() >= 3);
             if spare && dead != world.membership.leader && !world.target.contains(&dead) {

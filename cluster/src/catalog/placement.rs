@@ -1,4 +1,4 @@
-//! Where replicas go: spread over zones, even over nodes, moved as little as that allows. Pure.
+//! Pure replica placement: spreads replicas across zones and balances them across nodes with as few moves as possible.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -6,11 +6,11 @@ use actors::id::NodeId;
 
 use crate::config::ClusterMember;
 
-/// A node that may have replicas, and its zone.
+/// The id and zone of a node that can hold replicas.
 pub type NodeZone<'a> = (NodeId, &'a str);
 
-/// The largest number of voters that is worth having: no more than wanted, no more than nodes, and
-/// rather odd, because an even number survives no more failures than one fewer.
+/// The effective replication factor. If there are fewer nodes than requested, it is the node count rounded down to an
+/// odd number, because an even count tolerates no additional failure.
 pub fn replication(wanted: u8, nodes: usize) -> u8 {
     let limit = usize::from(wanted).min(nodes.max(1));
     let preferred = if limit < usize::from(wanted) && limit.is_multiple_of(2) {
@@ -21,8 +21,8 @@ pub fn replication(wanted: u8, nodes: usize) -> u8 {
     u8::try_from(preferred).unwrap_or(wanted)
 }
 
-/// What a founder means by a number of replicas: below three nodes it could not ask for more, so
-/// the cluster grows into three; with three or more it is what it wants.
+/// The target replication factor of a new cluster. With fewer than three initial nodes it is at least three, so that
+/// replication increases as nodes join.
 pub fn wanted(replication: u8, initial_nodes: usize) -> u8 {
     if initial_nodes < 3 {
         replication.max(3)
@@ -31,8 +31,8 @@ pub fn wanted(replication: u8, initial_nodes: usize) -> u8 {
     }
 }
 
-/// Voters of the catalog: one, three or five. Of three zones or more, five only where the loss of any one
-/// leaves three of them.
+/// The number of catalog voters: one, three or five. With three or more zones, five is used only if losing any zone
+/// leaves three voters.
 pub fn catalog_voters(sites: &[NodeZone<'_>]) -> u8 {
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
     for (_, zone) in sites {
@@ -52,8 +52,8 @@ pub fn sites_of(members: &[ClusterMember]) -> Vec<NodeZone<'_>> {
     members.iter().map(|member| (member.id, &*member.zone)).collect()
 }
 
-/// Where the voters of each shard shall be, the preferred leader first, given where they are.
-/// Nodes that are not among `sites` are left.
+/// Computes each shard's target voters, preferred leader first, from the current placement. Replicas move off nodes
+/// that are not in `sites`.
 pub fn targets(sites: &[NodeZone<'_>], current: &[Vec<NodeId>], replication: u8) -> Vec<Vec<NodeId>> {
     let mut plan = PlacementPlanner::new(sites, current, replication);
     plan.spread_zones();
@@ -66,11 +66,10 @@ struct PlacementPlanner<'a> {
     zones: BTreeMap<NodeId, &'a str>,
     load: BTreeMap<NodeId, usize>,
     shards: Vec<BTreeSet<NodeId>>,
-    /// Where they were: of equal moves the one back is better.
+    /// The placement before planning. Among equal moves, one that restores it is preferred.
     previous: Vec<BTreeSet<NodeId>>,
     replicas: usize,
-    /// Replicas of one shard in one zone. With three zones or more the loss of any one leaves a
-    /// majority.
+    /// Maximum replicas of one shard per zone. With three or more zones, losing any one leaves a quorum.
     zone_max: usize,
 }
 
@@ -136,7 +135,7 @@ impl<'a> PlacementPlanner<'a> {
         !self.shards[shard].contains(&node) && self.in_zone(shard, node) < self.zone_max + usize::from(same)
     }
 
-    /// Takes replicas away where a shard has too many, or too many in one zone: the busiest first.
+    /// Removes replicas from shards that have too many in total or in one zone, most loaded node first.
     fn spread_zones(&mut self) {
         for shard in 0..self.shards.len() {
             while let Some(node) = self.surplus(shard) {
@@ -152,12 +151,12 @@ impl<'a> PlacementPlanner<'a> {
             .max_by_key(|id| (self.in_zone(shard, *id), self.load[id], *id))
     }
 
-    /// Gives every shard as many replicas as it shall have: on the idlest nodes that are allowed.
+    /// Adds missing replicas on the least loaded eligible nodes.
     fn fill(&mut self) {
         for shard in 0..self.shards.len() {
             while self.shards[shard].len() < self.replicas {
                 let fits = |id: &NodeId| self.can_place(shard, *id, None);
-                // A zone without enough nodes must not leave a shard short.
+                // Ignore the zone limit rather than leave a shard under-replicated.
                 let any = |id: &NodeId| !self.shards[shard].contains(id);
                 let least_loaded = |ids: Vec<NodeId>| {
                     ids.into_iter()
@@ -174,8 +173,8 @@ impl<'a> PlacementPlanner<'a> {
         }
     }
 
-    /// Moves single replicas, along a chain of nodes where need be, from the busiest to the idlest
-    /// until they differ by one at most, or zones forbid more.
+    /// Moves replicas from the most to the least loaded nodes, via intermediate nodes if necessary, until loads differ
+    /// by at most one or zone limits prevent further moves.
     fn balance_replicas(&mut self) {
         let mut nodes: Vec<NodeId> = self.zones.keys().copied().collect();
         loop {
@@ -190,8 +189,7 @@ impl<'a> PlacementPlanner<'a> {
         }
     }
 
-    /// The shortest chain of moves that takes one replica off `from` and brings one to a node with
-    /// at least two fewer.
+    /// The shortest chain of moves that transfers one replica from `from` to a node with at least two fewer.
     fn chain(&self, from: NodeId) -> Option<Vec<(usize, NodeId, NodeId)>> {
         let goal = self.load[&from].checked_sub(2)?;
         let mut predecessors: BTreeMap<NodeId, (usize, NodeId)> = BTreeMap::new();
@@ -214,8 +212,8 @@ impl<'a> PlacementPlanner<'a> {
         None
     }
 
-    /// A shard that may give its replica on `from` to `to`. Rather one that was brought to `from`
-    /// only now, or that was on `to` before: then nothing more is moved.
+    /// A shard whose replica can move from `from` to `to`. Prefers one that this plan just placed on `from` or that was
+    /// on `to` before, since that adds no data movement.
     fn movable(&self, from: NodeId, to: NodeId) -> Option<usize> {
         (0..self.shards.len())
             .filter(|shard| self.shards[*shard].contains(&from) && self.can_place(*shard, to, Some(from)))
@@ -226,7 +224,7 @@ impl<'a> PlacementPlanner<'a> {
             })
     }
 
-    /// Puts each shard's preferred leader first: who is it now, as far as leads stay even.
+    /// Puts each shard's preferred leader first, keeping the current one as long as leadership stays balanced.
     fn with_leaders(&self, current: &[Vec<NodeId>]) -> Vec<Vec<NodeId>> {
         let mut leads: BTreeMap<NodeId, usize> = self.zones.keys().map(|id| (*id, 0)).collect();
         let mut leaders: Vec<Option<NodeId>> = vec![None; self.shards.len()];
@@ -250,7 +248,7 @@ impl<'a> PlacementPlanner<'a> {
         with_first
             .map(|(number, (leader, voters))| {
                 let previous = &current[number];
-                // What is good stays, down to its order.
+                // An unchanged shard keeps its order.
                 if previous.first().copied() == *leader && self.previous[number] == *voters {
                     return previous.clone();
                 }
@@ -303,7 +301,7 @@ impl<'a> PlacementPlanner<'a> {
     }
 }
 
-/// The moves of a chain, the last first, so that no node is overfull in between.
+/// Returns a chain's moves in reverse order, so that no node is temporarily overloaded.
 fn walk_back(
     predecessors: &BTreeMap<NodeId, (usize, NodeId)>,
     from: NodeId,
@@ -319,8 +317,7 @@ fn walk_back(
     chain
 }
 
-/// The leader, then the others; who comes next differs from shard to shard, so that a dead node's
-/// shards spread over all the others.
+/// Orders the leader first and rotates the other voters by shard, so that a failed node's shards fail over evenly.
 fn in_order(shard: usize, nodes: usize, leader: Option<NodeId>, voters: &BTreeSet<NodeId>) -> Vec<NodeId> {
     let mut others: Vec<NodeId> = voters.iter().copied().filter(|id| Some(*id) != leader).collect();
     if !others.is_empty() {
@@ -330,9 +327,9 @@ fn in_order(shard: usize, nodes: usize, leader: Option<NodeId>, voters: &BTreeSe
     leader.into_iter().chain(others).collect()
 }
 
-/// The placement of a new cluster: shard *s* takes `replication` nodes in a row from a ring in
-/// which neighbours are in different zones; the first of them should lead. Where zones differ in
-/// size the ring closes badly, and what lies across its end is moved.
+/// The placement of a new cluster. Shard *s* takes `replication` consecutive nodes from a ring that alternates zones;
+/// the first is the preferred leader. If zones differ in size, placements that wrap around the ring are corrected
+/// afterwards.
 pub fn initial(members: &[ClusterMember], shards: u16, replication: u8) -> Vec<Vec<NodeId>> {
     targets(
         &sites_of(members),
@@ -346,8 +343,8 @@ fn along_ring(members: &[ClusterMember], shards: u16, replication: u8) -> Vec<Ve
     let replicas = usize::from(replication).min(ring.len());
     (0..usize::from(shards))
         .map(|shard| {
-            // Shards that share a preferred leader differ in who comes next, so that a dead
-            // node's shards spread over all the others.
+            // Rotate the followers of shards with the same preferred leader, so that a failed node's shards fail over
+            // evenly.
             let turn = shard / ring.len().max(1);
             let mut voters: Vec<NodeId> = (0..replicas).map(|i| ring[(shard + i) % ring.len()]).collect();
             if voters.len() > 1 {

@@ -1,4 +1,4 @@
-//! Shares are even, zones apart, moves few; whatever comes and goes.
+//! Tests that placement stays balanced and zone-aware, with few moves, as nodes join and leave.
 
 use proptest::prelude::*;
 
@@ -24,7 +24,7 @@ fn spread(counts: impl IntoIterator<Item = usize>) -> usize {
 fn loads(sites: &[NodeZone<'_>], placed: &[Vec<NodeId>]) -> BTreeMap<NodeId, usize> {
     let mut loads: BTreeMap<NodeId, usize> = sites.iter().map(|(id, _)| (*id, 0)).collect();
     for id in placed.iter().flatten() {
-        *loads.get_mut(id).expect("placed on a node that is there") += 1;
+        *loads.get_mut(id).expect("replica is on a known node") += 1;
     }
     loads
 }
@@ -56,7 +56,7 @@ fn initial_placement_is_balanced() {
         assert_eq!(voters.iter().collect::<BTreeSet<_>>().len(), 3);
     }
     assert_eq!(spread(leads(&sites, &placed).into_values()), 1);
-    assert_eq!(targets(&sites, &placed, 3), placed, "what is good stays");
+    assert_eq!(targets(&sites, &placed, 3), placed, "a balanced placement is unchanged");
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn replicas_grow_with_the_nodes_and_stay_odd() {
     let grown: Vec<u8> = (1..=6).map(|nodes| replication(3, nodes)).collect();
     assert_eq!(grown, [1, 1, 3, 3, 3, 3]);
     assert_eq!(replication(5, 4), 3);
-    assert_eq!(replication(2, 2), 2, "somebody wants it so");
+    assert_eq!(replication(2, 2), 2, "an explicit even factor is respected");
     assert_eq!((wanted(1, 1), wanted(1, 3), wanted(5, 7)), (3, 1, 5));
 }
 
@@ -116,7 +116,7 @@ fn scaling_three_to_five_and_back_is_minimal() {
     assert!(back.iter().all(|voters| voters.len() == 3));
 }
 
-/// Eight nodes in four zones: every shard that the busiest node has is in the newcomer's zone already.
+/// Eight nodes in four zones: every shard of the most loaded node already has a replica in the new node's zone.
 #[test]
 fn full_zone_costs_one_extra_move() {
     let mut placed = vec![Vec::new(); 24];
@@ -138,13 +138,13 @@ fn one_replica_becomes_three() {
     assert_eq!(moved(&before, &two), 2);
     let three = targets(&[(1, "a"), (2, "b"), (3, "c")], &two, 3);
     assert!(three.iter().all(|voters| voters.len() == 3));
-    assert_eq!(moved(&two, &three), 8, "nothing is taken away");
+    assert_eq!(moved(&two, &three), 8, "no replica is removed");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// Nodes come and go one by one, in zones of equal size where that is possible.
+    /// Nodes join and leave one at a time, with zones of equal size where possible.
     #[test]
     fn placement_stays_balanced_with_few_moves(
         shards in 1usize..80, wanted in prop::sample::select(vec![1u8, 3, 5]), zones in 1u64..6,
@@ -184,15 +184,15 @@ proptest! {
                     }
                 }
             }
-            prop_assert_eq!(targets(&all, &after, replicas), after.clone(), "a second look moves nothing");
+            prop_assert_eq!(targets(&all, &after, replicas), after.clone(), "planning is idempotent");
             if even_zones {
-                // What must move: replicas of nodes that left, and what the idle nodes lack.
+                // Required moves: replicas of removed nodes, plus the deficit of underloaded nodes.
                 let kept: Vec<Vec<NodeId>> = placed.iter()
                     .map(|voters| voters.iter().copied().filter(|id| ids.contains(id)).collect()).collect();
                 let share = (shards * usize::from(replicas)).div_ceil(ids.len());
                 let deficit: usize = loads(&all, &kept).into_values().map(|load| share.saturating_sub(load)).sum();
                 let gone = placed.iter().flatten().filter(|id| !ids.contains(id)).count();
-                // Where a zone has its replica of every shard of a busy node already, one goes by way of another node.
+                // If a zone already has a replica of every shard of a loaded node, one move goes via another node.
                 let detours = names.len();
                 prop_assert!(moved(&placed, &after) <= deficit + gone + detours, "{} moves", moved(&placed, &after));
             }

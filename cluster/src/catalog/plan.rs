@@ -1,4 +1,5 @@
-//! What a job shall do, to whom, and how fast: as an operator asked for it, checked. Stored: append only.
+//! The validated plan of a job: its work, target devices and rollout schedule. These types are part of the storage
+//! format: append only.
 
 use std::fmt;
 
@@ -9,10 +10,10 @@ use actors::id::DeviceId;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Parts of a whole are counted in millionths.
+/// 100 %, in parts per million.
 pub const PPM_SCALE: u32 = 1_000_000;
 
-/// In the place of a condition: the device has what was desired.
+/// Special success condition: the device has received the desired state.
 pub const SEEN: &str = "seen";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -21,29 +22,29 @@ pub struct JobPlan {
     pub work: JobAction,
     pub until: Timestamp,
     pub silence_secs: u32,
-    /// An expression, or [`SEEN`]; `None`: the device reports what was desired.
+    /// An expression, or [`SEEN`]. With `None`, an execution succeeds when the device reports the desired state.
     pub done_when: Option<String>,
-    /// At least one; the last opens everything.
+    /// At least one wave. The last covers all devices.
     pub waves: Vec<Wave>,
     pub next: WaveAdvancePolicy,
     pub stop: Option<FailureThreshold>,
     pub window: Option<WindowPlan>,
-    /// Nothing begins before.
+    /// Earliest start time.
     pub start: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobTarget {
-    /// An expression; empty: all devices of the tenant.
+    /// Devices that match an expression. Empty matches all of the tenant's devices.
     Where(String),
-    /// So many, which lie in rows of their own.
+    /// An explicit list of this many devices, stored in separate rows.
     Devices(u32),
-    /// Those of another job whose shares are in these states.
+    /// Devices whose execution of another job has one of these reasons.
     Retry { job: JobId, reasons: Vec<ExecutionReason> },
-    /// Devices in rows of their own, as far as they still owe this job to a rule: see
+    /// A separately stored device list, limited to devices for which the rule's job is still pending. See
     /// [`actors::device::ExecutionRequest::AssignForAlarm`].
     PendingForRule { rule: String, to: String },
-    /// The devices of a group that has an alarm. One job for each notice, by its id.
+    /// The devices of a group with an alarm. One job is created per notification id.
     Group { notification: String, condition: String },
 }
 
@@ -55,9 +56,9 @@ impl JobTarget {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wave {
-    /// Of all devices, in millionths, waves before it included.
+    /// Cumulative fraction of all devices, in parts per million.
     pub share: u32,
-    /// … but at least so many.
+    /// Minimum number of devices.
     pub min: u64,
     /// `None`: unlimited.
     pub rate: Option<Rate>,
@@ -85,7 +86,7 @@ impl Rate {
         }))
     }
 
-    /// Whether it is no whole number per minute.
+    /// Whether the rate is not a whole number per minute.
     pub fn is_hourly(self) -> bool {
         self.0 & Self::HOURLY != 0
     }
@@ -111,19 +112,19 @@ impl fmt::Display for Rate {
     }
 }
 
-/// When the next wave opens.
+/// The condition for opening the next wave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaveAdvancePolicy {
-    /// So much of what has begun must be done, in millionths.
+    /// Fraction of started executions that must have succeeded, in parts per million.
     pub done: u32,
-    /// … and stay so for a while.
+    /// How long the threshold must hold.
     pub soak_secs: u32,
 }
 
-/// When a job stops by itself.
+/// The failure threshold at which a job stops automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailureThreshold {
-    /// Failed shares of those begun, in millionths.
+    /// Fraction of started executions that failed, in parts per million.
     pub bad: u32,
     pub at_least: u64,
 }
@@ -132,23 +133,23 @@ pub struct FailureThreshold {
 pub struct WindowPlan {
     pub cron: String,
     pub for_secs: u32,
-    /// Of the time zone database, or where devices have theirs.
+    /// A time zone database name, or a reference to each device's own time zone.
     pub zone: String,
 }
 
-/// What a configuration says, as text.
+/// The unparsed settings of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsText {
-    /// An expression; empty: all devices.
+    /// An expression. Empty matches all devices.
     pub condition: String,
     /// A JSON object.
     pub desired: String,
 }
 
-/// Reads an expression that was checked before; empty: none.
+/// Parses a previously validated expression. Empty text yields `None`.
 ///
 /// # Errors
-/// Another version has written it, and knows more.
+/// Fails if a newer version wrote syntax that this one does not support.
 pub fn condition(text: &str) -> Result<Option<Expr>, String> {
     match text {
         "" => Ok(None),
@@ -164,8 +165,10 @@ impl JobPlan {
         matches!(&self.work, JobAction::Firmware { settings, .. } if settings.contains(text))
     }
 
+    /// Parses the success condition.
+    ///
     /// # Errors
-    /// As [`condition`].
+    /// See [`condition`].
     pub fn proof(&self) -> Result<SuccessCriterion, String> {
         if self.done_when.as_deref() == Some(SEEN) {
             return Ok(SuccessCriterion::Seen);
@@ -174,8 +177,10 @@ impl JobPlan {
         Ok(condition.map_or(SuccessCriterion::Reported, SuccessCriterion::Condition))
     }
 
+    /// Parses the maintenance window.
+    ///
     /// # Errors
-    /// As [`condition`].
+    /// See [`condition`].
     pub fn window(&self) -> Result<Option<MaintenanceWindow>, String> {
         let window = self.window.as_ref().map(WindowPlan::read);
         window.transpose()
@@ -184,7 +189,7 @@ impl JobPlan {
 
 impl WindowPlan {
     /// # Errors
-    /// Says what is wrong with it.
+    /// Fails if the schedule or time zone is invalid.
     pub fn read(&self) -> Result<MaintenanceWindow, String> {
         MaintenanceWindow::parse(&self.cron, self.for_secs, WindowTimeZone::parse(&self.zone)?)
     }
@@ -192,11 +197,11 @@ impl WindowPlan {
 
 impl SettingsText {
     /// # Errors
-    /// Says what is wrong with it.
+    /// Fails if the condition or desired properties are invalid.
     pub fn read(&self) -> Result<ConfigurationSettings, String> {
         ConfigurationSettings::read(condition(&self.condition)?, &self.desired)
     }
 }
 
-/// The devices of a list, as they are stored for one shard.
+/// The stored part of a job's device list for one shard.
 pub type ShardDeviceList = Vec<DeviceId>;

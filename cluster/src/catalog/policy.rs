@@ -1,8 +1,8 @@
-//! Shared access policies, with which back ends of Azure's IoT Hub sign their requests: a name, two keys and the
-//! rights of their signatures.
+//! Shared access policies, which applications written for Azure IoT Hub use to sign requests. A policy has a name, two
+//! keys and a set of rights.
 //!
-//! Part of the `access` document. Which right permits what is `node`'s: here rights are words, and a
-//! word that a node does not know permits nothing there.
+//! Policies are stored with the API tokens in `access`. Rights are opaque strings here: `node` maps them to
+//! permissions, and an unknown one grants nothing.
 
 use actors::audit::AuditOrigin;
 use actors::device::{KeyOwner, KeyProtection, Refusal, SecretKey};
@@ -13,11 +13,11 @@ use serde_json::{json, Value};
 
 use super::access::{AccessControl, FIELD_BYTES_MAX};
 
-/// Policies of one tenant.
+/// Maximum number of policies per tenant.
 pub const POLICIES_MAX: usize = 32;
-/// … of all tenants together: the document is written whole.
+/// Maximum for all tenants combined, because they are written as a single value.
 pub const POLICIES_TOTAL_MAX: usize = 1_000;
-/// Rights of a policy.
+/// Maximum number of rights per policy.
 pub const RIGHTS_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,11 +28,11 @@ pub struct AccessPolicy {
     pub created: Timestamp,
     /// When one of its keys last changed.
     pub updated: Timestamp,
-    /// Who made it, as the audit log calls them.
+    /// The creator, as named in the audit log.
     pub created_by: String,
 }
 
-/// Which of two keys.
+/// Selects the primary or secondary key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum WhichKey {
@@ -42,18 +42,18 @@ pub enum WhichKey {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PolicyChange {
-    /// Refused when there is one of this name; repeated with the same keys, it changes nothing.
+    /// Rejected if the name exists, unless keys and rights are identical (a no-op).
     Create {
         tenant: TenantId,
         name: String,
         policy: Box<AccessPolicy>,
     },
-    /// The other key stays as it is.
+    /// Replaces one key and leaves the other unchanged.
     Renew {
         tenant: TenantId,
         name: String,
         which: WhichKey,
-        /// SHA-256 of the key it replaces; `None`: whichever is there.
+        /// SHA-256 of the key to replace. `None` replaces it unconditionally.
         former: Option<[u8; 32]>,
         key: SecretKey,
         at: Timestamp,
@@ -65,7 +65,7 @@ pub enum PolicyChange {
 }
 
 impl PolicyChange {
-    /// Whose policy it changes, and which.
+    /// The tenant and name of the affected policy.
     pub fn target(&self) -> (TenantId, &str) {
         match self {
             Self::Create { tenant, name, .. } | Self::Renew { tenant, name, .. } | Self::Delete { tenant, name } => {
@@ -74,7 +74,7 @@ impl PolicyChange {
         }
     }
 
-    /// Sets the time it happens at, and in whose name.
+    /// Sets the time of the change and its requester.
     #[must_use]
     pub fn with_requester(mut self, now: Timestamp, by: Option<&AuditOrigin>) -> Self {
         match &mut self {
@@ -88,10 +88,10 @@ impl PolicyChange {
         self
     }
 
-    /// With its keys as they are to be kept.
+    /// Converts the change's keys to stored form.
     ///
     /// # Errors
-    /// One of them is none, or cannot be wrapped.
+    /// Fails if a key is invalid or cannot be wrapped.
     pub fn with_wrapped_keys(self, care: KeyProtection) -> Result<Self, Refusal> {
         Ok(match self {
             Self::Create { tenant, name, policy } => {
@@ -123,10 +123,10 @@ impl PolicyChange {
 }
 
 impl AccessPolicy {
-    /// With the keys themselves.
+    /// Returns a copy with plaintext keys.
     ///
     /// # Errors
-    /// They are wrapped by a root key that is not here.
+    /// Fails if the wrapping root key is not available on this node.
     pub fn with_plaintext_keys(&self, of: (TenantId, &str), care: KeyProtection) -> Result<Self, Refusal> {
         self.map_keys(of, |key, owner| care.to_plaintext(key, owner))
     }
@@ -149,7 +149,7 @@ impl AccessPolicy {
         self.primary.digest() == *digest || self.secondary.digest() == *digest
     }
 
-    /// Without its secrets, for the audit log.
+    /// JSON for the audit log, with digests instead of keys.
     pub(super) fn to_audit_json(&self) -> Value {
         json!({
             "rights": self.rights,
@@ -165,7 +165,7 @@ impl AccessPolicy {
     }
 }
 
-/// 1 to 64 letters, digits and `-._`, as in the connection strings of other programs.
+/// Accepts 1 to 64 letters, digits and `-._`, as in Azure connection strings.
 pub fn is_valid_name(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
     (1..=FIELD_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
@@ -176,7 +176,7 @@ impl AccessControl {
         self.policies.get(&(tenant, name.to_owned()))
     }
 
-    /// Those of one tenant, by name.
+    /// A tenant's policies, sorted by name.
     pub fn policies_of(&self, tenant: TenantId) -> impl Iterator<Item = (&str, &AccessPolicy)> {
         let from = self.policies.range((tenant, String::new())..);
         let of_tenant = from.take_while(move |((of, _), _)| *of == tenant);
@@ -187,7 +187,7 @@ impl AccessControl {
         self.policies.len() < POLICIES_TOTAL_MAX && self.policies_of(tenant).count() < POLICIES_MAX
     }
 
-    /// `false` when the change was refused.
+    /// Returns `false` if the change was rejected.
     pub(super) fn change_policy(&mut self, change: PolicyChange) -> bool {
         let accepted = match change {
             PolicyChange::Create { tenant, name, policy } => {
@@ -260,7 +260,7 @@ mod tests {
         assert!(access.change_policy(create(ACME, "service", 1)));
         assert!(
             access.change_policy(create(ACME, "service", 1)),
-            "asked again, because the answer was lost"
+            "a retry after a lost response succeeds"
         );
         assert!(!access.change_policy(create(ACME, "service", 7)), "it has other keys");
         assert!(access.change_policy(create(TenantId(3), "service", 7)));
@@ -285,7 +285,7 @@ mod tests {
             at: Timestamp(5),
         };
         assert!(access.change_policy(renew(ACME, 32)));
-        let known = access.policy(ACME, "service").expect("it is there");
+        let known = access.policy(ACME, "service").expect("policy exists");
         assert!(known.has_key(&SecretKey(vec![9; 32]).digest()) && known.has_key(&SecretKey(vec![2; 32]).digest()));
         assert!(!known.has_key(&SecretKey(vec![1; 32]).digest()));
         assert_eq!(known.updated, Timestamp(5));
@@ -297,7 +297,10 @@ mod tests {
             key: SecretKey(vec![1; 32]),
             at: Timestamp(6),
         };
-        assert!(!access.change_policy(late), "what was replaced does not come back");
+        assert!(
+            !access.change_policy(late),
+            "a stale renewal must not restore the old key"
+        );
         assert!(!access.change_policy(renew(ACME, 3)) && !access.change_policy(renew(TenantId(3), 32)));
         let name = "service".to_owned();
         assert!(access.change_policy(PolicyChange::Delete { tenant: ACME, name }));

@@ -1,5 +1,5 @@
-//! The [`RestoreState`] in the catalog: one definition that a restore writes, and that the first start and the resume
-//! update (`docs/adr/0069`).
+//! Stores the [`RestoreState`] as a catalog definition. A restore creates it; the first start and the resume command
+//! update it (`docs/adr/0069`).
 
 use std::io;
 
@@ -32,7 +32,7 @@ impl Definitions {
         self.get(&key()).map(|record| record.revision)
     }
 
-    /// The change that stores `state`. It is refused if the state has changed since `self`.
+    /// Builds the change that stores `state`. It is rejected if the state has changed since `self` was read.
     pub fn restore_update(&self, state: RestoreState) -> DefinitionChange {
         DefinitionChange::Put {
             at: key(),
@@ -45,12 +45,12 @@ impl Definitions {
 }
 
 impl JobRecord {
-    /// Whether the pause after a restore holds the job. An operator can still stop it.
+    /// Whether the post-restore pause blocks the job. An operator can still stop it.
     pub fn is_paused_by(&self, restore: RestoreState) -> bool {
         restore.is_paused() && self.stage.is_active()
     }
 
-    /// Moves deadline and soak time by as long as the job could not run.
+    /// Extends the deadline and soak time by the period during which the job could not run.
     fn extend(&mut self, restored_to: Timestamp, resumed_at: Timestamp) {
         let idle_ms = resumed_at.0.saturating_sub(restored_to.max(self.created).0);
         self.plan.until = self.plan.until.plus_millis(idle_ms);
@@ -87,16 +87,17 @@ impl CatalogApply {
     }
 }
 
-/// Marks a restored catalog as paused, and raises its feature level so that no program ignores the pause. Only for a
-/// group that does not run. Every machine that restores the same point writes the same bytes.
+/// Marks a restored catalog as paused and raises its feature level so that older binaries cannot ignore the pause. The
+/// group must not be running. Deterministic: every node that restores the same restore point writes the same bytes.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub(crate) fn pause(shared: &GroupShared, restored_to: Timestamp) -> io::Result<()> {
     let mut definitions = Definitions::read(shared)?;
     let change = definitions.restore_update(RestoreState::paused(restored_to));
     let changed = definitions.apply(change);
-    let changed = changed.ok_or_else(|| io::Error::other("the catalog refused the record of the restore"))?;
+    let changed =
+        changed.ok_or_else(|| io::Error::other("failed to record the restore: the catalog rejected the change"))?;
     let level = rows::read::<Level>(shared, LEVEL_ROW)?.max(Level::RESTORE_PAUSE);
     shared.write(RowWriter::collect(shared.space(), |rows| {
         definitions.write(&changed, rows);
@@ -106,7 +107,7 @@ pub(crate) fn pause(shared: &GroupShared, restored_to: Timestamp) -> io::Result<
     })?)
 }
 
-/// What grants access, as a catalog that does not run stores it.
+/// The state that grants access (tokens, policies, tenants and enrollment groups), read from a stopped catalog.
 pub(crate) struct Grants {
     pub access: super::AccessControl,
     pub tenants: super::Tenants,
@@ -115,7 +116,7 @@ pub(crate) struct Grants {
 
 impl Grants {
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn read(store: &dyn crate::storage::StateStore) -> io::Result<Self> {
         Ok(Self {
             access: super::row_on_disk(store, super::ACCESS_ROW)?,

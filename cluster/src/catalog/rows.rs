@@ -1,4 +1,4 @@
-//! Entries of the catalog's documents that lie in rows of their own, so that a change writes only what it touches.
+//! Helpers for catalog entries that are stored one per row, so that a change writes only the affected rows.
 
 use std::io;
 
@@ -12,10 +12,10 @@ pub(super) fn invalid(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
 
-/// One row; what it is by default where there is none.
+/// Reads one row, or the default value if it is missing.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub(super) fn read<T: DeserializeOwned + Default>(shared: &GroupShared, row: &[u8]) -> io::Result<T> {
     match shared.store.get(&shared.space().extra(row))? {
         Some(bytes) => codec::decode(&bytes).map_err(invalid),
@@ -23,10 +23,10 @@ pub(super) fn read<T: DeserializeOwned + Default>(shared: &GroupShared, row: &[u
     }
 }
 
-/// Hands over every entry whose row begins with `prefix`, with what follows that in its name.
+/// Calls `visit` with the decoded key suffix and value of every row whose name starts with `prefix`.
 ///
 /// # Errors
-/// As [`read`].
+/// See [`read`].
 pub(super) fn for_each<K: DeserializeOwned, V: DeserializeOwned>(
     shared: &GroupShared,
     prefix: &[u8],
@@ -50,7 +50,7 @@ pub(super) fn for_each<K: DeserializeOwned, V: DeserializeOwned>(
     failed.map_or(Ok(()), Err)
 }
 
-/// `None`: there is no such entry any more.
+/// Writes a row, or deletes it if `value` is `None`.
 pub(super) fn put(name: &[u8], value: Option<Vec<u8>>, rows: &mut RowWriter<'_>) {
     let key = rows.space.extra(name);
     match value {

@@ -1,7 +1,7 @@
-//! Tenants, and the host names by which their devices are assigned to them.
+//! Tenants and the host names that map devices to them.
 //!
-//! A document of its own beside the catalog, because every CONNECT looks into it and it moves no
-//! epoch. A number is never given twice: what a former tenant left would be the next one's.
+//! Stored separately from the catalog, because every CONNECT reads it and changes do not increment the epoch. Ids are
+//! never reused, so a new tenant cannot inherit old data.
 
 use std::collections::BTreeMap;
 
@@ -9,30 +9,30 @@ use actors::id::TenantId;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Tenants of a cluster.
+/// Maximum number of tenants.
 pub const TENANTS_MAX: usize = 1_000;
-/// Host names of one tenant.
+/// Maximum number of host names per tenant.
 pub const HOSTS_MAX: usize = 16;
-/// Bytes of a tenant's name.
+/// Maximum length of a tenant name.
 pub const NAME_BYTES_MAX: usize = 32;
-/// Bytes of a host name, as DNS has it.
+/// Maximum length of a DNS host name.
 pub const HOST_BYTES_MAX: usize = 253;
-/// Bytes of an id scope.
+/// Maximum length of an id scope.
 pub const SCOPE_BYTES_MAX: usize = 64;
-/// The one that every cluster has: [`TenantId::DEFAULT`].
+/// Name of the tenant that every cluster has: [`TenantId::DEFAULT`].
 pub const DEFAULT: &str = "default";
-/// What a quota may say. Whoever shall have nothing is disabled.
+/// Valid quota values. To allow nothing, disable the tenant.
 pub const QUOTA_RANGE: std::ops::RangeInclusive<u64> = 1..=1_000_000_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tenants {
-    /// Raised by every change.
+    /// Incremented on every change.
     pub version: u64,
     by_id: BTreeMap<TenantId, TenantRecord>,
     names: BTreeMap<String, TenantId>,
     hosts: BTreeMap<String, TenantId>,
     scopes: BTreeMap<String, TenantId>,
-    /// The number the next one gets. Only ever raised.
+    /// The next tenant id. Never decreases.
     next: u32,
 }
 
@@ -40,21 +40,21 @@ pub struct Tenants {
 pub struct TenantRecord {
     pub id: TenantId,
     pub name: String,
-    /// Names under which its devices dial, lower case, of no other tenant. Devices that register
-    /// themselves are sent to the first.
+    /// Lowercase host names that its devices connect to, unique across tenants. Self-registering devices are assigned
+    /// the first.
     pub hosts: Vec<String>,
-    /// Registrations with this id scope are its own.
+    /// Registrations with this id scope belong to this tenant.
     pub id_scope: Option<String>,
-    /// Its devices may connect, and its tokens count.
+    /// Whether its devices may connect and its tokens are valid.
     pub enabled: bool,
     pub quota: TenantQuota,
-    /// The document's, as its last change left it.
+    /// The version of [`Tenants`] at this tenant's last change.
     pub version: u64,
     pub created: Timestamp,
     pub updated: Timestamp,
 }
 
-/// How much a tenant may use, on all nodes together; `None`: as much as there is.
+/// A tenant's cluster-wide limits. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TenantQuota {
     /// Registered devices.
@@ -75,17 +75,17 @@ impl TenantQuota {
     }
 }
 
-/// What is given is set, what is not stays.
+/// A partial update: fields that are `None` are left unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TenantSettings {
     pub hosts: Option<Vec<String>>,
-    /// `Some(None)` takes it away.
+    /// `Some(None)` removes the id scope.
     pub id_scope: Option<Option<String>>,
     pub enabled: Option<bool>,
     pub quota: QuotaSettings,
 }
 
-/// The same of a quota: `Some(None)` takes the bound away.
+/// A partial quota update. `Some(None)` removes a limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaSettings {
     pub devices: Option<Option<u64>>,
@@ -95,13 +95,13 @@ pub struct QuotaSettings {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TenantChange {
-    /// Refused when there is one of this name.
+    /// Rejected if the name exists.
     Create {
         name: String,
         settings: TenantSettings,
         at: Timestamp,
     },
-    /// Refused when its version is not `if_version`.
+    /// Rejected if the tenant's version differs from `if_version`.
     Set {
         name: String,
         settings: TenantSettings,
@@ -110,12 +110,12 @@ pub enum TenantChange {
     },
 }
 
-/// Why a change is refused.
+/// The reason a tenant change was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TenantRefusal {
-    #[error("there is no tenant {0}")]
+    #[error("tenant {0} does not exist")]
     Missing(String),
-    #[error("tenant {0} is not as the condition says; read it again")]
+    #[error("tenant {0} does not have the expected version; read it again")]
     Stale(String),
     #[error("{0}")]
     Taken(String),
@@ -156,7 +156,7 @@ impl Tenants {
         self.get(*self.names.get(name)?)
     }
 
-    /// The tenant whose devices dial this name, in whatever case.
+    /// Looks up a tenant by host name, ignoring case.
     pub fn by_host(&self, host: &str) -> Option<&TenantRecord> {
         self.get(*self.hosts.get(&host.to_ascii_lowercase())?)
     }
@@ -165,17 +165,17 @@ impl Tenants {
         self.get(*self.scopes.get(scope)?)
     }
 
-    /// A tenant that nobody knows is not enabled.
+    /// Returns `false` for an unknown tenant.
     pub fn is_enabled(&self, id: TenantId) -> bool {
         self.get(id).is_some_and(|tenant| tenant.enabled)
     }
 
-    /// In the order of their names.
+    /// All tenants, sorted by name.
     pub fn all(&self) -> impl Iterator<Item = &TenantRecord> {
         self.names.values().filter_map(|id| self.get(*id))
     }
 
-    /// `false` when the change was refused.
+    /// Returns `false` if the change was rejected.
     pub(super) fn apply(&mut self, change: &TenantChange) -> bool {
         match self.with_change(change) {
             Ok(changed) => {
@@ -186,10 +186,10 @@ impl Tenants {
         }
     }
 
-    /// The document after the change.
+    /// Returns a copy with the change applied.
     ///
     /// # Errors
-    /// Why it is refused.
+    /// Returns the reason for the rejection.
     pub fn with_change(&self, change: &TenantChange) -> Result<Self, TenantRefusal> {
         let mut after = self.clone();
         after.version += 1;
@@ -223,14 +223,15 @@ impl Tenants {
 
     fn new_tenant(&mut self, name: &str, at: Timestamp) -> Result<TenantRecord, TenantRefusal> {
         if !is_valid_name(name) {
-            let rule = "a tenant's name has 1 to 32 of the characters a-z, 0-9 and '-', begins with a letter and does not end with '-'";
-            return Err(TenantRefusal::Invalid(format!("{name:?} is no name; {rule}")));
+            let rule = "a tenant name must have 1 to 32 characters from a-z, 0-9 and '-', start with a letter and not \
+                 end with '-'";
+            return Err(TenantRefusal::Invalid(format!("invalid tenant name {name:?}; {rule}")));
         }
         if self.names.contains_key(name) {
-            return Err(TenantRefusal::Taken(format!("there is a tenant {name} already")));
+            return Err(TenantRefusal::Taken(format!("tenant {name} already exists")));
         }
         if self.by_id.len() >= TENANTS_MAX {
-            let full = format!("there are {TENANTS_MAX} tenants already");
+            let full = format!("the limit of {TENANTS_MAX} tenants is reached");
             return Err(TenantRefusal::Taken(full));
         }
         let id = TenantId(self.next);
@@ -248,21 +249,21 @@ impl Tenants {
         })
     }
 
-    /// Takes the tenant's names in the place of those that it had.
+    /// Stores the tenant and replaces its entries in the host name and id scope indexes.
     fn put(&mut self, tenant: TenantRecord) -> Result<(), TenantRefusal> {
         self.hosts.retain(|_, of| *of != tenant.id);
         self.scopes.retain(|_, of| *of != tenant.id);
         for host in &tenant.hosts {
             if self.hosts.insert(host.clone(), tenant.id).is_some() {
                 return Err(TenantRefusal::Taken(format!(
-                    "the host name {host} is another tenant's, or named twice; give another"
+                    "host name {host} belongs to another tenant or is listed twice"
                 )));
             }
         }
         if let Some(scope) = &tenant.id_scope {
             if self.scopes.insert(scope.clone(), tenant.id).is_some() {
                 return Err(TenantRefusal::Taken(format!(
-                    "the id scope {scope} is another tenant's; give another"
+                    "id scope {scope} belongs to another tenant"
                 )));
             }
         }
@@ -276,24 +277,24 @@ impl TenantRecord {
     fn apply_settings(&mut self, settings: &TenantSettings) -> Result<(), TenantRefusal> {
         if let Some(hosts) = &settings.hosts {
             if hosts.len() > HOSTS_MAX {
-                let many = format!("a tenant has at most {HOSTS_MAX} host names");
+                let many = format!("a tenant may have at most {HOSTS_MAX} host names");
                 return Err(TenantRefusal::Invalid(many));
             }
             if let Some(bad) = hosts.iter().find(|host| !is_valid_host(host)) {
-                let rule = "write it as DNS does, in lower case and without a port";
-                return Err(TenantRefusal::Invalid(format!("{bad:?} is no host name; {rule}")));
+                let rule = "use a lowercase DNS name without a port";
+                return Err(TenantRefusal::Invalid(format!("invalid host name {bad:?}; {rule}")));
             }
             self.hosts.clone_from(hosts);
         }
         if let Some(scope) = &settings.id_scope {
             if let Some(bad) = scope.as_ref().filter(|scope| !is_valid_scope(scope)) {
-                let rule = "it has 1 to 64 letters, digits and '-'";
-                return Err(TenantRefusal::Invalid(format!("{bad:?} is no id scope; {rule}")));
+                let rule = "it must have 1 to 64 letters, digits or '-'";
+                return Err(TenantRefusal::Invalid(format!("invalid id scope {bad:?}; {rule}")));
             }
             self.id_scope.clone_from(scope);
         }
         if self.id_scope.is_some() && self.hosts.is_empty() {
-            let reason = "an id scope needs a host name: devices that register are told the first";
+            let reason = "an id scope needs a host name, because registering devices are assigned the first one";
             return Err(TenantRefusal::Invalid(reason.to_owned()));
         }
         self.enabled = settings.enabled.unwrap_or(self.enabled);
@@ -311,14 +312,14 @@ impl TenantRecord {
             .find(|limit| !QUOTA_RANGE.contains(limit))
         {
             Some(bad) => Err(TenantRefusal::Invalid(format!(
-                "{bad} is no quota: it lies in {QUOTA_RANGE:?}, or there is none; disable a tenant that shall have nothing"
+                "invalid quota {bad}: it must be in {QUOTA_RANGE:?} or unset; to allow nothing, disable the tenant"
             ))),
             None => Ok(()),
         }
     }
 }
 
-/// A label of DNS that begins with a letter.
+/// Accepts a DNS label that starts with a letter.
 pub fn is_valid_name(text: &str) -> bool {
     text.len() <= NAME_BYTES_MAX && text.starts_with(|c: char| c.is_ascii_lowercase()) && is_label(text)
 }

@@ -1,4 +1,4 @@
-//! Which tenants there may be, and what their names lead to.
+//! Tests for tenant validation and lookup.
 
 use super::*;
 
@@ -38,7 +38,7 @@ fn default_tenant_exists_and_ids_are_unique() {
     assert!(tenants.apply(&create("acme", TenantSettings::default())));
     assert!(tenants.apply(&create("zeta", TenantSettings::default())));
     let numbers: Vec<u32> = tenants.all().map(|tenant| tenant.id.0).collect();
-    assert_eq!(numbers, [2, 1, 3], "in the order of their names");
+    assert_eq!(numbers, [2, 1, 3], "sorted by name");
     assert!(!tenants.apply(&create("acme", TenantSettings::default())));
     assert!(!tenants.apply(&create(DEFAULT, TenantSettings::default())));
     assert_eq!(tenants.version, 2);
@@ -54,9 +54,13 @@ fn host_and_scope_map_to_one_tenant() {
     let name = |tenant: Option<&TenantRecord>| tenant.map(|tenant| tenant.name.clone());
     assert_eq!(name(tenants.by_host("ACME.test")).as_deref(), Some("acme"));
     assert_eq!(name(tenants.by_id_scope("0neACME")).as_deref(), Some("acme"));
-    assert_eq!(name(tenants.by_id_scope("0neacme")), None, "scopes have case");
+    assert_eq!(
+        name(tenants.by_id_scope("0neacme")),
+        None,
+        "id scopes are case-sensitive"
+    );
     assert_eq!(name(tenants.by_host("test")), None);
-    // Neither is given twice, and a change that is refused changes nothing.
+    // Host names and id scopes are unique, and a rejected change has no effect.
     let before = tenants.clone();
     for taken in [settings(&["acme.test"], None), settings(&["z.test"], Some("0neACME"))] {
         assert!(matches!(
@@ -66,7 +70,7 @@ fn host_and_scope_map_to_one_tenant() {
         assert!(!tenants.apply(&create("zeta", taken)));
     }
     assert_eq!(tenants, before);
-    // What a tenant lets go of is free.
+    // Released host names and id scopes can be reused.
     assert!(tenants.apply(&set("acme", settings(&["www.acme.test"], None), None)));
     assert!(tenants.apply(&create("zeta", settings(&["acme.test"], Some("0neACME")))));
     assert_eq!(name(tenants.by_host("acme.test")).as_deref(), Some("zeta"));
@@ -86,7 +90,7 @@ fn update_is_partial_and_conditional() {
         Err(TenantRefusal::Stale("acme".into()))
     );
     assert!(tenants.apply(&set("acme", off.clone(), version)));
-    let acme = tenants.by_name("acme").cloned().expect("it is there");
+    let acme = tenants.by_name("acme").cloned().expect("tenant exists");
     assert_eq!(
         (acme.enabled, acme.hosts.as_slice()),
         (false, &["acme.test".to_owned()][..])
@@ -97,7 +101,7 @@ fn update_is_partial_and_conditional() {
     assert_eq!(missing, Err(TenantRefusal::Missing("nobody".into())));
 }
 
-/// Whatever a peer may send, the document stays small and its names are names.
+/// A peer must not be able to store oversized or invalid names.
 #[test]
 fn invalid_names_are_rejected() {
     let long = "x".repeat(NAME_BYTES_MAX + 1);

@@ -1,25 +1,25 @@
-//! Temporary tokens with which new nodes join. Only their hashes are stored.
+//! Short-lived tokens that authorize new nodes to join the cluster. Only their hashes are stored.
 
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// Tokens that are valid at once.
+/// Maximum number of valid join tokens.
 pub const TOKENS_MAX: usize = 64;
-/// What every token begins with, so that one is recognised in a log or a paste.
+/// Token prefix, which makes tokens recognisable in logs and pasted text.
 pub const PREFIX: &str = "hfj";
-/// Bytes of chance in a token.
+/// Number of random bytes in a token.
 pub const SECRET_BYTES: usize = 24;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinToken {
-    /// SHA-256 of the secret part. It has 192 bits of chance, so no slow hash is needed.
+    /// SHA-256 of the secret. The secret has 192 bits of entropy, so no slow hash is needed.
     pub hash: [u8; 32],
     pub created: Timestamp,
     pub expires: Timestamp,
 }
 
-/// `hfj-ID-SECRET`, id and secret in hexadecimal.
+/// Formats a token as `hfj-ID-SECRET`, with id and secret in hexadecimal.
 pub fn compose(id: &str, secret: &str) -> String {
     format!("{PREFIX}-{id}-{secret}")
 }
@@ -32,7 +32,7 @@ pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Id and secret; `None` for text that is no token.
+/// Splits a token into id and secret. Returns `None` if it is malformed.
 pub fn parse(text: &str) -> Option<(&str, &str)> {
     let (prefix, rest) = text.split_once('-')?;
     let (id, secret) = rest.split_once('-')?;
@@ -42,7 +42,7 @@ pub fn parse(text: &str) -> Option<(&str, &str)> {
 
 impl JoinToken {
     pub fn accepts(&self, secret: &str, now: Timestamp) -> bool {
-        // Both are hashes: comparing them byte by byte tells nobody anything.
+        // Both sides are hashes, so the comparison need not be constant-time.
         self.hash == hash(secret) && now < self.expires
     }
 }

@@ -1,4 +1,4 @@
-//! How the catalog is changed: a command becomes an entry of its group.
+//! Proposes catalog commands to the catalog's Raft group.
 
 use actors::wire::codec;
 use bytes::Bytes;
@@ -8,11 +8,10 @@ use super::CatalogCommand;
 use crate::raft::group::{ProposeError, RaftGroup};
 use crate::raft::machine::PAYLOAD_APP;
 
-/// Proposes a change of the catalog and waits until it is applied here; says whether it was
-/// accepted.
+/// Proposes a command, waits until it is applied locally, and returns whether it was accepted.
 ///
 /// # Errors
-/// This node does not lead the catalog, or no longer.
+/// Fails if this node is not the catalog leader or loses leadership.
 pub async fn write_catalog(group: &RaftGroup, command: &CatalogCommand) -> Result<bool, ProposeError> {
     let mut payload = vec![PAYLOAD_APP];
     codec::encode_into(&mut payload, command);

@@ -1,42 +1,41 @@
-//! Computes the time from several clocks, of which one may be wrong.
+//! Estimates cluster time from several clocks, any of which may be wrong.
 //!
-//! Looks at no clock itself. Times are told as what they are ahead of this node's steady count, in
-//! milliseconds: a clock that runs well always says the same.
+//! Readings are passed in as millisecond offsets from this node's steady clock, so a correct clock has a constant
+//! offset.
 
 use actors::time::{Clock, ClockStep, ClockSteps, Timestamp};
 
 use super::offset_between;
 use super::persisted::PersistedClock;
 
-/// A difference that is followed little by little; more is a jump.
+/// Differences up to this size are slewed; larger ones are treated as jumps.
 const SLEW_THRESHOLD_MS: u64 = 1_000;
-/// How much is followed with each look, once a second: more than a crystal is off, less than a clock
-/// that stands still.
+/// Maximum slew per update (once a second): faster than crystal drift, but too slow to follow a frozen clock.
 const SLEW_STEP_MS: i64 = 10;
-/// A clock that has jumped is believed once it has run well for so long.
+/// How long a clock must be stable after a jump before it is trusted.
 const JUMP_TRUST_DELAY_MS: u64 = 300_000;
-/// How much it may move meanwhile.
+/// Allowed variation during that period.
 const JUMP_TOLERANCE_MS: u64 = 500;
-/// How long a node waits for others to tell their time.
+/// How long a starting node waits for readings from a majority.
 const MAJORITY_WAIT_MS: u64 = 60_000;
-/// What may have passed while no node ran. More cannot be told from a clock that is wrong.
+/// Maximum downtime that counts as elapsed time. A longer gap is indistinguishable from a wrong clock.
 const DOWNTIME_MAX_MS: u64 = 86_400_000;
-/// No clock that says less is right: 2026.
+/// Earliest plausible time: the start of 2026.
 const EARLIEST: Timestamp = Timestamp(1_767_225_600_000);
 
 pub(super) struct ClockReadings {
     pub steady_ms: u64,
-    /// This node's clock, and those of the others that are heard.
+    /// This node's clock. `others_ms` has those of reachable peers.
     pub own_ms: i64,
     pub others_ms: Vec<i64>,
-    /// The cluster's time as those have it that are certain of it, with its corrections.
+    /// The cluster time and corrections reported by settled peers.
     pub settled_peers: Vec<(i64, ClockSteps)>,
-    /// All nodes of the cluster, this one included.
+    /// Cluster size, including this node.
     pub nodes: usize,
 }
 
 impl ClockReadings {
-    /// All clocks that are heard, the slowest first.
+    /// All readings in ascending order.
     fn clocks(&self) -> Vec<i64> {
         let mut clocks = self.others_ms.clone();
         clocks.push(self.own_ms);
@@ -49,10 +48,10 @@ pub(super) struct ClockEstimator {
     pub offset_ms: i64,
     pub steps: ClockSteps,
     pub settled: bool,
-    /// The time that is known to have been before, until this node is certain of the present one.
+    /// The last persisted time. Cleared once the estimate has settled.
     before: Option<Timestamp>,
     started_ms: u64,
-    /// What the clocks have jumped to, and since when they say so.
+    /// The offset that the clocks jumped to, and when it was first observed.
     jumped: Option<(i64, u64)>,
 }
 
@@ -70,7 +69,7 @@ impl ClockEstimator {
         if let Some(kept) = kept {
             estimator.steps = kept.steps;
             estimator.before = Some(kept.time);
-            // The machine has counted on since.
+            // Same boot: the steady clock kept running.
             if kept.boot != 0 && kept.boot == machine.boot() && kept.steady_ms <= steady_ms {
                 estimator.offset_ms = offset_between(kept.time.0, kept.steady_ms);
                 estimator.settled = true;
@@ -79,7 +78,7 @@ impl ClockEstimator {
         estimator
     }
 
-    /// `true`: something has changed that must not be forgotten.
+    /// Updates the estimate. Returns `true` if the state must be persisted.
     pub fn update(&mut self, readings: ClockReadings) -> bool {
         if !self.settled {
             return self.settle(&readings);
@@ -106,7 +105,7 @@ impl ClockEstimator {
         }
         tracing::warn!(
             by_ms = difference,
-            "the clocks have jumped and stay there: the cluster's time follows"
+            "node clocks jumped and remained stable; stepping cluster time to match"
         );
         let to = at(readings.steady_ms, median);
         self.steps.push(ClockStep { from: now, to });
@@ -115,13 +114,13 @@ impl ClockEstimator {
         true
     }
 
-    /// What most clocks say. `None`: too few are heard.
+    /// The median offset, or `None` without readings from a majority.
     fn median(&self, readings: &ClockReadings) -> Option<i64> {
         let clocks = readings.clocks();
         if clocks.len() * 2 <= readings.nodes {
             return None;
         }
-        // Of two in the middle either may be right: the time stays as it is between them.
+        // With an even count, either middle value may be right. Keep the current estimate if it lies between them.
         let (low, high) = (clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]);
         Some(self.offset_ms.clamp(low, high))
     }
@@ -137,7 +136,7 @@ impl ClockEstimator {
             if clocks.len() * 2 <= readings.nodes && waited_ms < MAJORITY_WAIT_MS {
                 return false;
             }
-            // Time that goes too slowly ends nothing.
+            // Prefer the lower median: a slow clock expires nothing early.
             let middle = (clocks.len() - 1) / 2;
             let possible = |clock: &&i64| at(readings.steady_ms, **clock) >= EARLIEST;
             let median = clocks[middle..].iter().find(possible).unwrap_or(&clocks[middle]);
@@ -147,14 +146,14 @@ impl ClockEstimator {
         true
     }
 
-    /// The first time after a start that this node could not count through.
+    /// Sets the first estimate after a restart that the steady clock did not span.
     fn resume(&mut self, median: i64, steady_ms: u64) {
         self.offset_ms = median;
         let (Some(before), now) = (self.before, at(steady_ms, median)) else {
             return;
         };
         if now < before {
-            // It cannot be earlier than it was. If the clocks stay there, they are believed.
+            // Do not go back before the persisted time. If the clocks stay there, this is later handled as a jump.
             self.offset_ms = offset_between(before.0, steady_ms);
         } else if now.0 - before.0 > DOWNTIME_MAX_MS {
             let from = before.plus_millis(DOWNTIME_MAX_MS);
@@ -173,7 +172,7 @@ mod tests {
 
     const DAY: i64 = 86_400_000;
     const HOUR: i64 = DAY / 24;
-    /// 1 March 2027, told by a machine that counts from its start.
+    /// 1 March 2027, as an offset from a steady clock that starts at boot.
     const NOW: i64 = 1_803_859_200_000;
 
     struct FakeMachineClock {
@@ -205,8 +204,8 @@ mod tests {
         ClockEstimator::new(kept, &machine)
     }
 
-    /// What the clocks of all nodes say for so many seconds, the first one being this node's; the rest of
-    /// `nodes` is not heard.
+    /// Feeds `secs` seconds of readings to the estimator. The first clock is the local one; the remaining `nodes` are
+    /// unreachable.
     fn feed_readings(
         estimator: &mut ClockEstimator,
         from_s: u64,
@@ -229,7 +228,7 @@ mod tests {
     #[test]
     fn one_wrong_clock_of_three_is_ignored() {
         for wrong in [-60 * DAY, -2 * HOUR, 30_000, 2 * HOUR, 365 * DAY, -NOW] {
-            // From the first start on, as the node that is wrong and as one that is not.
+            // From first start, both on the wrong node and on a correct one.
             for clocks in [[NOW + wrong, NOW, NOW + 5], [NOW, NOW + wrong, NOW + 5]] {
                 let mut estimator = new_estimator(None, clocks[0]);
                 feed_readings(&mut estimator, 0, 1000, 3, |_| clocks.to_vec());
@@ -246,13 +245,13 @@ mod tests {
 
     #[test]
     fn unstable_single_clock_is_not_followed() {
-        /// What it says after so many seconds.
+        /// The clock's offset after the given number of seconds.
         type ClockFn = fn(u64) -> i64;
         let cases: [(&str, ClockFn); 4] = [
             ("ahead for four minutes", |s| {
                 NOW + if (20..260).contains(&s) { 60 * DAY } else { 0 }
             }),
-            ("to and fro", |s| NOW + if s % 2 == 0 { 0 } else { HOUR }),
+            ("oscillating", |s| NOW + if s % 2 == 0 { 0 } else { HOUR }),
             ("frozen", |s| NOW - i64::try_from(s).unwrap() * 1000),
             ("in 1970", |s| if s < 5 { NOW } else { -1_000_000 }),
         ];
@@ -306,11 +305,11 @@ mod tests {
             time: at(900_000, time_ms),
             steps: ClockSteps::default(),
         };
-        // The same run of the machine, whose clock was put 60 days ahead meanwhile.
+        // Same boot, but the clock was set 60 days ahead in between.
         let mut estimator = new_estimator(Some(kept(1, NOW)), NOW + 60 * DAY);
         feed_readings(&mut estimator, 0, 100, 1, |_| vec![NOW + 60 * DAY]);
         assert_eq!(estimator.offset_ms, NOW);
-        // Another run, 60 days later by the only clock there is: a day at most has passed for certain.
+        // New boot, 60 days later by the only clock: at most one day counts as elapsed.
         let mut estimator = new_estimator(Some(kept(2, NOW)), NOW + 60 * DAY);
         feed_readings(&mut estimator, 0, 1, 1, |_| vec![NOW + 60 * DAY]);
         assert_eq!(estimator.offset_ms, NOW + 60 * DAY);
@@ -318,11 +317,11 @@ mod tests {
             .steps
             .elapsed_ms(at(900_000, NOW), at(1_000_000, estimator.offset_ms));
         assert_eq!(passed, DOWNTIME_MAX_MS);
-        // Some hours are believed.
+        // A gap of a few hours is accepted.
         let mut estimator = new_estimator(Some(kept(2, NOW)), NOW + 3 * HOUR);
         feed_readings(&mut estimator, 0, 1, 1, |_| vec![NOW + 3 * HOUR]);
         assert!(estimator.steps.recorded().is_empty());
-        // It is never earlier than it was.
+        // Time does not go back before the persisted value.
         let mut estimator = new_estimator(Some(kept(2, NOW)), NOW - 3 * HOUR);
         feed_readings(&mut estimator, 0, 1, 1, |_| vec![NOW - 3 * HOUR]);
         assert_eq!(at(1_000_000, estimator.offset_ms), at(900_000, NOW));

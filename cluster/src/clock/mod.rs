@@ -1,8 +1,8 @@
-//! The time of the cluster: agreed from the clocks of its nodes, and steady when they disagree.
+//! Cluster time: derived from the clocks of all nodes, and stable when they disagree.
 //!
-//! Everything that is stamped and everything that ends goes by it, so that one wrong clock stamps
-//! nothing wrong and ends nothing. Which time that is, is judged in [`estimator`]; [`persisted`] carries it over a
-//! restart, [`reading`] from node to node (docs/adr/0044).
+//! All timestamps and expirations use it, so one wrong clock causes no wrong timestamp or early expiry. [`estimator`]
+//! computes the time, [`persistence`] preserves it across restarts, and [`exchange`] shares readings between nodes
+//! (docs/adr/0044).
 
 mod estimator;
 mod persisted;
@@ -20,16 +20,16 @@ use estimator::{ClockEstimator, ClockReadings};
 use persisted::PersistedClock;
 pub use reading::{ClockSyncTask, TimeReport};
 
-/// From here on a node's clock is called wrong.
+/// Offset beyond which a node's clock is reported as wrong.
 pub const OFFSET_MAX_MS: u64 = 10_000;
-/// What a peer told counts for so long.
+/// How long a peer's reading remains valid.
 const READING_TTL_MS: u64 = 5_000;
-/// Looks at a clock of which the worst one counts: it may jump to and fro.
+/// Number of recent offset samples. The worst is reported, because a clock may oscillate.
 const SAMPLES: usize = 3;
 
 pub struct ClusterClock {
     machine: Arc<dyn Clock>,
-    /// What the cluster's time is ahead of `machine.steady_ms`.
+    /// Cluster time minus `machine.steady_ms`.
     offset_ms: AtomicI64,
     settled: AtomicBool,
     corrected: AtomicBool,
@@ -37,13 +37,13 @@ pub struct ClusterClock {
     estimator: Mutex<ClockEstimator>,
     peer_readings: Mutex<BTreeMap<NodeId, PeerClockReading>>,
     local_samples: Mutex<OffsetSamples>,
-    /// The time that the previous process wrote last.
+    /// The last time persisted by the previous process.
     last_run: Option<Timestamp>,
     /// `steady_ms` at the start of this process.
     started_ms: u64,
 }
 
-/// How far a clock was ahead of the cluster's time when it was looked at, lately, in milliseconds.
+/// Recent offsets of a clock from cluster time, in milliseconds.
 #[derive(Clone, Copy, Default)]
 struct OffsetSamples([i64; SAMPLES]);
 
@@ -60,7 +60,7 @@ impl OffsetSamples {
 
 struct PeerClockReading {
     at_ms: u64,
-    /// Its clock and its idea of the cluster's time, ahead of this node's `steady_ms`.
+    /// The peer's wall clock and cluster time, as offsets from this node's `steady_ms`.
     wall_ms: i64,
     time_ms: i64,
     settled: bool,
@@ -69,7 +69,7 @@ struct PeerClockReading {
 }
 
 impl ClusterClock {
-    /// Goes on from what the node in `dir` knew when it last ran.
+    /// Resumes from the clock state persisted in `dir`.
     pub fn new(machine: Arc<dyn Clock>, dir: &Path) -> Self {
         let persisted = persisted::read(dir);
         let estimator = ClockEstimator::new(persisted, &*machine);
@@ -90,14 +90,14 @@ impl ClusterClock {
     }
 
     fn publish(&self, estimator: &ClockEstimator) {
-        *self.steps.write().expect("no holder of this lock panics") = estimator.steps;
+        *self.steps.write().expect("lock is not poisoned") = estimator.steps;
         self.corrected.store(!estimator.steps.recorded().is_empty(), Relaxed);
         self.offset_ms.store(estimator.offset_ms, Relaxed);
         self.settled.store(estimator.settled, Relaxed);
     }
 
-    /// Looks at all clocks that are known, of so many nodes. `true`: the time was put right, or is now
-    /// certain, and shall be written down.
+    /// Updates the estimate from all known readings in a cluster of `nodes` nodes. Returns `true` if the time was
+    /// stepped or has just settled, and must be persisted.
     fn update(&self, nodes: usize) -> bool {
         let steady_ms = self.machine.steady_ms();
         let own_ms = offset_between(self.machine.now().0, steady_ms);
@@ -154,7 +154,7 @@ impl ClusterClock {
         }
     }
 
-    /// By how many milliseconds this machine's clock is ahead of the cluster's time.
+    /// Offset of this machine's clock from cluster time, in milliseconds. Positive means ahead.
     pub fn local_offset_ms(&self) -> i64 {
         lock(&self.local_samples).worst()
     }
@@ -188,7 +188,7 @@ impl Clock for ClusterClock {
 
     fn steps(&self) -> ClockSteps {
         match self.corrected.load(Relaxed) {
-            true => *self.steps.read().expect("no holder of this lock panics"),
+            true => *self.steps.read().expect("lock is not poisoned"),
             false => ClockSteps::default(),
         }
     }
@@ -198,11 +198,11 @@ impl Clock for ClusterClock {
     }
 }
 
-/// What a time of day is ahead of a steady count.
+/// Offset of a wall-clock time from a steady clock reading.
 fn offset_between(time_ms: u64, steady_ms: u64) -> i64 {
     i64::try_from(i128::from(time_ms) - i128::from(steady_ms)).unwrap_or(i64::MAX)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no holder of this lock panics")
+    mutex.lock().expect("lock is not poisoned")
 }

@@ -1,7 +1,7 @@
-//! Keeps the cluster's time over a restart, in a small file beside the stores.
+//! Persists cluster time across restarts in a small file in the data directory.
 //!
-//! The machine counts on while no node runs, so that after a restart of the process the time is known
-//! without any clock. After a restart of the machine it is known how late it was at least.
+//! The machine's steady clock keeps running while the process is down, so after a process restart the time is known
+//! without a wall clock. After a reboot, the file provides a lower bound.
 
 use std::fs;
 use std::io;
@@ -18,21 +18,21 @@ const FILE: &str = "clock";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PersistedClock {
-    /// The run of the machine through which `steady_ms` counts; 0: unknown.
+    /// The boot that `steady_ms` refers to. 0 means unknown.
     pub boot: u128,
     pub steady_ms: u64,
     pub time: Timestamp,
     pub steps: ClockSteps,
 }
 
-/// `None` in a new directory.
+/// Returns `None` for a new data directory.
 pub(super) fn read(dir: &Path) -> Option<PersistedClock> {
     match read_file(dir) {
         Ok(Some(persisted)) => return Some(persisted),
         Ok(None) => {}
-        Err(error) => tracing::warn!(%error, "what was written down of the time cannot be read"),
+        Err(error) => tracing::warn!(%error, "failed to read the persisted cluster time"),
     }
-    // When its log was last written, the time was that at least.
+    // Fall back to the log's last modification time as a lower bound.
     let entries = fs::read_dir(dir.join("log")).ok()?;
     let times = entries.filter_map(|entry| entry.ok()?.metadata().ok()?.modified().ok());
     let last = times.max()?.duration_since(UNIX_EPOCH).ok()?;

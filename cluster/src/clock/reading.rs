@@ -16,26 +16,26 @@ use crate::fitness::{NodeHealth, UnhealthyReason};
 use crate::router::protocol::KIND_TIME;
 use crate::transport::{TrafficClass, Transport};
 
-/// Between two looks at the clocks …
+/// Interval between clock updates.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
-/// … and while the time is not certain.
+/// Interval between clock updates until the time has settled.
 const STARTUP_UPDATE_INTERVAL: Duration = Duration::from_millis(100);
-/// Looks between two notes of the time on the disk.
+/// Number of updates between writes of the time to disk.
 const UPDATES_PER_WRITE: u32 = 60;
 
-/// What a node tells every peer.
+/// The clock reading that a node sends to every peer.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct TimeReport {
-    /// Its machine's clock.
+    /// The sender's wall clock.
     pub wall: Timestamp,
-    /// The cluster's time, as it has it.
+    /// The sender's estimate of cluster time.
     pub time: Timestamp,
-    /// Whether it is certain of that.
+    /// Whether that estimate has settled.
     pub settled: bool,
     pub steps: ClockSteps,
 }
 
-/// The part of a node that keeps its time.
+/// The background task that exchanges readings, updates the clock and persists it.
 pub struct ClockSyncTask {
     pub clock: Arc<ClusterClock>,
     pub transport: Transport,
@@ -45,7 +45,7 @@ pub struct ClockSyncTask {
 
 impl ClockSyncTask {
     /// # Errors
-    /// Never; the signature is that of a part.
+    /// Never fails; the signature is required of supervised tasks.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut updates: u32 = 0;
         loop {
@@ -53,7 +53,7 @@ impl ClockSyncTask {
             let changed = self.clock.update(self.transport.peers().len() + 1);
             if changed || updates.is_multiple_of(UPDATES_PER_WRITE) && self.clock.is_settled() {
                 if let Err(error) = self.clock.snapshot().write(&self.dir) {
-                    tracing::warn!(%error, "the time is not written down");
+                    tracing::warn!(%error, "failed to persist the cluster time");
                 }
             }
             updates = updates.wrapping_add(1);
@@ -70,22 +70,27 @@ impl ClockSyncTask {
         }
     }
 
-    /// A clock that is off misleads nobody; but who goes by others should not decide for them.
+    /// Marks the node unhealthy if its clock is off. Cluster time is unaffected, but a node that depends on its peers
+    /// for the time should not lead.
     fn check_local_clock(&self) {
         let offset_ms = self.clock.local_offset_ms();
         metrics::gauge!("holdfast_clock_offset_seconds").set(offset_ms as f64 / 1000.0);
         let is_off = offset_ms.unsigned_abs() > OFFSET_MAX_MS;
         let direction = if offset_ms > 0 { "ahead of" } else { "behind" };
         let secs = offset_ms.unsigned_abs() / 1000;
-        let detail =
-            || format!("it is {secs} s {direction} the cluster's time: set it, and keep it right with chrony or NTP");
+        let detail = || {
+            format!(
+                "the system clock is {secs} s {direction} cluster time; correct it and synchronize it with chrony \
+                 or NTP"
+            )
+        };
         self.fitness.report(UnhealthyReason::Clock, is_off.then(detail));
     }
 
     fn broadcast(&self) {
         let body = Bytes::from(codec::encode(&self.clock.reading()));
         for peer in self.transport.peers() {
-            // One that is not connected is told when it is.
+            // Disconnected peers receive a later reading.
             let _ = self
                 .transport
                 .notify(peer, TrafficClass::Device, KIND_TIME, body.clone());
@@ -94,7 +99,7 @@ impl ClockSyncTask {
 }
 
 impl ClusterClock {
-    /// What a peer has told.
+    /// Handles a clock reading from a peer.
     pub fn on_time_report(&self, from: NodeId, body: &[u8]) {
         if let Ok(report) = codec::decode::<TimeReport>(body) {
             self.record_reading(from, report);

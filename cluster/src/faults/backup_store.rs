@@ -1,4 +1,4 @@
-//! What faults do to the place where backups lie, as this node reaches it: not there, slow, full.
+//! Fault injection for this node's access to the backup store: unreachable, slow or full.
 
 use std::io;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use super::kind::{FaultArea, NodeFault};
 use super::table::Faults;
 
 impl Faults {
-    /// Before each request to the depot; `takes_room`: it would write there.
+    /// Called before each request to the backup store.
     ///
     /// # Errors
-    /// What the request fails with.
+    /// Returns the injected error.
     pub async fn before_backup_request(&self, is_write: bool) -> io::Result<()> {
         if !self.has_faults(FaultArea::BackupStore) {
             return Ok(());
@@ -31,7 +31,7 @@ impl Faults {
                     let mut changes = self.changes();
                     while self.now_ms() < until_ms && self.is_active(&lease) {
                         let remaining = Duration::from_millis(until_ms.saturating_sub(self.now_ms()));
-                        // Of a lease that ends early everybody is told.
+                        // Wake up early if the lease is healed.
                         let _ = tokio::time::timeout(remaining, changes.changed()).await;
                     }
                 }

@@ -1,8 +1,8 @@
-//! The clock that drills may bend. Leases themselves go by the one below it.
+//! A clock with injected faults. Lease expiry uses the underlying machine clock instead.
 //!
-//! A step, a strobe and a freeze bend the time of day only, as setting a machine's clock does. A
-//! drift is a crystal that is off: the monotonic clock has it too, and keeps what it has gained
-//! when the lease ends, because it never runs backwards.
+//! Step, strobe and freeze affect only wall-clock time, like setting the system clock. Drift simulates an inaccurate
+//! crystal and also affects the monotonic clock, which keeps the accumulated drift after the lease ends because it must
+//! never go backwards.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use super::kind::{FaultArea, NodeFault};
 use super::lease::Lease;
 use super::table::Faults;
 
-/// What the bent clocks remember.
+/// Accumulated state of clock faults.
 #[derive(Default)]
 pub struct ClockSkew {
-    /// What drifts that are over have added to the monotonic clock.
+    /// Total that ended drifts have added to the monotonic clock.
     drifted_ms: i64,
-    /// Whether there ever was one.
+    /// Whether a drift was ever installed.
     pub drifts: bool,
-    /// Where the time of day stood when it was frozen, per lease.
+    /// The wall-clock time at which each freeze lease started.
     frozen: Vec<(Arc<Lease>, u64)>,
 }
 
@@ -40,14 +40,14 @@ impl ClockSkew {
     }
 }
 
-/// What a drift has added until `now_ms`, in milliseconds.
+/// Drift accumulated until `now_ms`, in milliseconds.
 fn drift(ppm: i64, lease: &Lease, now_ms: u64) -> i64 {
     let ran_ms = now_ms.min(lease.ends_ms()).saturating_sub(lease.started_ms);
     let added = i128::from(ran_ms) * i128::from(ppm) / 1_000_000;
     i64::try_from(added).unwrap_or(0)
 }
 
-/// A clock with the faults of `faults` on top of the machine's.
+/// Applies the clock faults in `faults` to the machine's clock.
 pub struct DrillClock {
     machine: Arc<dyn Clock>,
     faults: Arc<Faults>,
@@ -63,7 +63,7 @@ impl DrillClock {
         }
     }
 
-    /// The time of day as it is shown, where the machine says `machine_ms`.
+    /// Applies active faults to the wall-clock time `machine_ms`.
     fn skewed_wall_ms(&self, machine_ms: u64) -> u64 {
         let table = self.faults.lock();
         let now_ms = self.faults.now_ms();
@@ -93,12 +93,12 @@ impl DrillClock {
         base.saturating_add_signed(offset)
     }
 
-    /// What drifts have added to what counts steadily, in milliseconds.
+    /// Total drift of the monotonic and steady clocks, in milliseconds.
     fn total_drift_ms(&self) -> i64 {
         let table = self.faults.lock();
         let now_ms = self.faults.now_ms();
         let mut offset = table.skew.drifted_ms;
-        // Those whose time is up as well, until the table has noticed: they are not in the sum yet.
+        // Include expired leases that the table has not removed yet: they are not part of `drifted_ms`.
         for lease in table.clock_leases() {
             if let NodeFault::ClockDrift { ppm } = lease.fault {
                 offset += drift(ppm, lease, now_ms);

@@ -1,4 +1,4 @@
-//! What faults do to the disk: slow, stuck, full, read-only, failing.
+//! Fault injection for the disk: latency, stalls, no space, read-only and I/O errors.
 
 use std::io;
 use std::time::Duration;

@@ -1,9 +1,9 @@
-//! The catalogue: every fault a node can be asked for, with its parameters.
+//! All faults that can be injected into a node, with their parameters.
 
 use actors::id::NodeId;
 use serde::{Serialize, Serializer};
 
-/// Whose traffic a link fault concerns.
+/// The peers that a link fault applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerSelector {
     All,
@@ -28,7 +28,7 @@ impl Serialize for PeerSelector {
     }
 }
 
-/// Seen from this node.
+/// Traffic direction, relative to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LinkDirection {
@@ -51,7 +51,7 @@ pub enum DiskOp {
     Sync,
 }
 
-/// One fault. What each does is in `docs/reference/chaos-leases.md`; the names there are those here.
+/// An injectable fault, documented under the same name in `docs/reference/chaos-leases.md`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "kind")]
 pub enum NodeFault {
@@ -87,7 +87,7 @@ pub enum NodeFault {
     DiskStall { on: DiskOp },
     #[serde(rename = "disk.full")]
     DiskFull {
-        /// Also what is let through fails, as when the last block is gone.
+        /// Also fail the writes that the disk guard admits, as if no block were free.
         hard: bool,
     },
     #[serde(rename = "disk.read_only")]
@@ -147,17 +147,17 @@ pub const KINDS: &[&str] = &[
     "descriptors.exhaust",
 ];
 
-/// Which seam has to ask the table because of a fault.
+/// The subsystem that must consult the fault table for a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum FaultArea {
     Link = 1,
     Disk = 2,
     Clock = 4,
-    /// Asks nobody: threads of its own.
+    /// Runs in dedicated threads; nothing consults the table.
     Machine = 8,
     BackupStore = 16,
-    /// The monotonic clock, from the first drift on: it keeps what it gained.
+    /// The monotonic clock. Stays set after the first drift, because drift accumulates.
     Drift = 128,
 }
 

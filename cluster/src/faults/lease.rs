@@ -1,4 +1,4 @@
-//! One lease: a fault, until when it acts, and how often it did.
+//! A fault lease: one fault with its expiry time and hit count.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
@@ -13,10 +13,10 @@ pub struct Lease {
     pub id: String,
     pub fault: NodeFault,
     pub seed: u64,
-    /// On the machine's own monotonic clock, as everything here.
+    /// Like all times in this module, on the machine's unmodified monotonic clock.
     pub started_ms: u64,
     ends_ms: AtomicU64,
-    /// Set when it is healed before its time.
+    /// Set when the lease is healed before it expires.
     healed: AtomicBool,
     hits: AtomicU64,
     hits_metric: metrics::Counter,
@@ -55,13 +55,13 @@ impl Lease {
         self.healed.store(true, Relaxed);
     }
 
-    /// The fault has acted.
+    /// Counts one application of the fault.
     pub fn hit(&self) {
         self.hits_metric.increment(1);
         self.hits.fetch_add(1, Relaxed);
     }
 
-    /// As [`Self::hit`]; `true` for the first only.
+    /// Like [`Self::hit`], but only counts the first hit. Returns whether this was the first.
     pub fn hit_once(&self) -> bool {
         let first = self.hits.compare_exchange(0, 1, Relaxed, Relaxed).is_ok();
         if first {
@@ -74,7 +74,7 @@ impl Lease {
         self.hits.load(Relaxed)
     }
 
-    /// Whether it strikes this time, and counts it if so.
+    /// Returns `true` with probability `percent`, and counts a hit if so.
     pub fn triggers(&self, percent: f64) -> bool {
         let triggers = percent >= 100.0 || self.random_below(1 << 20) as f64 * 100.0 < percent * f64::from(1 << 20);
         if triggers {
@@ -83,7 +83,7 @@ impl Lease {
         triggers
     }
 
-    /// By chance, 0..`end`; 0 when there is nothing to choose.
+    /// A random number in `0..end`, or 0 if the range is empty.
     pub fn random_below(&self, end: u64) -> u64 {
         let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
         rng.random_range(0..end.max(1))
@@ -101,7 +101,7 @@ impl Lease {
     }
 }
 
-/// A lease as it is shown.
+/// The API representation of an active lease.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct LeaseView {
     pub id: String,
@@ -112,7 +112,7 @@ pub struct LeaseView {
     pub hits: u64,
 }
 
-/// A lease that is over.
+/// The API representation of an ended lease.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct EndedLeaseView {
     pub id: String,

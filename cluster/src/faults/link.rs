@@ -1,7 +1,7 @@
-//! What faults do to the traffic with one peer: asked by the transport for every frame.
+//! Fault injection for traffic with one peer. The transport consults it for every frame.
 //!
-//! Decides only; the transport drops, delays, flips and closes. A stream has no lost or swapped
-//! frames, so what stands for them here keeps to what a network can do to TCP: see the catalogue.
+//! This module only decides; the transport applies the drop, delay, corruption or close. A TCP stream cannot lose or
+//! reorder frames, so these faults are modelled by their effect on TCP; see `docs/reference/chaos-leases.md`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,44 +12,43 @@ use tokio::sync::watch;
 use super::kind::{FaultArea, LinkDirection, NodeFault};
 use super::table::Faults;
 
-/// One node's traffic with `peer`, on every connection between the two.
+/// The faults on all connections between this node and `peer`.
 #[derive(Clone)]
 pub struct PeerLinkFaults {
     faults: Arc<Faults>,
     peer: NodeId,
 }
 
-/// How an outgoing frame is to be written.
+/// The faults to apply to an outgoing frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FrameEffects {
-    /// Not before so long; nothing behind it on the same connection is earlier.
+    /// Delay before writing. Later frames on the same connection do not overtake it.
     pub delay: Duration,
-    /// How long the line is busy with it.
+    /// Simulated transmission time.
     pub transmit_time: Duration,
-    /// This bit of the frame is the wrong way round.
+    /// Index of the bit to flip in the frame.
     pub flipped_bit: Option<usize>,
-    /// Written a second time.
     pub duplicate: bool,
-    /// Only so many bytes, and the connection ends.
+    /// Write only this many bytes, then close the connection.
     pub cut_after: Option<usize>,
 }
 
-/// How a connection is to end.
+/// How an injected fault closes a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DisconnectKind {
-    /// Both sides see it.
+    /// Both sides see the connection close.
     Cut,
-    /// Only this side; the other one's stays open, and nothing comes over it.
+    /// Only this side closes; the peer's side stays open and receives nothing.
     HalfOpen,
 }
 
-/// What becomes of a connection that somebody opens.
+/// The outcome of a connection attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectOutcome {
     Open,
-    /// Refused, as where nobody listens.
+    /// Refused, as if the port were closed.
     Refused,
-    /// What is said vanishes.
+    /// All traffic is silently discarded.
     Blackholed,
 }
 
@@ -58,12 +57,12 @@ impl PeerLinkFaults {
         Self { faults, peer }
     }
 
-    /// Whether any link of this node has a fault; `false` costs nothing.
+    /// Cheap check for whether any link of this node has a fault.
     pub fn has_faults(&self) -> bool {
         self.faults.has_faults(FaultArea::Link)
     }
 
-    /// Whether the messages of a frame that goes `way` vanish.
+    /// Whether to drop the messages of a frame in the given direction.
     pub fn drops(&self, frame_direction: LinkDirection) -> bool {
         self.has_faults() && self.loses(|direction| direction.covers(frame_direction))
     }
@@ -80,7 +79,7 @@ impl PeerLinkFaults {
         losing.iter().any(|(lease, percent)| lease.triggers(*percent))
     }
 
-    /// What becomes of a connection that is dialed, or that comes in.
+    /// The outcome for a new inbound or outbound connection.
     pub fn connect_outcome(&self) -> ConnectOutcome {
         if !self.has_faults() {
             return ConnectOutcome::Open;
@@ -90,14 +89,14 @@ impl PeerLinkFaults {
             Some(DisconnectKind::HalfOpen) => return ConnectOutcome::Blackholed,
             None => {}
         }
-        // What either side says is lost: nobody gets to know the other.
+        // A drop in either direction prevents the handshake.
         match self.loses(|_| true) {
             true => ConnectOutcome::Blackholed,
             false => ConnectOutcome::Open,
         }
     }
 
-    /// How the next frame of `bytes` bytes is written.
+    /// The faults to apply to the next frame, which is `bytes` long.
     pub fn frame_effects(&self, bytes: usize) -> FrameEffects {
         let mut effects = FrameEffects::default();
         let active_faults = self.faults.active_leases(|fault| match fault {
@@ -139,7 +138,7 @@ impl PeerLinkFaults {
         effects
     }
 
-    /// Whether frames are held back.
+    /// Whether a fault currently delays frames.
     pub fn delays_frames(&self) -> bool {
         let holding = self.faults.active_leases(|fault| match fault {
             NodeFault::LinkLatency { peer, .. }
@@ -154,7 +153,7 @@ impl PeerLinkFaults {
         !holding.is_empty()
     }
 
-    /// Returns when no frame need be held back any more.
+    /// Waits until no fault delays frames.
     pub async fn wait_until_undelayed(&self) {
         let mut changes = self.faults.changes();
         loop {
@@ -177,7 +176,7 @@ impl PeerLinkFaults {
         Some(kind)
     }
 
-    /// Returns when a connection with this peer must end, and how.
+    /// Waits until a fault requires closing the connections to this peer.
     pub async fn wait_for_disconnect(&self) -> DisconnectKind {
         let mut changes = self.faults.changes();
         loop {
@@ -189,7 +188,7 @@ impl PeerLinkFaults {
         }
     }
 
-    /// Returns when connections that are open on one side only need not be kept any more.
+    /// Waits until no half-open fault is active.
     pub async fn wait_until_healed(&self) {
         let mut changes = self.faults.changes();
         loop {

@@ -1,6 +1,5 @@
-//! Faults that use up what the process has: cores, memory, descriptors. Each has threads of its
-//! own, which look by themselves whether their lease is over, so that they end even where nothing
-//! else of the node gets on.
+//! Faults that exhaust process resources: CPU, memory and file descriptors. Each runs in dedicated threads that check
+//! their own lease, so it ends even if the rest of the node is stalled.
 
 use std::fs::File;
 use std::hint::black_box;
@@ -11,11 +10,11 @@ use super::kind::NodeFault;
 use super::lease::Lease;
 use super::table::Faults;
 
-/// What is taken before the lease is looked at again.
+/// Bytes allocated between lease checks.
 const STEP_BYTES: usize = 16 << 20;
-/// Likewise, rounds of arithmetic: some milliseconds.
+/// Arithmetic rounds between lease checks: a few milliseconds.
 const STEP_ROUNDS: u64 = 5_000_000;
-/// How often descriptors that others have given back are taken too.
+/// Interval for taking descriptors that have been freed in the meantime.
 const REACQUIRE_INTERVAL: Duration = Duration::from_millis(100);
 
 pub fn start(faults: &Arc<Faults>, lease: &Arc<Lease>) {
@@ -37,7 +36,7 @@ fn spawn(faults: &Arc<Faults>, lease: &Arc<Lease>, work: impl FnOnce(&Arc<Faults
     let (faults, held) = (faults.clone(), lease.clone());
     let thread = std::thread::Builder::new().name("drill".into());
     if let Err(error) = thread.spawn(move || work(&faults, &held)) {
-        tracing::warn!(target: "audit", lease = lease.id, %error, "the fault has no thread to act on");
+        tracing::warn!(target: "audit", lease = lease.id, %error, "failed to spawn a thread for the fault");
     }
 }
 
@@ -56,7 +55,7 @@ fn consume_memory(faults: &Arc<Faults>, lease: &Arc<Lease>, bytes: u64) {
     let mut remaining = usize::try_from(bytes).unwrap_or(usize::MAX);
     while remaining > 0 && faults.is_active(lease) {
         let step = remaining.min(STEP_BYTES);
-        // Not zero: zeroes need no memory until somebody writes to them.
+        // Non-zero, because zeroed pages are not backed by memory until written.
         held.push(vec![0xA5_u8; step]);
         remaining -= step;
         lease.hit();
@@ -67,7 +66,7 @@ fn consume_memory(faults: &Arc<Faults>, lease: &Arc<Lease>, bytes: u64) {
 
 fn consume_descriptors(faults: &Arc<Faults>, lease: &Arc<Lease>, leave: u64) {
     let mut held = Vec::new();
-    // Kept for counting: where none is left, the list of them cannot be opened either.
+    // Counting open descriptors needs a free descriptor; if there is none, retry later.
     while faults.is_active(lease) {
         let remaining = || -> Option<u64> {
             let (limit, _) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).ok()?;

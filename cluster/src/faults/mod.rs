@@ -1,15 +1,14 @@
-//! Fault leases: what a drill breaks inside this node, and for how long.
+//! Fault leases: time-limited faults that a drill injects into this node.
 //!
-//! One table per node ([`Faults`]), consulted where bytes, disks and clocks are touched. Nobody
-//! consults it where drills are not allowed, and while it is empty that costs one atomic read.
-//! Every lease ends by itself, on the clock of the machine, which no fault here touches; a node that
-//! starts has none. What a fault proves, and whether the product stood it, is judged elsewhere.
+//! Each node has one table ([`Faults`]), which the network, disk and clock code consults. It is not consulted unless
+//! drills are allowed, and an empty table costs one atomic read. Leases expire by the machine's clock, which no fault
+//! affects, and do not survive a restart. Drill results are evaluated elsewhere.
 //!
 //! ```text
-//! transport ── Wire ──┐
-//! stores ── DiskFaults ├── Faults ── Lease (one fault, until when, how often it acted)
-//! clock ── DrillClock ─┤      └── machine: threads that use up what the process has
-//! backup ── depot ─────┘
+//! transport ── link faults ──┐
+//! stores ───── DiskFaults ───┤
+//! clock ────── DrillClock ───┼── fault table ── leases (fault, expiry, hit count)
+//! backup ───── store faults ─┘        └── machine: threads that exhaust process resources
 //! ```
 
 mod backup_store;

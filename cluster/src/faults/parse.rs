@@ -1,4 +1,4 @@
-//! From a request's body to a fault that makes sense, or the key that does not.
+//! Parses and validates the JSON body of a fault lease request. Errors name the invalid key.
 
 use std::ops::RangeInclusive;
 
@@ -10,11 +10,11 @@ use super::table::TTL_MS;
 use super::KINDS;
 
 const MS_MAX: u64 = 60_000;
-/// A year: enough for every expiry there is, and far from where milliseconds end.
+/// One year: longer than any expiry, and far from overflowing.
 const STEP_MS_MAX: i64 = 365 * 86_400_000;
 const DRIFT_PPM_MAX: i64 = 500_000;
 
-/// What of a body is wrong.
+/// An invalid field in a fault request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {reason}")]
 pub struct InvalidFault {
@@ -23,26 +23,26 @@ pub struct InvalidFault {
     pub reason: String,
 }
 
-/// What somebody wants to be installed.
+/// A validated request to install a fault lease.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LeaseRequest {
     pub fault: NodeFault,
     pub ttl_ms: u64,
-    /// For what the fault decides by chance; `None`: from the lease's id.
+    /// Seed for the fault's random decisions. `None` derives it from the lease id.
     pub seed: Option<u64>,
 }
 
 impl LeaseRequest {
     /// # Errors
-    /// The first key that is missing, unknown, of another type or out of range.
+    /// Names the first key that is missing, unknown, of the wrong type or out of range.
     pub fn parse(body: &Value) -> Result<Self, InvalidFault> {
         let body = body
             .as_object()
-            .ok_or_else(|| invalid("", "the body is no JSON object"))?;
+            .ok_or_else(|| invalid("", "the body must be a JSON object"))?;
         let mut body = FaultFieldReader::new("", body);
         let ttl_ms = body.number("ttl_ms", TTL_MS)?;
         let fault = body.get("fault").ok_or_else(|| invalid("fault", "is missing"))?;
-        let fault = fault.as_object().ok_or_else(|| invalid("fault", "is no object"))?;
+        let fault = fault.as_object().ok_or_else(|| invalid("fault", "must be an object"))?;
         body.reject_unknown()?;
         let mut fields = FaultFieldReader::new("fault.", fault);
         let seed = fields.optional_number("seed", 0..=u64::MAX)?;
@@ -131,17 +131,15 @@ fn parse_fault(fields: &mut FaultFieldReader<'_>) -> Result<NodeFault, InvalidFa
             leave: fields.number("leave", 0..=1_000_000)?,
         },
         other => {
-            let reason = format!("{other:?} is unknown; known are {}", KINDS.join(", "));
+            let reason = format!("{other:?} is unknown; expected one of {}", KINDS.join(", "));
             return Err(invalid("fault.kind", reason));
         }
     })
 }
 
-/// Why no process can do this to itself.
-const SYNC_LIES_UNSUPPORTED: &str =
-    "disk.sync_lies cannot be done inside a node: what was written and not synced outlives the \
-                         process in the kernel's memory, so that a kill -9 would lose nothing and prove nothing; use \
-                         the preloaded library, which forgets what was not synced";
+/// Explains why `disk.sync_lies` is not supported in-process.
+const SYNC_LIES_UNSUPPORTED: &str = "disk.sync_lies cannot be injected inside a node: unsynced writes survive in the \
+     kernel's page cache, so kill -9 would lose no data; use the preloaded library, which discards unsynced writes";
 
 fn invalid(key: impl Into<String>, reason: impl Into<String>) -> InvalidFault {
     InvalidFault {
@@ -150,7 +148,7 @@ fn invalid(key: impl Into<String>, reason: impl Into<String>) -> InvalidFault {
     }
 }
 
-/// The members of an object; remembers which were asked for.
+/// Reads the members of a JSON object and tracks which keys are known.
 struct FaultFieldReader<'a> {
     prefix: &'static str,
     object: &'a Map<String, Value>,
@@ -181,14 +179,14 @@ impl<'a> FaultFieldReader<'a> {
 
     fn text(&mut self, key: &'static str) -> Result<&'a str, InvalidFault> {
         let value = self.require(key)?;
-        value.as_str().ok_or_else(|| self.invalid(key, "is no text"))
+        value.as_str().ok_or_else(|| self.invalid(key, "must be a string"))
     }
 
     fn optional_number(&mut self, key: &'static str, range: RangeInclusive<u64>) -> Result<Option<u64>, InvalidFault> {
         let Some(value) = self.get(key) else { return Ok(None) };
         match value.as_u64() {
             Some(number) if range.contains(&number) => Ok(Some(number)),
-            _ => Err(self.invalid(key, format!("{value} is no whole number in {range:?}"))),
+            _ => Err(self.invalid(key, format!("must be an integer in {range:?}, not {value}"))),
         }
     }
 
@@ -201,7 +199,7 @@ impl<'a> FaultFieldReader<'a> {
         let value = self.require(key)?;
         match value.as_i64() {
             Some(number) if range.contains(&number) && number != 0 => Ok(number),
-            _ => Err(self.invalid(key, format!("{value} is no whole number in {range:?} other than 0"))),
+            _ => Err(self.invalid(key, format!("must be a non-zero integer in {range:?}, not {value}"))),
         }
     }
 
@@ -209,17 +207,20 @@ impl<'a> FaultFieldReader<'a> {
         let Some(value) = self.get(key) else { return Ok(false) };
         value
             .as_bool()
-            .ok_or_else(|| self.invalid(key, format!("{value} is neither true nor false")))
+            .ok_or_else(|| self.invalid(key, format!("must be true or false, not {value}")))
     }
 
-    /// More than 0, at most 100; without it, always.
+    /// A percentage in (0, 100]. Defaults to 100.
     fn percent(&mut self) -> Result<f64, InvalidFault> {
         let Some(value) = self.get("percent") else {
             return Ok(100.0);
         };
         match value.as_f64() {
             Some(percent) if percent > 0.0 && percent <= 100.0 => Ok(percent),
-            _ => Err(self.invalid("percent", format!("{value} is no number above 0, at most 100"))),
+            _ => Err(self.invalid(
+                "percent",
+                format!("must be a number above 0 and at most 100, not {value}"),
+            )),
         }
     }
 
@@ -231,7 +232,7 @@ impl<'a> FaultFieldReader<'a> {
             other => other.as_u64(),
         };
         one.map(PeerSelector::One)
-            .ok_or_else(|| self.invalid("peer", format!("{value} is neither a node's id nor \"*\"")))
+            .ok_or_else(|| self.invalid("peer", format!("must be a node id or \"*\", not {value}")))
     }
 
     fn direction(&mut self) -> Result<LinkDirection, InvalidFault> {
@@ -242,7 +243,7 @@ impl<'a> FaultFieldReader<'a> {
             Some("in") => LinkDirection::In,
             Some("out") => LinkDirection::Out,
             Some("both") => LinkDirection::Both,
-            _ => return Err(self.invalid("direction", format!("{value} is none of \"in\", \"out\", \"both\""))),
+            _ => return Err(self.invalid("direction", format!("must be \"in\", \"out\" or \"both\", not {value}"))),
         })
     }
 
@@ -256,7 +257,7 @@ impl<'a> FaultFieldReader<'a> {
         let named = allowed.iter().copied().find(|op| value.as_str() == Some(name(*op)));
         named.ok_or_else(|| {
             let names: Vec<&str> = allowed.iter().map(|op| name(*op)).collect();
-            self.invalid("on", format!("{value} is none of {}", names.join(", ")))
+            self.invalid("on", format!("{value} is not one of {}", names.join(", ")))
         })
     }
 
@@ -264,7 +265,7 @@ impl<'a> FaultFieldReader<'a> {
         match self.object.keys().find(|key| !self.known_keys.contains(&key.as_str())) {
             Some(key) => Err(self.invalid(
                 key,
-                format!("is unknown here; known are {}", self.known_keys.join(", ")),
+                format!("is unknown; expected one of {}", self.known_keys.join(", ")),
             )),
             None => Ok(()),
         }

@@ -1,4 +1,5 @@
-//! All leases of this node: installing, renewing, healing, expiring, and who still has to be asked.
+//! This node's table of fault leases: installs, renews, heals and expires them, and tracks which subsystems have active
+//! faults.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -17,37 +18,37 @@ use super::link::PeerLinkFaults;
 use super::machine;
 use super::parse::{InvalidFault, LeaseRequest};
 
-/// Leases at once.
+/// Maximum number of active leases.
 pub const LEASES_MAX: usize = 64;
-/// Leases that are over and still shown.
+/// Number of ended leases retained for display.
 pub const ENDED_MAX: usize = 64;
-/// How long a lease may be asked for.
+/// Allowed lease TTL.
 pub const TTL_MS: RangeInclusive<u64> = 100..=600_000;
 const ID_BYTES_MAX: usize = 64;
-/// How often a thread that is held up looks whether it may go on.
+/// How often a blocked thread rechecks its lease.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Why a lease is not installed.
+/// The reason a lease could not be installed.
 #[derive(Debug, thiserror::Error)]
 pub enum LeaseInstallError {
-    #[error("the configuration of this node does not allow drills")]
+    #[error("this node's configuration does not allow drills")]
     NotAllowed,
-    #[error("there are {LEASES_MAX} leases already")]
+    #[error("the limit of {LEASES_MAX} fault leases is reached")]
     Full,
     #[error(transparent)]
     Bad(#[from] InvalidFault),
 }
 
-/// The table. Shared by everything that may be asked to misbehave.
+/// The fault table, shared by all components that support fault injection.
 pub struct Faults {
     node: NodeId,
     allowed: bool,
-    /// The machine's: nothing here changes it.
+    /// The machine's clock, unaffected by faults.
     clock: Arc<dyn Clock>,
-    /// Which areas have a lease that acts, one bit each.
+    /// Bit set of the areas that have an active lease.
     areas: AtomicU8,
     table: Mutex<LeaseTable>,
-    /// Told when a lease ends, for threads that are held up by one.
+    /// Wakes blocked threads when a lease ends.
     ended: Condvar,
     changes: watch::Sender<u64>,
 }
@@ -57,7 +58,7 @@ pub(super) struct LeaseTable {
     leases: BTreeMap<String, Arc<Lease>>,
     past: VecDeque<EndedLease>,
     pub(super) skew: ClockSkew,
-    /// Leases that are over for everybody but those who act by them.
+    /// Planted bug: leases that are reported as ended but remain in effect.
     #[cfg(feature = "planted")]
     stuck: Vec<Arc<Lease>>,
 }
@@ -69,7 +70,7 @@ struct EndedLease {
 }
 
 impl Faults {
-    /// `allowed`: whether anybody may install anything.
+    /// `allowed` controls whether leases may be installed.
     pub fn new(node: NodeId, allowed: bool, clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
             node,
@@ -90,15 +91,15 @@ impl Faults {
         self.node
     }
 
-    /// What the transport asks about one peer.
+    /// The link faults for one peer, for use by the transport.
     pub fn link_faults(self: &Arc<Self>, peer: NodeId) -> PeerLinkFaults {
         PeerLinkFaults::new(self.clone(), peer)
     }
 
-    /// Installs a lease, or renews the one of that name; another fault under its name replaces it.
+    /// Installs a lease. An existing lease with the same id is renewed if the fault is equal, and replaced otherwise.
     ///
     /// # Errors
-    /// See [`LeaseInstallError`]; nothing has changed then.
+    /// See [`LeaseInstallError`]. Nothing is changed on error.
     pub fn install(self: &Arc<Self>, id: &str, request: LeaseRequest) -> Result<LeaseView, LeaseInstallError> {
         if !self.allowed {
             return Err(LeaseInstallError::NotAllowed);
@@ -140,13 +141,13 @@ impl Faults {
         if id.is_empty() || id.len() > ID_BYTES_MAX || !id.chars().all(is_allowed) {
             return Err(InvalidFault {
                 key: "id".into(),
-                reason: format!("{id:?} is no name; 1 to {ID_BYTES_MAX} letters, digits, . _ - are allowed"),
+                reason: format!("{id:?} is invalid; use 1 to {ID_BYTES_MAX} letters, digits, '.', '_' or '-'"),
             });
         }
         if self.peers_of(&request.fault) == Some(PeerSelector::One(self.node)) {
             return Err(InvalidFault {
                 key: "fault.peer".into(),
-                reason: format!("{} is the node that was asked; name another one", self.node),
+                reason: format!("{} is this node; specify a different peer", self.node),
             });
         }
         Ok(())
@@ -167,7 +168,7 @@ impl Faults {
         }
     }
 
-    /// Ends a lease; says whether there was one.
+    /// Ends a lease and returns whether it existed.
     pub fn heal(&self, id: &str) -> bool {
         let mut table = self.lock();
         let now_ms = self.now_ms();
@@ -179,7 +180,7 @@ impl Faults {
         healed
     }
 
-    /// Ends all; returns how many there were.
+    /// Ends all leases and returns their number.
     pub fn heal_all(&self) -> usize {
         let mut table = self.lock();
         let now_ms = self.now_ms();
@@ -200,7 +201,7 @@ impl Faults {
         table.leases.values().map(|lease| lease.view(now_ms)).collect()
     }
 
-    /// Oldest first.
+    /// Recently ended leases, oldest first.
     pub fn past(&self) -> Vec<EndedLeaseView> {
         self.expire();
         let (table, now_ms) = (self.lock(), self.now_ms());
@@ -216,7 +217,7 @@ impl Faults {
         table.past.iter().map(view).collect()
     }
 
-    /// Tells of leases whose time is up; they have not acted since. Returns when the next one's is.
+    /// Removes and logs expired leases, which are already inactive. Returns the time until the next expiry.
     pub fn expire(&self) -> Option<Duration> {
         let mut table = self.lock();
         let now_ms = self.now_ms();
@@ -228,7 +229,7 @@ impl Faults {
         next.map(|ends_ms| Duration::from_millis(ends_ms.saturating_sub(now_ms)))
     }
 
-    /// Expires leases as their time comes, for as long as it is polled.
+    /// Expires leases on time for as long as the future is polled.
     pub async fn run_expiry(self: Arc<Self>) {
         let mut changes = self.changes.subscribe();
         loop {
@@ -247,12 +248,12 @@ impl Faults {
         }
     }
 
-    /// Whether anybody has to ask about `area`.
+    /// Whether `area` has faults and must consult the table.
     pub(super) fn has_faults(&self, area: FaultArea) -> bool {
         self.areas.load(Ordering::Relaxed) & area as u8 != 0
     }
 
-    /// The leases that act now, in the order of their ids, of those that `pick` wants.
+    /// The active leases that `pick` selects, sorted by id.
     pub(super) fn active_leases<T>(&self, pick: impl Fn(&NodeFault) -> Option<T>) -> Vec<(Arc<Lease>, T)> {
         let (table, now_ms) = (self.lock(), self.now_ms());
         let active_leases = table.all().filter(|lease| table.is_active(lease, now_ms));
@@ -265,7 +266,7 @@ impl Faults {
         self.lock().is_active(lease, self.now_ms())
     }
 
-    /// Holds this thread up until `lease` ends, or for `time` at most.
+    /// Blocks this thread until `lease` ends or `time` has elapsed.
     pub(super) fn block_while_active(&self, lease: &Arc<Lease>, time: Option<Duration>) {
         let started_ms = self.now_ms();
         let until_ms = time.map_or(u64::MAX, |time| started_ms + time.as_millis() as u64);
@@ -284,7 +285,7 @@ impl Faults {
         }
     }
 
-    /// Changes with every lease that begins or ends.
+    /// Signals whenever a lease starts or ends.
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }

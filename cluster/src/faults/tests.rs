@@ -1,4 +1,4 @@
-//! Each fault bites, says so, and is over when its lease is.
+//! Tests that each fault takes effect, counts its hits and ends with its lease.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{mpsc, Arc};
@@ -10,7 +10,7 @@ use serde_json::{json, Value};
 use super::*;
 use crate::storage::fault::DiskFaults as _;
 
-/// Goes when it is told to.
+/// A clock that only advances manually.
 #[derive(Default)]
 struct SteppedTestClock(AtomicU64);
 
@@ -59,7 +59,7 @@ fn hits(faults: &Faults, id: &str) -> u64 {
     .unwrap()
 }
 
-/// Waits for a condition that threads bring about.
+/// Waits for a condition that another thread establishes.
 fn eventually(what: &str, condition: impl Fn() -> bool) {
     let (tx, rx) = mpsc::channel::<()>();
     for _ in 0..6_000 {
@@ -69,7 +69,7 @@ fn eventually(what: &str, condition: impl Fn() -> bool) {
         let _ = rx.recv_timeout(Duration::from_millis(10));
     }
     drop(tx);
-    panic!("did not come true: {what}");
+    panic!("timed out waiting until {what}");
 }
 
 fn examples() -> Vec<Value> {
@@ -115,7 +115,10 @@ fn every_kind_round_trips_and_is_documented() {
         let shown = json!(lease_request.fault);
         assert_eq!(shown["kind"], lease_request.fault.kind());
         let again = LeaseRequest::parse(&json!({ "fault": shown, "ttl_ms": 100 })).unwrap();
-        assert_eq!(again.fault, lease_request.fault, "what is shown can be installed");
+        assert_eq!(
+            again.fault, lease_request.fault,
+            "a serialized fault can be parsed again"
+        );
         assert!(page.contains(&format!("`{}`", lease_request.fault.kind())), "{shown}");
     }
 }
@@ -195,7 +198,7 @@ fn install_checks_permission_id_and_limit() {
         faults.install("one-more", full()),
         Err(LeaseInstallError::Full)
     ));
-    faults.install("lease-3", full()).expect("renewing takes no room");
+    faults.install("lease-3", full()).expect("renewal needs no free slot");
     assert_eq!(faults.heal_all(), LEASES_MAX);
     assert_eq!(faults.past().len(), ENDED_MAX);
 }
@@ -214,13 +217,13 @@ fn lease_expires_unless_renewed() {
     manual_clock.advance(1);
     assert!(
         !faults.simulates_full_disk(),
-        "nobody has to tell it that its time is up"
+        "the lease expires without an explicit call"
     );
     assert_eq!(faults.leases(), []);
     let past = faults.past();
     assert_eq!((past[0].reason, past[0].hits), ("expired", 2));
     assert_eq!(faults.expire(), None);
-    assert!(!faults.is_active(), "nobody asks any more");
+    assert!(!faults.is_active(), "the table is no longer consulted");
 }
 
 #[test]
@@ -299,7 +302,7 @@ fn a_sync_that_fails_once_succeeds_afterwards() {
     assert_eq!(hits(&faults, "x"), 1);
 }
 
-/// Runs `before` on a thread and says when it is through.
+/// Runs `before` on a thread and signals its completion.
 fn on_a_thread(faults: &Arc<Faults>, before: fn(&Faults) -> std::io::Result<()>) -> mpsc::Receiver<()> {
     let (tx, rx) = mpsc::channel();
     let faults = faults.clone();
@@ -317,7 +320,7 @@ fn stalled_disk_resumes_when_lease_ends() {
     let (manual_clock, faults) = table();
     for heal in [false, true] {
         install(&faults, "x", json!({ "kind": "disk.stall", "on": "sync" }));
-        faults.before_write().expect("writes are not concerned");
+        faults.before_write().expect("writes are unaffected");
         let completed = on_a_thread(&faults, |faults| faults.before_sync());
         eventually("the sync is stuck", || hits(&faults, "x") == 1);
         assert!(completed.try_recv().is_err());
@@ -326,8 +329,8 @@ fn stalled_disk_resumes_when_lease_ends() {
         } else {
             manual_clock.advance(1_000);
         }
-        completed.recv_timeout(TIMEOUT).expect("the sync goes on");
-        faults.before_sync().expect("and later ones are not held up");
+        completed.recv_timeout(TIMEOUT).expect("the sync resumes");
+        faults.before_sync().expect("later syncs are not blocked");
         faults.expire();
     }
 }
@@ -345,9 +348,9 @@ fn disk_latency_delays_writes() {
     eventually("the write waits", || hits(&faults, "x") == 1);
     manual_clock.advance(299);
     assert!(completed.try_recv().is_err());
-    // The thread may have looked at the clock only after it had gone on.
+    // The thread may have read its start time after the clock advanced.
     manual_clock.advance(300);
-    completed.recv_timeout(TIMEOUT).expect("the write goes on");
+    completed.recv_timeout(TIMEOUT).expect("the write resumes");
 }
 
 #[test]
@@ -377,10 +380,10 @@ fn wall_clock_faults_end_with_lease() {
         assert_eq!(
             clock.monotonic_ms() - monotonic,
             300,
-            "{fault} bends the time of day only"
+            "{fault} affects only the wall clock"
         );
         manual_clock.advance(700);
-        assert_eq!(off(), 0, "{fault} is over");
+        assert_eq!(off(), 0, "{fault} has ended");
     }
     faults.expire();
 }
@@ -401,9 +404,9 @@ fn drift_affects_both_clocks_and_stays_monotonic() {
             assert!(now >= last, "{ppm} at step {step}");
             last = now;
         }
-        assert_eq!(clock.now(), manual_clock.now(), "the time of day is right again");
+        assert_eq!(clock.now(), manual_clock.now(), "the wall clock is correct again");
         let gained = clock.monotonic_ms() as i64 - manual_clock.monotonic_ms() as i64;
-        assert_eq!(gained, ppm / 100, "what ten seconds of drift have added stays");
+        assert_eq!(gained, ppm / 100, "ten seconds of accumulated drift remain");
         assert!(hits(&faults, "x") > 0);
         faults.expire();
         assert_eq!(clock.monotonic_ms() as i64 - manual_clock.monotonic_ms() as i64, gained);
@@ -425,20 +428,20 @@ fn lease_expiry_ignores_clock_faults() {
 fn cpu_hog_stops_with_lease() {
     let (manual_clock, faults) = table();
     install(&faults, "x", json!({ "kind": "cpu.hog", "threads": 2 }));
-    eventually("it works", || hits(&faults, "x") > 2);
+    eventually("the threads are running", || hits(&faults, "x") > 2);
     manual_clock.advance(1_000);
     faults.expire();
-    eventually("its threads are gone", || Arc::strong_count(&faults) == 1);
+    eventually("the threads have exited", || Arc::strong_count(&faults) == 1);
 }
 
 #[test]
 fn memory_is_allocated_and_released() {
     let (_, faults) = table();
     install(&faults, "x", json!({ "kind": "memory.squeeze", "bytes": 64 << 20 }));
-    eventually("it is taken", || hits(&faults, "x") == 4);
-    assert!(Arc::strong_count(&faults) > 1, "and held");
+    eventually("memory is allocated", || hits(&faults, "x") == 4);
+    assert!(Arc::strong_count(&faults) > 1, "memory is still held");
     faults.heal("x");
-    eventually("it is given back", || Arc::strong_count(&faults) == 1);
+    eventually("memory is released", || Arc::strong_count(&faults) == 1);
 }
 
 #[test]
@@ -462,13 +465,13 @@ fn descriptors_are_exhausted_and_released() {
         seed: None,
     };
     faults.install("x", request).unwrap();
-    eventually("they are taken", || nulls() > before);
+    eventually("descriptors are opened", || nulls() > before);
     assert!(hits(&faults, "x") > 0);
     faults.heal("x");
-    eventually("they are given back", || nulls() <= before);
+    eventually("descriptors are closed", || nulls() <= before);
 }
 
-/// The real store takes its leases seriously, and its usual way once they are over.
+/// The real log store is affected by disk faults and recovers when they end.
 #[test]
 fn log_store_observes_disk_faults() {
     use crate::storage::segments::{LogOptions, SegmentLog};
@@ -515,5 +518,5 @@ fn log_store_observes_disk_faults() {
     write()
         .recv_timeout(TIMEOUT)
         .unwrap()
-        .expect_err("and no later success hides it");
+        .expect_err("later writes also fail");
 }

@@ -1,4 +1,5 @@
-//! Counts the records between two numbers of a feed. After a restore that is less than the difference of the numbers.
+//! Counts the records between two feed offsets. A restore leaves a gap in the offsets, so the count can be less than
+//! their difference.
 
 use std::io;
 use std::ops::Range;
@@ -10,10 +11,10 @@ use super::writing::BatchIndexEntry;
 use crate::raft::machine::GroupShared;
 use crate::storage::keys;
 
-/// Retained records with these numbers. Reads one small row for each batch, and blocks.
+/// Counts the retained records in a range of offsets. Blocks, reading one small row per batch.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub(crate) fn count(shared: &GroupShared, feed: FeedId, offsets: Range<u64>) -> io::Result<u64> {
     let (space, view) = shared.pinned()?;
     let (mut count, mut is_corrupt) = (0, false);
@@ -28,7 +29,7 @@ pub(crate) fn count(shared: &GroupShared, feed: FeedId, offsets: Range<u64>) -> 
     match is_corrupt {
         true => Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "a batch of a feed cannot be read",
+            "failed to decode a feed batch index",
         )),
         false => Ok(count),
     }

@@ -1,4 +1,4 @@
-//! What changes a shard's feeds beside the events of devices. Variants are part of the log: append only.
+//! Feed commands in a shard's log, other than device events. The variant order is part of the log format: append only.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{DeadLetterChange, FeedCursor, FeedGroupKey, FeedPartition, RouteKey, SessionCommit};
 
-/// From [`actors::level::Level::FEEDS`] on.
+/// Requires [`actors::level::Level::FEEDS`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum FeedChange {
-    /// Records are written from here on: every replica can read them.
+    /// Starts writing records, once every replica supports them.
     Enable,
-    /// A consumer group has come so far.
+    /// Commits a consumer group's offsets.
     Advance {
         group: FeedGroupKey,
         at: Timestamp,
@@ -21,28 +21,28 @@ pub enum FeedChange {
     DeleteGroup {
         group: FeedGroupKey,
     },
-    /// From [`actors::level::Level::DEAD_LETTERS`] on.
+    /// Requires [`actors::level::Level::DEAD_LETTERS`].
     DeadLetters {
         route: RouteKey,
         change: DeadLetterChange,
     },
-    /// As `Advance`, but routes and consumers have separate limits. From
-    /// [`actors::level::Level::ROUTE_GROUP_SLOTS`] on.
+    /// Like `Advance`, but with separate limits for routes and consumers. Requires
+    /// [`actors::level::Level::ROUTE_GROUP_SLOTS`].
     Commit {
         group: FeedGroupKey,
         at: Timestamp,
         cursors: BTreeMap<FeedPartition, FeedCursor>,
     },
-    /// From [`actors::level::Level::CONSUMER_SESSIONS`] on.
+    /// Requires [`actors::level::Level::CONSUMER_SESSIONS`].
     CommitSession {
         group: FeedGroupKey,
         at: Timestamp,
         commit: SessionCommit,
     },
-    /// Deletes the groups of expired sessions. From [`actors::level::Level::CONSUMER_SESSIONS`] on.
+    /// Deletes the groups of expired sessions. Requires [`actors::level::Level::CONSUMER_SESSIONS`].
     ExpireSessions {
         now: Timestamp,
-        /// No TTL starts earlier: the end of the pause after a restore.
+        /// Earliest start of any TTL: the end of the pause after a restore.
         counted_from: Timestamp,
     },
 }

@@ -127,7 +127,7 @@ impl DeadLetters {
         }
     }
 
-    /// While the tenant exceeds a limit: the oldest dead letter of the route that uses most of that limit.
+    /// If the tenant exceeds a limit, returns the oldest dead letter of the route that uses the most of it.
     fn next_eviction(&self, tenant: TenantId) -> Option<(RouteKey, DeadLetterId)> {
         let records: fn(&DeadLetterList) -> u64 = |list| list.headers.len() as u64;
         let bytes: fn(&DeadLetterList) -> u64 = |list| list.headers.values().map(|header| header.bytes).sum();

@@ -1,6 +1,6 @@
-//! Takes what somebody asked to forget out of the feeds of a group that is restored.
+//! Removes the records of erased devices from the feeds of a restored shard.
 //!
-//! An empty record stands in its place, so that all others keep their numbers; whoever reads passes over it.
+//! Each is replaced by an empty record, which readers skip, so that other records keep their offsets.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,10 +14,10 @@ use crate::raft::machine::GroupShared;
 use crate::storage::keys::KeyRange;
 use crate::storage::{StateBatch, StateOp};
 
-/// Each device with the moment up to which it is to be forgotten.
+/// Erases each device's records up to the given timestamp.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub fn erase(shared: &GroupShared, erased: &[(DeviceKey, Timestamp)]) -> io::Result<()> {
     if erased.is_empty() {
         return Ok(());

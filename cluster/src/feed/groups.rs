@@ -67,7 +67,7 @@ pub struct ConsumerGroupStore {
 
 impl ConsumerGroupStore {
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         Ok(Self {
             groups: read_rows(store, space, ROWS)?,
@@ -76,7 +76,7 @@ impl ConsumerGroupStore {
         })
     }
 
-    /// As [`Self::commit`], with one limit for routes and consumers.
+    /// Like [`Self::commit`], with one shared limit for routes and consumers.
     pub fn advance(
         &mut self,
         key: FeedGroupKey,
@@ -87,7 +87,7 @@ impl ConsumerGroupStore {
         self.store(SlotClass::All, key, at, cursors, rows)
     }
 
-    /// Stores offsets. `false`: the group is new, and the tenant has no free slot.
+    /// Stores offsets. Returns `false` if the group is new and the tenant has no free slot.
     pub fn commit(
         &mut self,
         key: FeedGroupKey,
@@ -98,7 +98,7 @@ impl ConsumerGroupStore {
         self.store(SlotClass::of(&key), key, at, cursors, rows)
     }
 
-    /// `false`: there is no free slot for a new session, or the connection does not hold the session.
+    /// Returns `false` if there is no free slot for a new session, or the connection does not own the session.
     pub fn commit_session(
         &mut self,
         key: FeedGroupKey,
@@ -176,7 +176,7 @@ impl ConsumerGroupStore {
         self.sessions.get(key)
     }
 
-    /// Says whether there was such a group.
+    /// Deletes a group and returns whether it existed.
     pub fn delete(&mut self, key: &FeedGroupKey, rows: &mut RowWriter<'_>) -> bool {
         self.changed.remove(key);
         let existed = self.groups.remove(key).is_some();
@@ -193,7 +193,7 @@ impl ConsumerGroupStore {
         self.groups.get(key)
     }
 
-    /// Those of a tenant, by name.
+    /// A tenant's groups, sorted by name.
     pub fn for_tenant(&self, tenant: TenantId) -> impl Iterator<Item = (&FeedGroupKey, &FeedGroup)> {
         let first = FeedGroupKey {
             tenant,

@@ -1,4 +1,4 @@
-//! The limits of consumer groups, and the fencing and expiry of sessions, as a replica applies them.
+//! Tests for consumer group limits, session fencing and session expiry on a replica.
 
 use std::collections::BTreeMap;
 

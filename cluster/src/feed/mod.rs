@@ -1,9 +1,9 @@
-//! The feed of each shard: every committed change in the order of commitment, numbered, kept for a while
+//! Per-shard feeds: all committed changes as numbered records in commit order, kept for a retention period
 //! (`docs/adr/0058`).
 //!
-//! [`FeedWriter`] writes it as part of applying the log, so every replica has it and none has a hole; [`page`] reads it at
-//! any of them, and [`ConsumerGroupStore`] keeps how far whoever reads it has come. Old records are [removed](trimming) by each
-//! replica for itself.
+//! [`FeedWriter`] writes records while the log is applied, so every replica has a complete copy. [`page`] reads from
+//! any replica, and [`ConsumerGroupStore`] stores consumer group offsets. Each replica applies [retention](trimming)
+//! independently.
 
 pub(crate) mod backlog;
 mod change;
@@ -29,12 +29,12 @@ use actors::level::Level;
 use crate::config::ClusterConfig;
 use crate::raft::group::RaftGroup;
 
-/// Whether shards that this node leads shall write feeds.
+/// Whether the shards that this node leads should write feeds.
 pub fn are_enabled(config: &ClusterConfig, level: Level) -> bool {
     !config.feed.age.is_zero() && level >= Level::FEEDS
 }
 
-/// Has a shard write its feeds from now on, unless it does already; `false`: this node does not lead it.
+/// Enables feeds on a shard if necessary. Returns `false` if that requires leadership and this node is not the leader.
 pub async fn enable(group: &RaftGroup) -> bool {
     group.shared.has_feeds() || group.change_feeds(&FeedChange::Enable).await.is_ok()
 }

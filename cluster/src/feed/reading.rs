@@ -1,4 +1,4 @@
-//! Reads a stretch of a feed at a replica: what is new from memory, the rest from the store.
+//! Reads a range of a feed from a local replica: recent records from memory, older ones from the store.
 
 use std::io;
 use std::time::Duration;
@@ -18,22 +18,22 @@ use crate::raft::machine::{FeedEnd, GroupShared};
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
-/// Longest wait for something new.
+/// Maximum long-poll time.
 pub const WAIT_MAX: Duration = Duration::from_secs(10);
-/// Bytes of one answer.
+/// Maximum size of one page.
 const BYTES_MAX: usize = 4 << 20;
 
-/// Reads one page at a replica of this node, waiting for something new. `reads`: where the store is read. A page that
-/// begins beyond what comes next says only that this replica does not know of it.
+/// Reads one page from a local replica, waiting for new records if there are none. Store reads run on `reads`. If the
+/// page starts beyond the next offset, this replica does not know that offset.
 ///
 /// # Errors
-/// `NotLeader`: the replica has ended; `Unknown`: the disk cannot be read.
+/// `NotLeader` if the replica has stopped; `Unknown` if the disk read failed.
 pub async fn page(group: &RaftGroup, query: &FeedQuery, reads: &BackgroundWorker) -> Result<FeedPage, CallError> {
     let until = Instant::now() + Duration::from_millis(query.wait_ms).min(WAIT_MAX);
     let mut query = query.clone();
     group.admit_reader().await;
     loop {
-        // Registered before looking, so that nothing is missed between the two.
+        // Register before reading, so that no notification is missed.
         let mut appended = std::pin::pin!(group.shared.feed_appended.notified());
         appended.as_mut().enable();
         let page = try_read(group, &query, reads).await?;
@@ -73,17 +73,17 @@ async fn try_read(group: &RaftGroup, query: &FeedQuery, reads: &BackgroundWorker
         if error.kind() == io::ErrorKind::NotConnected {
             return stopped;
         }
-        tracing::error!(shard = %group.shard, %error, "a feed cannot be read");
+        tracing::error!(shard = %group.shard, %error, "failed to read a feed");
         CallError::Unknown
     })
 }
 
 fn end_of(shared: &GroupShared, id: FeedId, from: u64, bytes_max: usize) -> io::Result<FeedEnd> {
-    let stopped = || io::Error::new(io::ErrorKind::NotConnected, "this replica has ended");
+    let stopped = || io::Error::new(io::ErrorKind::NotConnected, "this replica has stopped");
     shared.feed_end(id, from, bytes_max).ok_or_else(stopped)
 }
 
-/// Blocks.
+/// Reads one page. Blocks.
 fn read(shared: &GroupShared, (id, from): (FeedId, FeedStart), bytes_max: usize) -> io::Result<FeedPage> {
     let end = end_of(shared, id, u64::MAX, 0)?;
     let (space, view) = (shared.space(), shared.store.view());
@@ -116,7 +116,7 @@ fn read(shared: &GroupShared, (id, from): (FeedId, FeedStart), bytes_max: usize)
     Ok(page)
 }
 
-/// Records from `from` up to those that are still in memory.
+/// Reads stored records from `from` up to the first one that is still in memory.
 fn stored(
     view: &dyn StateView,
     (space, id): (KeySpace, FeedId),
@@ -156,7 +156,7 @@ fn stored(
     Ok(runs)
 }
 
-/// The first row of records with one that is not older than `at`, as its note tells.
+/// The index entry of the first batch that has a record at or after `at`.
 fn batch_at(view: &dyn StateView, space: KeySpace, id: FeedId, at: Timestamp) -> io::Result<Option<BatchIndexEntry>> {
     let KeyRange { from, to } = space.feed_summaries(id);
     let mut found = Ok(None);
@@ -171,7 +171,7 @@ fn batch_at(view: &dyn StateView, space: KeySpace, id: FeedId, at: Timestamp) ->
     found
 }
 
-/// The first record that is not older than `at`.
+/// The offset of the first record at or after `at`.
 fn offset_at(shared: &GroupShared, id: FeedId, at: Timestamp) -> io::Result<Option<u64>> {
     let (space, view) = shared.pinned()?;
     let Some(note) = batch_at(&*view, space, id, at)? else {
@@ -179,7 +179,7 @@ fn offset_at(shared: &GroupShared, id: FeedId, at: Timestamp) -> io::Result<Opti
     };
     let KeyRange { from, to } = space.feed_records_from(id, note.first);
     let mut older = 0;
-    // An empty one is of a device that was erased.
+    // Empty records belong to erased devices.
     let is_older = |record: &&[u8]| {
         record.is_empty() || feed::DecodedFeedRecord::decode(id.topic, record).is_ok_and(|record| record.at() < at)
     };

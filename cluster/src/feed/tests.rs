@@ -1,4 +1,4 @@
-//! Whoever reads a feed gets each record once and in order, wherever it lies by now.
+//! Tests that readers get each record once and in order, whether it is in memory or in the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ impl TestFeedReader {
         page(group, &query, &self.reads).await
     }
 
-    /// Numbers and bodies from there to the end.
+    /// Offsets and bodies of all records starting at `from`.
     async fn all(&self, group: &RaftGroup, from: u64, bytes_max: u64) -> Vec<(u64, Vec<u8>)> {
         let (mut at, mut all) = (from, Vec::new());
         loop {
@@ -57,17 +57,17 @@ impl TestFeedReader {
             for (number, record) in page.records() {
                 let Ok(DecodedFeedRecord::Telemetry(sent)) = DecodedFeedRecord::decode(FeedTopic::Telemetry, record)
                 else {
-                    panic!("record {number} cannot be read");
+                    panic!("failed to decode record {number}");
                 };
                 all.push((number, sent.telemetry.body));
             }
-            assert!(page.next() > at, "it goes on");
+            assert!(page.next() > at, "the reader makes progress");
             at = page.next();
         }
     }
 }
 
-/// Reports bodies of `bytes` bytes, told apart by their first ones.
+/// Sends telemetry bodies of `bytes` bytes, each starting with its number.
 async fn report(group: &RaftGroup, fleet: &mut TestFleet, numbers: std::ops::Range<u32>, bytes: usize) {
     let mut outcomes = Vec::new();
     for number in numbers {
@@ -140,7 +140,7 @@ fn offsets_match_across_replicas_and_restarts() {
                 replica.id
             );
         }
-        // As after a restart: nothing is in memory.
+        // Simulate a restart: nothing is in memory.
         let again = replicas.reopen(leader).await;
         assert_eq!(reader.all(&again, 0, 9_000).await, expected_records);
     });
@@ -200,7 +200,7 @@ fn reader_seeks_by_time_and_detects_retention() {
         assert_eq!(numbers(&reader.all(group, 100, 1).await), [(100, 100)]);
         assert!(
             start(FeedStart::Number(102)).await.unwrap().upcoming < 102,
-            "that is another feed's"
+            "the offset is beyond the end of this feed"
         );
     });
 }
@@ -262,7 +262,7 @@ fn group_offsets_are_durable_and_groups_limited() {
         let again = replicas.reopen(leader).await;
         let offset = |name| again.shared.feed_group(&name).unwrap().cursors[&(FeedTopic::Telemetry, SHARD)].next;
         assert_eq!((offset(name("g5".into())), offset(name("g6".into()))), (9, 7));
-        // Whoever was silent for long makes room.
+        // An inactive group is evicted to free a slot.
         let month = 30 * 24 * 3600 * 1000;
         assert!(group.change_feeds(&late(month)).await.unwrap().mismatched.is_empty());
         assert_eq!(group.shared.feed_groups(TenantId(2)).len(), FEED_GROUPS_MAX);

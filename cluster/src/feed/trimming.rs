@@ -1,4 +1,4 @@
-//! Lets old records of feeds go, on each replica by itself: what is left of a feed is no part of what replicas share.
+//! Feed retention. Each replica deletes old records independently; the retained range is not replicated state.
 
 use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
@@ -14,10 +14,10 @@ use crate::raft::machine::GroupShared;
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateView};
 
-/// The feeds of a shard.
+/// Lists the feeds of a shard.
 ///
 /// # Errors
-/// The disk failed.
+/// Fails on a disk error.
 pub fn feeds(view: &dyn StateView, space: KeySpace) -> io::Result<Vec<FeedId>> {
     let KeyRange { from, to } = space.feed_heads();
     let mut feeds = Vec::new();
@@ -28,10 +28,10 @@ pub fn feeds(view: &dyn StateView, space: KeySpace) -> io::Result<Vec<FeedId>> {
     Ok(feeds)
 }
 
-/// The first record that was not removed; it may not be there yet.
+/// The offset of the first retained record, which may not have been written yet.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub fn oldest(view: &dyn StateView, space: KeySpace, feed: FeedId) -> io::Result<u64> {
     let stored = view.get(&space.feed_oldest(feed))?;
     let stored = stored.map(|bytes| codec::decode(&bytes)).transpose();
@@ -41,11 +41,11 @@ pub fn oldest(view: &dyn StateView, space: KeySpace, feed: FeedId) -> io::Result
 
 /// Applies retention by age, then by size. Blocks; returns the number of bytes removed.
 ///
-/// Clock corrections in `steps` do not count as age. Retention by size always takes the oldest batch of the tenant
-/// with the most bytes, so a tenant loses nothing to it while it holds no more than an equal share.
+/// Clock corrections in `steps` do not count as age. Retention by size always removes the oldest batch of the tenant
+/// with the most bytes, so it never affects a tenant that holds no more than an equal share.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub fn trim(shared: &GroupShared, (now, steps): (Timestamp, &ClockSteps), limits: FeedLimits) -> io::Result<u64> {
     let space = shared.space();
     let view = shared.store.view();
@@ -94,7 +94,7 @@ pub fn trim(shared: &GroupShared, (now, steps): (Timestamp, &ClockSteps), limits
     Ok(removed_bytes)
 }
 
-/// The stored batches of a feed, oldest first, each with the number after its last record.
+/// The stored batches of a feed, oldest first, each with its end offset.
 fn batches(view: &dyn StateView, space: KeySpace, feed: FeedId) -> io::Result<Vec<(u64, BatchIndexEntry)>> {
     let KeyRange { from, to } = space.feed_summaries(feed);
     let mut batches = Vec::new();
@@ -103,5 +103,5 @@ fn batches(view: &dyn StateView, space: KeySpace, feed: FeedId) -> io::Result<Ve
         true
     })?;
     let batches: Option<Vec<_>> = batches.into_iter().collect();
-    batches.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the index of a feed cannot be read"))
+    batches.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "failed to decode the feed index"))
 }

@@ -1,8 +1,8 @@
-//! Writes the feeds of a shard while its log is applied.
+//! Writes a shard's feeds while its log is applied.
 //!
-//! Records lie in *batches*: one row with the records, keyed by the number after the last of them, and a small one that
-//! says what is in it. Where batches end depends on when a replica settled; the numbers and the records do not, and
-//! the digest in a feed's head vouches for that.
+//! Records are stored in *batches*: one row with the records, keyed by the end offset, and one small index row. Batch
+//! boundaries depend on when a replica flushed, but offsets and records are identical on all replicas, which the digest
+//! in the feed head verifies.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -20,34 +20,34 @@ use crate::raft::machine::{FeedEnd, RaftPosition, RowWriter};
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateStore;
 
-/// A batch of so many bytes takes no more records.
+/// Size at which a batch is closed.
 const BATCH_BYTES: usize = 64 * 1024;
-/// A shorter one is written again with what has come since, or a quiet feed would have a row for every record.
+/// A batch below this size is rewritten with later records, so that a low-traffic feed does not use one row per record.
 const SHORT_BYTES: usize = 4 * 1024;
 const OFFSETS_PER_MS: u64 = 1 << 10;
-/// That records are written, since everybody could read them.
+/// Marker row: feeds are enabled, because all nodes support them.
 const ENABLED_ROW: &[u8] = b"feeds";
-/// The number at which new feeds of a restored shard begin.
+/// Row with the first offset for new feeds of a restored shard.
 const FIRST_OFFSET_ROW: &[u8] = b"feeds-first";
 
-/// What is alike on every replica.
+/// The state of a feed that is identical on every replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedHead {
-    /// The number after the newest record.
+    /// The offset after the newest record.
     pub end: u64,
-    /// What the next record gets: larger only after a restore, so that no number ever names two records.
+    /// The next record's offset. Greater than `end` only after a restore, so that offsets are never reused.
     pub next: u64,
-    /// Of the newest record; never falls.
+    /// Timestamp of the newest record. Never decreases.
     pub at: Timestamp,
-    /// Of all records there ever were.
+    /// Digest of all records ever written.
     pub digest: u64,
 }
 
-/// What is in a batch.
+/// The index entry of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchIndexEntry {
     pub first: u64,
-    /// Of its last record.
+    /// Timestamp of its last record.
     pub at: Timestamp,
     pub bytes: u64,
 }
@@ -55,9 +55,9 @@ pub struct BatchIndexEntry {
 #[derive(Default)]
 struct RecordBatch {
     first: u64,
-    /// The number after its last record …
+    /// The offset after its last record.
     end: u64,
-    /// … and as it is in the store.
+    /// The end offset of the version in the store, if any.
     stored: Option<u64>,
     at: Timestamp,
     bytes: Vec<u8>,
@@ -66,13 +66,13 @@ struct RecordBatch {
 #[derive(Default)]
 struct OpenFeed {
     head: FeedHead,
-    /// What is not in the store, or not in its last form; the newest may grow.
+    /// Batches that are missing or outdated in the store. The newest may still grow.
     batches: VecDeque<RecordBatch>,
     changed: bool,
 }
 
 fn corrupt() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the end of a feed cannot be read")
+    io::Error::new(io::ErrorKind::InvalidData, "failed to decode the head of a feed")
 }
 
 /// The feeds of one replica of a shard.
@@ -82,13 +82,13 @@ pub struct FeedWriter {
     first_offset: u64,
     open: BTreeMap<FeedId, OpenFeed>,
     buffered_bytes: usize,
-    /// Records came since somebody last asked.
+    /// Whether records were appended since the last check.
     has_new_records: bool,
 }
 
 impl FeedWriter {
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         let mut feeds = Self {
             is_enabled: store.get(&space.extra(ENABLED_ROW))?.is_some(),
@@ -122,8 +122,8 @@ impl FeedWriter {
         }
     }
 
-    /// Continues after a restore with numbers that no earlier cluster has used: it would have had to commit a thousand
-    /// records a millisecond. That includes feeds which did not exist yet at the restore point.
+    /// After a restore, continues with offsets that no earlier cluster has used, unless it committed a thousand records
+    /// per millisecond. Also covers feeds that did not exist at the restore point.
     pub fn renumber(&mut self, now: Timestamp, rows: &mut RowWriter<'_>) {
         self.first_offset = self.first_offset.max(now.0.saturating_mul(OFFSETS_PER_MS));
         rows.put(rows.space.extra(FIRST_OFFSET_ROW), codec::encode(&self.first_offset));
@@ -133,7 +133,7 @@ impl FeedWriter {
         }
     }
 
-    /// A message as it is stored: `encoded` is what the device's own telemetry holds of it.
+    /// Appends a telemetry message. `encoded` is its form in the device's telemetry store.
     pub fn append_telemetry(&mut self, key: &DeviceKey, seq: u64, at: Timestamp, encoded: &[u8]) {
         self.push((key, FeedTopic::Telemetry), at, |out| {
             codec::encode_into(out, &(&key.device, seq));
@@ -141,7 +141,8 @@ impl FeedWriter {
         });
     }
 
-    /// An event of a device whose version it raised to `version`; `place`: of its command, and of itself within that.
+    /// Appends a device event that raised the device's version to `version`. `ordinals` are the index of its command
+    /// and its index within that command.
     pub fn append_change(
         &mut self,
         key: &DeviceKey,
@@ -174,10 +175,10 @@ impl FeedWriter {
                 ..RecordBatch::default()
             });
         }
-        let batch = open.batches.back_mut().expect("there is one now");
+        let batch = open.batches.back_mut().expect("a batch was just added");
         let before = batch.bytes.len();
         if before >= SHORT_BYTES && batch.bytes.capacity() < BATCH_BYTES {
-            // All at once, with room for the record that fills it: growing costs copies.
+            // Reserve the full batch at once, including the record that fills it, to avoid reallocations.
             batch.bytes.reserve_exact(BATCH_BYTES + SHORT_BYTES - before);
         }
         let added = feed::append(&mut batch.bytes, write);
@@ -190,17 +191,17 @@ impl FeedWriter {
         self.has_new_records = true;
     }
 
-    /// About how many bytes are held back.
+    /// Approximate number of buffered bytes.
     pub fn buffered_bytes(&self) -> usize {
         self.buffered_bytes
     }
 
-    /// Whether records came since the last call.
+    /// Whether records were appended since the last call.
     pub fn take_appended(&mut self) -> bool {
         std::mem::take(&mut self.has_new_records)
     }
 
-    /// Turns everything held back into rows.
+    /// Writes all buffered data to `rows`.
     pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
         self.buffered_bytes = 0;
         let space = rows.space;
@@ -231,14 +232,14 @@ impl FeedWriter {
         }
     }
 
-    /// What is all in the store leaves memory.
+    /// Frees the batches that are fully stored.
     pub fn release_stored_batches(&mut self) {
         for open in self.open.values_mut().filter(|open| !open.changed) {
             open.batches = VecDeque::new();
         }
     }
 
-    /// Where a feed ends, and its records from `from` on as far as they are in memory.
+    /// Returns a feed's end offsets and its in-memory records starting at `from`.
     pub fn end(&self, id: FeedId, from: u64, bytes_max: usize) -> FeedEnd {
         let Some(open) = self.open.get(&id) else {
             return FeedEnd {

@@ -1,4 +1,4 @@
-//! Alarms over all shards.
+//! Lists alarms across all shards.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use crate::api::{AlarmPage, AlarmQuery};
 use crate::requests::alarms::ListAlarms;
 
 impl Cluster {
-    /// In the order of their devices. A page may hold fewer than it could, or none, and say where to go on.
+    /// Lists alarms in device order. A page may be short or empty and still have a continuation.
     ///
     /// # Errors
-    /// `NotLeader` or `Overloaded` when a shard did not answer in time: no partial page.
+    /// `NotLeader` or `Overloaded` if a shard did not respond in time. Partial pages are never returned.
     pub async fn alarms(&self, query: AlarmQuery, deadline: Duration) -> Result<AlarmPage, CallError> {
         let limit = query.limit.clamp(1, 1000);
         let shards = self.shard_count();

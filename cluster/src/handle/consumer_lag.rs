@@ -127,7 +127,8 @@ fn position((feed, shard): (FeedId, ShardId), from: FeedStart) -> FeedQuery {
     }
 }
 
-/// Deleted records cannot be told from the gap that a restore leaves, so the count is capped in a restored cluster.
+/// Deleted records are indistinguishable from the gap that a restore leaves, so the count is capped in a restored
+/// cluster.
 fn expired(next: u64, oldest: u64, has_gaps: bool) -> u64 {
     let distance = oldest.saturating_sub(next);
     match has_gaps {

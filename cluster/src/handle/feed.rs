@@ -1,4 +1,4 @@
-//! Feeds and how far consumer groups have come with them.
+//! Cluster API for reading feeds and managing consumer group offsets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use crate::requests::node::GetListenerAddresses;
 use crate::requests::protocol::RequestRejection;
 use crate::shard::live::serves_watchers;
 
-/// How much longer than it waits a replica may take to answer.
+/// Time allowed for a response in addition to the long-poll time.
 const GRACE: Duration = Duration::from_secs(5);
-/// For a node to say where it takes clients in.
+/// Timeout for fetching a node's listener addresses.
 const LISTENERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Cluster {
-    /// Whether shards write feeds: they are turned on, and all nodes can read them.
+    /// Whether feeds are enabled and supported by all nodes.
     pub fn has_feeds(&self) -> bool {
         crate::feed::are_enabled(&self.running.config, self.level())
     }
@@ -40,17 +40,17 @@ impl Cluster {
         self.caught_up() && !reasons.into_iter().any(|reason| fitness.has(reason))
     }
 
-    /// The next records of a feed: from this node's replica, or from a peer's where none is here. `attempt` counts
-    /// failures in a row, so that another peer is asked.
+    /// Reads the next records of a feed from the local replica, or from a peer if there is none. `attempt` counts
+    /// consecutive failures and selects a different peer.
     ///
     /// # Errors
-    /// `NotLeader` or `Unknown`: no current replica answered; ask again.
+    /// `NotLeader` or `Unknown` if no current replica responded. The caller should retry.
     pub async fn feed(&self, query: FeedQuery, attempt: usize) -> Result<FeedPage, CallError> {
         let node = self.replica_of(query.shard, attempt)?;
         let deadline = Duration::from_millis(query.wait_ms).min(WAIT_MAX) + GRACE;
         let rpc = &self.running.rpc;
         match rpc.node(node, ReadFeed(query.clone()), deadline).await {
-            // A replica that is behind does not know what comes after its end.
+            // A lagging replica cannot serve offsets beyond its end.
             Err(CallError::NotLeader {
                 leader: Some(leader), ..
             }) if leader != node => rpc.node(leader, ReadFeed(query), deadline).await,
@@ -58,15 +58,16 @@ impl Cluster {
         }
     }
 
-    /// The shard that keeps how far a group has come. Its leader coordinates the group.
+    /// The shard that stores a group's offsets. Its leader coordinates the group.
     pub fn shard_of_group(&self, group: &FeedGroupKey) -> ShardId {
         group.shard(self.shard_count())
     }
 
-    /// Notes how far a group has come; `None` forgets it.
+    /// Commits a group's offsets, or deletes the group if `cursors` is `None`.
     ///
     /// # Errors
-    /// `NotLeader` or `Unknown`: it may not be noted. `RequestRejection`: there are too many groups.
+    /// `NotLeader` or `Unknown` if the commit may not have been applied. `RequestRejection` if there are too many
+    /// groups.
     pub async fn commit_offsets(
         &self,
         group: FeedGroupKey,
@@ -78,10 +79,10 @@ impl Cluster {
         self.running.rpc.leader(shard, request, deadline).await
     }
 
-    /// How far a group has come; `None`: nobody has heard of it.
+    /// Reads a group's committed offsets. `None` if the group does not exist.
     ///
     /// # Errors
-    /// `NotLeader` or `Unknown`: the shard did not answer in time.
+    /// `NotLeader` or `Unknown` if the shard did not respond in time.
     pub async fn feed_group(&self, group: FeedGroupKey, deadline: Duration) -> Result<Option<FeedGroup>, CallError> {
         let shard = self.shard_of_group(&group);
         let request = ListGroups {
@@ -132,10 +133,10 @@ impl Cluster {
         Ok(self.running.rpc.leader(shard, request, deadline).await?.0)
     }
 
-    /// All groups of a tenant, by name.
+    /// All groups of a tenant, sorted by name.
     ///
     /// # Errors
-    /// As [`Self::feed_group`]; nothing is told of a part.
+    /// See [`Self::feed_group`]. Partial results are never returned.
     pub async fn feed_groups(
         &self,
         tenant: TenantId,
@@ -155,12 +156,12 @@ impl Cluster {
         Ok(groups)
     }
 
-    /// What other nodes tell their clients of this one. Said once.
+    /// Sets the listener addresses that other nodes advertise for this one. Only the first call has an effect.
     pub fn set_listener_addresses(&self, addresses: ListenerAddresses) {
         let _ = self.running.service.listeners.set(addresses);
     }
 
-    /// Where this node and those that it is connected to take clients in.
+    /// The listener addresses of this node and all connected nodes.
     pub async fn listener_addresses(&self) -> BTreeMap<NodeId, ListenerAddresses> {
         let running = &self.running;
         let nodes = running

@@ -1,4 +1,4 @@
-//! Jobs and standing configurations: what was asked for, and what has become of it on every shard.
+//! Cluster API for jobs and configurations: their definitions and their progress across all shards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::catalog::JobRegistry;
 use crate::requests::jobs::{ListJobExecutions, LowestRolloutPositions, TallyJobs};
 
 impl Cluster {
-    /// All jobs and configurations, as far as this node has applied them.
+    /// All jobs and configurations as applied on this node.
     pub fn jobs(&self) -> Arc<JobRegistry> {
         self.running.jobs.borrow().clone()
     }
@@ -25,10 +25,11 @@ impl Cluster {
         self.running.jobs.clone()
     }
 
-    /// What each job has come to, over all shards; each with the place below which its shares may begin.
+    /// Sums each job's execution counts over all shards. Each job is given with the rollout position below which
+    /// executions may start.
     ///
     /// # Errors
-    /// `NotLeader` or `Overloaded` when a shard did not answer in time: no partial counts.
+    /// `NotLeader` or `Overloaded` if a shard did not respond in time. Partial counts are never returned.
     pub async fn job_totals(&self, jobs: Vec<(JobKey, u64)>, deadline: Duration) -> Result<Vec<JobTotals>, CallError> {
         let mut all = vec![JobTotals::default(); jobs.len()];
         if jobs.is_empty() {
@@ -64,11 +65,11 @@ impl Cluster {
         counted
     }
 
-    /// Shares of a job over all shards, in the order of their devices. A page may hold fewer than it could, or none,
-    /// and say where to go on.
+    /// Lists a job's executions across all shards in device order. A page may be short or empty and still have a
+    /// continuation.
     ///
     /// # Errors
-    /// As [`Self::job_totals`].
+    /// See [`Self::job_totals`].
     pub async fn job_executions(
         &self,
         query: JobExecutionQuery,

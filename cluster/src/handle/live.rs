@@ -1,4 +1,4 @@
-//! Watching what happens to devices: at this node's replica, or at a peer's.
+//! Cluster API for watching live device events on a local or remote replica.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::api::{LivePage, LiveQuery};
 use crate::requests::devices::ReadLiveEvents;
 use crate::shard::live::WAIT_MAX;
 
-/// How much longer than it waits a peer may take to answer.
+/// Time allowed for a response in addition to the long-poll time.
 const GRACE: Duration = Duration::from_secs(2);
 
 impl Cluster {
@@ -18,11 +18,11 @@ impl Cluster {
         self.running.config.shards
     }
 
-    /// The next page of a shard's events: from this node's replica, or from a peer's where none
-    /// votes here. `attempt` counts failures in a row, so that another peer is asked.
+    /// Reads the next page of a shard's events from the local replica, or from a peer if there is no local voter.
+    /// `attempt` counts consecutive failures and selects a different peer.
     ///
     /// # Errors
-    /// `NotLeader` or `Unknown`: nobody who has a replica answered; ask again.
+    /// `NotLeader` or `Unknown` if no replica responded. The caller should retry.
     pub async fn live(&self, query: LiveQuery, attempt: usize) -> Result<LivePage, CallError> {
         let node = self.replica_of(query.shard, attempt)?;
         let deadline = Duration::from_millis(query.wait_ms).min(WAIT_MAX) + GRACE;

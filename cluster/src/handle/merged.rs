@@ -1,11 +1,11 @@
-//! Pages of all shards become one, in the order of devices.
+//! Merges per-shard pages into one page in device order.
 
 use actors::id::DeviceId;
 
-/// One shard's part, and where it stopped early.
+/// One shard's items and its continuation, if it stopped early.
 pub type ShardPage<T> = (Vec<T>, Option<DeviceId>);
 
-/// The first `limit` of all parts, and nothing beyond the place where some shard stopped early.
+/// Returns the first `limit` items of all pages, but none beyond the lowest continuation of any shard.
 pub fn merge_pages<T>(parts: Vec<ShardPage<T>>, limit: usize, id: impl Fn(&T) -> &DeviceId) -> ShardPage<T> {
     let cutoff = parts.iter().filter_map(|(_, next)| next.clone()).min();
     let mut all: Vec<T> = parts.into_iter().flat_map(|(items, _)| items).collect();

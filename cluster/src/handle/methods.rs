@@ -1,8 +1,8 @@
-//! Calls to connected devices: from any node to the connection, whichever node holds it.
+//! Routes direct method calls from any node to the node that holds the device's connection.
 //!
-//! Volatile: nothing is written. A look at the device at its shard's leader says which gateway
-//! holds its session; the call goes straight there. What certainly did not reach the device may
-//! be tried again while there is time; what may have reached it is never sent twice.
+//! Calls are not persisted. The shard leader is asked which gateway holds the session, and the call is sent there
+//! directly. A call that definitely did not reach the device is retried until the timeout; one that may have is never
+//! resent.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
@@ -24,20 +24,19 @@ use crate::quota::{Resource, TenantPermit, TenantPool};
 use crate::router::protocol::KIND_METHOD;
 use crate::transport::{SendError, TrafficClass};
 
-/// Calls one node may have begun that are not answered.
+/// Maximum pending calls per node.
 pub const METHOD_CALLS_MAX: usize = 1_024;
-/// Bytes of their payloads. Below what a peer takes before it reads no further commands from us.
+/// Maximum total payload of pending calls. Below the amount at which a peer stops reading this node's commands.
 pub const METHOD_CALL_BYTES_MAX: usize = 32 << 20;
 
-/// Between two tries of a call that certainly did not reach the device.
+/// Delay before retrying a call that definitely did not reach the device.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// How long the state may name a connection that its node does not hold, before the caller is told.
+/// How long to retry while the device state names a connection that its node does not have.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How much longer than its time a call is waited for: who holds the connection knows more exactly
-/// what became of it.
+/// Extra wait beyond the call's timeout, so that the gateway can report the exact outcome.
 const GRACE: Duration = Duration::from_millis(200);
 
-/// What this node's calls may take.
+/// Limits this node's pending calls and their payload bytes.
 pub struct MethodCallBudget {
     calls: AtomicUsize,
     bytes: AtomicUsize,
@@ -45,7 +44,7 @@ pub struct MethodCallBudget {
     byte_shares: Arc<TenantPool>,
 }
 
-/// Gives back what a call took, however it ends.
+/// Releases a call's share of the budget on drop.
 struct MethodCallPermit<'b> {
     budget: &'b MethodCallBudget,
     bytes: usize,
@@ -86,8 +85,8 @@ impl Drop for MethodCallPermit<'_> {
 }
 
 impl Cluster {
-    /// Calls a method of a connected device and waits for its answer, at most `timeout`. `payload`
-    /// is JSON. Where somebody asks of whom the audit log shall tell, it tells before the call is made.
+    /// Calls a method on a connected device and waits up to `timeout` for the response. `payload` is JSON. If `by` is
+    /// set, the audit record is written before the call is sent.
     ///
     /// # Errors
     /// See [`MethodError`]; never `NotHere`.
@@ -147,7 +146,7 @@ impl Cluster {
                 Err(MethodError::NotHere) => {
                     let node = connection.gateway.node;
                     return Err(MethodError::NotDelivered {
-                        reason: format!("node {node}, which held the device's connection, did not take the call"),
+                        reason: format!("node {node}, which held the device's connection, did not accept the call"),
                     });
                 }
                 result => return result,
@@ -155,7 +154,7 @@ impl Cluster {
         }
     }
 
-    /// The device's live connection, as of now.
+    /// Reads the device's current connection.
     async fn connection(
         &self,
         device: &DeviceKey,
@@ -172,7 +171,7 @@ impl Cluster {
             Err(CallError::Refused(refusal)) => return Err(MethodError::Refused(refusal)),
             Err(error) => {
                 return Err(MethodError::NotDelivered {
-                    reason: format!("where the device is connected could not be learnt in time: {error}"),
+                    reason: format!("failed to look up the device's connection in time: {error}"),
                 })
             }
         };

@@ -1,4 +1,4 @@
-//! Lists and counts of devices over all shards, each asked of its leader.
+//! Lists and counts devices by querying the leader of every shard.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use crate::api::{CountQuery, DeviceCount, DeviceQuery, FoundPage};
 use crate::requests::devices::{CountDevices, FindDevices, ListDevices};
 
 impl Cluster {
-    /// Devices over all shards in the order of their ids, with their twins if they are wanted, and the moment of which
-    /// the page speaks. A page may hold fewer than it could, or none, and say where to go on. Below
-    /// [`Level::EXPRESSIONS`] it has neither twins nor a moment, and finds by simple terms only.
+    /// Lists devices across all shards in id order, optionally with twins, and the position that the page reflects. A
+    /// page may be short or empty and still have a continuation. Below [`Level::EXPRESSIONS`], twins and position are
+    /// omitted and only simple filters work.
     ///
     /// # Errors
-    /// `NotLeader` or `Overloaded` when a shard did not answer in time: no partial page.
+    /// `NotLeader` or `Overloaded` if a shard did not respond in time. Partial pages are never returned.
     pub async fn find_devices(
         &self,
         query: DeviceQuery,
@@ -51,10 +51,10 @@ impl Cluster {
         Ok(merge(pages, limit as usize))
     }
 
-    /// How many devices there are, counted where they lie. Only from [`Level::EXPRESSIONS`] on.
+    /// Counts devices on each shard and sums the results. Requires [`Level::EXPRESSIONS`].
     ///
     /// # Errors
-    /// As [`Self::find_devices`]: nothing is told of a part.
+    /// See [`Self::find_devices`].
     pub async fn count_devices(&self, query: CountQuery, deadline: Duration) -> Result<DeviceCount, CallError> {
         let end = Instant::now() + deadline;
         let shards = (0..self.shard_count()).map(ShardId);
@@ -75,7 +75,7 @@ impl Cluster {
             let remaining = end.saturating_duration_since(Instant::now());
             let mut part = self.running.rpc.leader(shard, request, remaining).await?;
             if query.after.is_some() {
-                // Everything is told as of the first part: the others may know more.
+                // Report the position of the first page; later pages may be more recent.
                 part.as_of.clear();
             }
             query.after = part.next.take();
@@ -87,8 +87,8 @@ impl Cluster {
     }
 }
 
-/// Devices to ask each of so many shards for, if there shall be `limit` of all together. Shards have about
-/// as many each; should one have more of those that come next, the page ends early.
+/// The number of devices to request per shard for a page of `limit`. Assumes an even distribution; if one shard has
+/// more, the page ends early.
 pub(super) fn per_shard_limit(limit: u32, shards: u16) -> u32 {
     let even = 2 * limit / u32::from(shards.max(1));
     limit.min(even + 16)

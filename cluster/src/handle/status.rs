@@ -1,5 +1,4 @@
-//! The cluster as one node sees it: the catalog, and what every node that answers says of its own
-//! replicas.
+//! Builds the cluster status from the local catalog and the replica reports of all reachable nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,7 +52,7 @@ pub async fn collect_status(running: &RunningNode) -> ClusterStatus {
         })
         .collect();
     let own = running.service.catalog.get().map(status_of);
-    // A node without a catalog of its own repeats what the catalog's leader says.
+    // A node without a catalog replica uses the catalog leader's report.
     let leading = |report: &&NodeReport| report.catalog.as_ref().is_some_and(|c| c.leader == Some(report.node));
     let own = own.or_else(|| reports.values().find(leading)?.catalog.clone());
     let catalog_status = own.map(|own| {
@@ -95,8 +94,7 @@ pub async fn collect_status(running: &RunningNode) -> ClusterStatus {
     }
 }
 
-/// As the catalog has them; a node without one (at the very start, and in quarantine) knows itself
-/// and those it was configured with.
+/// The nodes in the catalog. Without a catalog (early startup, quarantine), this node and its configured members.
 fn known_nodes(running: &RunningNode, catalog: &Catalog) -> BTreeMap<NodeId, NodeRecord> {
     if !catalog.nodes.is_empty() {
         return catalog.present().map(|(id, record)| (id, record.clone())).collect();
@@ -145,7 +143,7 @@ fn node_status(
     }
 }
 
-/// Whether devices should be sent to each, given how the others are.
+/// Sets each node's readiness for devices, which depends on the health of the others.
 fn with_readiness(nodes: Vec<ClusterNodeStatus>) -> Vec<ClusterNodeStatus> {
     let is_reachable = |node: &ClusterNodeStatus| !matches!(node.state, NodeState::Down | NodeState::Joining);
     let is_healthy = |node: &ClusterNodeStatus| is_reachable(node) && unready(node.unfit.clone(), true).is_empty();
@@ -161,7 +159,7 @@ fn with_readiness(nodes: Vec<ClusterNodeStatus>) -> Vec<ClusterNodeStatus> {
     evaluated.collect()
 }
 
-/// How far the moving is, and how long it will take if it goes on like that.
+/// Rebalance progress, with the remaining time estimated at the current rate.
 fn moving(catalog: &Catalog, now: Timestamp) -> Option<ReplicaMoveProgress> {
     let progress = catalog.moving?;
     let missing = catalog.replicas_missing();
@@ -175,7 +173,7 @@ fn moving(catalog: &Catalog, now: Timestamp) -> Option<ReplicaMoveProgress> {
     })
 }
 
-/// `None`: the node did not answer.
+/// `condition` is `None` if the node did not respond.
 fn state_of(condition: Option<&NodeCondition>, record: &NodeRecord) -> NodeState {
     match condition {
         _ if record.stage == NodeStage::Joining => NodeState::Joining,
@@ -191,7 +189,7 @@ fn state_of(condition: Option<&NodeCondition>, record: &NodeRecord) -> NodeState
 fn fault_of(condition: Option<&NodeCondition>) -> Option<String> {
     match condition? {
         NodeCondition::Quarantined(reason) => Some(reason.clone()),
-        NodeCondition::Rebuilding => Some("replicas that lost their state are being rebuilt from others".into()),
+        NodeCondition::Rebuilding => Some("replicas that lost their state are being rebuilt from peers".into()),
         NodeCondition::Intact => None,
     }
 }
@@ -201,7 +199,8 @@ fn first_fault<'a>(faults: impl Iterator<Item = (NodeId, &'a String)>) -> Option
     faults.next().map(|(node, fault)| format!("node {node}: {fault}"))
 }
 
-/// The view of whoever leads in the highest term, with this node's own applied index and fault.
+/// The report of the leader with the highest term, combined with the local applied index and the first fault of any
+/// replica.
 fn merge_shard(me: NodeId, id: ShardId, catalog: &Catalog, reports: &BTreeMap<NodeId, NodeReport>) -> ShardGroupStatus {
     let views = || {
         reports
@@ -215,7 +214,7 @@ fn merge_shard(me: NodeId, id: ShardId, catalog: &Catalog, reports: &BTreeMap<No
     let best = leader.or(own).or_else(|| views().max_by_key(|(_, s)| s.term));
     let mut status = best.map_or_else(|| ShardGroupStatus::unknown(id), |(_, s)| s.clone());
     if leader.is_none() {
-        // Nobody who answers claims to lead; a leader that cannot be asked does not count.
+        // No responding node claims leadership. Do not report an unreachable leader.
         status.leader = status.leader.filter(|node| reports.contains_key(node));
     }
     if let Some((_, own)) = own {

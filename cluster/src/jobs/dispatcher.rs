@@ -30,34 +30,34 @@ use crate::shard::{job_executions, reads};
 use crate::storage::keys::{self, DueKind, KeyRange};
 use crate::Cluster;
 
-/// Between rounds while there are jobs.
+/// Interval between rounds while there are active jobs.
 const TICK: Duration = Duration::from_millis(500);
-/// Between looks for what is left of forgotten jobs.
+/// Interval between cleanups of evicted jobs.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
-/// Shards that are worked on at once.
+/// Number of shards processed concurrently.
 const SHARD_CONCURRENCY: usize = 8;
-/// Devices of a shard that are told in one round.
+/// Maximum devices per shard and round.
 const DEVICES_MAX: usize = 2_000;
-/// … and at once.
+/// Maximum concurrent device commands per shard.
 const DEVICE_CONCURRENCY: usize = 64;
 /// How often in one round a permit that started no execution is offered to the next device.
 const OFFERS_MAX: usize = 4;
 /// Queued devices that are checked in one round for whether they need a permit at all.
 const SCREENED_MAX: usize = 256;
-/// How long the catalog may take to write that a shard's devices know.
+/// Timeout for recording in the catalog that a shard's executions have been created.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// How long a device may take to write what came of a method; nothing else knows it.
+/// Timeout for storing a method's result in the device state, which is its only record.
 const RETURN_DEADLINE: Duration = Duration::from_secs(30);
-/// Bytes of a method's answer that are kept.
+/// Bytes of a method response that are retained.
 const BODY_BYTES_MAX: usize = 150;
 
-/// What is worth remembering of a job in a shard; lost with the process.
+/// In-memory dispatch progress of one job in one shard.
 #[derive(Default)]
 struct DispatchProgress {
-    /// The device that was told last.
+    /// The last device that the job was assigned to.
     last_assigned: Option<DeviceId>,
     unknown: u64,
-    /// Shares that may begin now, in part ones, and since when that was so.
+    /// The fractional permits available, and when they were last refilled.
     tokens: Option<(f64, Instant)>,
 }
 
@@ -66,11 +66,11 @@ pub struct JobDispatcher {
     progress_by_job: Mutex<BTreeMap<(ShardId, JobKey), DispatchProgress>>,
 }
 
-/// What one look into a shard has found.
+/// The devices found by one scan of a shard.
 #[derive(Default)]
 struct DueDevices {
     devices: BTreeSet<DeviceKey>,
-    /// There may be more.
+    /// Whether the scan was truncated.
     more: bool,
 }
 
@@ -83,7 +83,7 @@ impl JobDispatcher {
     }
 
     /// # Errors
-    /// The node ends.
+    /// Fails when the node shuts down.
     pub async fn run(self) -> Result<(), TaskError> {
         let mut watched = self.cluster.running.jobs.clone();
         let mut cleared = None;
@@ -102,14 +102,14 @@ impl JobDispatcher {
             tokio::select! {
                 changed = watched.changed() => changed?,
                 () = self.cluster.running.service.driver_contacts.granted() => {}
-                // Nothing begins or ends without a job.
+                // Without active jobs, only the cleanup needs to run.
                 () = tokio::time::sleep(if jobs.unfinished().next().is_some() { TICK } else { CLEANUP_INTERVAL }), if !busy => {}
                 () = std::future::ready(()), if busy => {}
             }
         }
     }
 
-    /// Removes what is left of jobs that the catalog has forgotten.
+    /// Removes the shard data of jobs that the catalog has evicted.
     async fn clean_up(&self, jobs: &JobRegistry) {
         let handles = self.cluster.running.router.handles();
         for group in handles
@@ -121,7 +121,7 @@ impl JobDispatcher {
             let evicted = tallied.filter(|at| at.1 <= jobs.last && jobs.job(*at).is_none());
             for at in evicted {
                 if let Err(error) = group.delete_job(at).await {
-                    tracing::debug!(job = %at.1, ?error, "a job is forgotten later");
+                    tracing::debug!(job = %at.1, ?error, "failed to delete the data of an evicted job; will retry");
                 }
             }
         }
@@ -139,14 +139,14 @@ impl JobDispatcher {
         let rounds = stream::iter(led.map(|handle| self.dispatch_shard(handle, &live)));
         let rounds = rounds.buffer_unordered(SHARD_CONCURRENCY).map(|done| {
             done.unwrap_or_else(|error| {
-                tracing::debug!(%error, "a shard's shares are looked at again later");
+                tracing::debug!(%error, "failed to dispatch a shard's job executions; will retry");
                 false
             })
         });
         rounds.fold(false, |any, busy| async move { any || busy }).await
     }
 
-    /// Whether there is more to do at once.
+    /// Runs one round for a shard. Returns whether more work is ready.
     async fn dispatch_shard(&self, handle: ShardHandle, live: &ActiveJobs) -> Result<bool, CallError> {
         let shard = handle.group.shard;
         let mut busy = false;
@@ -171,7 +171,7 @@ impl JobDispatcher {
         Ok(busy || found.more)
     }
 
-    /// Starts as many queued executions of the job as its rate allows. Returns whether there is more to do at once.
+    /// Starts as many queued executions of the job as its rate allows. Returns whether more work is ready.
     async fn start_queued(&self, handle: &ShardHandle, at: JobKey, job: &JobRecord) -> Result<bool, CallError> {
         let (shard, service) = (handle.group.shard, &self.cluster.running.service);
         let waiting = || {
@@ -230,13 +230,13 @@ impl JobDispatcher {
             }
             Ok(_) | Err(CallError::Refused(_)) => false,
             Err(error) => {
-                tracing::debug!(device = %key, %error, "failed to start a job execution; it is retried");
+                tracing::debug!(device = %key, %error, "failed to start a job execution; will retry");
                 true
             }
         }
     }
 
-    /// Tells the next devices of a new job; `true` while there are more.
+    /// Assigns a new job to the next batch of devices. Returns `true` while more remain.
     async fn assign_devices(&self, handle: &ShardHandle, at: JobKey, job: &JobRecord) -> Result<bool, CallError> {
         let shard = handle.group.shard;
         let after = self
@@ -269,7 +269,7 @@ impl JobDispatcher {
             match result {
                 Ok(_) => {}
                 Err(CallError::Refused(Refusal::NotRegistered)) => unknown += 1,
-                // It has to be restored first, and is told of what goes on then.
+                // The device must be restored first; it learns of running jobs then.
                 Err(CallError::Refused(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -290,7 +290,7 @@ impl JobDispatcher {
         rpc.leader(ShardId::CATALOG, request, DEADLINE).await.map(|_| false)
     }
 
-    /// Devices that the job addresses, and where to go on.
+    /// The next batch of target devices, and the continuation.
     async fn next_devices(
         &self,
         handle: &ShardHandle,
@@ -301,7 +301,7 @@ impl JobDispatcher {
         let (shared, shard) = (handle.group.shared.clone(), handle.group.shard);
         match &job.plan.target {
             JobTarget::Where(text) | JobTarget::Group { condition: text, .. } => {
-                // Checked when the job was made; another version knows more.
+                // Validated at job creation, so this only fails for syntax from a newer version.
                 let filter = condition(text).map_err(|_| CallError::Unknown)?;
                 let query = DeviceQuery {
                     tenant: at.0,
@@ -353,7 +353,7 @@ impl JobDispatcher {
         let mut progress_by_job = self.progress_by_job();
         let progress = progress_by_job.entry((shard, at)).or_default();
         let now = Instant::now();
-        // Shards do not all begin with the same second.
+        // Give each shard a different phase, so that they do not start in the same second.
         let initial_tokens =
             f64::from(rollout_position(at.1, &DeviceKey::new(at.0, phase(shard)))) / f64::from(u32::MAX);
         let (tokens, since) = progress.tokens.unwrap_or((initial_tokens, now));
@@ -414,20 +414,20 @@ async fn store_method_result(cluster: &Cluster, key: &DeviceKey, job: JobId, met
         returned: method_result,
     });
     if let Err(error) = cluster.call(key, command, RETURN_DEADLINE).await {
-        tracing::warn!(device = %key, %job, %error, "what came of a method is not written; it counts as unanswered");
+        tracing::warn!(device = %key, %job, %error, "failed to store a method result; the call counts as unanswered");
     }
 }
 
-/// Names a shard where a device is asked for.
+/// A synthetic device id from which a shard's phase is hashed.
 fn phase(shard: ShardId) -> DeviceId {
-    DeviceId::parse(&format!("shard-{shard}")).expect("a lawful id")
+    DeviceId::parse(&format!("shard-{shard}")).expect("the id is valid")
 }
 
 /// Makes devices evaluate their executions, without starting any.
 async fn wake(handle: &ShardHandle, devices: Vec<DeviceKey>) {
     let wakes = stream::iter(devices).for_each_concurrent(DEVICE_CONCURRENCY, |key| async move {
         if let Err(error) = send_to_device(handle, key.clone(), ExecutionRequest::Evaluate).await {
-            tracing::debug!(device = %key, %error, "failed to evaluate job executions; it is retried");
+            tracing::debug!(device = %key, %error, "failed to evaluate job executions; will retry");
         }
     });
     wakes.await;

@@ -1,5 +1,5 @@
-//! Moves each job on: reads what its shares have come to, and writes the next step into the catalog. Works where that
-//! is led; a former leader's step is refused or changes nothing.
+//! Advances jobs: collects execution counts from the shards and writes each job's next step to the catalog. Runs on the
+//! catalog leader; steps from a former leader are rejected or have no effect.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -25,7 +25,7 @@ const TICK: Duration = Duration::from_millis(500);
 const DEADLINE: Duration = Duration::from_secs(5);
 /// While a shard is slow or unavailable, thresholds are evaluated on the shards that answer within this time.
 const PARTIAL_DEADLINE: Duration = Duration::from_secs(1);
-/// A wave with more new devices than this opens by their share of all places, which is as exact.
+/// Larger waves are opened by their fraction of the rollout position range, which is accurate enough at that size.
 const EXACT_MAX: u64 = 900;
 
 /// Lost when the catalog's leader changes.
@@ -176,7 +176,7 @@ async fn take_step(
     write(cluster, at, change, now).await;
 }
 
-/// The place below which `reach` of all shares lie.
+/// The rollout position below which `reach` of all executions lie.
 async fn wave_position(
     cluster: &Cluster,
     (at, job): (JobKey, &JobRecord),
@@ -203,7 +203,7 @@ async fn wave_position(
         _ => u64::try_from(u128::from(reach) * u128::from(POSITIONS_END) / u128::from(all.max(1)))
             .unwrap_or(POSITIONS_END),
     };
-    // A wave that lets nobody new begin is over at once.
+    // A wave that adds no devices completes immediately.
     Ok(opened.max(job.opened + 1))
 }
 
@@ -211,9 +211,9 @@ async fn write(cluster: &Cluster, at: JobKey, change: JobChange, now: Timestamp)
     let Some(group) = cluster.running.service.catalog.get() else {
         return;
     };
-    tracing::info!(job = %at.1, ?change, at = now.0, "a job goes on");
+    tracing::info!(job = %at.1, ?change, at = now.0, "advancing job");
     let change = CatalogCommand::Jobs(Box::new(change));
     if let Err(error) = write_catalog(group, &change).await {
-        tracing::debug!(job = %at.1, ?error, "another node leads the catalog now");
+        tracing::debug!(job = %at.1, ?error, "failed to advance job: this node no longer leads the catalog");
     }
 }

@@ -1,6 +1,6 @@
-//! Jobs at work. On every node the [`dispatcher`] lets shares begin in the shards led there; where the catalog is led, the
-//! [`driver`] opens waves, stops and ends jobs. Neither keeps anything that matters: what a device has got is decided
-//! and written by the device.
+//! Runs jobs. On every node, the [`dispatcher`] starts job executions in the shards led there. On the catalog leader,
+//! the [`driver`] opens waves and stops and finishes jobs. Neither has durable state: each device actor decides and
+//! stores the state of its own executions.
 
 mod dispatcher;
 mod driver;
@@ -20,12 +20,12 @@ use crate::Cluster;
 
 pub use outage::has_enough_shards;
 
-/// Before a part that failed begins again.
+/// Delay before a failed task is restarted.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 type ActiveJobs = Vec<(JobKey, Arc<JobRecord>)>;
 
-/// Works until the node stops. Runs on a `LocalSet`.
+/// Runs until the node stops. Must run on a `LocalSet`.
 pub async fn run(cluster: Cluster) {
     let mut stop = cluster.running.stop.subscribe();
     let dispatcher = restart_forever("foreman", || dispatcher::JobDispatcher::new(cluster.clone()).run());
@@ -37,7 +37,7 @@ pub async fn run(cluster: Cluster) {
     }
 }
 
-/// The jobs to work on. Those of a disabled tenant or a paused cluster wait, unless they are being stopped.
+/// The jobs to process. Jobs of a disabled tenant or a paused cluster are skipped, unless they are being stopped.
 fn active(cluster: &Cluster, jobs: &JobRegistry) -> ActiveJobs {
     let tenants = cluster.running.tenants.borrow().clone();
     let restore = cluster.policy().get().rules.restore();
@@ -48,11 +48,11 @@ fn active(cluster: &Cluster, jobs: &JobRegistry) -> ActiveJobs {
         .collect()
 }
 
-/// A part that panicked is told and begins again, with nothing lost.
+/// Runs a task, logging and restarting it whenever it ends or panics. No state is lost.
 async fn restart_forever<F: Future<Output = Result<(), TaskError>> + 'static>(part: &str, start: impl Fn() -> F) {
     loop {
         let ended = tokio::task::spawn_local(start()).await;
-        tracing::error!(part, ?ended, "a part of the jobs has failed, and begins again");
+        tracing::error!(part, ?ended, "job task failed; restarting");
         tokio::time::sleep(RESTART_DELAY).await;
     }
 }

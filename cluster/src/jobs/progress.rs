@@ -1,4 +1,4 @@
-//! What comes next for a job, given what its shares have come to. Pure.
+//! Pure logic that decides a job's next step and status text from its execution counts.
 
 use actors::device::jobs::{ExecutionState, POSITIONS_END};
 use actors::device::ExecutionReason;
@@ -12,9 +12,9 @@ use crate::catalog::JobRecord;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobStep {
     Nothing,
-    /// Opens the next wave, so that this many of all devices may have begun.
+    /// Opens the next wave, so that this many devices in total may start.
     Open(u64),
-    /// The same within the current wave, which has too few attempts.
+    /// Extends the current wave to this many devices, because it has too few attempts.
     Extend(u64),
     SetThresholdMet(Option<Timestamp>),
     SetStage(JobStage),
@@ -34,7 +34,7 @@ fn count(tally: &JobTotals, reasons: &[ExecutionReason]) -> u64 {
     reasons.iter().filter_map(|reason| tally.counts.0.get(reason)).sum()
 }
 
-/// Devices that may have begun, whatever has become of them since.
+/// Number of devices in the open waves, in any state.
 fn opened(tally: &JobTotals) -> u64 {
     tally.counts.total() - count(tally, &[ExecutionReason::Queued]) + tally.queued
 }
@@ -60,7 +60,7 @@ fn fraction_of(of: u64, millionths: u32) -> u64 {
     u64::try_from(fraction_of.div_ceil(u128::from(PPM_SCALE))).unwrap_or(u64::MAX)
 }
 
-/// How many devices of `all` the wave lets begin, those before it included.
+/// The cumulative number of devices, out of `all`, that may start in this wave.
 pub fn reach(job: &JobRecord, wave: usize, all: u64) -> u64 {
     match job.plan.waves.get(wave) {
         Some(wave) if wave.share < PPM_SCALE => fraction_of(all, wave.share).max(wave.min).min(all),
@@ -72,7 +72,7 @@ fn is_last_wave(job: &JobRecord) -> bool {
     job.opened >= POSITIONS_END
 }
 
-/// Enough of those that have begun are done.
+/// Whether the open waves meet the success threshold.
 fn meets_success_threshold(job: &JobRecord, tally: &JobTotals) -> bool {
     tally.queued == 0
         && count(tally, &[ExecutionReason::Verified]) >= fraction_of(candidates(tally), job.plan.next.done)
@@ -149,7 +149,7 @@ pub(super) fn wave_step(job: &JobRecord, tally: &JobTotals, now: Timestamp, leve
     }
 }
 
-/// The job's state in a word, and what it waits for.
+/// The job's state name and a description of what it is waiting for.
 pub fn status(job: &JobRecord, tally: &JobTotals, now: Timestamp) -> (&'static str, String) {
     let counts = &tally.counts;
     let stage = job.stage.as_str();
@@ -164,16 +164,16 @@ pub fn status(job: &JobRecord, tally: &JobTotals, now: Timestamp) -> (&'static s
             let failed = counts.in_state(ExecutionState::Failed);
             (
                 stage,
-                format!("{failed} devices have failed, which is more than the job allows"),
+                format!("{failed} devices have failed, which exceeds the job's failure threshold"),
             )
         }
-        JobStage::Stopping(_) | JobStage::Stopped(_) => (stage, "a person has stopped it".to_owned()),
-        JobStage::Addressing => (stage, "its devices are being told of it".to_owned()),
-        JobStage::Paused => (stage, "a person has paused it; resume lets it go on".to_owned()),
+        JobStage::Stopping(_) | JobStage::Stopped(_) => (stage, "stopped by an operator".to_owned()),
+        JobStage::Addressing => (stage, "assigning the job to its devices".to_owned()),
+        JobStage::Paused => (stage, "paused by an operator; resume the job to continue".to_owned()),
         JobStage::Ended => (stage, String::new()),
         JobStage::Running if is_last_wave(job) => (
             stage,
-            format!("{} devices have not ended{describe_waits}", counts.open()),
+            format!("{} devices have not finished{describe_waits}", counts.open()),
         ),
         JobStage::Running => {
             let (wave, waves) = (job.waves.len(), job.plan.waves.len());
@@ -195,14 +195,15 @@ pub fn status(job: &JobRecord, tally: &JobTotals, now: Timestamp) -> (&'static s
                     ExecutionReason::NotConnected,
                 ],
             );
-            let progress = format!("wave {wave} of {waves}: {done} of {started} done, {required} open the next");
+            let progress =
+                format!("wave {wave} of {waves}: {done} of {started} done, {required} needed for the next wave");
             if meets_success_threshold(job, tally) {
                 (stage, format!("{progress} after {} s", job.plan.next.soak_secs))
             } else if done + in_progress + blocked < required {
                 let state = if in_progress == 0 { "held" } else { stage };
                 (
                     state,
-                    format!("{progress}, but too many have failed or refused; advance or stop the job"),
+                    format!("{progress}, but too many failed or rejected the change; advance or stop the job"),
                 )
             } else {
                 (
@@ -214,7 +215,7 @@ pub fn status(job: &JobRecord, tally: &JobTotals, now: Timestamp) -> (&'static s
     }
 }
 
-/// What the devices of the open waves wait for, each reason after a semicolon.
+/// The reasons that devices in the open waves are waiting, each preceded by a semicolon.
 fn wait_reasons(job: &JobRecord, tally: &JobTotals) -> String {
     let limited = job
         .rate()
@@ -229,7 +230,7 @@ fn wait_reasons(job: &JobRecord, tally: &JobTotals) -> String {
             "offline",
         ),
         (count(tally, &[ExecutionReason::Busy]), "busy"),
-        (count(tally, &[ExecutionReason::Soak]), "in the soak"),
+        (count(tally, &[ExecutionReason::Soak]), "soaking"),
     ];
     let reasons = reasons.into_iter().map(|(count, reason)| (count, reason.to_owned()));
     let reasons = reasons.chain(limited).filter(|(count, _)| *count > 0);

@@ -63,7 +63,7 @@ impl RateLimiter {
         granted
     }
 
-    /// Takes a shard's answer to a request for the counts of `live`.
+    /// Records a shard's response to a request for the counts of `live`.
     pub fn observe(&mut self, shard: ShardId, live: &ActiveJobs, report: &DriverReport) {
         for ((at, _), tally) in live.iter().zip(&report.tallies) {
             if let Some(bucket) = self.buckets.get_mut(at) {

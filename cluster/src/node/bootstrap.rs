@@ -1,5 +1,5 @@
-//! The first start of a cluster: its founders verify that they are new, and write the first memberships and the
-//! first placement. A node that joins later takes no part in this.
+//! Cluster bootstrap: the initial members verify that their ids are unused, then write the first memberships and
+//! placement. Nodes that join later do not run this.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use crate::config::ClusterMember;
 use crate::raft::group::RaftGroup;
 use crate::requests::catalog::ChangeCatalog;
 
-/// How long other voters leave the first membership to the one that should write it.
+/// How long the other voters wait for the designated voter to write the first membership.
 const INITIALISE_AFTER: Duration = Duration::from_millis(1_500);
 
-/// How long a node that knows of nobody else listens before it makes a cluster, or goes on with its
-/// own: nodes that it has forgotten dial it at least once a second, and tell.
+/// How long a node without known peers listens before it creates or resumes a single-node cluster. Peers that it no
+/// longer knows about dial it at least once a second.
 pub(super) const INITIAL_LISTEN_TIME: Duration = Duration::from_millis(1_300);
 
-/// The catalog's first voters: the same on every founder.
+/// The initial catalog voters. Every initial member computes the same set.
 pub fn first_catalog_voters(members: &[ClusterMember]) -> Vec<NodeId> {
     let count = placement::catalog_voters(&placement::sites_of(members));
     let voters = placement::initial(members, 1, count);
@@ -30,8 +30,8 @@ pub fn first_catalog_voters(members: &[ClusterMember]) -> Vec<NodeId> {
 }
 
 impl ReplicaManager {
-    /// An empty directory may be a lost one: whoever has met this id under another directory
-    /// refuses the connection, so being admitted by a majority of the others is the proof.
+    /// Waits until a majority of the other members accept this node. An empty directory may replace a lost one, and any
+    /// peer that knows this id with another directory rejects the connection.
     pub(super) async fn wait_until_id_is_free(&self) {
         let config = &self.env.config;
         let majority = config.members.len() / 2 + 1;
@@ -74,7 +74,7 @@ impl ReplicaManager {
         )
     }
 
-    /// The chosen voter writes the first membership; the others only if it does not come.
+    /// Writes the first membership. Voters other than `chosen` only do so after a timeout.
     pub(super) async fn initialise(&self, group: &RaftGroup, voters: &BTreeSet<NodeId>, chosen: Option<NodeId>) {
         if group.is_initialized().await {
             return;
@@ -91,7 +91,7 @@ impl ReplicaManager {
         group.initialize(voters).await;
     }
 
-    /// Makes sure that the catalog says who there is and where the shards are.
+    /// Ensures that the catalog has the initial nodes and shard placement.
     pub(super) async fn write_initial_placement(&self, watched: &watch::Receiver<Arc<Catalog>>) {
         let config = &self.env.config;
         let mut pause = Duration::from_millis(20);
@@ -112,29 +112,30 @@ impl ReplicaManager {
                 .leader(ShardId::CATALOG, ChangeCatalog(command), Duration::from_secs(2))
                 .await
             {
-                tracing::debug!(%error, "placement not written yet");
+                tracing::debug!(%error, "failed to write the initial placement; retrying");
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(Duration::from_millis(500));
         }
         let catalog = watched.borrow().clone();
         if is_new(&catalog) {
-            // There is no former version that could come back.
+            // A new cluster has no older version to roll back to.
             let raise = ChangeCatalog(CatalogCommand::RaiseLevel(Level::MAX_SUPPORTED));
             let raised = self.rpc.leader(ShardId::CATALOG, raise, Duration::from_secs(2));
             if let Err(error) = raised.await {
-                tracing::debug!(%error, "the feature level is not raised yet");
+                tracing::debug!(%error, "failed to raise the feature level");
             }
         }
     }
 }
 
-/// Nothing has happened to it but its placement and the first start of each founder, none of an older version.
+/// Whether the catalog has only seen its initial placement and the first start of each initial member, none on an older
+/// version.
 fn is_new(catalog: &Catalog) -> bool {
     catalog.epoch <= 1 + catalog.nodes.len() as u64 && catalog.levels().all(|(_, level)| level >= Level::MAX_SUPPORTED)
 }
 
-/// A founder that has not told of itself yet.
+/// The record of an initial member that has not registered yet.
 pub fn initial_record(member: &ClusterMember) -> NodeRecord {
     NodeRecord {
         uuid: 0,

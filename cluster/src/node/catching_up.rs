@@ -1,7 +1,7 @@
-//! Keeps this node's catalog lease, and reports a catalog that is not current as a fitness reason (`docs/adr/0070`).
+//! Renews this node's catalog lease and reports a stale catalog as a health issue (`docs/adr/0070`).
 //!
-//! The node asks the catalog's leader for a read index once a second and applies up to it. While that fails, it asks
-//! its peers, to tell a broken link from a catalog without a leader.
+//! The node requests a read index from the catalog leader once a second and applies up to it. While that fails, it
+//! queries its peers to distinguish a broken link from a catalog without a leader.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::requests::RpcClient;
 
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 const RENEW_TIMEOUT: Duration = Duration::from_secs(3);
-/// Least time between two renewals, however many requests with unknown tokens ask for one.
+/// Minimum time between renewals, however many requests with unknown tokens trigger one.
 const RENEW_PAUSE: Duration = Duration::from_millis(50);
 /// Time between two updates of the state, and between two queries of the peers.
 const TICK: Duration = Duration::from_millis(200);

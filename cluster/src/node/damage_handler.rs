@@ -1,7 +1,6 @@
-//! What this node does when it finds damaged data: records the damage, then restarts.
+//! Handles corrupt data: records the corruption, then restarts the process.
 //!
-//! A process that has met damaged bytes is not repaired while it runs. The note beside the data
-//! says what the next start must do; the start is the only place that does it.
+//! Corruption is never repaired at runtime. A marker in the data directory tells the next start what to do.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,22 +17,23 @@ use crate::storage::known_peers::KnownPeers;
 pub struct NodeCorruptionHandler {
     pub dir: PathBuf,
     pub clock: Arc<dyn Clock>,
-    /// Whether other nodes may hold what this one loses. Alone in the world, a node just ends; one
-    /// that was alone when it started may have peers by now.
+    /// Whether other nodes may have the lost data. Without peers, the process simply exits. Evaluated on demand,
+    /// because peers may have joined since startup.
     pub has_peers: Box<dyn Fn() -> bool + Send + Sync>,
-    /// Set once: why the process must restart.
+    /// The reason the process must restart. Set once.
     pub restart_reason: watch::Sender<Option<String>>,
     pub fatal: OnFatal,
 }
 
 impl NodeCorruptionHandler {
-    /// Applied state is damaged: it can be had again from the others, if they have all of it.
+    /// Handles corrupt applied state, which can be rebuilt if other nodes have replicas of every shard.
     pub fn on_state_corruption(self: &Arc<Self>) -> CorruptionHandler {
         let damage_handler = self.clone();
         Arc::new(move |error: &io::Error| {
             if KnownPeers::is_sole(&damage_handler.dir) {
                 return (damage_handler.fatal)(FatalError::disk(format!(
-                    "applied state is damaged and some shards have no other replica, so automatic repair is not possible: {error}"
+                    "applied state is corrupt and some shards have no other replica, so automatic repair is not \
+                     possible: {error}"
                 )));
             }
             let found = CorruptionFinding::new(error, damage_handler.clock.now());
@@ -41,8 +41,8 @@ impl NodeCorruptionHandler {
         })
     }
 
-    /// Votes or entries are damaged: what this replica promised is in doubt. All of them are read when the
-    /// log is opened: what the disk refused to read is judged there.
+    /// Handles corrupt votes or log entries, which put the replica's acknowledgements in doubt. A read error only
+    /// triggers a restart, because opening the log checks all of it.
     pub fn on_log_corruption(self: &Arc<Self>) -> CorruptionHandler {
         let damage_handler = self.clone();
         Arc::new(move |error: &io::Error| match is_unreadable(error) {
@@ -51,14 +51,14 @@ impl NodeCorruptionHandler {
         })
     }
 
-    /// What is read whenever the directory is opened is judged there.
+    /// Restarts the process so that startup checks the affected data again.
     pub fn recheck_on_restart(&self, what: &'static str, reason: String) {
         let now = self.clock.now();
         let found = CorruptionFinding::new(&reason, now);
         self.report(what, reason, |damage| damage.record_read_error(&found, now));
     }
 
-    /// Nothing in this directory may vote again.
+    /// Marks the data directory so that its replicas never vote again.
     pub fn quarantine(&self, what: &'static str, reason: String) {
         let found = CorruptionFinding::new(&reason, self.clock.now());
         self.report(what, reason, |damage| damage.quarantined = Some(found));
@@ -66,18 +66,18 @@ impl NodeCorruptionHandler {
 
     fn report(&self, what: &'static str, reason: String, update: impl FnOnce(&mut CorruptionMarker)) {
         if !(self.has_peers)() {
-            return (self.fatal)(FatalError::disk(format!("{what} is damaged: {reason}")));
+            return (self.fatal)(FatalError::disk(format!("{what} is corrupt: {reason}")));
         }
         self.restart_reason.send_if_modified(|restart_reason| {
             if restart_reason.is_some() {
                 return false;
             }
-            tracing::error!(what, %reason, "damage found");
+            tracing::error!(what, %reason, "data corruption detected");
             match self.write(update) {
-                Ok(()) => *restart_reason = Some(format!("{what} is damaged: {reason}")),
+                Ok(()) => *restart_reason = Some(format!("{what} is corrupt: {reason}")),
                 Err(error) => {
                     (self.fatal)(FatalError::disk(format!(
-                        "{what} is damaged ({reason}), and the damage cannot be recorded: {error}"
+                        "{what} is corrupt ({reason}), and recording the corruption failed: {error}"
                     )));
                     return false;
                 }
@@ -171,7 +171,7 @@ mod tests {
             .is_some());
     }
 
-    /// The start reads all of the log, and knows more than one failed read does.
+    /// Startup reads the whole log, which is more conclusive than one failed read.
     #[test]
     fn unreadable_log_is_rechecked_on_restart() {
         let dir = tempfile::tempdir().unwrap();

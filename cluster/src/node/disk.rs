@@ -1,8 +1,7 @@
-//! Opens the data directory of a node, and decides what to do with damaged or unknown contents.
+//! Opens a node's data directory and handles corrupt or unrecognized contents.
 //!
-//! Damaged applied state is set aside: it can be had again from peers. Damage of anything that this
-//! node has promised by (its log, its identity) means quarantine: the directory stays as it is, and
-//! the process runs without stores, only to say so.
+//! Corrupt applied state is moved aside and rebuilt from peers. A corrupt log or identity quarantines the node: the
+//! directory is left untouched, and the process runs without stores only to report its state.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -35,12 +34,12 @@ use crate::storage::{images, log_watermark, shard_watermarks, LogStore, StateSto
 pub struct OpenedDataDir {
     pub lock: DirLock,
     pub stores: Stores,
-    /// Why nothing in the directory may be used, if so; the stores are then empty ones in memory.
+    /// The quarantine reason, if any. The stores are then empty and in memory.
     pub quarantine: Option<String>,
 }
 
 pub struct Stores {
-    /// 0 when it cannot be known.
+    /// 0 if unknown.
     pub node_uuid: u128,
     pub starts: u64,
     pub level: Level,
@@ -51,11 +50,11 @@ pub struct Stores {
     pub state: Arc<dyn StateStore>,
     pub ledger: Arc<FileLedger>,
     pub damage_handler: Arc<NodeCorruptionHandler>,
-    /// Of damage that is repaired.
+    /// Describes corruption that has been repaired.
     pub aftermath: Option<String>,
 }
 
-/// What the pieces are opened with.
+/// Dependencies for opening the stores.
 pub struct OpenContext<'a> {
     pub config: &'a ClusterConfig,
     pub clock: Arc<dyn Clock>,
@@ -64,11 +63,11 @@ pub struct OpenContext<'a> {
     pub faults: Option<Arc<dyn DiskFaults>>,
 }
 
-/// Why the directory cannot be used.
+/// The reason the data directory cannot be used.
 enum DataDirError {
-    /// The process must not run on it: a mistake of configuration, a failed disk.
+    /// The process must exit: a configuration error or a disk failure.
     Fatal(ClusterStartError),
-    /// It was ours, and something of it is lost.
+    /// The directory belongs to this node, but some of its data is lost.
     DataLost(String),
 }
 
@@ -86,11 +85,11 @@ fn disk_error(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Cluster
 fn identity_error(error: IdentityError) -> DataDirError {
     match error {
         IdentityError::Disk { what, path, source } => DataDirError::Fatal(ClusterStartError::Disk {
-            what: format!("cannot {what} {}", path.display()),
+            what: format!("failed to {what} {}", path.display()),
             source,
         }),
         IdentityError::Corrupt { .. } => DataDirError::DataLost(error.to_string()),
-        // Stores without an identity were somebody's, most likely ours.
+        // Stores without an identity file most likely belonged to this node.
         IdentityError::Unowned { ref entry, .. } if is_ours(entry) => DataDirError::DataLost(error.to_string()),
         other => DataDirError::Fatal(ClusterStartError::Identity(other.to_string())),
     }
@@ -125,7 +124,7 @@ fn open_error(dir: &Path, error: StorageOpenError) -> ClusterStartError {
 }
 
 /// # Errors
-/// The process must end; nothing was lost by trying.
+/// The process must exit. The attempt has not lost any data.
 pub fn open(mut context: OpenContext<'_>) -> Result<OpenedDataDir, ClusterStartError> {
     let dir = &context.config.data_dir.clone();
     let lock = DirLock::acquire(dir).map_err(|error| match identity_error(error) {
@@ -144,7 +143,8 @@ pub fn open(mut context: OpenContext<'_>) -> Result<OpenedDataDir, ClusterStartE
         }
     }
     let now = context.clock.now();
-    let mut damage = CorruptionMarker::read(dir, now).map_err(disk_error(format!("cannot read {}", dir.display())))?;
+    let mut damage =
+        CorruptionMarker::read(dir, now).map_err(disk_error(format!("failed to read {}", dir.display())))?;
     if damage.is_recent(now) {
         metrics::counter!("holdfast_damage_found_total", "store" => "log").increment(1);
     }
@@ -165,17 +165,17 @@ pub fn open(mut context: OpenContext<'_>) -> Result<OpenedDataDir, ClusterStartE
         Err(DataDirError::DataLost(reason)) => reason,
     };
     if !has_peers(&context) {
-        // Nobody else could serve meanwhile, or send what is lost.
+        // No other node could serve in the meantime or supply the lost data.
         let dir = dir.display().to_string();
         return Err(ClusterStartError::Corrupt { dir, reason });
     }
     if damage.quarantined.is_none() {
         damage.quarantined = Some(CorruptionFinding::new(&reason, now));
         let written = damage.write(dir);
-        written.map_err(disk_error("cannot write down that data is damaged"))?;
+        written.map_err(disk_error("failed to record data corruption"))?;
     }
     metrics::counter!("holdfast_damage_found_total", "store" => "promises").increment(1);
-    tracing::error!(%reason, "this node is quarantined: it takes no part until it is repaired");
+    tracing::error!(%reason, "this node is quarantined and does not participate in the cluster until it is repaired");
     Ok(OpenedDataDir {
         lock,
         stores: quarantine_stores(&context),
@@ -232,15 +232,15 @@ fn open_stores(context: &mut OpenContext<'_>, damage: &mut CorruptionMarker) -> 
     })
 }
 
-/// A ledger that cannot be read only ever kept others out: a new one is begun, and learns from the
-/// catalog.
+/// A corrupt ledger is replaced by an empty one and refilled from the catalog. This is safe because it only serves to
+/// reject peers.
 fn open_ledger(dir: &Path) -> Result<FileLedger, DataDirError> {
     match FileLedger::open(dir) {
         Ok(ledger) => Ok(ledger),
         Err(StorageOpenError::Corrupt { reason, .. }) => {
-            let aside =
-                corruption::move_aside(dir, "peers").map_err(disk_error("cannot set the ledger of peers aside"))?;
-            tracing::error!(%reason, ?aside, "the ledger of peers is damaged, beginning a new one");
+            let aside = corruption::move_aside(dir, "peers")
+                .map_err(disk_error("failed to move the corrupt peer ledger aside"))?;
+            tracing::error!(%reason, ?aside, "the peer ledger is corrupt; starting a new one");
             metrics::counter!("holdfast_damage_found_total", "store" => "peers").increment(1);
             FileLedger::open(dir).map_err(|e| open_error(dir, e).into())
         }
@@ -248,7 +248,7 @@ fn open_ledger(dir: &Path) -> Result<FileLedger, DataDirError> {
     }
 }
 
-/// Known to nobody who stores entries.
+/// A salt that is unknown to the clients whose data is stored in log entries.
 pub fn log_salt(node_uuid: u128) -> u32 {
     xxhash_rust::xxh3::xxh3_64(&node_uuid.to_le_bytes()) as u32
 }
@@ -272,23 +272,23 @@ fn open_log(
     };
     let damage_handler = damage_handler.clone();
     let failed = move |fatal: FatalError| match fatal.kind {
-        // Met while old entries were to be moved.
+        // Detected while relocating old entries.
         FatalKind::Corruption => damage_handler.recheck_on_restart("log", fatal.reason),
         FatalKind::Disk | FatalKind::Transient => (damage_handler.fatal)(fatal),
     };
     let log = SegmentLog::open(&dir, options, Box::new(failed)).map_err(|e| log_open_error(&dir, e))?;
     match missing_log_data(&config.data_dir, config.shards, &log)
-        .map_err(disk_error("cannot compare the log with what it had"))?
+        .map_err(disk_error("failed to check the log against its watermarks"))?
     {
         Some(reason) => Err(DataDirError::DataLost(reason)),
         None => Ok(log),
     }
 }
 
-/// What of the log is known to have been there and is not.
+/// Describes log data that is known to have existed but is missing.
 ///
 /// # Errors
-/// Something cannot be read.
+/// Fails on a read error.
 pub fn missing_log_data(data_dir: &Path, shards: u16, log: &dyn LogStore) -> std::io::Result<Option<String>> {
     if let Some(reason) = log_watermark::detect_loss(data_dir, log.durable_changes())? {
         return Ok(Some(reason));
@@ -331,11 +331,11 @@ fn open_state(
     };
     metrics::counter!("holdfast_damage_found_total", "store" => "state").increment(1);
     let aside = damage.set_state_aside(data_dir, &found, context.clock.now());
-    let aside = aside.map_err(disk_error("cannot set the damaged state aside"))?;
+    let aside = aside.map_err(disk_error("failed to move the corrupt state aside"))?;
     if let Some(quarantine) = &damage.quarantined {
         return Err(DataDirError::DataLost(quarantine.reason.clone()));
     }
-    tracing::error!(reason = %found.reason, ?aside, "state is damaged and set aside; it is rebuilt from other replicas");
+    tracing::error!(reason = %found.reason, ?aside, "state is corrupt and was moved aside; rebuilding it from other replicas");
     RocksState::open(&dir, options(false)).map_err(|e| open_error(&dir, e).into())
 }
 
@@ -364,7 +364,7 @@ fn damage_handler(
     })
 }
 
-/// What a quarantined process runs on, so that it can tell of itself.
+/// In-memory stores that let a quarantined node report its status.
 fn quarantine_stores(context: &OpenContext<'_>) -> Stores {
     Stores {
         node_uuid: 0,

@@ -1,8 +1,8 @@
-//! Counts the downlinks to gateways of other nodes, to detect lost ones: a downlink is not repeated, and a
-//! connection that breaks loses those on their way.
+//! Counts downlinks sent to other nodes' gateways in order to detect losses. Downlinks are not retried, so a broken
+//! connection loses those in flight.
 //!
-//! The sender announces its count now and then. Downlinks arrive in order, so a receiver that has counted fewer by
-//! then has lost some.
+//! The sender announces its count periodically. Downlinks arrive in order, so a receiver with a lower count has missed
+//! some.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -17,13 +17,13 @@ pub struct DownlinkCounters {
 
 #[derive(Clone, Copy, Default)]
 struct ReceivedCount {
-    /// Of the sender's process; 0: no announcement yet.
+    /// The sender's boot id. 0 before the first announcement.
     boot: u64,
     count: u64,
 }
 
 impl DownlinkCounters {
-    /// Counts one more downlink for `peer`, whether or not it gets there.
+    /// Counts a downlink for `peer`, whether or not it is delivered.
     pub fn record_sent(&self, peer: NodeId) {
         *lock(&self.sent).entry(peer).or_default() += 1;
     }
@@ -36,11 +36,11 @@ impl DownlinkCounters {
         lock(&self.received).entry(from).or_default().count += 1;
     }
 
-    /// `from`, in its run `boot`, has sent `sent` downlinks. Returns whether some were lost on the way.
+    /// Records that process `boot` of node `from` has sent `sent` downlinks. Returns whether any were lost.
     pub fn on_announcement(&self, from: NodeId, boot: u64, sent: u64) -> bool {
         let mut received = lock(&self.received);
         let known = received.entry(from).or_default();
-        // What another process sent, or this one before it was known, is not missed.
+        // The first announcement of a process only sets the baseline.
         let lost = known.boot == boot && known.count < sent;
         if lost || known.boot != boot {
             *known = ReceivedCount { boot, count: sent };
@@ -50,7 +50,7 @@ impl DownlinkCounters {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no holder of this lock panics")
+    mutex.lock().expect("lock is not poisoned")
 }
 
 #[cfg(test)]
@@ -64,7 +64,10 @@ mod tests {
             sender.record_sent(1);
         }
         assert_eq!((sender.sent(1), sender.sent(2)), (3, 0));
-        assert!(!receiver.on_announcement(2, 7, 3), "nothing was expected before");
+        assert!(
+            !receiver.on_announcement(2, 7, 3),
+            "the first announcement sets the baseline"
+        );
         sender.record_sent(1);
         receiver.received(2);
         assert!(!receiver.on_announcement(2, 7, sender.sent(1)));
@@ -78,7 +81,7 @@ mod tests {
         assert!(!receiver.on_announcement(2, 7, sender.sent(1)));
         sender.record_sent(1);
         assert!(!receiver.on_announcement(2, 7, sender.sent(1)));
-        // Another process counts from the beginning.
+        // A new process restarts its count.
         assert!(!receiver.on_announcement(2, 8, 1));
         assert!(receiver.on_announcement(2, 8, 2));
     }

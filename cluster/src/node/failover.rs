@@ -1,8 +1,8 @@
-//! Starts elections at once when the process of a peer has certainly died, without waiting for timers.
+//! Starts elections immediately when a peer's process is known to have died, without waiting for election timeouts.
 //!
-//! Nothing here reads by lease, so each voter may let go of the dead leader's. The first of the
-//! voters that are alive starts a pre-vote at once, the others after it, one stagger each. A pre-vote that fails changes
-//! no term, and is repeated: the other voters may not have seen the death yet.
+//! No reads rely on leader leases, so voters may drop the dead leader's lease. The first live voter starts a pre-vote
+//! immediately and the others follow at staggered intervals. A failed pre-vote does not change the term and is retried,
+//! because other voters may not have detected the failure yet.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +14,14 @@ use super::peers::PeerRegistry;
 use crate::raft::group::RaftGroup;
 use crate::transport::Transport;
 
-/// Between the candidacies of two voters of one group, besides half a round trip.
+/// Delay between the candidacies of a group's voters, plus half a round trip.
 const STAGGER: Duration = Duration::from_millis(60);
-/// Before the first repetition, besides a round trip; doubles each time.
+/// First retry delay, plus a round trip. Doubles on each retry.
 const RETRY_FIRST: Duration = Duration::from_millis(10);
 /// After this long the election timers take over.
 const RETRY_FOR: Duration = Duration::from_millis(1_500);
 
-/// Runs on the transport's runtime; returns when every group it concerns has been seen to.
+/// Runs elections for all groups that `dead` led. Runs on the transport's runtime.
 pub async fn take_over(peers: &Arc<PeerRegistry>, dead: NodeId) {
     let led: Vec<RaftGroup> = peers
         .groups()
@@ -31,11 +31,7 @@ pub async fn take_over(peers: &Arc<PeerRegistry>, dead: NodeId) {
     if led.is_empty() {
         return;
     }
-    tracing::info!(
-        dead,
-        groups = led.len(),
-        "leader's process has died, electing successors"
-    );
+    tracing::info!(dead, groups = led.len(), "leader process died; starting elections");
     let round_trip = peers
         .router
         .transport()
@@ -52,15 +48,14 @@ pub async fn elect(group: &RaftGroup, dead: NodeId, rank: u32, round_trip: Durat
     let turn = (STAGGER + round_trip / 2).saturating_mul(rank);
     let mut pause = RETRY_FIRST;
     while group.role() == before && start.elapsed() < RETRY_FOR {
-        // Also before its turn: an append that was still on its way renews the lease.
+        // Drop the lease even before this node's turn, because an in-flight append may have renewed it.
         group.abandon_leader(dead, start.elapsed() >= turn).await;
         tokio::time::sleep(pause + round_trip).await;
         pause *= 2;
     }
 }
 
-/// This node's place among the voters that are alive, in an order that differs from group to
-/// group, so that successors spread.
+/// This node's rank among the live voters. The order varies by group to spread the new leaders.
 fn rank(peers: &PeerRegistry, group: &RaftGroup, dead: NodeId) -> u32 {
     let mut alive: Vec<NodeId> = group
         .voters()
@@ -71,7 +66,7 @@ fn rank(peers: &PeerRegistry, group: &RaftGroup, dead: NodeId) -> u32 {
     if alive.is_empty() {
         return 0;
     }
-    // Shards of one leader are `nodes` apart, so the quotient tells them apart.
+    // Shards with the same leader are `nodes` apart, so the quotient distinguishes them.
     let turn = usize::from(group.shard.0) / (alive.len() + 1) % alive.len();
     alive.rotate_left(turn);
     let position = alive.iter().position(|id| *id == group.node).unwrap_or(alive.len());

@@ -1,4 +1,4 @@
-//! Has the shards that are led here write feeds once everybody can read them, and deletes old records and expired
+//! Enables feeds on locally led shards once all nodes support them, applies feed retention, and deletes expired
 //! consumer sessions.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::config::ClusterConfig;
 use crate::feed::{self, trimming, FeedChange};
 use crate::storage::reserve::DiskLevel;
 
-/// Between two looks at what is too old.
+/// Interval between retention runs.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 /// Between two checks for expired consumer sessions; also the timeout of their deletion.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ pub struct FeedRetentionTask {
 
 impl FeedRetentionTask {
     /// # Errors
-    /// The catalog is closed.
+    /// Fails if the catalog is closed.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut level = self.level.clone();
         let mut trim_at = tokio::time::Instant::now() + RETENTION_INTERVAL;
@@ -69,7 +69,7 @@ impl FeedRetentionTask {
         let deletions = led.map(|group| async move {
             let count = group.shared.expired_sessions(now, counted_from).len();
             let change = FeedChange::ExpireSessions { now, counted_from };
-            // After a failure the next check repeats it.
+            // A failure is retried at the next check.
             if count > 0 && group.change_feeds(&change).await.is_ok() {
                 tracing::info!(shard = %group.shard, count, "deleted expired consumer sessions");
             }
@@ -78,7 +78,8 @@ impl FeedRetentionTask {
         let _ = tokio::time::timeout(EXPIRY_INTERVAL, deletions).await;
     }
 
-    /// While the disk is nearly full, less is kept: telemetry is worth more than its copy.
+    /// Applies retention. The limits are reduced while the disk is nearly full, because telemetry takes priority over
+    /// its copy in the feed.
     async fn trim(&self) {
         if !self.clock.is_settled() {
             return;
@@ -100,7 +101,9 @@ impl FeedRetentionTask {
                 .await;
             match trimmed.and_then(|trimmed| trimmed) {
                 Ok(bytes) => metrics::counter!("holdfast_feed_trimmed_bytes_total").increment(bytes),
-                Err(error) => tracing::warn!(shard = %group.shard, %error, "old records of feeds are kept for now"),
+                Err(error) => {
+                    tracing::warn!(shard = %group.shard, %error, "failed to apply feed retention; will retry")
+                }
             }
         }
     }

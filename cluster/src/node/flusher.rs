@@ -22,13 +22,14 @@ use crate::storage::{log_watermark, LogStore, StateStore};
 use crate::transport::{HandshakeRejection, Transport};
 
 const TICK: Duration = Duration::from_secs(1);
-/// Twice this, and neither the applied state of a silent device nor an entry of the log is kept in memory.
+/// Interval for shedding memory. After two intervals, neither an idle device's applied state nor a log entry remains
+/// cached.
 const SHED_MEMORY_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the disk is looked at: somebody else may fill it at once.
+/// Interval between free space checks. Short, because another process can fill the disk quickly.
 const DISK_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The same while there is room and nothing is written. The log looks for itself before it writes.
+/// The same interval while the node is idle and space is ample. The log checks space itself before writing.
 const IDLE_DISK_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Unflushed state that is flushed at once, at most: each node has a limit of its own.
+/// Upper limit for the unflushed bytes that trigger a flush. Each node uses a slightly different limit.
 pub const FLUSH_BYTES: u64 = 32 * 1024 * 1024;
 
 pub struct Flusher {
@@ -38,28 +39,27 @@ pub struct Flusher {
     pub transport: Transport,
     pub background: Arc<BackgroundWorker>,
     pub disk: Arc<DiskGuard>,
-    /// Unflushed state that is flushed at once.
+    /// Unflushed bytes that trigger an immediate flush.
     pub bytes_max: u64,
     /// Time after which anything unflushed is flushed.
     pub interval: Duration,
-    /// Somebody wants a flush now.
+    /// Requests an immediate flush.
     pub flush_requested: Arc<Notify>,
     pub dir: PathBuf,
-    /// What the last flush saw of the logs when it began.
+    /// The log watermarks at the start of the last flush.
     pub pending_watermarks: Arc<PendingWatermarks>,
 }
 
-/// How far the logs had come, and how many operations had been submitted by then.
+/// Log watermarks and the number of operations submitted when they were read.
 #[derive(Default)]
 pub struct PendingWatermarks(Mutex<(ShardWatermarks, u64)>);
 
 impl PendingWatermarks {
-    /// Looks how far the logs have come, and returns what the last look saw, if all of that is on
-    /// the disk by now.
+    /// Reads the current watermarks. Returns the previous ones if they are durable by now.
     fn advance(&self, log: &dyn LogStore, shards: &[ShardId]) -> std::io::Result<ShardWatermarks> {
         let now = watermarks(log, shards)?;
         let counted = log.counters();
-        let mut pending_watermarks = self.0.lock().expect("no holder of this lock panics");
+        let mut pending_watermarks = self.0.lock().expect("lock is not poisoned");
         let (watermarks, submitted) = std::mem::replace(&mut *pending_watermarks, (now, counted.submitted));
         Ok(if counted.ops >= submitted {
             watermarks
@@ -71,7 +71,7 @@ impl PendingWatermarks {
 
 impl Flusher {
     /// # Errors
-    /// A flush failed: what is durable is unknown, the process must end.
+    /// If a flush fails, durability is unknown and the process must exit.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut waited = Duration::ZERO;
         let mut since_shed = Duration::ZERO;
@@ -99,7 +99,7 @@ impl Flusher {
             if recorded != written && self.record_log_watermark().await {
                 recorded = written;
             }
-            // A flush that finds no room would stop the state's writes; there is none to gain by it.
+            // A flush that runs out of space would block state writes without any benefit.
             if due && self.disk.can_flush() {
                 waited = Duration::ZERO;
                 self.flush_unless_disk_full().await?;
@@ -107,7 +107,7 @@ impl Flusher {
         }
     }
 
-    /// How much a killed process will have written for certain. It only ever adds a check. Says whether it is noted.
+    /// Records how much of the log is durable, as an additional check after a crash. Returns whether that succeeded.
     async fn record_log_watermark(&self) -> bool {
         let (log, dir) = (self.log.clone(), self.dir.clone());
         let recorded = self
@@ -115,12 +115,12 @@ impl Flusher {
             .call(move || log_watermark::record_unsynced(&dir, log.durable_changes()))
             .await;
         if let Ok(Err(error)) = &recorded {
-            tracing::debug!(%error, "not noted how much of the log is written");
+            tracing::debug!(%error, "failed to record the log watermark");
         }
         matches!(recorded, Ok(Ok(())))
     }
 
-    /// For the time of one tick. `submitted`: operations of the log at the last look.
+    /// Polls free space for one tick. `submitted` is the log's operation count at the last poll.
     async fn watch_disk(&self, submitted: &mut Option<u64>) {
         let end = aligned_tick::next(TICK);
         while Instant::now() < end {
@@ -149,24 +149,24 @@ impl Flusher {
         }
     }
 
-    /// Without room nothing was noted as durable, and the log stays: the next tick tries again.
+    /// If the disk is full, nothing is marked durable and the log is retained. The next tick retries.
     async fn flush_unless_disk_full(&self) -> Result<(), TaskError> {
         match self.flush().await {
             Err(error) if error.downcast_ref().is_some_and(disk_space::is_full) => {
-                tracing::error!(%error, "state was not flushed");
+                tracing::error!(%error, "failed to flush state");
                 Ok(())
             }
             outcome => outcome,
         }
     }
 
-    /// Notes what is applied, flushes, and only then lets openraft purge up to the notes.
+    /// Records the applied indexes, flushes, and only then lets openraft purge up to them.
     async fn flush(&self) -> Result<(), TaskError> {
         let groups = self.peers.groups();
         let mut applied = BTreeMap::new();
         for group in &groups {
             applied.insert(group.shard, group.shared.checkpoint()?);
-            // Settling takes milliseconds, and devices wait for this thread meanwhile.
+            // Each group takes milliseconds, and devices share this thread.
             tokio::task::yield_now().await;
         }
         let shards: Vec<ShardId> = groups.iter().map(|group| group.shard).collect();

@@ -1,4 +1,5 @@
-//! Checks whether this node is fit to lead and to receive devices, and stores what peers report of themselves.
+//! Checks whether this node is healthy enough to lead shards and accept devices, and stores the health that peers
+//! report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -18,36 +19,36 @@ use crate::storage::reserve::DiskLevel;
 use crate::storage::LogStore;
 use crate::transport::{HandshakeRejection, Transport};
 
-/// A node dials its peers more often.
+/// How long a rejection by a peer counts. Longer than the redial interval.
 const REJECTION_TTL_MS: u64 = 10_000;
-/// How often this node looks at itself.
+/// Interval between health checks.
 const TICK: Duration = Duration::from_millis(200);
-/// How often stalls are looked for from outside the arbiters.
+/// Interval between stall checks by the watchdog thread.
 const WATCHDOG_TICK: Duration = Duration::from_secs(1);
-/// Ticks between two tellings of figures.
+/// Ticks between metric updates.
 const METRICS_TICKS: u64 = 5;
-/// Peers say it twice a second; one that is silent for longer has nothing to say any more.
+/// How long a peer's report stays valid. Peers report twice a second.
 const REPORT_TTL_MS: u64 = 3_000;
-/// Reasons that are kept of one peer.
+/// Maximum issues stored per peer.
 const ISSUES_MAX: usize = 32;
 
-/// The fitness that peers have reported of themselves, and when.
+/// The health issues that each peer has reported, and when.
 #[derive(Default)]
 pub struct PeerHealth(Mutex<BTreeMap<NodeId, (u64, Vec<NodeHealthIssue>)>>);
 
 impl PeerHealth {
     pub fn record(&self, peer: NodeId, now_ms: u64, mut unfit: Vec<NodeHealthIssue>) {
         unfit.truncate(ISSUES_MAX);
-        let mut reported = self.0.lock().expect("no holder of this lock panics");
+        let mut reported = self.0.lock().expect("lock is not poisoned");
         reported.insert(peer, (now_ms, unfit));
     }
 
     pub fn remove(&self, peer: NodeId) {
-        self.0.lock().expect("no holder of this lock panics").remove(&peer);
+        self.0.lock().expect("lock is not poisoned").remove(&peer);
     }
 
     pub fn get(&self, peer: NodeId, now_ms: u64) -> Vec<NodeHealthIssue> {
-        let reported = self.0.lock().expect("no holder of this lock panics");
+        let reported = self.0.lock().expect("lock is not poisoned");
         let recent = reported
             .get(&peer)
             .filter(|(at, _)| now_ms.saturating_sub(*at) <= REPORT_TTL_MS);
@@ -56,7 +57,7 @@ impl PeerHealth {
 }
 
 impl PeerRegistry {
-    /// What holds a node back, as it says itself.
+    /// The health issues that a node reports for itself.
     pub fn health_issues(&self, node: NodeId) -> Vec<NodeHealthIssue> {
         if node == self.me.node {
             return self.health.current();
@@ -68,7 +69,7 @@ impl PeerRegistry {
         self.health_issues(node).iter().all(|unfit| unfit.may_lead)
     }
 
-    /// Why devices should be sent to other nodes, if they should.
+    /// The issues for which devices should use other nodes.
     pub fn unready(&self) -> Vec<NodeHealthIssue> {
         let is_healthy = |node: &NodeId| {
             self.health_issues(*node)
@@ -80,7 +81,7 @@ impl PeerRegistry {
     }
 }
 
-/// Sees what this node can see of itself, and tells the metrics.
+/// Runs this node's health checks and updates its metrics.
 pub struct HealthMonitor {
     pub peers: Arc<PeerRegistry>,
     pub catalog: watch::Receiver<Arc<Catalog>>,
@@ -88,9 +89,9 @@ pub struct HealthMonitor {
     pub log: Arc<dyn LogStore>,
     pub disk_stall: Mutex<DiskStall>,
     pub slow_links: Mutex<SlowLinks>,
-    /// How often peers have said that this node is no member, and when last.
+    /// How often peers have rejected this node as a non-member, and when they last did.
     pub rejections: Mutex<(u64, Option<u64>)>,
-    /// Whose figures were told last.
+    /// The shards and peers for which metrics were last exported.
     pub reported: Mutex<(BTreeSet<ShardId>, BTreeSet<NodeId>)>,
 }
 
@@ -117,7 +118,7 @@ impl HealthMonitor {
     /// # Errors
     /// The thread cannot be started.
     pub fn start_watchdog(self: &Arc<Self>) -> std::io::Result<()> {
-        // Weak: a node that starts again inside its process must be able to reopen the stores.
+        // Use a weak reference, so that an in-process restart can reopen the stores.
         let weak = Arc::downgrade(self);
         let report = move || {
             while let Some(monitor) = weak.upgrade() {
@@ -142,19 +143,19 @@ impl HealthMonitor {
             true => Duration::ZERO,
             false => self.log.unsynced_age(),
         };
-        let mut stall = self.disk_stall.lock().expect("no holder of this lock panics");
+        let mut stall = self.disk_stall.lock().expect("lock is not poisoned");
         let is_stalled = stall.observe(unsynced_age, self.peers.clock.monotonic_ms());
         drop(stall);
         let limit = STALLED_AFTER.as_secs();
         let slow_write = || format!("a write or fsync of the log has taken more than {limit} s");
         health.report(UnhealthyReason::DiskStalled, is_stalled.then(slow_write));
-        // What the arbiters keep up to date, such as the connections to peers, is then out of date as well.
+        // State maintained by the arbiters, such as peer connections, is then stale as well.
         let is_blocked = self.peers.lag.blocked_for() >= STALLED_AFTER;
-        let blocked = || format!("it has not run for {limit} s or more; the disk may hang");
+        let blocked = || format!("it has not run for {limit} s or more; the disk may be stalled");
         health.report(UnhealthyReason::WorkerStalled, is_blocked.then(blocked));
     }
 
-    /// Notes what there is to see now.
+    /// Runs all checks and updates the health issues.
     pub fn check(&self) {
         let health = &self.peers.health;
         if self.peers.service.quarantine.is_some() || health.has(UnhealthyReason::Stopping) {
@@ -166,16 +167,16 @@ impl HealthMonitor {
         let note = |reason, is: bool, detail: &dyn Fn() -> String| health.report(reason, is.then(detail));
         let nothing = || String::new();
         note(UnhealthyReason::Draining, catalog.is_draining(me), &nothing);
-        let other_id = || "an id is never used twice: it joins anew with `holdfast cluster rejoin`".to_owned();
+        let other_id = || "node ids cannot be reused; join again with `holdfast cluster rejoin`".to_owned();
         note(UnhealthyReason::Removed, self.is_rejected_by_peers(), &other_id);
         let level = self.disk.level();
         let free_space_hint = || "free some space on the disk of its data directory".to_owned();
         note(UnhealthyReason::DiskLow, level == DiskLevel::Low, &free_space_hint);
         note(UnhealthyReason::DiskFull, level > DiskLevel::Low, &free_space_hint);
-        // Whoever has just begun knows nobody yet.
+        // A node that is still starting has not connected to its peers yet.
         let has_started = !health.has(UnhealthyReason::Starting);
         let silent = self.silent(&catalog);
-        let unreachable_detail = || format!("it hears nothing of nodes {}", list(&silent));
+        let unreachable_detail = || format!("unreachable nodes: {}", list(&silent));
         let reached = catalog.members().filter(|(id, _)| self.peers.is_connected(*id)).count();
         let is_isolated = is_cut_off(catalog.members().count(), reached, silent.len());
         note(
@@ -192,14 +193,14 @@ impl HealthMonitor {
         );
     }
 
-    /// Whether peers of earlier runs go on saying that this node is no member, and nobody says otherwise.
+    /// Whether former peers keep rejecting this node as a non-member and no peer is connected.
     fn is_rejected_by_peers(&self) -> bool {
         let transport = self.peers.router.transport();
         let count = transport.map_or(0, |transport| {
             transport.counters().disowned_for(HandshakeRejection::UnknownNode)
         });
         let now = self.peers.clock.monotonic_ms();
-        let mut rejections = self.rejections.lock().expect("no holder of this lock panics");
+        let mut rejections = self.rejections.lock().expect("lock is not poisoned");
         if count > rejections.0 {
             *rejections = (count, Some(now));
         }
@@ -229,7 +230,7 @@ impl HealthMonitor {
         self.peers.router.reaches_any(serves)
     }
 
-    /// Members that may be alive where this node does not hear them.
+    /// Members that are unreachable but not known to be dead.
     fn silent(&self, catalog: &Catalog) -> Vec<NodeId> {
         let others = catalog.members().map(|(id, _)| id);
         let is_silent = |id: &NodeId| !self.peers.is_connected(*id) && !self.peers.is_gone(*id);
@@ -241,7 +242,7 @@ impl HealthMonitor {
         let reached = catalog.members().filter(|(id, _)| peers.link(*id).is_some());
         let times: Vec<Duration> = reached.map(|(id, _)| transport.round_trip(id)).collect();
         let (members, now_ms) = (catalog.members().count(), peers.clock.monotonic_ms());
-        let mut links = self.slow_links.lock().expect("no holder of this lock panics");
+        let mut links = self.slow_links.lock().expect("lock is not poisoned");
         let is_slow = links.observe(members, &times, peers.lag.is_overloaded(), now_ms);
         let limit = links.limit.as_millis();
         is_slow
@@ -261,7 +262,8 @@ impl HealthMonitor {
         (!links.is_empty()).then(|| links.join("; "))
     }
 
-    /// Of what is here now. What is no longer here has no figure: one that stood still would be taken for trouble.
+    /// Exports metrics for current shards and peers, and resets those of removed ones, since stale values would look
+    /// like failures.
     fn export_metrics(&self) {
         let groups = self.peers.groups();
         for group in &groups {
@@ -270,7 +272,7 @@ impl HealthMonitor {
             metrics::gauge!("holdfast_raft_leader", "shard" => shard.clone()).set(f64::from(u8::from(leads)));
             metrics::gauge!("holdfast_raft_applied", "shard" => shard.clone()).set(group.applied_index() as f64);
             if group.shard != ShardId::CATALOG {
-                // Of the leader alone, so that the sum over all nodes is right.
+                // Only the leader reports it, so that the sum over all nodes is correct.
                 let devices: u64 = if leads {
                     group.shared.device_counts().values().sum()
                 } else {
@@ -301,7 +303,7 @@ impl HealthMonitor {
             groups.iter().map(|group| group.shard).collect(),
             peers.into_iter().collect(),
         );
-        let mut reported = self.reported.lock().expect("no holder of this lock panics");
+        let mut reported = self.reported.lock().expect("lock is not poisoned");
         let (shards, nodes) = std::mem::replace(&mut *reported, now);
         shards
             .difference(&reported.0)
@@ -312,8 +314,8 @@ impl HealthMonitor {
     }
 }
 
-/// Whether this node reaches fewer than half of the members, itself included, while others may be alive and serve.
-/// If all others have crashed, this node is the best there is.
+/// Whether this node reaches fewer than half of the members, itself included, while others may still be serving. A node
+/// is not isolated if all the others have crashed.
 fn is_cut_off(members: usize, reached: usize, silent: usize) -> bool {
     silent > 0 && 2 * reached < members
 }
@@ -330,9 +332,9 @@ fn set_peer_gauges(peer: NodeId, [connected, relayed, round_trip]: [f64; 3]) {
     metrics::gauge!("holdfast_peer_round_trip_seconds", "peer" => peer.to_string()).set(round_trip);
 }
 
-/// There is no replica of the shard here any more.
+/// Resets the metrics of a shard whose local replica was removed.
 pub fn reset_shard_metrics(shard: ShardId) {
-    // Sums go over these.
+    // Zero instead of NaN, because these are summed.
     metrics::gauge!("holdfast_raft_leader", "shard" => shard.to_string()).set(0.0);
     metrics::gauge!("holdfast_devices_registered", "shard" => shard.to_string()).set(0.0);
     metrics::gauge!("holdfast_raft_applied", "shard" => shard.to_string()).set(f64::NAN);

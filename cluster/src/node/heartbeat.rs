@@ -1,5 +1,5 @@
-//! The node's heartbeat: vouches to its peers for the groups that it leads, and says which of its replicas may
-//! stand for election.
+//! The node heartbeat task: confirms this node's leaderships to its peers, and controls which local replicas may start
+//! an election.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::aligned_tick;
 use crate::raft::heartbeat;
 use crate::transport::Transport;
 
-/// How long an overloaded node waits for a connected leader before it stands for election.
+/// How long an overloaded node waits for a connected leader before it starts an election.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 pub struct Heartbeat {
@@ -38,7 +38,7 @@ impl Heartbeat {
         let is_overloaded = peers.lag.is_overloaded();
         for group in &groups {
             let leader = || group.role().leader.filter(|leader| *leader != peers.me.node);
-            // A connected node is not enough: it may have restarted, or the thread of this group may hang there.
+            // A connection is not enough: the leader may have restarted, or the group's thread there may be blocked.
             let is_leader_alive = || {
                 leader().is_some_and(|leader| peers.is_connected(leader))
                     && group.has_leader_contact_within(LEADER_SILENCE_MAX)

@@ -1,5 +1,5 @@
-//! Fetches the images of firmware that the catalog names and this node lacks, one after the other and slowly, and
-//! deletes those that it names no more.
+//! Synchronizes local firmware images with the catalog: downloads missing ones from peers, one at a time and
+//! rate-limited, and deletes unreferenced ones.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,12 +18,12 @@ use crate::images::ImageStore;
 use crate::requests::images::{ReadImage, CHUNK_BYTES};
 use crate::requests::RpcClient;
 
-/// How long an image stays here after the catalog names it no more: one that was just sent here is not named yet, and
-/// somebody may be reading one.
+/// How long an unreferenced image is retained. A fresh upload is not in the catalog yet, and a download may be in
+/// progress.
 const UNREFERENCED_TTL_MS: u64 = 3_600_000;
-/// Between two looks at what is there.
+/// Interval between synchronization runs.
 const SYNC_INTERVAL: Duration = Duration::from_secs(30);
-/// Between two attempts at what could not be fetched.
+/// Delay before retrying a failed download.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const PIECE_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -33,19 +33,19 @@ pub struct ImageSyncTask {
     pub catalog: watch::Receiver<Arc<Catalog>>,
     pub peers: Arc<PeerRegistry>,
     pub rpc: Arc<RpcClient>,
-    /// Since when images are here that nobody names.
+    /// When each unreferenced image was first seen.
     pub unreferenced: Mutex<BTreeMap<ImageId, u64>>,
-    /// Who is asked first: another one each time, because one may have it damaged.
+    /// Rotates the first peer to try, because one may have a corrupt copy.
     pub turn: AtomicUsize,
 }
 
 #[derive(Debug, thiserror::Error)]
 enum ImageFetchError {
-    #[error("no node that is connected has all of it")]
+    #[error("no connected node has the complete image")]
     Unavailable,
-    #[error("what came has the digest {0}")]
+    #[error("digest mismatch: the downloaded data has the digest {0}")]
     DigestMismatch(ImageId),
-    #[error("nobody needs it any more")]
+    #[error("the image is no longer referenced")]
     Unreferenced,
     #[error(transparent)]
     Disk(#[from] io::Error),
@@ -53,7 +53,7 @@ enum ImageFetchError {
 
 impl ImageSyncTask {
     /// # Errors
-    /// The catalog is closed.
+    /// Fails if the catalog is closed.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut registered = self.registered.clone();
         let mut last_logged = None;
@@ -69,13 +69,13 @@ impl ImageSyncTask {
                     fetched = self.fetch(id, bytes) => fetched,
                 };
                 match fetched {
-                    Ok(()) => tracing::info!(%id, bytes, "an image was fetched from another node"),
+                    Ok(()) => tracing::info!(%id, bytes, "downloaded a firmware image from a peer"),
                     Err(ImageFetchError::Unreferenced) => {}
                     Err(error) => {
                         failed = true;
-                        // Once for each, however often it is tried.
+                        // Log once per image, not on every retry.
                         if last_logged.replace(id) != Some(id) {
-                            tracing::warn!(%id, %error, "an image cannot be fetched yet");
+                            tracing::warn!(%id, %error, "failed to download a firmware image; will retry");
                         }
                     }
                 }
@@ -89,7 +89,7 @@ impl ImageSyncTask {
         }
     }
 
-    /// The newest first: somebody may be waiting for it.
+    /// Missing images, newest first, since a job is most likely waiting for those.
     fn missing(&self, images: &ImageRegistry) -> Vec<(ImageId, u64)> {
         let registered = images.by_id.iter();
         let registered = registered.map(|((_, id), image)| (image.added, *id, image.size));
@@ -106,7 +106,7 @@ impl ImageSyncTask {
         let referenced = images.files();
         let now = self.peers.clock.monotonic_ms();
         let here = self.store.all();
-        let mut unreferenced = self.unreferenced.lock().expect("no holder of this lock panics");
+        let mut unreferenced = self.unreferenced.lock().expect("lock is not poisoned");
         unreferenced.retain(|id, _| here.contains(id) && !referenced.contains_key(id));
         for id in here.into_iter().filter(|id| !referenced.contains_key(id)) {
             unreferenced.entry(id).or_insert(now);

@@ -1,11 +1,10 @@
-//! Measures how late the timers of the arbiters fire. A process that gets too little CPU time hears its leaders
-//! late, which is no evidence against them: it stands for no election while it is connected to the leader in
-//! question. And nobody vouches for a replica whose arbiter stands still.
+//! Measures how late the arbiters' timers fire. A CPU-starved process receives heartbeats late, which says nothing
+//! about its leaders, so it starts no election while it is connected to the leader. Node heartbeats also exclude
+//! replicas whose arbiter is stalled.
 //!
-//! Heartbeats share the arbiters with everything else. Under more load than the machine carries,
-//! each of their hops waits for a round of other work; elections would come on top of it, and make
-//! the load of one moment the outage of the next. A leader whose process has died closes its
-//! connections, and one that is silent has them closed after three seconds, so patience ends.
+//! Heartbeats share the arbiters with all other work, so they are delayed under overload, and elections would turn a
+//! load spike into an outage. Real failures are still detected: a dead leader's connections close, and a silent
+//! leader's are closed after three seconds.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -18,20 +17,20 @@ use crate::aligned_tick;
 const INTERVAL: Duration = aligned_tick::STEP;
 /// How late a timer may fire without consequence.
 const LATE: Duration = Duration::from_millis(100);
-/// How long one late timer is remembered.
+/// How long the node counts as overloaded after a late timer.
 const OVERLOAD_HOLD: Duration = Duration::from_secs(1);
 
 /// Shared by all arbiters.
 pub struct LagMonitor(Mutex<Timers>);
 
 struct Timers {
-    /// When each arbiter's is to fire; `None` before it has run.
+    /// When each arbiter's timer is next due. `None` before its first run.
     due: Vec<Option<Instant>>,
     overloaded_until: Option<Instant>,
 }
 
 impl Timers {
-    /// Returns how late it was.
+    /// Records a timer firing and returns its delay.
     fn fired(&mut self, arbiter: usize, now: Instant, next: Instant) -> Duration {
         let late = self.due[arbiter].replace(next).map_or(Duration::ZERO, |due| now - due);
         if late > LATE {
@@ -58,10 +57,10 @@ impl LagMonitor {
     }
 
     fn lock(&self) -> MutexGuard<'_, Timers> {
-        self.0.lock().expect("no holder of this lock panics")
+        self.0.lock().expect("lock is not poisoned")
     }
 
-    /// Whether a timer is late, or was a moment ago.
+    /// Whether a timer is late now or was recently.
     pub fn is_overloaded(&self) -> bool {
         self.lock().is_overloaded(Instant::now())
     }
@@ -72,13 +71,13 @@ impl LagMonitor {
         earliest.map_or(Duration::ZERO, |due| due.elapsed())
     }
 
-    /// Says of each shard whether its arbiter is on time now.
+    /// Returns a predicate for whether a shard's arbiter is currently on time.
     pub fn running(&self) -> impl Fn(ShardId) -> bool {
         let overdue: Vec<bool> = self.lock().overdue(Instant::now()).collect();
         move |shard| !overdue[arbiter_of(shard, overdue.len())]
     }
 
-    /// Measures timers for as long as the arbiter with this number lives.
+    /// Measures timer delay for the lifetime of the given arbiter.
     pub async fn run(self: Arc<Self>, arbiter: usize) {
         let lateness = metrics::histogram!("holdfast_arbiter_late_seconds");
         loop {
@@ -90,7 +89,7 @@ impl LagMonitor {
     }
 }
 
-/// Which of so many arbiters runs the shard.
+/// The index of the arbiter that runs the shard.
 pub fn arbiter_of(shard: ShardId, arbiters: usize) -> usize {
     usize::from(shard.0) % arbiters
 }
@@ -101,7 +100,7 @@ mod tests {
 
     const ONE_MS: Duration = Duration::from_millis(1);
 
-    /// One late timer makes patient for a while, not for ever; punctual ones do not.
+    /// A late timer marks the node as overloaded for a limited time; punctual timers do not.
     #[test]
     fn late_timer_marks_overload_temporarily() {
         let (monitor, due) = (LagMonitor::new(1), Instant::now());

@@ -1,5 +1,5 @@
-//! Announces to every peer which shards this node leads and what makes it unfit: at once after a change, and
-//! periodically, because nodes without a replica of a shard have no other source.
+//! Announces this node's leaderships and health issues to every peer, immediately after a change and periodically.
+//! Nodes without a replica of a shard have no other way to learn its leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::peers::PeerRegistry;
 use crate::router::protocol::{LeadershipAnnouncement, KIND_LEADERSHIPS, KIND_UNHEALTHY};
 use crate::transport::{TrafficClass, Transport};
 
-/// Time between two announcements of unchanged facts.
+/// Interval between announcements when nothing changes.
 const REPEAT_EVERY: Duration = Duration::from_millis(500);
 
 pub struct LeaderAnnouncer {

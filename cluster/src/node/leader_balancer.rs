@@ -1,5 +1,5 @@
-//! Moves leaderships off a node that drains or is not fit to lead, and back to the preferred leader of each shard
-//! once that node is well.
+//! Transfers leadership away from a draining or unhealthy node, and back to each shard's preferred leader once that
+//! node is healthy.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,15 +18,15 @@ use crate::shard::runtime::ShardMsg;
 const TICK: Duration = Duration::from_millis(200);
 /// How long a preferred leader must have been connected before it leads again.
 const SETTLED_MS: u64 = 3_000;
-/// How lately a successor must have answered the leader.
+/// How recently a successor must have responded to the leader.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
-/// How far behind a successor may be.
+/// Maximum lag of a successor, in log entries.
 const LAG_MAX: u64 = 64;
-/// How long the catalog's successor may take.
+/// Timeout for a catalog leadership transfer.
 const CATALOG_DEADLINE_MS: u64 = 2_000;
-/// How long a leader that hears too few goes on: longer than a moment of too much load.
+/// How long a leader without a quorum stays in office. Longer than a brief overload.
 const NO_QUORUM_TIMEOUT_MS: u64 = 5_000;
-/// Hand-overs begun per tick when nothing is urgent.
+/// Maximum non-urgent transfers started per tick.
 const MOVES_PER_TICK: usize = 2;
 
 pub struct LeaderBalancer {
@@ -34,13 +34,13 @@ pub struct LeaderBalancer {
     pub catalog: watch::Receiver<Arc<Catalog>>,
     /// This node is marked as draining.
     pub draining: AtomicBool,
-    /// … and leads nothing any more.
+    /// This node is draining and no longer leads any shard.
     pub drained: AtomicBool,
-    /// The process is stopping: leads are handed over as for a drain.
+    /// The process is stopping, so leadership is transferred as for a drain.
     pub leaving: AtomicBool,
-    /// The catalog's hand-over that was asked for: to whom, and when.
+    /// The target and start time of the pending catalog leadership transfer.
     pub catalog_transfer: Mutex<Option<(NodeId, u64)>>,
-    /// Since when led groups are kept from electing somebody who hears a majority.
+    /// Since when each locally led group has lacked a quorum while blocking the election of another leader.
     pub obstructed: Mutex<BTreeMap<ShardId, u64>>,
 }
 
@@ -69,7 +69,7 @@ impl LeaderBalancer {
         self.step_down_without_quorum(&led).await;
         let mut moves = 0;
         for group in led {
-            // Whoever shall have no replica must not lead.
+            // A node that is losing its replica must not lead.
             let is_losing_replica = catalog
                 .placement(group.shard)
                 .is_some_and(|placement| !placement.target.is_empty() && !placement.target.contains(&group.node));
@@ -96,14 +96,14 @@ impl LeaderBalancer {
             .all(|g| !g.role().leading || g.voters().len() < 2)
     }
 
-    /// Steps down where this node hears somebody, but for long no majority.
+    /// Steps down in groups where this node reaches some voters but has long lacked a quorum.
     async fn step_down_without_quorum(&self, led: &[RaftGroup]) {
         let now = self.peers.clock.monotonic_ms();
         let obstructs = |group: &RaftGroup| group.blocks_election(ANSWERED_WITHIN);
         let found = led.iter().filter_map(|group| Some((group, obstructs(group)?)));
         let found: Vec<(&RaftGroup, NodeId)> = found.collect();
         let due: Vec<_> = {
-            let mut since = self.obstructed.lock().expect("no holder of this lock panics");
+            let mut since = self.obstructed.lock().expect("lock is not poisoned");
             since.retain(|shard, _| found.iter().any(|(group, _)| group.shard == *shard));
             let mut is_due = |group: &RaftGroup| {
                 now.saturating_sub(*since.entry(group.shard).or_insert(now)) >= NO_QUORUM_TIMEOUT_MS
@@ -111,8 +111,8 @@ impl LeaderBalancer {
             found.into_iter().filter(|(group, _)| is_due(group)).collect()
         };
         for (group, silent) in due {
-            tracing::warn!(shard = %group.shard, silent, "no majority answers this leader: it steps down");
-            // It stores a vote, and the disk may hang.
+            tracing::warn!(shard = %group.shard, silent, "leader has lost its quorum; stepping down");
+            // Stepping down stores a vote, and the disk may be stalled.
             let _ = tokio::time::timeout(TICK, group.step_down(silent)).await;
         }
     }
@@ -124,11 +124,11 @@ impl LeaderBalancer {
         }
     }
 
-    /// The catalog has no devices to settle; but a successor that does not take over must not leave
-    /// it unable to write.
+    /// Transfers catalog leadership. There are no devices to flush, but a transfer that times out must be cancelled so
+    /// that writes can resume.
     async fn transfer_catalog(&self, group: &RaftGroup, to: NodeId) {
         let now = self.peers.clock.monotonic_ms();
-        let pending = *self.catalog_transfer.lock().expect("no holder of this lock panics");
+        let pending = *self.catalog_transfer.lock().expect("lock is not poisoned");
         let next = match pending {
             Some((_, since)) if now.saturating_sub(since) < CATALOG_DEADLINE_MS => return,
             Some((former, since)) if now.saturating_sub(since) < 2 * CATALOG_DEADLINE_MS => {
@@ -140,14 +140,14 @@ impl LeaderBalancer {
                 Some((to, now))
             }
         };
-        *self.catalog_transfer.lock().expect("no holder of this lock panics") = next;
+        *self.catalog_transfer.lock().expect("lock is not poisoned") = next;
     }
 
     fn is_eligible(&self, catalog: &Catalog, group: &RaftGroup, node: NodeId) -> bool {
         node != self.peers.me.node
             && self.peers.is_connected(node)
             && !catalog.is_draining(node)
-            // Its process may be connected while this replica of it is being rebuilt.
+            // The node may be connected while this replica is being rebuilt.
             && group.has_contact_with(node, ANSWERED_WITHIN)
             && group.lag().get(&node).is_some_and(|lag| *lag <= LAG_MAX)
     }
@@ -161,13 +161,13 @@ impl LeaderBalancer {
                 .copied()
                 .filter(|node| self.is_eligible(catalog, group, *node))
         };
-        // One that is not well itself is better than none.
+        // Fall back to an unhealthy successor if there is no healthy one.
         eligible()
             .find(|node| self.peers.may_lead(*node))
             .or_else(|| eligible().next())
     }
 
-    /// Who should lead instead of a node that is not well: somebody who is.
+    /// A healthy successor for an unhealthy leader.
     fn healthy_successor(&self, catalog: &Catalog, group: &RaftGroup) -> Option<NodeId> {
         self.successor(catalog, group, true)
             .filter(|node| self.peers.may_lead(*node))
@@ -189,8 +189,8 @@ impl LeaderBalancer {
     }
 }
 
-/// Who may lead next, the best first. Who is about to lose its replica only steps in for a node that
-/// leaves: between two that both have to go, leadership would change hands until one of them has.
+/// Candidate successors, best first. Voters outside the target only qualify if this node is leaving; otherwise
+/// leadership would bounce between two voters that are both being removed.
 fn successors(planned: &[NodeId], voters: &[NodeId], leave: bool) -> Vec<NodeId> {
     let staying = planned.iter().filter(|node| voters.contains(node));
     let others = voters.iter().filter(|_| leave);
@@ -209,7 +209,7 @@ mod tests {
         assert_eq!(
             successors(&[3, 4, 5], &voters, true),
             [3, 1, 2, 3],
-            "a drain takes anybody"
+            "a drain accepts any voter"
         );
     }
 }

@@ -1,7 +1,7 @@
-//! Records for each node id the directory and the run that were met last, in one file that survives restarts.
+//! Persists the data directory and run last seen for each peer id.
 //!
-//! A node that lost its disk, or was given an older copy of it, must not come back under its old
-//! id: it forgot what it voted.
+//! A node that lost its disk or was restored from an older copy must not rejoin under its old id, because it has lost
+//! its votes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,11 +17,11 @@ use crate::storage::{file, StorageOpenError};
 use crate::transport::{NodeRun, PeerAdmission, PeerLedger};
 
 const FILE: &str = "peers";
-/// Node ids remembered; ids are never reused, so this bounds a cluster's life, not its size.
+/// Maximum node ids stored. Ids are never reused, so this limits a cluster's lifetime total, not its size.
 const NODES_MAX: usize = 10_000;
 
 pub struct FileLedger {
-    /// `None`: what is seen is forgotten with the process.
+    /// `None` keeps the ledger in memory only.
     path: Option<PathBuf>,
     entries: Mutex<BTreeMap<NodeId, LedgerEntry>>,
 }
@@ -34,10 +34,10 @@ struct LedgerEntry {
 }
 
 impl FileLedger {
-    /// Reads the ledger in `dir`, or begins one.
+    /// Opens or creates the ledger in `dir`.
     ///
     /// # Errors
-    /// `Corrupt` when the file is damaged, `Disk` when it cannot be read.
+    /// `Corrupt` if the file is corrupt; `Disk` if it cannot be read.
     pub fn open(dir: &Path) -> Result<Self, StorageOpenError> {
         let path = dir.join(FILE);
         let corrupt = |reason: String| StorageOpenError::Corrupt {
@@ -71,18 +71,18 @@ impl FileLedger {
 }
 
 impl FileLedger {
-    /// Whether any other node was ever met: a directory that met none is alone in the world.
+    /// Whether no other node has ever been seen.
     pub fn is_empty(&self) -> bool {
         self.lock().is_empty()
     }
 
-    /// What the catalog knows of nodes that this file does not.
+    /// Adds nodes from the catalog that are not in the ledger yet.
     pub fn learn(&self, nodes: impl Iterator<Item = (NodeId, u128)>) {
         let mut entries = self.lock();
         let before = entries.len();
         for (node, uuid) in nodes {
             if entries.len() < NODES_MAX {
-                // Any run of that directory may be the first that is met.
+                // Accept any run of that directory as the first.
                 entries.entry(node).or_insert(LedgerEntry {
                     uuid,
                     starts: 0,
@@ -92,7 +92,7 @@ impl FileLedger {
         }
         if entries.len() > before {
             if let Err(error) = self.save(&entries) {
-                tracing::warn!(%error, "what the catalog knows of peers could not be written down");
+                tracing::warn!(%error, "failed to write catalog nodes to the peer ledger");
             }
         }
     }
@@ -105,7 +105,7 @@ impl FileLedger {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, LedgerEntry>> {
-        self.entries.lock().expect("nothing panics while it holds the ledger")
+        self.entries.lock().expect("lock is not poisoned")
     }
 }
 
@@ -120,7 +120,7 @@ fn check_run(known: &LedgerEntry, run: NodeRun) -> PeerAdmission {
 }
 
 impl PeerLedger for FileLedger {
-    /// The first sight of each run waits for the disk; every later one is answered from memory.
+    /// The first contact with each run is written to disk; later ones are answered from memory.
     fn admit(&self, node: NodeId, run: NodeRun) -> PeerAdmission {
         let mut entries = self.lock();
         let known = entries.get(&node).copied();
@@ -130,22 +130,25 @@ impl PeerLedger for FileLedger {
                 return verdict;
             }
         } else if entries.len() >= NODES_MAX {
-            tracing::error!(node, "peer refused, the ledger holds {NODES_MAX} nodes");
+            tracing::error!(
+                node,
+                "peer rejected: the ledger has reached its limit of {NODES_MAX} nodes"
+            );
             return PeerAdmission::OtherDirectory;
         }
         let NodeRun { uuid, starts, boot } = run;
         entries.insert(node, LedgerEntry { uuid, starts, boot });
         match self.save(&entries) {
             Ok(()) => PeerAdmission::Admitted,
-            // A later run of a known directory: an older copy of it is found out a little later.
+            // A later run of a known directory. Not recording it only delays the detection of an older copy.
             Err(error) if known.is_some() => {
-                tracing::error!(node, %error, "the ledger cannot be written");
+                tracing::error!(node, %error, "failed to write the peer ledger");
                 PeerAdmission::Admitted
             }
             Err(error) => {
-                // Admitting it without remembering it would let another directory in later.
+                // Admitting the node without recording it would let a different directory in later.
                 entries.remove(&node);
-                tracing::error!(node, %error, "peer refused, the ledger cannot be written");
+                tracing::error!(node, %error, "peer rejected: failed to write the peer ledger");
                 PeerAdmission::OtherDirectory
             }
         }
@@ -176,7 +179,7 @@ mod tests {
         assert!(!reopened.is_empty());
     }
 
-    /// A copy taken before the second run comes back as another second run, or as the first.
+    /// A copy taken before the second run starts as a different second run, or as the first.
     #[test]
     fn older_directory_copy_is_rejected() {
         let dir = tempfile::tempdir().unwrap();

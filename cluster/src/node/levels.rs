@@ -1,5 +1,5 @@
-//! Keeps the cluster's feature level: this node follows it, and where the catalog is led it is raised once every
-//! member speaks a higher one.
+//! Manages the cluster's feature level. Every node follows it, and the catalog leader raises it once all members
+//! support a higher one.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -13,7 +13,7 @@ use super::peers::PeerRegistry;
 use crate::catalog::{write_catalog, Catalog, CatalogCommand};
 use crate::storage::identity::DirIdentity;
 
-/// How long all members must have spoken a level before it is used: until then, the former version can come back.
+/// How long all members must support a level before it is activated. Rollback is possible until then.
 pub const ROLLBACK_WINDOW: Duration = Duration::from_secs(24 * 3600);
 const TICK: Duration = Duration::from_secs(1);
 
@@ -22,13 +22,13 @@ pub struct FeatureLevelTask {
     pub catalog: watch::Receiver<Arc<Catalog>>,
     pub level: watch::Receiver<Level>,
     pub dir: PathBuf,
-    /// Since when this node, as the catalog's leader, sees all members speak a higher level; and which.
+    /// The higher level that all members support, and when this node first saw that as catalog leader.
     pub supported_since: Mutex<Option<(Level, u64)>>,
 }
 
 impl FeatureLevelTask {
     /// # Errors
-    /// The data directory cannot be marked.
+    /// Fails if the level cannot be recorded in the data directory.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut level = self.level.clone();
         loop {
@@ -43,12 +43,12 @@ impl FeatureLevelTask {
         }
     }
 
-    /// The directory first: from now on, a version that does not know the level must not open it.
+    /// Records the level in the data directory before using it, so that older versions refuse to open the directory.
     fn follow(&self, level: Level) -> Result<(), TaskError> {
         if level > self.peers.router.level.get() {
             DirIdentity::mark_level(&self.dir, level)?;
             self.peers.router.level.raise(level);
-            tracing::info!(%level, "the cluster has gone on to a higher feature level");
+            tracing::info!(%level, "cluster feature level raised");
         }
         metrics::gauge!("holdfast_feature_level").set(f64::from(level.0));
         Ok(())
@@ -70,12 +70,12 @@ impl FeatureLevelTask {
         };
         if u128::from(now.saturating_sub(since)) >= ROLLBACK_WINDOW.as_millis() {
             if let Err(error) = write_catalog(group, &CatalogCommand::RaiseLevel(next)).await {
-                tracing::debug!(?error, "the feature level is not raised yet");
+                tracing::debug!(?error, "failed to raise the feature level; will retry");
             }
         }
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<(Level, u64)>> {
-        self.supported_since.lock().expect("no holder of this lock panics")
+        self.supported_since.lock().expect("lock is not poisoned")
     }
 }

@@ -1,4 +1,4 @@
-//! The cluster part of one node: opens stores, transport and groups, and runs the tasks that maintain them.
+//! The cluster layer of one node: opens the stores, transport and Raft groups, and runs their background tasks.
 
 pub mod bootstrap;
 mod catching_up;

@@ -1,4 +1,4 @@
-//! Handles requests and notices from peers, and keeps the state of each peer's process.
+//! Handles requests and notifications from peers, and tracks the state of each peer's process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,7 +31,7 @@ use crate::shard::presence::GatewayLiveness;
 use crate::shard::proposal_scheduler::ProposalScheduler;
 use crate::transport::{PeerEvent, PeerResponder, TrafficClass, Transport, TransportHandler, UnknownPeer};
 
-/// A peer's process, as last heard of.
+/// The connected process of a peer.
 #[derive(Clone, Copy, Debug)]
 pub struct PeerProcess {
     pub boot: u64,
@@ -46,26 +46,26 @@ pub struct PeerRegistry {
     pub downlinks: Arc<dyn DownlinkSink>,
     /// Replicas without state, whose groups are not open.
     pub rebuilds: Arc<RebuildRegistry>,
-    /// When the shards led here propose.
+    /// Schedules the proposals of locally led shards.
     pub proposals: Arc<ProposalScheduler>,
-    /// How late the arbiters are.
+    /// Measures arbiter delay.
     pub lag: Arc<LagMonitor>,
     groups: RwLock<BTreeMap<ShardId, RaftGroup>>,
     links: Mutex<BTreeMap<NodeId, PeerProcess>>,
     /// Peers whose process is known to have ended.
     gone: Mutex<BTreeSet<NodeId>>,
-    /// What holds this node back.
+    /// This node's health issues.
     pub health: Arc<NodeHealth>,
-    /// What holds the others back, as they say.
+    /// The health issues that peers report.
     pub peer_health: PeerHealth,
     stranger: Mutex<Option<UnknownPeer>>,
     pub downlink_counters: Arc<DownlinkCounters>,
-    /// Where peers' clocks are told to.
+    /// Receives the peers' clock readings.
     pub time: OnceLock<Arc<ClusterClock>>,
     seeds: AtomicU64,
     #[cfg(feature = "planted")]
     planted: super::planted::DropOnReconnect,
-    /// Where the transport's tasks run; served requests run there too.
+    /// The runtime of the transport, which also serves requests.
     runtime: OnceLock<tokio::runtime::Handle>,
 }
 
@@ -102,7 +102,7 @@ impl PeerRegistry {
         }
     }
 
-    /// To be called where the transport will run.
+    /// Must be called on the transport's runtime.
     pub fn bind_runtime(&self) {
         let _ = self.runtime.set(tokio::runtime::Handle::current());
     }
@@ -110,40 +110,33 @@ impl PeerRegistry {
     pub fn add(&self, group: RaftGroup) {
         self.groups
             .write()
-            .expect("no holder of this lock panics")
+            .expect("lock is not poisoned")
             .insert(group.shard, group);
     }
 
-    /// Messages of peers find no replica of this shard any more.
+    /// Stops routing peer messages to this shard's replica.
     pub fn remove(&self, shard: ShardId) {
-        self.groups
-            .write()
-            .expect("no holder of this lock panics")
-            .remove(&shard);
+        self.groups.write().expect("lock is not poisoned").remove(&shard);
     }
 
-    /// No longer a peer: what was known of its process is over.
+    /// Discards the state of a node that is no longer a peer.
     pub fn remove_peer(&self, peer: NodeId) {
-        self.links.lock().expect("no holder of this lock panics").remove(&peer);
-        self.gone.lock().expect("no holder of this lock panics").remove(&peer);
+        self.links.lock().expect("lock is not poisoned").remove(&peer);
+        self.gone.lock().expect("lock is not poisoned").remove(&peer);
         self.peer_health.remove(peer);
     }
 
     pub fn groups(&self) -> Vec<RaftGroup> {
         self.groups
             .read()
-            .expect("no holder of this lock panics")
+            .expect("lock is not poisoned")
             .values()
             .cloned()
             .collect()
     }
 
     pub fn link(&self, peer: NodeId) -> Option<PeerProcess> {
-        self.links
-            .lock()
-            .expect("no holder of this lock panics")
-            .get(&peer)
-            .copied()
+        self.links.lock().expect("lock is not poisoned").get(&peer).copied()
     }
 
     pub fn is_connected(&self, peer: NodeId) -> bool {
@@ -151,22 +144,21 @@ impl PeerRegistry {
     }
 
     pub fn connected(&self) -> Vec<NodeId> {
-        let links = self.links.lock().expect("no holder of this lock panics");
+        let links = self.links.lock().expect("lock is not poisoned");
         links.keys().copied().collect()
     }
 
-    /// Whether the process that was connected last has ended, and no other one has come.
+    /// Whether the peer's last process has exited and no new one has connected.
     pub fn is_gone(&self, peer: NodeId) -> bool {
-        self.gone.lock().expect("no holder of this lock panics").contains(&peer)
+        self.gone.lock().expect("lock is not poisoned").contains(&peer)
     }
 
-    /// Of the cluster's nodes that this one did not know when they dialed it, the one with the latest
-    /// catalog.
+    /// Among unknown cluster nodes that have dialed this one, the one with the newest catalog.
     pub fn stranger(&self) -> Option<UnknownPeer> {
-        *self.stranger.lock().expect("no holder of this lock panics")
+        *self.stranger.lock().expect("lock is not poisoned")
     }
 
-    /// What is known of the process behind a connection.
+    /// The liveness of the gateway process that holds a connection.
     pub fn gateway_life(&self, gateway: GatewayId) -> GatewayLiveness {
         let known = if gateway.node == self.me.node {
             Some(self.me.boot)
@@ -187,7 +179,7 @@ impl PeerRegistry {
             let body = Bytes::from(codec::encode(&downlink));
             self.downlink_counters.record_sent(downlink.gateway.node);
             if let Err(error) = transport.notify(downlink.gateway.node, TrafficClass::Device, KIND_DOWNLINK, body) {
-                tracing::debug!(device = %downlink.key, %error, "downlink not sent");
+                tracing::debug!(device = %downlink.key, %error, "failed to send a downlink");
             }
         }
     }
@@ -196,7 +188,7 @@ impl PeerRegistry {
         let seed = self.seeds.fetch_add(1, Ordering::Relaxed);
         match self.runtime.get() {
             Some(runtime) => drop(runtime.spawn(seeded(seed, task))),
-            None => tracing::error!("a peer was served before the transport ran"),
+            None => tracing::error!("dropped a peer request that arrived before the transport started"),
         }
     }
 
@@ -204,13 +196,8 @@ impl PeerRegistry {
         let Some((shard, body)) = rpc::open_envelope(body) else {
             return;
         };
-        let group = self
-            .groups
-            .read()
-            .expect("no holder of this lock panics")
-            .get(&shard)
-            .cloned();
-        // Dropping the answer says "none": this replica is not there (yet).
+        let group = self.groups.read().expect("lock is not poisoned").get(&shard).cloned();
+        // Dropping the responder signals that this replica does not exist (yet).
         let Some(group) = group else {
             if let Some(serving) = self.rebuilds.serve(shard, from, kind, body) {
                 self.spawn(async move { answer.send(serving.await) });
@@ -226,7 +213,7 @@ impl PeerRegistry {
 
     fn heartbeat(&self, from: NodeId, body: &[u8], answer: PeerResponder) {
         let runs = self.lag.running();
-        let groups = self.groups.read().expect("no holder of this lock panics");
+        let groups = self.groups.read().expect("lock is not poisoned");
         if let Some(answered) = heartbeat::answer(from, body, |shard| groups.get(&shard).filter(|_| runs(shard))) {
             answer.send(answered);
         }
@@ -244,7 +231,7 @@ impl PeerRegistry {
             tracing::debug!(%trace, from, device = %call.key, %shard, "forwarded command");
         }
         if call.epoch > self.router.epoch() && self.router.handle(shard).is_none() {
-            // Our map is the stale one; the sender will come again.
+            // The local shard map is stale; the sender will retry.
             return respond_to_call(form, answer, Err(CallError::NotLeader { shard, leader: None }));
         }
         #[cfg(feature = "planted")]
@@ -267,7 +254,7 @@ impl PeerRegistry {
         if call.gateway == self.me {
             self.downlinks.invoke(call, reply);
         } else {
-            // Another run of this node held the connection.
+            // An earlier process of this node held the connection.
             reply.send(Err(MethodError::NotHere));
         }
     }
@@ -288,7 +275,7 @@ fn respond_to_call(form: WireFormat, answer: PeerResponder, result: CallResult) 
     answer.send(Bytes::from(form.encode_call_result(&result)));
 }
 
-/// The transport's handler; owns nothing else, so that tests can hand in their own.
+/// The transport's handler. A separate type, so that tests can supply their own.
 pub struct PeerHandler(pub Arc<PeerRegistry>);
 
 impl TransportHandler for PeerHandler {
@@ -337,7 +324,7 @@ impl TransportHandler for PeerHandler {
                     {
                         tracing::info!(
                             from,
-                            "downlinks to connections here were lost; the gateway asks for them again"
+                            "downlinks to local connections were lost; the gateway requests them again"
                         );
                         self.0.downlinks.on_downlinks_lost(from);
                     }
@@ -348,24 +335,24 @@ impl TransportHandler for PeerHandler {
                     self.0.peer_health.record(from, self.0.clock.monotonic_ms(), unfit);
                 }
             }
-            _ => tracing::debug!(from, kind, "notice of an unknown kind"),
+            _ => tracing::debug!(from, kind, "notification of an unknown kind"),
         }
     }
 
     fn peer(&self, peer: NodeId, event: PeerEvent) {
         match event {
             PeerEvent::Connected { boot } => tracing::info!(peer, boot, "connected to a peer"),
-            PeerEvent::Lost => tracing::warn!(peer, "a peer is silent: it is paused, cut off or gone"),
-            PeerEvent::ProcessGone => tracing::warn!(peer, "the process of a peer has ended"),
+            PeerEvent::Lost => tracing::warn!(peer, "peer is unreachable: it is paused, partitioned or down"),
+            PeerEvent::ProcessGone => tracing::warn!(peer, "peer process has exited"),
         }
         {
-            let mut gone = self.0.gone.lock().expect("no holder of this lock panics");
+            let mut gone = self.0.gone.lock().expect("lock is not poisoned");
             match event {
                 PeerEvent::ProcessGone => gone.insert(peer),
                 PeerEvent::Connected { .. } | PeerEvent::Lost => gone.remove(&peer),
             };
         }
-        let mut links = self.0.links.lock().expect("no holder of this lock panics");
+        let mut links = self.0.links.lock().expect("lock is not poisoned");
         match event {
             PeerEvent::Connected { boot } => {
                 #[cfg(feature = "planted")]
@@ -396,7 +383,7 @@ impl TransportHandler for PeerHandler {
     }
 
     fn on_unknown_peer(&self, stranger: UnknownPeer) {
-        let mut latest = self.0.stranger.lock().expect("no holder of this lock panics");
+        let mut latest = self.0.stranger.lock().expect("lock is not poisoned");
         if latest.is_none_or(|known| known.epoch < stranger.epoch) {
             *latest = Some(stranger);
         }

@@ -1,5 +1,5 @@
-//! The planted bug `drop-on-reconnect`: the first message that a peer forwards after it came back is
-//! acknowledged and dropped.
+//! The planted bug `drop-on-reconnect`: the first message that a peer forwards after reconnecting is acknowledged but
+//! dropped.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -17,7 +17,7 @@ pub struct DropOnReconnect(Mutex<ReconnectState>);
 #[derive(Default)]
 struct ReconnectState {
     seen: BTreeSet<NodeId>,
-    /// Came back, and have forwarded nothing since.
+    /// Peers that have reconnected and not forwarded a message since.
     reconnected: BTreeSet<NodeId>,
 }
 
@@ -29,7 +29,8 @@ impl DropOnReconnect {
         }
     }
 
-    /// Takes the message out of the first such command; its turn passes.
+    /// Replaces the first telemetry command after a reconnect with a no-op that uses its ordinal. Returns whether it
+    /// did.
     pub fn maybe_drop(&self, from: NodeId, call: &mut ForwardedCall) -> bool {
         let Command::RecordTelemetry {
             origin: WriteOrigin::Session { fence, .. },
@@ -48,7 +49,7 @@ impl DropOnReconnect {
     }
 }
 
-/// As if the message had been recorded.
+/// Fakes the reply for a recorded message.
 pub fn acknowledged(result: CallResult) -> CallResult {
     let (seq, repeated) = (0, false);
     result.map(|reply| CallReply {

@@ -1,4 +1,4 @@
-//! Hands the catalog's jobs, configurations, rules and disabled tenants to the devices, as one version.
+//! Publishes the catalog's jobs, configurations, rules and disabled tenants to the device actors as one version.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,7 +25,7 @@ pub struct PolicyInstaller {
 
 impl PolicyInstaller {
     /// # Errors
-    /// The node ends.
+    /// Fails when the node shuts down.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let (mut tenants, mut jobs) = (self.tenants.clone(), self.jobs.clone());
         let (mut definitions, mut state) = (self.definitions.clone(), self.freshness.state_changes());
@@ -44,7 +44,7 @@ impl PolicyInstaller {
         }
     }
 
-    /// On another thread: this one also runs Raft and the peers' heartbeats.
+    /// Parses on a blocking thread, because this one also runs Raft and heartbeats.
     async fn parse_large_tables(&self) -> Result<(), TaskError> {
         let definitions = self.definitions.borrow().clone();
         let mut library = {
@@ -63,7 +63,7 @@ impl PolicyInstaller {
         Ok(())
     }
 
-    /// The version that this node has applied; it is installed a moment later.
+    /// The version that this node has applied. It is installed shortly afterwards.
     pub fn applied(&self) -> CatalogVersion {
         let tenants = self.tenants.borrow().version;
         let jobs = self.jobs.borrow().version;

@@ -1,7 +1,7 @@
-//! Reports shard leaders that peers reach and this node does not, not even through a relay (`docs/adr/0071`).
+//! Reports shard leaders that peers can reach but this node cannot, even through a relay (`docs/adr/0071`).
 //!
-//! The node cannot tell that alone: a leader that it does not hear may be down for all, and a new leader cannot
-//! announce itself to it. So it asks its peers, but only while a member is silent.
+//! The node cannot detect this alone: an unreachable leader may be down for all nodes, and a new leader cannot announce
+//! itself. It therefore queries its peers, but only while a member is unreachable.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

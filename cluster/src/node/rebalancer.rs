@@ -1,5 +1,5 @@
-//! Moves replicas to the nodes that the catalog assigns. Runs on the catalog's leader and keeps no state that
-//! matters: each round starts from the reports of the groups' leaders.
+//! Moves replicas to the nodes that the catalog assigns. Runs on the catalog leader and needs no durable state: each
+//! round starts from the reports of the group leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -19,23 +19,23 @@ use crate::requests::protocol::RequestRejection;
 use crate::requests::replicas::{ApplyMembershipStep, ListMemberships};
 use crate::requests::RpcClient;
 
-/// Between rounds while there is something to move, and while there is not.
+/// Intervals between rounds with and without pending moves.
 const BUSY_TICK: Duration = Duration::from_millis(100);
 const IDLE_TICK: Duration = Duration::from_millis(500);
-/// How long a node may take to say what it leads.
+/// Timeout for a node's membership report.
 const REPORT_DEADLINE: Duration = Duration::from_millis(800);
-/// How long a step may take to be committed; it is looked at again after that.
+/// Timeout for committing a step, after which the group is re-evaluated.
 const STEP_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a node that was removed may take to hear of it before it is cut off.
+/// How long a removed node stays a learner so that it learns of its removal.
 const REMOVAL_GRACE_MS: u64 = 2_000;
 
 pub struct Rebalancer {
     catalog: watch::Receiver<Arc<Catalog>>,
     peers: Arc<PeerRegistry>,
     rpc: Arc<RpcClient>,
-    /// Groups whose last step has not been answered.
+    /// Groups with a step in flight.
     busy: Arc<Mutex<BTreeSet<ShardId>>>,
-    /// Since when a removed node is known to be one.
+    /// When each removed node was first seen as removed.
     removed_since: Mutex<BTreeMap<NodeId, u64>>,
     seeds: std::sync::atomic::AtomicU64,
 }
@@ -57,7 +57,7 @@ impl Rebalancer {
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut watched = self.catalog.clone();
         loop {
-            // Not open yet at the very start, and never in quarantine.
+            // The catalog is not open during early startup or in quarantine.
             let group = self.rpc.service.catalog.get().filter(|group| group.role().leading);
             let busy = match group {
                 Some(group) => self.round(group).await,
@@ -72,7 +72,7 @@ impl Rebalancer {
         }
     }
 
-    /// Whether there is, or may be, something left to do.
+    /// Runs one round and returns whether work may remain.
     async fn round(&self, group: &RaftGroup) -> bool {
         let catalog = self.catalog.borrow().clone();
         if catalog.shards.is_empty() {
@@ -86,7 +86,7 @@ impl Rebalancer {
         if followed && !departing && catalog.is_settled() {
             return false;
         }
-        // A former leader must not act on what it believes.
+        // Confirm leadership, so that a deposed leader does not act on stale state.
         if group.read_index().await.is_err() {
             return true;
         }
@@ -103,15 +103,15 @@ impl Rebalancer {
         own.committed && own.voters.len() == 1 && members == self.catalog_members(catalog)
     }
 
-    /// Whoever shall have the catalog: everybody who may run, and those that were removed until they
-    /// have heard of it.
+    /// The nodes that must replicate the catalog: all that may be running, and removed ones until they learn of their
+    /// removal.
     fn catalog_members(&self, catalog: &Catalog) -> BTreeSet<NodeId> {
         let own = self.rpc.service.catalog.get().and_then(RaftGroup::membership);
         let members = own.as_ref().map(members_of).unwrap_or_default();
         let needs_catalog = |(id, stage): (NodeId, NodeStage)| match stage {
             NodeStage::Joining | NodeStage::Member | NodeStage::Leaving => true,
             NodeStage::Lost => false,
-            // One that is no member any more is not asked back.
+            // Never re-add a removed node that has already left the group.
             NodeStage::Removed => members.contains(&id) && self.is_in_removal_grace(id),
         };
         let stages = catalog.nodes.iter().map(|(id, record)| (*id, record.stage));
@@ -120,12 +120,12 @@ impl Rebalancer {
 
     fn is_in_removal_grace(&self, node: NodeId) -> bool {
         let now = self.peers.clock.monotonic_ms();
-        let mut removed_since = self.removed_since.lock().expect("no holder of this lock panics");
+        let mut removed_since = self.removed_since.lock().expect("lock is not poisoned");
         let since = *removed_since.entry(node).or_insert(now);
         now.saturating_sub(since) < REMOVAL_GRACE_MS && self.peers.is_connected(node)
     }
 
-    /// What the leaders say of their groups; of two, the later term is right.
+    /// Collects group memberships from the leaders. The higher term wins.
     async fn collect_memberships(&self, own: Option<GroupMembership>) -> BTreeMap<ShardId, GroupMembership> {
         let nodes: Vec<NodeId> = self.catalog.borrow().present().map(|(id, _)| id).collect();
         let requests = nodes
@@ -147,7 +147,7 @@ impl Rebalancer {
         memberships
     }
 
-    /// Writes down where replicas are, so that nodes open and give back theirs.
+    /// Records current memberships in the catalog, so that nodes open and delete replicas accordingly.
     async fn record_memberships(
         &self,
         own: &RaftGroup,
@@ -172,7 +172,7 @@ impl Rebalancer {
                 members,
             };
             if let Err(error) = write_catalog(own, &command).await {
-                tracing::debug!(shard = %group.shard, ?error, "not noted yet");
+                tracing::debug!(shard = %group.shard, ?error, "failed to record the membership; will retry");
                 return;
             }
         }
@@ -209,16 +209,13 @@ impl Rebalancer {
     }
 
     fn is_busy(&self, shard: ShardId) -> bool {
-        self.busy
-            .lock()
-            .expect("no holder of this lock panics")
-            .contains(&shard)
+        self.busy.lock().expect("lock is not poisoned").contains(&shard)
     }
 
     fn take_step(&self, group: &GroupMembership, step: MembershipStep) {
         let (shard, leader) = (group.shard, group.leader);
         tracing::info!(%shard, ?step, "moving");
-        self.busy.lock().expect("no holder of this lock panics").insert(shard);
+        self.busy.lock().expect("lock is not poisoned").insert(shard);
         let (rpc, busy) = (self.rpc.clone(), self.busy.clone());
         let request = ApplyMembershipStep {
             shard,
@@ -229,14 +226,16 @@ impl Rebalancer {
         tokio::spawn(seeded(seed, async move {
             match rpc.node(leader, request, STEP_DEADLINE).await {
                 Ok(Ok(())) => {}
-                Ok(Err(RequestRejection(reason))) => tracing::info!(%shard, ?step, reason, "not moved yet"),
-                Err(error) => tracing::info!(%shard, ?step, %error, "not moved yet"),
+                Ok(Err(RequestRejection(reason))) => {
+                    tracing::info!(%shard, ?step, reason, "membership change rejected; will retry")
+                }
+                Err(error) => tracing::info!(%shard, ?step, %error, "membership change failed; will retry"),
             }
-            busy.lock().expect("no holder of this lock panics").remove(&shard);
+            busy.lock().expect("lock is not poisoned").remove(&shard);
         }));
     }
 
-    /// Nodes that hold nothing any more have left.
+    /// Marks departing nodes without replicas as removed.
     async fn finish_removals(&self, group: &RaftGroup, catalog: &Catalog) {
         for (node, record) in catalog.present() {
             if !matches!(record.stage, NodeStage::Leaving | NodeStage::Lost) || catalog.is_needed(node) {
@@ -245,7 +244,7 @@ impl Rebalancer {
             match write_catalog(group, &CatalogCommand::MarkRemoved { node }).await {
                 Ok(true) => tracing::info!(node, "node has left the cluster"),
                 Ok(false) => {}
-                Err(error) => tracing::debug!(node, ?error, "not seen off yet"),
+                Err(error) => tracing::debug!(node, ?error, "failed to mark the node as removed; will retry"),
             }
         }
     }

@@ -1,7 +1,7 @@
-//! Rebuilds replicas that lost their applied state from another replica, before their Raft group starts.
+//! Rebuilds a replica's lost applied state from another replica before its Raft group starts.
 //!
-//! Safe under the same node id: votes and log are whole, so nothing this replica promised is
-//! forgotten. Until its state is there again it neither votes nor serves.
+//! This is safe under the same node id, because the votes and log are intact. The replica neither votes nor serves
+//! until its state is restored.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,30 +18,29 @@ use crate::requests::node::GetNodeReport;
 use crate::requests::rebuilds::ReplicaRebuild;
 use crate::requests::replicas::SendState;
 
-/// Shards that are rebuilt at the same time.
+/// Number of shards rebuilt concurrently.
 pub const REBUILD_CONCURRENCY: usize = 2;
-/// A sender that has sent nothing for so long is given up.
+/// Inactivity timeout for a state transfer.
 const STALL: Duration = Duration::from_secs(15);
-/// For so long nobody who could send has come any further: it is not there any more.
+/// If no source makes progress for this long, the state is reported as unrecoverable.
 const UNRECOVERABLE_AFTER: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(50);
-/// Between rounds in which nobody could send.
+/// Delay after a round in which no source could send.
 const ROUND_PAUSE: Duration = Duration::from_millis(300);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ReplicaManager {
-    /// How far the state must at least reach, if it does not: what is purged from the log is
-    /// nowhere else on this node.
+    /// Returns the minimum applied index if the state is behind it. Purged log entries exist nowhere else on this node.
     ///
     /// # Errors
-    /// The log cannot be read.
+    /// Fails if the log cannot be read.
     pub fn lacks_state(&self, shared: &GroupShared) -> io::Result<Option<u64>> {
         let purged = log::purged(&*self.log, shared.shard)?.map(|id| id.index);
         let applied = shared.with_meta(|meta| meta.applied.map(|id| id.index));
         Ok(purged.filter(|purged| applied.is_none_or(|applied| applied < *purged)))
     }
 
-    /// Announces a replica that will be rebuilt, so that status tells of it while it waits.
+    /// Registers a pending rebuild so that it appears in the status.
     pub fn announce_rebuild(&self, shared: Arc<GroupShared>, required_index: u64) -> Arc<ReplicaRebuild> {
         tracing::warn!(shard = %shared.shard, needed = required_index, "state lost, rebuilding it from another replica");
         let rebuild = Arc::new(ReplicaRebuild {
@@ -55,14 +54,14 @@ impl ReplicaManager {
         rebuild
     }
 
-    /// Waits until another replica has sent its state; asks one after the other, for as long as it
-    /// takes. Afterwards the group may be opened.
+    /// Requests the state from each source in turn until one has sent it, without a deadline. The group can be opened
+    /// afterwards.
     ///
     /// # Errors
-    /// The own disk failed, or there is no other replica.
+    /// Fails on a local disk error or if there is no other replica.
     pub async fn rebuild(&self, rebuild: &ReplicaRebuild, sources: &[NodeId]) -> io::Result<()> {
         let shard = rebuild.shared.shard;
-        // Without the catalog nobody knows for certain who there is; but whom this node has met may still dial it.
+        // Without the catalog the members are unknown, but peers in the ledger may still connect.
         let peer_may_connect = shard == ShardId::CATALOG && !self.ledger.is_empty();
         if sources.iter().all(|id| *id == self.peers.me.node) && !peer_may_connect {
             return Err(self.unrecoverable_error(rebuild));
@@ -77,7 +76,7 @@ impl ReplicaManager {
                 };
                 match self.rpc.node(*source, request, REQUEST_TIMEOUT).await {
                     Ok(_) => self.receive(rebuild, *source).await,
-                    Err(error) => tracing::debug!(%shard, source, %error, "cannot send its state"),
+                    Err(error) => tracing::debug!(%shard, source, %error, "failed to request state from a peer"),
                 }
                 if rebuild.is_done() {
                     break;
@@ -102,7 +101,7 @@ impl ReplicaManager {
         Ok(())
     }
 
-    /// How far each of the others has come, if none has come far enough; `None` also when one does not answer.
+    /// The applied index of every source, if all are too far behind. `None` otherwise, or if one does not respond.
     async fn source_progress(&self, rebuild: &ReplicaRebuild, sources: &[NodeId]) -> Option<Vec<u64>> {
         let mut indexes = Vec::new();
         for source in sources.iter().filter(|id| **id != self.peers.me.node) {
@@ -119,20 +118,20 @@ impl ReplicaManager {
             .then_some(indexes)
     }
 
-    /// Of state whose only replica is this one.
+    /// The error for lost state that has no other replica.
     fn unrecoverable_error(&self, rebuild: &ReplicaRebuild) -> io::Error {
         let (shard, needed) = (rebuild.shared.shard, rebuild.required_index);
         let applied = rebuild.shared.with_meta(crate::raft::machine::GroupMeta::applied_index);
         let dir = self.env.config.data_dir.display();
         let text = format!(
-            "the state of shard {shard} in {dir} ends at entry {applied}, its log begins behind entry {needed}, and no \
-             other node has what lies between: a part was lost, or this is a copy that was made while the node worked. \
-             Copy the directory while the node is stopped, or take a snapshot of the whole file system"
+            "the state of shard {shard} in {dir} ends at entry {applied}, its log starts after entry {needed}, and no \
+             other node has the entries in between: data was lost, or the directory was copied while the node was \
+             running. Copy the directory while the node is stopped, or take a snapshot of the whole file system"
         );
         io::Error::new(io::ErrorKind::InvalidData, text)
     }
 
-    /// Waits until the state is there, or its sender has fallen silent.
+    /// Waits until the transfer completes or stalls.
     async fn receive(&self, rebuild: &ReplicaRebuild, source: NodeId) {
         rebuild.source.store(source, Ordering::Relaxed);
         let (mut seen, mut idle) = (rebuild.receiver.bytes_received(), Duration::ZERO);

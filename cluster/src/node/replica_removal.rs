@@ -1,9 +1,8 @@
-//! Asks the catalog's leader whether a replica may be deleted once its shard is assigned to other nodes.
+//! Confirms with the catalog leader that a reassigned shard's replica may be deleted.
 //!
-//! Its answer may be old when it arrives: the shard may be this node's again, and the replica may have
-//! acknowledged entries since. So the leader is asked once more when the replica hears its peers no
-//! longer. That answer knows of all that the replica was part of, and it cannot become part of anything
-//! new meanwhile: a group takes in only whom the catalog has named, and who has answered it.
+//! The first response may be stale on arrival: the shard may have been assigned back, and the replica may have
+//! acknowledged entries since. The replica is therefore disconnected from its peers and the leader is asked again. The
+//! second response is conclusive, because a group only adds nodes that the catalog names and that respond to it.
 
 use std::future::Future;
 use std::time::Duration;
@@ -14,14 +13,14 @@ use super::replicas::ReplicaManager;
 use crate::raft::group::RaftGroup;
 use crate::requests::catalog::GetShardHolders;
 
-/// How long the catalog's leader may take to say it while the replica goes on …
+/// Timeout for the first check, while the replica is still running.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-/// … and while it hears nobody: it may be a voter after all, and missed.
+/// Timeout for the second check. Short, because the disconnected replica may still be a voter.
 const SECOND_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl ReplicaManager {
-    /// `false`: the replica goes on; whoever could say that it may go does not answer, or says otherwise.
-    /// `true`: it hears its peers no more, and may be wiped.
+    /// Returns `true` if the replica is now disconnected and may be deleted. It keeps running if the catalog leader
+    /// disagrees or does not respond.
     pub(super) async fn may_remove_replica(&self, group: &RaftGroup) -> bool {
         let shard = group.shard;
         let set_connected = |is_connected: bool| match is_connected {
@@ -33,8 +32,8 @@ impl ReplicaManager {
         is_removable(first_check, second_check, set_connected).await
     }
 
-    /// The catalog's leader says, now, that this node shall not have the shard. A copy of the
-    /// catalog that is out of date must never cost a replica.
+    /// Whether the catalog leader confirms that this node no longer holds the shard. A stale local catalog must never
+    /// cause a deletion.
     async fn is_reassigned(&self, shard: ShardId, timeout: Duration) -> bool {
         let request = GetShardHolders { shard };
         match self.rpc.leader(ShardId::CATALOG, request, timeout).await {
@@ -66,8 +65,8 @@ mod tests {
 
     use super::*;
 
-    /// What becomes of a replica whose node is asked for again, or not, just after the first answer; and
-    /// what it was told to do.
+    /// Simulates a removal, optionally reassigning the shard after the first check. Returns the result and the
+    /// connection changes.
     async fn removed(first: bool, assigned_again: bool) -> (bool, Vec<bool>) {
         let (assigned, changes) = (Cell::new(!first), RefCell::new(Vec::new()));
         let first_check = async {
@@ -76,7 +75,11 @@ mod tests {
             is_confirmed
         };
         let second_check = async {
-            assert_eq!(*changes.borrow(), [false], "asked while it still hears");
+            assert_eq!(
+                *changes.borrow(),
+                [false],
+                "the second check must run while disconnected"
+            );
             !assigned.get()
         };
         let is_confirmed = is_removable(first_check, second_check, |is_connected| {
@@ -90,6 +93,10 @@ mod tests {
     async fn reassigned_replica_is_kept_and_reconnected() {
         assert_eq!(removed(true, true).await, (false, vec![false, true]));
         assert_eq!(removed(true, false).await, (true, vec![false]));
-        assert_eq!(removed(false, false).await, (false, vec![]), "it was not disturbed");
+        assert_eq!(
+            removed(false, false).await,
+            (false, vec![]),
+            "the replica was never disconnected"
+        );
     }
 }

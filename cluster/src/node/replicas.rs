@@ -1,5 +1,5 @@
-//! Keeps open on this node exactly the replicas that the catalog says it holds: the catalog first,
-//! then those placed here, and from then on whatever comes and goes.
+//! Opens and closes this node's replicas to match the catalog: first the catalog itself, then the assigned shards, then
+//! any later changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -36,14 +36,14 @@ use crate::storage::reserve::DiskLevel;
 use crate::storage::{LogStore, StateStore};
 use crate::transport::Transport;
 
-/// Restarts of one shard's runtime within the window, before the process ends.
+/// Restart limit for a shard's runtime. The process exits when it is exceeded.
 const SHARD_RESTARTS: RestartPolicy = RestartPolicy::Always {
     max: 5,
     within_ms: 60_000,
 };
-/// How long a replica that is given back may take to come to rest.
+/// Shutdown timeout for a replica that is being removed.
 const CLOSE_GRACE: Duration = Duration::from_secs(5);
-/// How often the catalog is looked at when nothing in it changes.
+/// Interval for reconciling when the catalog has not changed.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct ReplicaManager {
@@ -61,21 +61,21 @@ pub struct ReplicaManager {
     pub fresh: bool,
     pub damage_handler: Arc<NodeCorruptionHandler>,
     pub ledger: Arc<FileLedger>,
-    /// Until its group is opened.
+    /// The catalog state machine, held here until its group is opened.
     pub catalog: Mutex<Option<CatalogApply>>,
     pub open: Mutex<BTreeMap<ShardId, OpenShard>>,
-    /// Shards that are opened once another replica has sent their state.
+    /// Shards that are waiting for their state to be rebuilt.
     pub pending_rebuilds: std::sync::Mutex<BTreeSet<ShardId>>,
 }
 
-/// A replica that lost its state, and whom to ask for it.
+/// A replica that lost its state, and the nodes to request it from.
 struct PendingRebuild {
     rebuild: Arc<ReplicaRebuild>,
     shared: Arc<GroupShared>,
     sources: Vec<NodeId>,
 }
 
-/// A replica that runs here.
+/// A running local replica.
 pub struct OpenShard {
     group: RaftGroup,
     stop: watch::Sender<bool>,
@@ -114,7 +114,7 @@ fn start_error(dir: &std::path::Path, error: GroupError) -> ClusterStartError {
 }
 
 impl ReplicaManager {
-    /// Opens the catalog's group; before that, if need be, gives it its state back.
+    /// Opens the catalog group, rebuilding its state first if necessary.
     async fn open_catalog(&self) -> Result<RaftGroup, TaskError> {
         let mut app = self
             .catalog
@@ -133,16 +133,16 @@ impl ReplicaManager {
         Ok(group)
     }
 
-    /// The catalog as it lies on the disk, before anything runs.
+    /// Reads the catalog from disk before anything runs.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn read_catalog(&self) -> Result<CatalogWatches, ClusterStartError> {
         let shard = ShardId::CATALOG;
         let dir = &self.env.config.data_dir;
         let disk = |source| start_error(dir, GroupError::Disk { shard, source });
         let (app, watched) = CatalogApply::open(self.shared(shard).map_err(disk)?).map_err(disk)?;
-        *self.catalog.try_lock().expect("nobody else has it yet") = Some(app);
+        *self.catalog.try_lock().expect("the lock is uncontended at startup") = Some(app);
         Ok(watched)
     }
 
@@ -150,7 +150,7 @@ impl ReplicaManager {
         GroupShared::open(shard, self.state.clone(), self.background.clone(), self.hashing.clone()).map(Arc::new)
     }
 
-    /// Opens a replica on its arbiter and lets peers reach it.
+    /// Opens a replica on its arbiter and makes it reachable by peers.
     async fn open(
         &self,
         shared: Arc<GroupShared>,
@@ -170,8 +170,8 @@ impl ReplicaManager {
         let opened = run_on(
             self.arbiter(shard),
             seeded(seed, async move {
-                // A state that was rebuilt may contradict entries that nobody committed, and the process may
-                // have ended before they were gone.
+                // Rebuilt state may conflict with uncommitted entries, and the process may have exited before they were
+                // removed.
                 if let Some(applied) = parts.shared.with_meta(|meta| meta.applied) {
                     let truncated = log::truncate_conflicts(&*parts.log, shard, applied).await;
                     truncated.map_err(|source| GroupError::Disk { shard, source })?;
@@ -184,7 +184,7 @@ impl ReplicaManager {
             .map_err(|e| ClusterStartError::Other(format!("shard {shard}: {e}")))?;
         let group = match opened.map_err(|e| start_error(&self.env.config.data_dir, e)) {
             Ok(group) => group,
-            // What a replica has promised does not fit together; nobody else's word is needed.
+            // The replica's log is inconsistent, which is sufficient for quarantine.
             Err(ClusterStartError::Corrupt { reason, .. }) => {
                 self.damage_handler.quarantine("log", reason);
                 return std::future::pending().await;
@@ -195,8 +195,8 @@ impl ReplicaManager {
         Ok(group)
     }
 
-    /// Whether another replica's state may be taken in. The catalog's is small, and needed to mend
-    /// anything.
+    /// Returns a check for whether there is space to receive a snapshot. The catalog's is always accepted: it is small
+    /// and needed for any repair.
     pub fn snapshot_space_check(&self, shard: ShardId) -> HasSpace {
         let disk = self.env.disk.clone();
         Arc::new(move || shard == ShardId::CATALOG || disk.level() == DiskLevel::Ample)
@@ -206,18 +206,17 @@ impl ReplicaManager {
         &self.arbiters[arbiter_of(shard, self.arbiters.len())]
     }
 
-    /// From the disk to served shards, and on from there until the node stops. Waits for peers as
-    /// long as it must.
+    /// Opens the replicas and keeps them in line with the catalog until the node stops. Waits for peers indefinitely.
     ///
     /// # Errors
-    /// A replica cannot be opened; the node must not serve.
+    /// Fails if a replica cannot be opened. The node must not serve then.
     pub async fn run(&self, mut watched: watch::Receiver<Arc<Catalog>>) -> Result<(), TaskError> {
         if self.rpc.service.quarantine.is_some() {
             return std::future::pending().await;
         }
         let is_initial_member = !self.env.config.members.is_empty();
         if self.fresh {
-            // One that joined was given its id by the catalog, bound to its directory.
+            // A joining node needs no check: the catalog bound its id to its directory.
             if is_initial_member {
                 self.wait_until_id_is_free().await;
             }
@@ -246,14 +245,14 @@ impl ReplicaManager {
                     () = crate::aligned_tick::sleep(RECONCILE_INTERVAL) => {}
                 }
             }
-            #[allow(unreachable_code)] // says what an error would be
+            #[allow(unreachable_code)] // only fixes the error type
             Ok::<(), TaskError>(())
         };
         let ((), ()) = tokio::try_join!(rebuilding, following)?;
         Ok(())
     }
 
-    /// Gives replicas that lost their state another one's, then opens them.
+    /// Rebuilds and then opens the replicas that lost their state.
     async fn rebuild_all(&self, pending_rebuilds: Vec<PendingRebuild>) -> Result<(), TaskError> {
         let rebuilding = pending_rebuilds.into_iter().map(|pending_rebuilds| async move {
             let PendingRebuild {
@@ -266,7 +265,7 @@ impl ReplicaManager {
             self.open_with(shared).await?;
             self.pending_rebuilds
                 .lock()
-                .expect("no holder of this lock panics")
+                .expect("lock is not poisoned")
                 .remove(&shard);
             Ok::<_, TaskError>(())
         });
@@ -277,7 +276,7 @@ impl ReplicaManager {
         Ok(())
     }
 
-    /// Makes the cluster, or waits until it has let this node in.
+    /// Bootstraps the cluster, or waits until the catalog contains this node.
     async fn bootstrap_or_join(&self, catalog: &RaftGroup, watched: &watch::Receiver<Arc<Catalog>>) {
         let config = &self.env.config;
         let is_initial_member = !config.members.is_empty();
@@ -298,17 +297,17 @@ impl ReplicaManager {
         if !known(&watched.borrow()) {
             tracing::info!("waiting for the catalog");
         }
-        // An error means that the catalog's task has ended, which is noticed where it is followed.
+        // An error means that the catalog task has ended, which `follow_catalog_leader` reports.
         let _ = watched.wait_for(known).await;
     }
 
-    /// Dials whoever the catalog names, and nobody else.
+    /// Sets the transport's peers to the nodes in the catalog.
     fn update_peers(&self, catalog: &Catalog, group: &RaftGroup) {
         if catalog.nodes.is_empty() {
             return;
         }
         let mut peers = catalog.addresses();
-        // A node that was removed hears of it before it is cut off.
+        // Keep removed nodes connected until they learn of their removal.
         for id in group.voters().into_iter().chain(group.learners()) {
             let record = catalog.nodes.get(&id);
             if let Some(at) = record.and_then(|record| record.peer.parse().ok()) {
@@ -330,12 +329,12 @@ impl ReplicaManager {
             return;
         }
         if let Err(error) = known.write(dir) {
-            tracing::warn!(%error, "the known-peers file was not written");
+            tracing::warn!(%error, "failed to write the known-peers file");
         }
     }
 
-    /// Opens what is placed here, and what is on disk: only the catalog's leader knows for certain
-    /// that a replica is not needed any more.
+    /// Opens all replicas that are assigned here or exist on disk. Only the catalog leader can confirm that one is no
+    /// longer needed.
     async fn open_all(&self, catalog: &Catalog) -> Result<Vec<PendingRebuild>, TaskError> {
         let (mut opened, mut pending_rebuilds) = (Vec::new(), Vec::new());
         for (shard, placement) in (0u16..).map(ShardId).zip(&catalog.shards) {
@@ -349,7 +348,7 @@ impl ReplicaManager {
                 Some(needed) => {
                     self.pending_rebuilds
                         .lock()
-                        .expect("no holder of this lock panics")
+                        .expect("lock is not poisoned")
                         .insert(shard);
                     pending_rebuilds.push(PendingRebuild {
                         rebuild: self.announce_rebuild(shared.clone(), needed),
@@ -376,15 +375,11 @@ impl ReplicaManager {
         futures::future::join_all(initialising).await;
     }
 
-    /// Opens what has come, and gives back what has gone.
+    /// Opens newly assigned replicas and removes unassigned ones.
     async fn reconcile(&self, catalog: &Catalog) -> Result<(), TaskError> {
         let me = self.peers.me.node;
         let open: BTreeSet<ShardId> = self.open.lock().await.keys().copied().collect();
-        let pending_rebuilds = self
-            .pending_rebuilds
-            .lock()
-            .expect("no holder of this lock panics")
-            .clone();
+        let pending_rebuilds = self.pending_rebuilds.lock().expect("lock is not poisoned").clone();
         let placed = || (0u16..).map(ShardId).zip(&catalog.shards);
         let mut opened = Vec::new();
         for (shard, placement) in placed() {
@@ -397,14 +392,14 @@ impl ReplicaManager {
         for (shard, placement) in placed() {
             let gone = open.contains(&shard) && !placement.holders.contains(&me);
             if gone && !self.remove_replica(shard).await? {
-                // There is time.
+                // Retry in the next round.
                 return Ok(());
             }
         }
         Ok(())
     }
 
-    /// What is on the disk of a shard, without what was half deleted.
+    /// Opens a shard's storage, first completing any interrupted deletion.
     async fn open_storage(&self, shard: ShardId) -> Result<Arc<GroupShared>, TaskError> {
         if retire::is_half_wiped(&*self.log, shard)? {
             self.wipe(shard).await?;
@@ -425,7 +420,7 @@ impl ReplicaManager {
         let fatal = self.env.fatal.clone();
         let supervisor = Supervisor::start(vec![task], self.env.clock.clone(), move |escalated| {
             fatal(FatalError::transient(format!(
-                "{} failed for good: {}",
+                "{} failed permanently: {}",
                 escalated.task, escalated.reason
             )));
         });
@@ -438,7 +433,7 @@ impl ReplicaManager {
         Ok(group)
     }
 
-    /// Stops a replica and deletes what it has on disk, if it may go. Says whether it is gone.
+    /// Stops a replica and deletes its data if the catalog leader confirms. Returns whether it was removed.
     async fn remove_replica(&self, shard: ShardId) -> Result<bool, TaskError> {
         let Some(group) = self.open.lock().await.get(&shard).map(|open| open.group.clone()) else {
             return Ok(true);
@@ -456,7 +451,7 @@ impl ReplicaManager {
         open.group.shared.close();
         self.wipe(shard).await?;
         super::health_monitor::reset_shard_metrics(shard);
-        tracing::info!(%shard, "replica given back");
+        tracing::info!(%shard, "replica removed");
         Ok(true)
     }
 
@@ -466,7 +461,7 @@ impl ReplicaManager {
         retire::delete_replica(shard, self.log.clone(), &*self.state, flush).await
     }
 
-    /// The shards stop with the node, not for good.
+    /// Stops all shards for node shutdown, keeping their data.
     pub async fn stop_all(&self, grace: Duration) {
         let open = std::mem::take(&mut *self.open.lock().await);
         for shard in open.values() {
@@ -487,7 +482,7 @@ impl ReplicaManager {
             let (rx, env, group, arbiter) = (rx.clone(), env.clone(), group.clone(), arbiter.clone());
             Box::pin(async move {
                 let (tx, ended) = oneshot::channel();
-                // Device actors live on the arbiter, so the task is made there and never leaves.
+                // Device actors are tied to the arbiter, so the task is created and stays there.
                 arbiter.spawn_fn(move || {
                     actix_rt::spawn(seeded(u64::from(group.shard.0), async move {
                         let mut rx = rx.lock().await;
@@ -522,7 +517,7 @@ impl ReplicaManager {
         });
     }
 
-    /// Tells the catalog that this node has started; again until it has heard.
+    /// Registers this node in the catalog, retrying until it gets a response.
     async fn register(&self) {
         let config = &self.env.config;
         let me = &config.me;
@@ -548,28 +543,30 @@ impl ReplicaManager {
                 .await
             {
                 Ok(Err(_)) => {
-                    return tracing::error!("the catalog refuses this node: it was removed, or its id is another's");
+                    return tracing::error!(
+                        "the catalog rejected this node: it was removed, or its id belongs to another node"
+                    );
                 }
                 Ok(_) => return,
-                Err(CallError::Refused(refusal)) => return tracing::error!(%refusal, "catalog refused this node"),
+                Err(CallError::Refused(refusal)) => return tracing::error!(%refusal, "the catalog rejected this node"),
                 Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
             }
         }
     }
 }
 
-/// As peers read it.
+/// This node's version string, including its feature level.
 pub fn own_version() -> String {
     Level::MAX_SUPPORTED.tag_version(env!("CARGO_PKG_VERSION"))
 }
 
-/// For logs and metrics. Kept for ever, once per shard.
+/// The task name for logs and metrics. Leaked once per shard.
 fn name_of(shard: ShardId) -> &'static str {
     static NAMES: OnceLock<std::sync::Mutex<BTreeMap<ShardId, &'static str>>> = OnceLock::new();
     let mut names = NAMES
         .get_or_init(Default::default)
         .lock()
-        .expect("no holder of this lock panics");
+        .expect("lock is not poisoned");
     names
         .entry(shard)
         .or_insert_with(|| Box::leak(format!("shard {shard}").into_boxed_str()))

@@ -1,7 +1,7 @@
-//! Reads everything this node has stored, now and then, so that rot is found while other replicas
-//! are whole. What it meets is told by the stores themselves (`storage/damage_detection.rs`).
+//! Periodically reads all stored data to detect corruption while other replicas are still intact. The stores report any
+//! corruption themselves (`storage/damage_detection.rs`).
 //!
-//! Slow on purpose: it yields to everything else, on the thread that hashes digests.
+//! The scrub is throttled, and runs on the digest hashing thread.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -16,13 +16,13 @@ use crate::background::BackgroundWorker;
 use crate::requests::scrubbing::ScrubControl;
 use crate::storage::{LogStore, StateStore, StateView};
 
-/// Bytes read in one go, and the pause after them: 16 MiB/s at most.
+/// Bytes per step. With the pause after each step, this limits the rate to 16 MiB/s.
 const STEP_BYTES: usize = 1 << 20;
 const STEP_PAUSE: Duration = Duration::from_millis(60);
-/// Log entries looked at in one go, however small.
+/// Maximum log entries per step.
 const STEP_ENTRIES: u64 = 65_536;
 
-/// When the first pass begins: the node has other things to do first.
+/// Delay before the first pass, so that it does not slow down startup.
 const FIRST_AFTER: Duration = Duration::from_secs(3);
 
 pub struct ScrubTask {
@@ -31,11 +31,11 @@ pub struct ScrubTask {
     pub log: Arc<dyn LogStore>,
     pub state: Arc<dyn StateStore>,
     pub background: Arc<BackgroundWorker>,
-    /// From the end of one pass to the beginning of the next.
+    /// Time from the end of one pass to the start of the next.
     pub interval: Duration,
 }
 
-/// Counts what was read, and yields to everything else.
+/// Counts the bytes read and sleeps to limit the rate.
 async fn throttle(scrubbing: &ScrubControl, bytes: usize) {
     scrubbing.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     metrics::counter!("holdfast_scrub_bytes_total").increment(bytes as u64);
@@ -44,9 +44,9 @@ async fn throttle(scrubbing: &ScrubControl, bytes: usize) {
 
 impl ScrubTask {
     /// # Errors
-    /// Never: a pass that fails is tried again; damage has ended this process by then.
+    /// Never fails. A failed pass is retried, and corruption restarts the process.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
-        // Opening looks at little of the state; what happened while this node was away is found now.
+        // Opening checks little of the state, so scrub early to find corruption from while the node was down.
         let mut pause = FIRST_AFTER.min(self.interval);
         loop {
             tokio::select! {
@@ -61,11 +61,11 @@ impl ScrubTask {
             };
             match passed {
                 Ok(bytes) => {
-                    tracing::info!(bytes, "everything stored was read and is whole");
+                    tracing::info!(bytes, "scrub finished: all stored data is intact");
                     self.scrubbing.passes.fetch_add(1, Ordering::AcqRel);
                     metrics::counter!("holdfast_scrub_passes_total").increment(1);
                 }
-                Err(error) => tracing::error!(%error, "the stored data could not be read through"),
+                Err(error) => tracing::error!(%error, "scrub failed to read the stored data"),
             }
             self.scrubbing.running.store(false, Ordering::Release);
         }
@@ -97,7 +97,7 @@ impl ScrubTask {
                 .background
                 .call(move || log.entries(shard, range, STEP_BYTES))
                 .await??;
-            // Purged entries are passed over at once: the store leaves them out.
+            // The store omits purged entries, so they are skipped in one step.
             next = found.last().map_or(end, |(index, _)| index + 1);
             let bytes = found.iter().map(|(_, entry)| entry.len()).sum();
             throttle(&self.scrubbing, bytes).await;
@@ -106,7 +106,7 @@ impl ScrubTask {
     }
 }
 
-/// The rows of the state store, as they lie in its files.
+/// Reads the state store's rows from its files.
 struct RowsOnDisk<'a> {
     scrubbing: &'a ScrubControl,
     state: &'a Arc<dyn StateStore>,
@@ -119,7 +119,7 @@ impl RowsOnDisk<'_> {
         let mut from = Some(Vec::new());
         while let Some(key) = from {
             if *disk_low.borrow() {
-                tracing::info!("the disk is nearly full: reading what is stored waits until there is room");
+                tracing::info!("disk is nearly full; pausing the scrub");
             }
             disk_low
                 .wait_for(|disk_low| !disk_low)
@@ -130,7 +130,8 @@ impl RowsOnDisk<'_> {
         Ok(())
     }
 
-    /// Says where to go on, if the disk has no room any more for what was deleted since this began.
+    /// Reads from `from` onwards. If the disk becomes nearly full, releases the view, which pins deleted files, and
+    /// returns the key to resume at.
     async fn read_from(&self, mut from: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
         let state = self.state.clone();
         let mut view = self.background.call(move || state.on_disk()).await??;
@@ -154,7 +155,7 @@ impl RowsOnDisk<'_> {
     }
 }
 
-/// About [`STEP_BYTES`] of rows from `from` on, and where to go on.
+/// Reads about [`STEP_BYTES`] starting at `from`. Returns the size and the key to resume at.
 fn read_step(view: &dyn StateView, from: &[u8]) -> io::Result<(usize, Option<Vec<u8>>)> {
     let mut bytes = 0;
     let mut next = None;
@@ -187,7 +188,7 @@ mod tests {
         state
     }
 
-    /// Counts who looks at its files.
+    /// A store that counts its open views.
     struct ViewCountingStore {
         state: MemoryState,
         readers: Arc<()>,
@@ -233,7 +234,7 @@ mod tests {
         }
     }
 
-    /// The files that a pass holds are room that somebody needs more; later it goes on where it was.
+    /// A pass releases its files when space is low, and later resumes where it stopped.
     #[tokio::test]
     async fn scrub_releases_files_while_disk_is_low() {
         const ROWS: u32 = 200;
@@ -255,11 +256,11 @@ mod tests {
                 rows.read().await
             }
         });
-        eventually("it reads", || scrubbing.report().bytes > 0).await;
+        eventually("the scrub is reading", || scrubbing.report().bytes > 0).await;
         // Held by the test and by the store.
         assert_eq!(Arc::strong_count(&readers), 3);
         scrubbing.set_disk_low(true);
-        eventually("nobody reads", || Arc::strong_count(&readers) == 2).await;
+        eventually("the view is released", || Arc::strong_count(&readers) == 2).await;
         assert!(!reading.is_finished());
         scrubbing.set_disk_low(false);
         reading.await.unwrap().unwrap();

@@ -1,13 +1,13 @@
-//! Decides whether the round trips to the other nodes are too long for the Raft timers.
+//! Detects round-trip times that are too long for the Raft timers.
 //!
-//! A leader's lease runs from the moment it sends a heartbeat. If a majority answers only when the lease is over, the
-//! leader stays in office and takes no write.
+//! A leader's lease starts when it sends a heartbeat. If a majority responds only after the lease has expired, the node
+//! remains leader but accepts no writes.
 
 use std::time::Duration;
 
 use crate::raft::leader_liveness::HeartbeatTiming;
 
-/// How long the round trips must be too long: longer than a moment of overload.
+/// How long the round trips must stay too long. Longer than a brief overload.
 const SUSTAINED_MS: u64 = 5_000;
 
 pub struct SlowLinks {
@@ -23,8 +23,9 @@ impl SlowLinks {
         }
     }
 
-    /// Returns whether a majority of `members` has been too far away for long. `round_trips` are those to the
-    /// reachable other members. `overloaded`: this node's timers are late, which inflates them.
+    /// Returns whether reaching a majority of `members` has been too slow for a sustained period. `round_trips` covers
+    /// the other reachable members. `overloaded` means that this node's timers are late, which inflates the
+    /// measurements.
     pub fn observe(&mut self, members: usize, round_trips: &[Duration], overloaded: bool, now_ms: u64) -> bool {
         let needed = members / 2;
         let near = round_trips.iter().filter(|time| **time < self.limit).count();

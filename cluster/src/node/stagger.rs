@@ -1,13 +1,13 @@
-//! Different nodes write their tables at different times.
+//! Staggers the flushes of different nodes.
 //!
-//! All replicas take in the same amount, so with the same limits all would flush at the same
-//! moment, and a majority's disks would be busy together. A message waits for the faster majority.
+//! All replicas receive the same data, so with equal limits they would flush at the same time and keep a majority of
+//! the disks busy. A write waits for the fastest majority.
 
 use actors::id::NodeId;
 
-/// This node's own limit: between 3/5 of the common one and all of it.
+/// This node's limit: between 3/5 and all of the common limit.
 pub fn own_limit(node: NodeId, limit: u64) -> u64 {
-    // Multiples of the golden ratio, modulo 1, lie far apart however many there are. In 1/2^16.
+    // Multiples of the golden ratio modulo 1 are evenly spread for any count. In units of 1/2^16.
     const GOLDEN: u64 = 0x9e37;
     let fraction = ((node & 0xffff) * GOLDEN) & 0xffff;
     limit * 3 / 5 + limit * 2 / 5 * fraction / 0x1_0000

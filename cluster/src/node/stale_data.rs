@@ -1,8 +1,8 @@
-//! Detects that this node lacks data that its peers remember: peers compare its directory and run with the last
-//! ones they met, and leaders compare its log with the entries it has acknowledged. A node that knows no peers is
-//! compared with the catalog of the nodes that dial it.
+//! Detects that this node has lost data that its peers know it had. Peers compare its directory and run with the last
+//! ones they saw, and leaders compare its log with the entries it acknowledged. A node without known peers compares its
+//! catalog with those of nodes that dial it.
 //!
-//! Catches what no checksum can: a log whose end is missing, and an older copy of a directory.
+//! This catches what checksums cannot: a truncated log or an older copy of the data directory.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,22 +22,21 @@ use crate::requests::replicas::{AckedEntry, ListAckedEntries};
 use crate::storage::{keys, StateStore};
 use crate::transport::HandshakeRejection;
 
-/// How long a starting node waits for peers that do not answer, before it opens its replicas.
+/// How long a starting node waits for unreachable peers before it opens its replicas.
 const FIRST_CONTACT: Duration = Duration::from_millis(600);
 const POLL: Duration = Duration::from_millis(10);
-/// How often peers that have come since are asked.
+/// Interval for checking with newly connected peers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// By peer: the run that was asked last.
+/// The boot id of each peer at its last check.
 type CheckedPeers = BTreeMap<NodeId, u64>;
 
 impl ReplicaManager {
-    /// Before any replica takes part: hears what the peers that can be reached remember of this
-    /// node. Returns why it must not take part, if so.
+    /// Checks with the reachable peers before any replica starts. Returns the reason if this node must be quarantined.
     ///
     /// # Errors
-    /// The own log cannot be read.
+    /// Fails if the local log cannot be read.
     pub async fn first_contact(&self) -> io::Result<Option<String>> {
         let others: Vec<NodeId> = self.others();
         let alone = others.is_empty();
@@ -55,13 +54,13 @@ impl ReplicaManager {
         self.compare(&mut CheckedPeers::new()).await
     }
 
-    /// Goes on asking peers that were not there at the start, for as long as the node runs.
+    /// Keeps checking with peers that connect after startup.
     ///
     /// # Errors
-    /// The own log cannot be read.
+    /// Fails if the local log cannot be read.
     pub async fn watch_for_stale_data(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         if self.rpc.service.quarantine.is_some() {
-            // It takes no part already.
+            // Already quarantined.
             return Ok(());
         }
         let mut checked = CheckedPeers::new();
@@ -71,7 +70,7 @@ impl ReplicaManager {
                 () = crate::aligned_tick::sleep(CHECK_INTERVAL) => {}
             }
             let reason = match self.quarantine_reason()? {
-                // A directory that never took part is judged where it waits to.
+                // A fresh directory is checked during bootstrap.
                 Some(reason) => Some(reason),
                 None => self.compare(&mut checked).await?,
             };
@@ -81,7 +80,7 @@ impl ReplicaManager {
         }
     }
 
-    /// Why this directory must not take part, by the word of nodes that have proven themselves.
+    /// The reason this directory must be quarantined, according to authenticated peers.
     fn quarantine_reason(&self) -> io::Result<Option<String>> {
         match self.peer_rejection() {
             Some(reason) => Ok(Some(reason)),
@@ -89,8 +88,8 @@ impl ReplicaManager {
         }
     }
 
-    /// A copy from before the cluster grew knows nobody, and would be a majority by itself. Its run may
-    /// pass for the node's next one; but those that it does not know have a later catalog.
+    /// Detects a copy from before the cluster grew, which knows no peers and would form a quorum alone. Its run number
+    /// may look valid, but the unknown nodes that dial it have a newer catalog.
     fn detect_pre_growth_copy(&self) -> io::Result<Option<String>> {
         let Some(unknown_peer) = self.peers.stranger().filter(|_| self.others().is_empty()) else {
             return Ok(None);
@@ -101,7 +100,7 @@ impl ReplicaManager {
         if !alone || unknown_peer.epoch <= known.epoch {
             return Ok(None);
         }
-        // A node that has met nobody ends instead of being quarantined.
+        // With an empty ledger, the node would exit instead of being quarantined.
         self.ledger
             .learn(std::iter::once((unknown_peer.node, unknown_peer.uuid)));
         Ok(Some(format!(
@@ -113,7 +112,7 @@ impl ReplicaManager {
         )))
     }
 
-    /// Why peers refuse this node for good, if one does.
+    /// The reason a peer permanently rejects this node, if any.
     pub fn peer_rejection(&self) -> Option<String> {
         let by_peer = |reason| self.transport.counters().disowned_for(reason) > 0;
         let (node, dir) = (self.peers.me.node, self.env.config.data_dir.display());
@@ -124,8 +123,8 @@ impl ReplicaManager {
         }
         by_peer(HandshakeRejection::OlderCopy).then(|| {
             format!(
-                "{dir} is an older copy (or a copy) of the data directory of node {node}: peers have met a later run, \
-                 and the copy lacks writes acknowledged since"
+                "{dir} is an older copy (or a copy) of the data directory of node {node}: peers have seen a later \
+                 run, and the copy lacks writes acknowledged since"
             )
         })
     }
@@ -151,7 +150,7 @@ impl ReplicaManager {
         Ok(None)
     }
 
-    /// What a leader knows to be on this disk, and is not.
+    /// Describes an entry that this node acknowledged to a leader but no longer has.
     fn missing_acked_entry(&self, leader: NodeId, acked: &AckedEntry) -> io::Result<Option<String>> {
         let AckedEntry { shard, term, at } = *acked;
         let applied = || applied_on_disk(&*self.state, shard);
@@ -159,13 +158,13 @@ impl ReplicaManager {
             return Ok(None);
         }
         let watermark = log::watermark(&*self.log, shard)?;
-        // A later leader may have cut what an earlier one had sent. Read after the log: it only grows.
+        // A later leader may have truncated the entry. The term only grows, so read it after the log.
         if watermark.term > term {
             return Ok(None);
         }
         Ok(Some(format!(
-            "node {leader}, the leader of shard {shard}, has this node's word for entry {} of term {}, but its log \
-             ends at {}: its end was lost, or an older copy was put back",
+            "this node acknowledged entry {} of term {} to node {leader}, the leader of shard {shard}, but its log \
+             ends at {}: the log was truncated, or an older copy was restored",
             at.index, at.term, watermark.last
         )))
     }
@@ -184,9 +183,9 @@ fn applied_on_disk(state: &dyn StateStore, shard: ShardId) -> io::Result<u64> {
     Ok(meta.applied_index())
 }
 
-/// The catalog as it lies here, but of the latest epoch that it can have once all of its log is applied.
+/// The stored catalog, with the highest epoch that it could reach once its whole log is applied.
 fn latest_catalog(log: &GroupLog, state: &dyn StateStore) -> io::Result<Catalog> {
-    // In this order: what is applied meanwhile is counted twice, not left out.
+    // Read in this order, so that concurrently applied entries are counted twice rather than missed.
     let applied = applied_on_disk(state, ShardId::CATALOG)?;
     let ahead = log.entries(applied + 1, u64::MAX, usize::MAX)?;
     let mut catalog = on_disk(state)?;
@@ -194,8 +193,8 @@ fn latest_catalog(log: &GroupLog, state: &dyn StateStore) -> io::Result<Catalog>
     Ok(catalog)
 }
 
-/// Whether the entry may change the catalog itself, which raises its epoch by one. Most do not: memberships
-/// and barriers, what the audit log is told, and the documents beside the catalog.
+/// Whether the entry may change the catalog itself and increment its epoch. Memberships, barriers, audit records and
+/// separately stored state do not.
 fn may_raise_epoch(entry: &RaftEntry) -> bool {
     let EntryPayload::Normal(payload) = &entry.payload else {
         return false;
@@ -206,7 +205,7 @@ fn may_raise_epoch(entry: &RaftEntry) -> bool {
     let command = match codec::decode(command) {
         Ok(CatalogCommand::Audited { command, .. }) => *command,
         Ok(command) => command,
-        // Nobody can say what it does.
+        // Assume that an unknown command does.
         Err(_) => return true,
     };
     !matches!(
@@ -275,9 +274,9 @@ mod tests {
         Bytes::from(payload)
     }
 
-    /// The epoch that a catalog of epoch 4, applied up to the entry 6, can have with these after it.
+    /// The epoch that a catalog at epoch 4, applied up to entry 6, could reach with these further commands.
     fn epoch_with(commands: &[CatalogCommand]) -> u64 {
-        // What is applied counts no more, whatever it was.
+        // Applied entries are not counted again.
         let applied = (0..=6).map(|_| payload(&drain()));
         let barrier = Bytes::from_static(&[PAYLOAD_BARRIER]);
         let payloads = applied.chain(commands.iter().map(payload)).chain([barrier]);
@@ -306,14 +305,14 @@ mod tests {
         latest_catalog(&log, &state).unwrap().epoch
     }
 
-    /// A node that was killed right after it had let in the first other one knows it from its log only.
+    /// A node killed right after admitting its first peer has that change only in its log.
     #[test]
     fn latest_epoch_counts_unapplied_entries() {
         assert_eq!(epoch_with(&[]), 4);
         assert_eq!(epoch_with(&[drain(), audited(drain()), drain()]), 7);
     }
 
-    /// Or an older copy would pass for as late as the others' catalog, by what was noted in it.
+    /// Otherwise unrelated entries would make an older copy appear current.
     #[test]
     fn unrelated_entries_do_not_raise_epoch() {
         let noted = CatalogCommand::AuditNotes {

@@ -1,21 +1,19 @@
-//! Decides whether the disk counts as stalled, from the age of the oldest write that is not synced yet.
-//!
-//! Pure: ages and time in, verdict out.
+//! Detects a stalled disk from the age of the oldest unsynced write. Pure: the caller supplies the age and the time.
 
 use std::time::Duration;
 
 /// A write, an fsync or a worker thread that takes this long has stalled.
 pub const STALLED_AFTER: Duration = Duration::from_secs(5);
-/// An idle log is written and synced this often, so that a hung disk is found before a client needs it.
+/// Interval for probe writes to an idle log, so that a stalled disk is detected before a client needs it.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(10);
-/// A stalled disk has recovered once no write was older than this …
+/// A stalled disk counts as recovered when no write exceeds this age for [`RECOVERED_FOR_MS`].
 const RECOVERED_BELOW: Duration = Duration::from_secs(1);
-/// … for this long, so that leaderships do not return between two stalls.
+/// Required healthy period, so that leadership does not return between two stalls.
 const RECOVERED_FOR_MS: u64 = 3_000;
 
 #[derive(Default)]
 pub struct DiskStall {
-    /// While stalled: when a slow write was seen last.
+    /// When a slow write was last seen. `None` unless stalled.
     slow_at_ms: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Opens the directory and puts a node together.
+//! Node startup: opens the data directory, creates all components and starts their tasks.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -62,18 +62,18 @@ use crate::storage::{LogStore, StateStore};
 use crate::transport::tls::TlsConnector;
 use crate::transport::{NonceSource, PeerConnector, TcpConnector, Transport, TransportConfig};
 
-/// How long a node that has just started waits for shards without a leader; then it serves the others.
+/// How long a starting node waits for leaderless shards before it serves the others.
 const STARTUP_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Politeness of the thread that looks through many rows.
+/// Nice value of the scan thread.
 const SCANS_NICE: i32 = 10;
 
-/// Of a task that can go on by itself.
+/// Restart policy for recoverable tasks.
 const RESTART: RestartPolicy = RestartPolicy::Always {
     max: 5,
     within_ms: 60_000,
 };
 
-/// A task that runs a part of the node until it is stopped, and again if it fails.
+/// Creates a supervised task that runs a component until shutdown and restarts it on failure.
 macro_rules! kept {
     ($name:literal, $part:ident) => {{
         let part = $part.clone();
@@ -88,7 +88,7 @@ macro_rules! kept {
     }};
 }
 
-/// The parts of a running node, as `Cluster` needs them.
+/// The components of a running node, as used by `Cluster`.
 pub struct RunningNode {
     pub config: ClusterConfig,
     pub me: GatewayId,
@@ -102,7 +102,7 @@ pub struct RunningNode {
     pub access: watch::Receiver<Arc<AccessControl>>,
     pub tenants: watch::Receiver<Arc<Tenants>>,
     pub images: watch::Receiver<Arc<ImageRegistry>>,
-    /// The feature level that is used.
+    /// The active feature level.
     pub level: watch::Receiver<Level>,
     pub root: watch::Receiver<Option<RootId>>,
     pub jobs: watch::Receiver<Arc<JobRegistry>>,
@@ -124,7 +124,7 @@ pub struct RunningNode {
 }
 
 /// # Errors
-/// See [`ClusterStartError`]; nothing is left running but threads that end with the handles.
+/// See [`ClusterStartError`]. Any remaining threads exit when their handles are dropped.
 pub async fn start(
     config: ClusterConfig,
     machine_clock: Arc<dyn Clock>,
@@ -170,13 +170,13 @@ pub async fn start(
     let image_store = ImageStore::open(images_dir, disk.guard.clone())
         .map(Arc::new)
         .map_err(|source| ClusterStartError::Disk {
-            what: "opening the images of firmware".into(),
+            what: "opening the firmware image store".into(),
             source,
         })?;
     scans.run(|| {
-        // Whoever asks about many devices waits for those that publish.
+        // Device traffic takes priority over large queries.
         if let Err(error) = rustix::process::nice(SCANS_NICE) {
-            tracing::warn!(%error, "searches run at the priority of everything else");
+            tracing::warn!(%error, "failed to lower the priority of the scan thread");
         }
     });
     let me = GatewayId {
@@ -225,9 +225,7 @@ pub async fn start(
     let rng = Mutex::new(rng);
     let nonces: NonceSource = Arc::new(move || {
         let mut nonce = [0; 16];
-        rng.lock()
-            .expect("no holder of this lock panics")
-            .fill_bytes(&mut nonce);
+        rng.lock().expect("lock is not poisoned").fill_bytes(&mut nonce);
         nonce
     });
     router.level.raise(disk.level);
@@ -277,14 +275,14 @@ pub async fn start(
     } = replicas
         .read_catalog()
         .map_err(|error| match disk.damage_handler.restart_reason.borrow().clone() {
-            // Written down; the next start knows what to do.
+            // The corruption has been recorded, and the next start handles it.
             Some(reason) => ClusterStartError::RestartRequired(reason),
             None => error,
         })?;
     if catalog.borrow().stage(config.node_id) == Some(NodeStage::Removed) {
         let reason = format!(
-            "node {} was removed from this cluster, and an id is never used twice; a new node joins with a \
-             token (cluster.join)",
+            "node {} was removed from this cluster, and node ids cannot be reused; join as a new node with a token \
+             (cluster.join)",
             config.node_id
         );
         return Err(ClusterStartError::Identity(reason));
@@ -298,7 +296,7 @@ pub async fn start(
         policy: config.policy.clone(),
         library: Mutex::default(),
     });
-    // Before any device decides anything.
+    // Must happen before any device handles a command.
     installer.install();
     let catalog_monitor = Arc::new(CatalogMonitor {
         peers: peers.clone(),
@@ -444,7 +442,7 @@ pub async fn start(
     let supervisor = run_on(&arbiter_handles[0], async move {
         Supervisor::start(tasks, supervisor_clock, move |escalated| {
             on_fatal(FatalError::transient(format!(
-                "{} failed for good: {}",
+                "{} failed permanently: {}",
                 escalated.task, escalated.reason
             )));
         })
@@ -511,7 +509,7 @@ pub async fn start(
     })
 }
 
-/// What the machine says, as everything but the leases themselves hears it.
+/// The machine clock with injected faults. Everything except lease expiry uses it.
 fn clock_with_faults(faults: &Arc<Faults>, machine: Arc<dyn Clock>) -> Arc<dyn Clock> {
     match faults.allowed() {
         true => Arc::new(DrillClock::new(machine, faults.clone())),
@@ -564,8 +562,8 @@ async fn start_transport(
     started.map_err(|source| ClusterStartError::Listen { addr: listen, source })
 }
 
-/// Whom to dial before the catalog is known: those it named last, else the founders. What this
-/// node's own configuration says of an address is newer than what was written down.
+/// The peers to dial before the catalog is available: the last known ones, or else the initial members. Configured
+/// addresses override stored ones.
 fn known_peers(
     config: &ClusterConfig,
     state: &dyn StateStore,
@@ -574,9 +572,9 @@ fn known_peers(
     let initial_members = config.members.iter().map(|member| (member.id, member.peer.clone()));
     let stored = match KnownPeers::read(dir) {
         Ok(stored) => stored,
-        // It is a copy of what the catalog says, and written again once that is heard.
+        // The file only caches the catalog and is rewritten once that is available.
         Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-            tracing::warn!(%error, "the addresses of the other nodes are damaged, taking those of the catalog");
+            tracing::warn!(%error, "the known-peers file is corrupt; using the addresses in the catalog");
             let known = on_disk(state).map(|catalog| catalog.addresses()).unwrap_or_default();
             KnownPeers {
                 peers: known,
@@ -649,7 +647,7 @@ fn usage_fetcher(rpc: Arc<RpcClient>) -> UsageFetcher {
     })
 }
 
-/// Logs why a task failed, while the error still has its type: the supervisor gets a text.
+/// Reports a task failure as fatal while the error still has its type. The supervisor only receives text.
 fn escalate_failure(
     what: &str,
     done: Result<(), TaskError>,
@@ -677,7 +675,7 @@ fn supervisor_tasks(
         Box::pin(crate::raft::group::seeded(replicas.peers.me.boot, async move {
             tokio::select! {
                 () = stop.stopped() => Ok(()),
-                done = replicas.run(watched) => escalate_failure("the replicas cannot go on", done, (&stop, &fatal)),
+                done = replicas.run(watched) => escalate_failure("failed to run the replicas", done, (&stop, &fatal)),
             }
         }))
     };
@@ -685,7 +683,7 @@ fn supervisor_tasks(
         let (flusher, fatal) = (flusher.clone(), flushing.clone());
         Box::pin(async move {
             let done = flusher.run(stop.clone()).await;
-            escalate_failure("state cannot be flushed", done, (&stop, &fatal))
+            escalate_failure("failed to flush state", done, (&stop, &fatal))
         })
     };
     let stale_data = move |stop| -> futures::future::BoxFuture<'static, _> {
@@ -705,13 +703,13 @@ fn supervisor_tasks(
         })
     };
     vec![
-        // Its failure means damaged bytes or a broken invariant: the node must not serve.
+        // A failure means corrupt data or a broken invariant, so the node must not serve.
         SupervisedTask {
             name: "replicas",
             restart: RestartPolicy::Escalate,
             start: Box::new(bring_up),
         },
-        // A failed flush leaves unknown what is durable.
+        // After a failed flush, durability is unknown.
         SupervisedTask {
             name: "flusher",
             restart: RestartPolicy::Escalate,

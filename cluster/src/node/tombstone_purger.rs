@@ -20,9 +20,9 @@ use crate::shard::runtime::{ShardHandle, ShardMsg};
 use crate::shard::tombstones::{self, Tombstone};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(60);
-/// Between two pages, so that a backlog does not delay devices and queries.
+/// Pause between pages, so that a backlog does not delay devices and queries.
 const PAGE_PAUSE: Duration = Duration::from_millis(50);
-/// For the commands of one page.
+/// Timeout for the commands of one page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest backoff, in rounds, while tombstones are still needed.
 const BACKOFF_ROUNDS_MAX: u32 = 60;
@@ -110,7 +110,7 @@ impl TombstonePurger {
             let outcomes = outcomes.map_err(|_| CallError::Unknown)?;
             let purged = outcomes.iter().filter(|outcome| matches!(outcome, Ok(true))).count();
             metrics::counter!("holdfast_devices_purged_total").increment(purged as u64);
-            // One device's refusal must not stop the scan.
+            // A rejection by one device must not stop the scan.
             let mut errors = outcomes.into_iter().filter_map(Result::err);
             if let Some(error) = errors.find(|error| !matches!(error, CallError::Refused(_))) {
                 return Err(error);

@@ -42,7 +42,7 @@ impl SharedLimit {
         total <= self.limit - self.reserved
     }
 
-    /// Whether `tenant` may use `amount` more; a refusal is counted. `usage` may name a tenant several times.
+    /// Whether `tenant` may use `amount` more. Counts rejections. `usage` may list a tenant several times.
     pub fn admit(
         self,
         resource: Resource,
@@ -81,7 +81,7 @@ impl SharedLimit {
     }
 }
 
-/// Tracks what each tenant holds of one limit of this node.
+/// Tracks each tenant's usage of one node-local limit.
 #[derive(Debug)]
 pub struct TenantPool {
     resource: Resource,
@@ -229,7 +229,7 @@ mod tests {
         })
     }
 
-    /// What each enabled tenant gets when one after the other takes all it can.
+    /// The amount that each enabled tenant gets when they take as much as possible in turn.
     fn greedy(limit: SharedLimit, tenants: &Tenants) -> Vec<u64> {
         let mut usage: Vec<(TenantId, u64)> = Vec::new();
         for tenant in tenants.all().filter(|tenant| tenant.enabled) {

@@ -1,4 +1,4 @@
-//! What tenants use of the whole cluster, by asking every node, and what that leaves for this one.
+//! Collects cluster-wide tenant usage from all nodes and derives what this node may still admit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,43 +14,43 @@ use tokio::time::Instant;
 use super::{ConnectionSlot, Meter, Meters, NodeUsage, QuotaKind, TenantUsage};
 use crate::catalog::{Catalog, TenantQuota, Tenants};
 
-/// How often rates are measured and, where there are quotas, the others asked.
+/// Interval for measuring rates and, if any quota is set, polling the other nodes.
 const TICK: Duration = Duration::from_millis(500);
-/// How long one of them may take to answer.
+/// Timeout for one node's response.
 const POLL_TIMEOUT: Duration = Duration::from_millis(300);
-/// Rounds after which a node that never answered counts as gone: 5 s.
+/// Rounds after which a node that never responded is ignored: 5 s.
 const ROUNDS_MAX: u32 = 10;
-/// With more than so many places left, and more than a tenth, what was heard last is exact enough.
+/// Cached usage is accurate enough while the remaining quota exceeds both this and a tenth of the limit.
 const CACHE_MARGIN: u64 = 100;
 
-/// Asks a node what tenants use of it, and waits so long for the answer.
+/// Fetches a node's tenant usage with the given timeout.
 pub type UsageFetcher = Box<dyn Fn(NodeId, Duration) -> BoxFuture<'static, Result<NodeUsage, CallError>> + Send + Sync>;
 
 pub struct QuotaTracker {
     tenants: watch::Receiver<Arc<Tenants>>,
     catalog: watch::Receiver<Arc<Catalog>>,
-    /// Of this node.
+    /// This node's meters.
     meters: Arc<Meters>,
     me: NodeId,
     shards: u16,
     fetch: UsageFetcher,
-    /// When the others were last asked; held while they are.
+    /// When the last poll started. Locked during a poll.
     last_poll: tokio::sync::Mutex<Option<Instant>>,
     cache: Mutex<UsageCache>,
 }
 
 #[derive(Default)]
 struct UsageCache {
-    /// All nodes together.
+    /// Usage summed over all nodes.
     all: BTreeMap<TenantId, TenantUsage>,
-    /// All but this one.
+    /// Usage summed over the other nodes.
     others: BTreeMap<TenantId, TenantUsage>,
-    /// Devices let in here since: those who come at the same moment count each other.
+    /// Devices admitted here since the last poll, so that concurrent registrations are counted.
     granted: BTreeMap<TenantId, u64>,
-    /// What each node said last.
+    /// Each node's last report.
     nodes: BTreeMap<NodeId, NodeUsage>,
     rounds: u32,
-    /// Every node has answered once, or had the time to.
+    /// Whether every node has responded once or timed out.
     is_complete: bool,
 }
 
@@ -88,7 +88,7 @@ impl QuotaTracker {
 
     /// The tenant's meter on this node.
     pub fn meter(&self, tenant: TenantId) -> Arc<Meter> {
-        // Until the others are asked, this node has its part of the rate and no more.
+        // Until the first poll, this node only gets an equal share of the rate.
         let prepare = |meter: &Meter| {
             let rate = self.quota(tenant).messages_per_sec;
             let rate = rate.map(|quota| share(quota, self.nodes(), 0.0, 0.0));
@@ -97,16 +97,16 @@ impl QuotaTracker {
         self.meters.get(tenant, prepare)
     }
 
-    /// What every tenant uses, asked just now.
+    /// Polls all nodes and returns every tenant's usage.
     pub async fn usage(&self) -> BTreeMap<TenantId, TenantUsage> {
         self.poll_nodes(Instant::now()).await;
         self.cache().all.clone()
     }
 
-    /// A place for one more connection of the tenant; `None`: it has as many as it may.
+    /// Acquires a connection slot, or returns `None` if the tenant has reached its quota.
     ///
-    /// Whoever comes one after the other is counted exactly; those who come at the same moment on
-    /// several nodes may go beyond together. The same holds for devices.
+    /// Sequential connections are counted exactly; concurrent ones on different nodes may exceed the quota. The same
+    /// applies to devices.
     pub async fn connection_slot(&self, tenant: TenantId) -> Option<ConnectionSlot> {
         let meter = self.meter(tenant);
         let Some(limit) = self.quota(tenant).connections else {
@@ -128,7 +128,7 @@ impl QuotaTracker {
             .collect()
     }
 
-    /// Whether the tenant may have another device.
+    /// Whether the tenant's quota allows another device.
     pub async fn admit_device(&self, tenant: TenantId) -> bool {
         let Some(limit) = self.quota(tenant).devices else {
             return true;
@@ -156,11 +156,11 @@ impl QuotaTracker {
     }
 
     fn cache(&self) -> MutexGuard<'_, UsageCache> {
-        // Nothing panics while it holds this lock; a poisoned one is as good.
+        // No code panics while holding this lock, so poisoning can be ignored.
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks every node, unless somebody else has begun to after `since`: a crowd asks once.
+    /// Polls every node, unless a poll has started after `since`, so that concurrent callers share one.
     async fn poll_nodes(&self, since: Instant) {
         let mut last_poll = self.last_poll.lock().await;
         if last_poll.is_some_and(|last_poll| last_poll >= since) {
@@ -175,9 +175,10 @@ impl QuotaTracker {
             async move {
                 match (self.fetch)(node, POLL_TIMEOUT).await {
                     Ok(reports) => Some((node, reports)),
-                    // Too busy to answer: it has what it had. Its shards may be led elsewhere by now.
+                    // The node is too busy to respond: keep its last report, except for devices, whose shards may have
+                    // moved.
                     Err(CallError::Unknown) => Some((node, before?.without_devices())),
-                    // Gone, and its connections with it; somebody else leads its shards, or will.
+                    // The node is down, so its connections are gone and other nodes take over its shards.
                     _ => None,
                 }
             }
@@ -195,7 +196,7 @@ impl QuotaTracker {
         let led: u32 = reports.values().map(|reports| u32::from(reports.led)).sum();
         let mut cache = self.cache();
         if led < u32::from(self.shards) {
-            // Devices of a shard without a leader are still there.
+            // Keep counting the devices of leaderless shards.
             for (tenant, before) in &cache.all {
                 let used = all.entry(*tenant).or_default();
                 used.devices = used.devices.max(before.devices);
@@ -215,7 +216,7 @@ impl QuotaTracker {
     }
 
     /// # Errors
-    /// Never; the signature is that of a part.
+    /// Fails if the catalog is closed.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut tenants = self.tenants.clone();
         let mut last = Instant::now();
@@ -244,7 +245,7 @@ impl QuotaTracker {
         }
     }
 
-    /// Tells each meter what its tenant may send here.
+    /// Sets each tenant's message rate on this node.
     fn distribute_rates(&self) {
         let (tenants, nodes, now) = (self.tenants.borrow().clone(), self.nodes(), Instant::now().into_std());
         for tenant in tenants.all() {
@@ -257,7 +258,7 @@ impl QuotaTracker {
         }
     }
 
-    /// The figures of every bound there is, and the end of those that were there before.
+    /// Exports metrics for all quotas and resets those of removed quotas.
     fn export_metrics(&self, before: &ExportedQuotas) -> ExportedQuotas {
         let (tenants, mut now) = (self.tenants.borrow().clone(), ExportedQuotas::new());
         for tenant in tenants.all() {
@@ -289,7 +290,7 @@ fn sum<'a>(nodes: impl Iterator<Item = &'a NodeUsage>) -> BTreeMap<TenantId, Ten
     sum
 }
 
-/// By the tenant's name, and what is bounded.
+/// Pairs of tenant name and quota name.
 type ExportedQuotas = BTreeSet<(String, &'static str)>;
 
 fn labels(tenant: &str, quota: &'static str) -> [(&'static str, String); 2] {
@@ -300,9 +301,8 @@ fn is_far_below(used: u64, limit: u64) -> bool {
     used.saturating_add(CACHE_MARGIN.max(limit / 10)) < limit
 }
 
-/// What one of `nodes` may let in of a quota: what the others leave, though at most twice what it
-/// lets in now, so that all of them do not take it at once; and always its part, so that nobody is
-/// shut out by those who came first.
+/// This node's share of a rate quota: what the others leave unused, capped at twice its current rate so that nodes do
+/// not all claim it simultaneously, but never less than an equal share.
 fn share(quota: u64, nodes: usize, own: f64, others: f64) -> f64 {
     let quota = quota as f64;
     (quota - others).min(own * 2.0).max(quota / nodes as f64)
@@ -312,7 +312,7 @@ fn share(quota: u64, nodes: usize, own: f64, others: f64) -> f64 {
 mod tests {
     use super::share;
 
-    /// What comes in each tick, of a quota of 1,000 a second and as much as anybody wants.
+    /// Simulates the admitted rates per tick for a quota of 1,000 per second and the given demand.
     fn check(demand: &[f64], expected: &[f64]) {
         let nodes = demand.len();
         let mut rates = vec![0.0; nodes];
@@ -331,7 +331,7 @@ mod tests {
                 .map(|(rate, new)| (rate + new) / 2.0)
                 .collect();
         }
-        // Ten seconds: the quota, and at most what half a second more would bring.
+        // Ten seconds of quota plus at most half a second of burst.
         assert!(total <= 10_500.0, "{demand:?}: {total}");
         for (rate, expected) in rates.iter().zip(expected) {
             assert!((rate - expected).abs() < 15.0, "{demand:?}: {rates:?}");

@@ -1,7 +1,6 @@
-//! One tenant on one node: what it uses, and whether its next message is let in.
+//! Per-tenant usage counters and message rate limiter on one node.
 //!
-//! Called for every message of every device, from all threads: a tenant without a quota pays one
-//! look at a number that never changes.
+//! Called for every device message from all threads. For a tenant without a quota, the check is a single atomic read.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,19 +11,19 @@ use actors::id::TenantId;
 
 use super::{QuotaKind, TenantUsage};
 
-/// What may come at once, though it is more than the rate allows: half a second's worth …
+/// Allowed burst, as time at the permitted rate.
 const BURST: Duration = Duration::from_millis(500);
-/// … and at least so many messages, or a device that sends one a second would be held back.
+/// Minimum burst, so that a device sending once a second is not throttled.
 const BURST_MESSAGES: u64 = 10;
-/// How long a connection beyond the quota is not read: as long as this, and longer with each
-/// connection of the tenant, so that to refuse costs the node the same, however many there are.
+/// How long a throttled connection is not read. Grows with the tenant's connection count, so that the total cost of
+/// rejections stays constant.
 const THROTTLE_MIN: Duration = Duration::from_millis(250);
 const THROTTLE_PER_CONNECTION: Duration = Duration::from_millis(1);
 const THROTTLE_MAX: Duration = Duration::from_secs(5);
-/// What one message may carry and still count as one; Azure's IoT Hub draws the line there, too.
+/// Maximum size that counts as one message, as in Azure IoT Hub.
 const MESSAGE_BYTES: usize = 4 * 1024;
 
-/// As how many messages one counts that carries so many bytes: one for each 4 KiB begun.
+/// The number of messages that a payload counts as: one per started 4 KiB.
 pub fn billable_messages(bytes: usize) -> u64 {
     bytes.div_ceil(MESSAGE_BYTES).max(1) as u64
 }
@@ -33,15 +32,15 @@ pub fn billable_messages(bytes: usize) -> u64 {
 pub struct Meter {
     start: Instant,
     connections: AtomicU64,
-    /// Since the start of the process.
+    /// Total since the process started.
     messages: AtomicU64,
-    /// What was refused because of each quota, since the start of the process.
+    /// Rejections per quota since the process started.
     refused: [AtomicU64; 3],
-    /// Nanoseconds between two messages at the rate that is allowed here; 0: any rate.
+    /// Nanoseconds between messages at the permitted rate. 0 means unlimited.
     interval_ns: AtomicU64,
-    /// Until when, in nanoseconds from `start`, what was let in uses up the rate.
+    /// The time, in nanoseconds from `start`, until which admitted messages have used up the rate.
     paid_ns: AtomicU64,
-    /// Messages a second, as its bits.
+    /// Messages per second, as `f64` bits.
     rate: AtomicU64,
     counted: AtomicU64,
 }
@@ -60,7 +59,7 @@ impl Meter {
         }
     }
 
-    /// How long until one more message is let in; `None`: it is now.
+    /// The delay until the next message is admitted, or `None` if there is none.
     pub fn wait(&self, now: Instant) -> Option<Duration> {
         let interval = self.interval_ns.load(Ordering::Relaxed);
         if interval == 0 {
@@ -71,8 +70,7 @@ impl Meter {
         (ahead > burst).then(|| Duration::from_nanos(ahead - burst))
     }
 
-    /// Messages were let in. They may be more than one, and more than the rate allows at once: then
-    /// the next ones wait for longer.
+    /// Charges admitted messages against the rate. A batch may exceed the burst, which delays later messages.
     pub fn take(&self, messages: u64, now: Instant) {
         let interval = self.interval_ns.load(Ordering::Relaxed);
         if interval == 0 {
@@ -83,12 +81,12 @@ impl Meter {
         let _ = self.paid_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay);
     }
 
-    /// For the figures: messages were taken in.
+    /// Counts accepted messages for metrics.
     pub fn count(&self, messages: u64) {
         self.messages.fetch_add(messages, Ordering::Relaxed);
     }
 
-    /// For the figures: something was refused because of a quota.
+    /// Counts a quota rejection for metrics.
     pub fn refused(&self, kind: QuotaKind) {
         self.refused[kind as usize].fetch_add(1, Ordering::Relaxed);
     }
@@ -97,19 +95,19 @@ impl Meter {
         self.refused[kind as usize].load(Ordering::Relaxed)
     }
 
-    /// How long a connection that was refused a message is not read.
+    /// How long to stop reading from a connection after rejecting a message.
     pub fn throttle_delay(&self) -> Duration {
         let connections = u32::try_from(self.connections.load(Ordering::Relaxed)).unwrap_or(u32::MAX);
         (THROTTLE_MIN + THROTTLE_PER_CONNECTION.saturating_mul(connections)).min(THROTTLE_MAX)
     }
 
-    /// A connection of the tenant, for as long as the returned value lives.
+    /// Counts a connection until the returned slot is dropped.
     pub fn acquire(self: &Arc<Self>) -> ConnectionSlot {
         self.connections.fetch_add(1, Ordering::Relaxed);
         ConnectionSlot(self.clone())
     }
 
-    /// The same, unless there are as many as `max` already.
+    /// Like [`Self::acquire`], unless there are already `max` connections.
     pub(super) fn acquire_below(self: &Arc<Self>, max: u64) -> Option<ConnectionSlot> {
         let more = |taken: u64| (taken < max).then_some(taken + 1);
         let taken = self
@@ -118,14 +116,14 @@ impl Meter {
         taken.is_ok().then(|| ConnectionSlot(self.clone()))
     }
 
-    /// Lets in so many messages a second from now on; `None`: any number.
+    /// Sets the permitted messages per second. `None` means unlimited.
     pub(super) fn set_rate(&self, per_sec: Option<f64>, now: Instant) {
         let interval = per_sec.map_or(0, |rate| (1e9 / rate.max(1e-6)) as u64);
         let previous = self.interval_ns.swap(interval, Ordering::Relaxed);
         if previous == interval {
             return;
         }
-        // What is not paid yet is so many messages, whatever each costs.
+        // Rescale the outstanding debt so that it represents the same number of messages.
         let now = self.nanos(now);
         let scale = match previous {
             0 => 0.0,
@@ -135,13 +133,13 @@ impl Meter {
         let _ = self.paid_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay);
     }
 
-    /// Takes the messages that came in since the last call into the rate.
+    /// Updates the average rate with the messages counted since the last call.
     pub(super) fn measure(&self, since: Duration) {
         let all = self.messages.load(Ordering::Relaxed);
         let new = all - self.counted.swap(all, Ordering::Relaxed);
         let rate = new as f64 / since.as_secs_f64().max(0.001);
         let rate = (self.rate() + rate) / 2.0;
-        // What fades away is nothing one day.
+        // Round a decaying rate down to zero.
         let rate = if rate < 0.01 { 0.0 } else { rate };
         self.rate.store(rate.to_bits(), Ordering::Relaxed);
     }
@@ -150,7 +148,7 @@ impl Meter {
         f64::from_bits(self.rate.load(Ordering::Relaxed))
     }
 
-    /// Without devices, which no connection needs.
+    /// The current usage. The meter does not count devices.
     pub fn used(&self) -> TenantUsage {
         TenantUsage {
             devices: 0,
@@ -199,7 +197,7 @@ impl Meters {
         }
     }
 
-    /// The tenant's, made by `prepare` if it is the first time that it is asked for.
+    /// Returns the tenant's meter, creating it and calling `prepare` on first use.
     pub(super) fn get(&self, tenant: TenantId, prepare: impl FnOnce(&Meter)) -> Arc<Meter> {
         let known = self.by_tenant.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(meter) = known.get(&tenant) {
@@ -239,7 +237,7 @@ mod tests {
         sent
     }
 
-    /// Ten times as much as it may: it gets its rate, and the burst once.
+    /// A sender at ten times the limit gets the rate plus one burst.
     #[test]
     fn rate_is_enforced_under_overload() {
         let start = Instant::now();
@@ -253,7 +251,7 @@ mod tests {
         assert_eq!(meter.wait(start), None);
     }
 
-    /// Whoever keeps to its rate is never held back, however small it is.
+    /// A sender within its rate is never throttled, however low the rate is.
     #[test]
     fn a_slow_sender_within_its_rate_never_waits() {
         let start = Instant::now();
@@ -263,18 +261,18 @@ mod tests {
         assert_eq!(sent(&meter, start, every * 100, every), 100);
     }
 
-    /// A batch larger than the burst is let in whole; what comes after it pays.
+    /// A batch larger than the burst is admitted in full and delays later messages.
     #[test]
     fn large_batch_delays_later_messages() {
         let start = Instant::now();
         let meter = Meter::new(start);
         meter.set_rate(Some(100.0), start);
         meter.take(1_000, start);
-        let wait = meter.wait(start).expect("ten seconds' worth were taken");
+        let wait = meter.wait(start).expect("ten seconds of quota were used");
         assert!(wait > Duration::from_secs(9), "{wait:?}");
         // Twice the rate, half the wait.
         meter.set_rate(Some(200.0), start);
-        let wait = meter.wait(start).expect("five are left");
+        let wait = meter.wait(start).expect("five seconds of debt remain");
         assert!(
             (Duration::from_secs(4)..Duration::from_secs(5)).contains(&wait),
             "{wait:?}"

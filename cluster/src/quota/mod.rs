@@ -1,8 +1,8 @@
-//! What tenants use and how much they may: each node counts what it lets in and holds it back at the
-//! first hop; [`QuotaTracker`] asks the others what they count. [`SharedLimit`] divides the limits that all tenants share.
+//! Tenant usage and quota enforcement. Each node meters and throttles traffic at the first hop, and [`QuotaTracker`]
+//! collects the other nodes' counts. [`SharedLimit`] divides the limits that all tenants share.
 //!
-//! Nothing here is replicated or lasts: quotas are the tenants' ([`crate::catalog::TenantQuota`]), and
-//! what is used is counted anew by every run of a node.
+//! This state is neither replicated nor durable. Quotas are stored with the tenants ([`crate::catalog::TenantQuota`]),
+//! and usage is counted from zero at each start.
 
 mod fair_share;
 mod ledger;
@@ -23,12 +23,12 @@ pub use slot_pool::{SlotPool, TenantSlot};
 
 use crate::catalog::TenantQuota;
 
-/// What a tenant uses.
+/// A tenant's current usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TenantUsage {
     pub devices: u64,
     pub connections: u64,
-    /// Over about the last second, as [`billable_messages`] counts them.
+    /// Averaged over about the last second, in the units of [`billable_messages`].
     pub messages_per_sec: f64,
 }
 
@@ -40,16 +40,16 @@ impl TenantUsage {
     }
 }
 
-/// What tenants use of one node.
+/// The usage of all tenants on one node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeUsage {
-    /// How many shards it leads; their devices are counted here.
+    /// Number of shards that the node leads. Their devices are included in the counts.
     pub led: u16,
     pub tenants: BTreeMap<TenantId, TenantUsage>,
 }
 
 impl NodeUsage {
-    /// What it had when it last answered, but for what another node may count by now.
+    /// A copy without device counts, which another node may be reporting by now.
     fn without_devices(&self) -> Self {
         let mut usage = self.clone();
         usage.led = 0;
@@ -58,7 +58,7 @@ impl NodeUsage {
     }
 }
 
-/// What a quota is about.
+/// The resource that a quota limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuotaKind {
     Devices,
@@ -69,7 +69,7 @@ pub enum QuotaKind {
 impl QuotaKind {
     pub const ALL: [Self; 3] = [Self::Devices, Self::Connections, Self::Messages];
 
-    /// As it is called in quotas and figures.
+    /// The name used in quotas and metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::Devices => "devices",

@@ -1,4 +1,4 @@
-//! The limits of which each tenant has a share, as named in `holdfast_tenant_share_refusals_total`.
+//! The shared limits in which each tenant has a reserved share, as labelled in `holdfast_tenant_share_refusals_total`.
 
 use actors::id::TenantId;
 
@@ -63,7 +63,7 @@ impl Resource {
         }
     }
 
-    /// Counts attempts that were refused or delayed because `tenant` had used its share. Allocates, so per-message
+    /// Counts attempts that were rejected or delayed because `tenant` had used its share. Allocates, so per-message
     /// callers report in batches.
     pub fn count_refusals(self, tenants: &Tenants, tenant: TenantId, count: u64) {
         if let Some(tenant) = tenants.get(tenant) {

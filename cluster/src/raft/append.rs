@@ -1,8 +1,8 @@
-//! The stream of appends to one replica, one at a time, and when its leader's commits reach it.
+//! Sends appends to one replica sequentially and coalesces commit notifications.
 //!
-//! openraft sends a follower a second, empty append as soon as what it was sent is committed, so
-//! that it applies too. Under load the next entries leave a moment later and say the same: such an
-//! append waits a little, and does not travel at all when entries overtake it.
+//! openraft sends an empty append as soon as entries are committed, so that the follower applies them. Under load, the
+//! next entries follow shortly with the same information, so an empty append is delayed briefly and dropped if entries
+//! supersede it.
 
 use futures::{Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
@@ -23,13 +23,13 @@ struct AppendStreamState<'s, S> {
     link: &'s mut GroupLink,
     requests: S,
     option: RPCOption,
-    /// Entries were sent over this stream. What is empty before that is a probe or a heartbeat,
-    /// and somebody waits for its answer.
+    /// Whether entries have been sent on this stream. Earlier empty appends are probes or heartbeats and must not be
+    /// delayed.
     sent_entries: bool,
     ended: bool,
 }
 
-/// Sends each request once the one before has been answered; ends with the first that fails.
+/// Sends each request after the previous response. Ends at the first failure.
 pub(super) fn stream<'s, S>(link: &'s mut GroupLink, requests: S, option: RPCOption) -> AppendResponseStream<'s>
 where
     S: Stream<Item = RaftAppendRequest> + OptionalSend + Unpin + 'static,
@@ -51,10 +51,9 @@ where
 }
 
 impl<S: Stream<Item = RaftAppendRequest> + Unpin> AppendStreamState<'_, S> {
-    /// The next request that is worth sending.
+    /// The next request to send.
     ///
-    /// One that is passed over is never answered; whatever openraft notes of it is covered by the
-    /// answer to the one that overtook it.
+    /// A skipped request gets no response; the response to the request that superseded it covers it.
     async fn next(&mut self) -> Option<RaftAppendRequest> {
         if self.ended {
             return None;
@@ -78,7 +77,7 @@ impl<S: Stream<Item = RaftAppendRequest> + Unpin> AppendStreamState<'_, S> {
                     pending = Some(request);
                 }
                 Some(request) => return Some(request),
-                // The end of the stream: nothing more will overtake it.
+                // End of stream: nothing can supersede the pending request.
                 None => {
                     self.ended = true;
                     return pending;

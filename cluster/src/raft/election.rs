@@ -1,8 +1,8 @@
-//! Keeps two voters from starting an election in the same term, and tracks when the leader was last heard.
+//! Prevents two voters from starting an election in the same term, and tracks the last contact with the leader.
 //!
-//! A pre-vote is not binding, so two voters whose pre-votes cross both win theirs and then split the vote. The longer
-//! the round trip, the likelier that is. So a voter that grants a pre-vote to a better candidate ignores the grants
-//! for its own for a moment. It does so once per term: the better candidate may reach no majority.
+//! Pre-votes are not binding, so two voters whose pre-votes cross both succeed and then split the vote. This becomes
+//! likelier with longer round trips. A voter that grants a pre-vote to a better candidate therefore briefly ignores
+//! grants for its own. It yields only once per term, because the better candidate may not reach a majority.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
@@ -16,12 +16,12 @@ use super::group::RaftGroup;
 use super::runtime::allowance;
 use super::types::TypeConfig;
 
-/// How long a voter gives way, besides the allowance for the round trip.
+/// How long a voter yields, plus the round-trip allowance.
 const YIELD_TIME: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(super) struct ElectionState {
-    /// A leader's message has arrived since [`RaftGroup::has_leader_contact_within`] was called last.
+    /// Whether a leader's message has arrived since the last call of [`RaftGroup::has_leader_contact_within`].
     leader_message: AtomicBool,
     times: Mutex<ElectionTimes>,
 }
@@ -29,13 +29,13 @@ pub(super) struct ElectionState {
 #[derive(Default)]
 struct ElectionTimes {
     last_leader_contact: Option<Instant>,
-    /// The last term in which this voter gave way, and until when.
+    /// The last term in which this voter yielded, and until when.
     yielded: Option<(u64, Instant)>,
 }
 
 impl ElectionState {
     fn lock(&self) -> MutexGuard<'_, ElectionTimes> {
-        self.times.lock().expect("no holder of this lock panics")
+        self.times.lock().expect("lock is not poisoned")
     }
 
     pub fn record_leader_message(&self) {
@@ -56,7 +56,7 @@ impl ElectionState {
 }
 
 impl RaftGroup {
-    /// Answers the pre-vote of `candidate`. `None`: the group has stopped.
+    /// Handles a pre-vote from `candidate`. Returns `None` if the group has stopped.
     pub(super) async fn pre_vote(
         &self,
         candidate: NodeId,
@@ -64,7 +64,7 @@ impl RaftGroup {
     ) -> Option<VoteResponse<TypeConfig>> {
         let (term, last_log) = (request.vote.leader_id.term, request.last_log_id);
         let response = self.raft.pre_vote(request).await.ok()?;
-        // Between equal logs the order differs from group to group, so that leaders spread.
+        // With equal logs, the priority varies by group to spread leadership.
         let priority = |node: NodeId| node ^ u64::from(self.shard.0);
         if response.vote_granted && (last_log, priority(candidate)) > (response.last_log_id, priority(self.node)) {
             let until = Instant::now() + YIELD_TIME + allowance(self.transport.round_trip_max());
@@ -73,7 +73,8 @@ impl RaftGroup {
         Some(response)
     }
 
-    /// Whether a leader's message has reached this replica within `age`. A message counts from the first call after it.
+    /// Whether this replica has received a leader's message within `age`. A message is timestamped by the first call
+    /// after its arrival.
     pub fn has_leader_contact_within(&self, age: Duration) -> bool {
         let election = &self.quiescence.election;
         let mut times = election.lock();

@@ -1,7 +1,7 @@
-//! One replica of one group, with openraft's types translated to plain ones.
+//! A local replica of a Raft group, with openraft's types translated to plain ones.
 //!
-//! All tasks of a group run on the arbiter that opens it. That is more than a habit: on several threads this
-//! version of openraft could lose what is committed (ADR 0003).
+//! All tasks of a group must run on the arbiter that opens it: on multiple threads, this version of openraft can lose
+//! committed entries (ADR 0003).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -44,25 +44,24 @@ use crate::storage::reserve::DiskLevel;
 use crate::storage::LogStore;
 use crate::transport::Transport;
 
-/// Log entries kept below a snapshot for followers that are a little behind.
+/// Log entries retained below a snapshot for slightly lagging followers.
 const LOG_ENTRIES_TO_KEEP: u64 = 500;
-/// The same in bytes, while nobody is known to need more. Under load an entry holds hundreds of
-/// messages, and 500 of them in each group are half a gigabyte.
+/// The same limit in bytes, used while no replica needs more. Under load an entry holds hundreds of messages, and 500
+/// entries per group total half a gigabyte.
 const LOG_BYTES_TO_KEEP: usize = 2 * 1024 * 1024;
 
-/// Somebody who follows the log and has not read for so long is not waited for.
+/// A log reader that has been inactive for this long no longer delays purging.
 const LOG_READER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Log entries kept above that for a learner that is being copied to; beyond, it is sent the rows
-/// again.
+/// Maximum log entries retained for a learner that is catching up. Beyond that, it needs a new snapshot.
 const LOG_HELD_MAX: u64 = 100_000;
 
-/// Runs a task with a seed of its own for openraft's randomness.
+/// Runs a task with its own seed for openraft's random number generator.
 pub fn seeded<F: Future>(seed: u64, task: F) -> impl Future<Output = F::Output> {
     DeterministicRng::<RaftRuntime>::scope(seed, task)
 }
 
-/// One replica of one group.
+/// A handle to the local replica of a Raft group.
 #[derive(Clone)]
 pub struct RaftGroup(Arc<RaftGroupInner>);
 
@@ -74,7 +73,7 @@ impl std::ops::Deref for RaftGroup {
     }
 }
 
-/// What all handles of a replica share.
+/// The state shared by all handles of a replica.
 pub struct RaftGroupInner {
     pub shard: ShardId,
     pub node: NodeId,
@@ -84,11 +83,11 @@ pub struct RaftGroupInner {
     receiver: SnapshotReceiver,
     pub(super) transport: Transport,
     pub(super) quiescence: Arc<Quiescence>,
-    /// What this node once gave back of this group; see [`super::retire`].
+    /// The record of an earlier removal of this replica; see [`super::retire`].
     retired: Option<RetiredReplica>,
-    /// It is known to have all of that again, if there is any.
+    /// Whether the log has caught up with the point at which it was removed, if it was.
     restored: AtomicBool,
-    /// How far somebody has read who wants all of the log, and when.
+    /// The position and last activity of a reader that needs the whole log.
     log_reader: Mutex<Option<(u64, tokio::time::Instant)>>,
 }
 
@@ -100,12 +99,12 @@ pub struct RaftRole {
     pub leading: bool,
 }
 
-/// Why a proposal has no position.
+/// The reason a proposal has no committed position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProposeError {
     /// Never appended: nothing was committed.
     Rejected { leader: Option<NodeId> },
-    /// Never appended: this leader has not heard from a quorum lately. It may be proposed again.
+    /// Never appended, because the leader has no recent contact with a quorum. Safe to retry.
     LeaseExpired,
     /// Appended, then leadership was lost: it may commit.
     Unknown,
@@ -114,40 +113,40 @@ pub enum ProposeError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommitOutcome {
     pub at: RaftPosition,
-    /// Items that changed nothing, and never will.
+    /// Indexes of items that had no effect and never will.
     pub mismatched: Vec<u32>,
-    /// Items whose device was quarantined by them.
+    /// Indexes of items that caused their device to be quarantined.
     pub quarantined: Vec<u32>,
 }
 
-/// How far another replica is.
+/// The replication progress of another replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ReplicationProgress {
-    /// Entries it is behind.
+    /// Lag in log entries.
     pub lag: u64,
-    /// It is known to have something.
+    /// Whether it is known to have any entry.
     pub has_matched: bool,
 }
 
-/// An entry of the log, without openraft's types.
+/// A log entry without openraft's types.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlainLogEntry {
     pub index: u64,
     pub term: u64,
-    /// `None` for what is openraft's own.
+    /// `None` for openraft's internal entries.
     pub payload: Option<Bytes>,
 }
 
 pub type ProposeResult = Result<CommitOutcome, ProposeError>;
 
-/// What it takes to open a replica.
+/// The dependencies for opening a replica.
 pub struct RaftGroupDeps {
     pub shard: ShardId,
     pub log: Arc<dyn LogStore>,
     pub shared: Arc<GroupShared>,
     pub transport: Transport,
     pub app: Box<dyn GroupApplication>,
-    /// Whether the disk has room for another's state.
+    /// Whether the disk has space to receive a snapshot.
     pub has_space: HasSpace,
 }
 
@@ -169,11 +168,10 @@ fn raft_config(config: &ClusterConfig) -> Config {
         election_timeout_max: election_max,
         heartbeat_min_interval: Some(ms(config.heartbeat) / 2),
         enable_pre_vote: Some(true),
-        // A leader that hears late from its followers goes on with its heartbeats. With probing it
-        // would fall silent for a while, and a moment of too much load would become an election.
-        // What probing is for, a leader that is heard and does not hear a majority, the leader balancer looks for.
+        // Disabled: with probing, a leader whose responses are late would pause its heartbeats and turn a load spike
+        // into an election. The leader balancer detects leaders without a quorum instead.
         quorum_loss_probe_interval: None,
-        // Our own scheduler decides, after a flush.
+        // The flusher triggers snapshots after each flush.
         snapshot_policy: SnapshotPolicy::Never,
         #[cfg(not(feature = "planted"))]
         max_in_snapshot_log_to_keep: LOG_ENTRIES_TO_KEEP,
@@ -186,8 +184,8 @@ fn raft_config(config: &ClusterConfig) -> Config {
         install_snapshot_timeout: 10_000,
         // Followers fsync while the leader does.
         broadcast_submitted_on_append: Some(true),
-        // On by default. A leader that restarts within its term may lack what it had sent but not
-        // written itself, and would put other entries at the same (term, index).
+        // Enabled by default, but unsafe here: a leader that restarts within its term may lack entries that it sent but
+        // had not written, and would write different entries at the same (term, index).
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
         backoff: "20ms 40ms ...400ms".to_owned(),
@@ -196,11 +194,10 @@ fn raft_config(config: &ClusterConfig) -> Config {
 }
 
 impl RaftGroup {
-    /// Recovers the replica from disk and starts it. Must run where its tasks shall run, inside
-    /// [`seeded`].
+    /// Recovers the replica from disk and starts it. Must be called on the thread for its tasks, inside [`seeded`].
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub async fn open(config: &ClusterConfig, parts: RaftGroupDeps) -> Result<Self, GroupError> {
         let shard = parts.shard;
         let disk = |source| GroupError::Disk { shard, source };
@@ -239,15 +236,14 @@ impl RaftGroup {
         })))
     }
 
-    /// Gives an empty replica its first membership; without effect on one that has any, or that
-    /// is empty only because it was given back.
+    /// Writes the first membership of an empty replica. A no-op if it has one or was removed earlier.
     pub async fn initialize(&self, voters: &BTreeSet<NodeId>) {
         if self.retired.is_some() {
             return;
         }
         let members: BTreeMap<NodeId, ()> = voters.iter().map(|id| (*id, ())).collect();
         if let Err(error) = self.raft.initialize(members).await {
-            tracing::debug!(shard = %self.shard, %error, "not initialised");
+            tracing::debug!(shard = %self.shard, %error, "failed to initialise the Raft group");
         }
     }
 
@@ -258,10 +254,10 @@ impl RaftGroup {
         self.raft.is_initialized().await.unwrap_or(true)
     }
 
-    /// Proposes bytes (see the first-byte rule of [`super::machine`]); `done` runs once, in the
-    /// order of proposals.
+    /// Proposes a payload, whose first byte is its kind (see [`super::machine`]). `done` is called exactly once, in
+    /// proposal order.
     pub async fn propose(&self, payload: Bytes, done: impl FnOnce(ProposeResult) + Send + 'static) {
-        // A stopping core drops what it was given.
+        // A stopping Raft core drops pending responders.
         let done = with_drop_guard(done);
         let open = self.quiescence.track_operation();
         if let Err(leader) = self.renew_lease().await {
@@ -272,7 +268,7 @@ impl RaftGroup {
             done(translate(result));
         });
         if let Err(error) = self.raft.client_write_ff(RaftPayload(payload), Some(responder)).await {
-            tracing::warn!(shard = %self.shard, %error, "proposal not taken, the group has stopped");
+            tracing::warn!(shard = %self.shard, %error, "proposal failed: the Raft group has stopped");
         }
     }
 
@@ -285,10 +281,10 @@ impl RaftGroup {
         rx.await.unwrap_or(Err(ProposeError::Unknown))
     }
 
-    /// Commits and applies an empty entry: all that was proposed before has had its outcome.
+    /// Commits and applies an empty entry, after which all earlier proposals have completed.
     ///
     /// # Errors
-    /// This node does not lead, or no longer.
+    /// Fails if this node is not the leader or loses leadership.
     pub async fn barrier(&self) -> ProposeResult {
         self.propose_and_wait(Bytes::from_static(&[PAYLOAD_BARRIER])).await
     }
@@ -296,47 +292,45 @@ impl RaftGroup {
     /// Renumbers the next devices of a restored shard. The entry counts as mismatched when none remain.
     ///
     /// # Errors
-    /// This node does not lead, or no longer.
+    /// Fails if this node is not the leader or loses leadership.
     pub async fn renumber(&self, now: actors::time::Timestamp) -> ProposeResult {
         let mut payload = vec![super::machine::PAYLOAD_RENUMBER];
         codec::encode_into(&mut payload, &now);
         self.propose_and_wait(Bytes::from(payload)).await
     }
 
-    /// Removes what is left of a job in this shard.
+    /// Deletes a job's remaining data in this shard.
     ///
     /// # Errors
-    /// This node does not lead, or no longer.
+    /// Fails if this node is not the leader or loses leadership.
     pub async fn delete_job(&self, job: (TenantId, JobId)) -> ProposeResult {
         let mut payload = vec![PAYLOAD_DELETE_JOB];
         codec::encode_into(&mut payload, &job);
         self.propose_and_wait(Bytes::from(payload)).await
     }
 
-    /// Changes the shard's feeds, or how far somebody has read them. The encoded change; an item that is told to be
-    /// mismatched was refused.
+    /// Proposes a change to the shard's feeds or consumer offsets. A rejected change is reported as mismatched.
     ///
     /// # Errors
-    /// This node does not lead, or no longer.
+    /// Fails if this node is not the leader or loses leadership.
     pub async fn change_feeds(&self, change: &impl Serialize) -> ProposeResult {
         let mut payload = vec![PAYLOAD_FEED];
         codec::encode_into(&mut payload, change);
         self.propose_and_wait(Bytes::from(payload)).await
     }
 
-    /// Asks every replica for a digest at the index of the returned position.
+    /// Makes every replica compute a digest at the returned position.
     ///
     /// # Errors
-    /// This node does not lead, or no longer.
+    /// Fails if this node is not the leader or loses leadership.
     pub async fn digest_marker(&self) -> ProposeResult {
         self.propose_and_wait(Bytes::from_static(&[PAYLOAD_DIGEST])).await
     }
 
-    /// Returns once this node is known to have led at some moment after the call, with all that
-    /// was committed before it applied.
+    /// Confirms leadership and waits until all entries committed before the call are applied.
     ///
     /// # Errors
-    /// The leader to ask, if known.
+    /// Returns the current leader, if known.
     pub async fn read_index(&self) -> Result<(), Option<NodeId>> {
         #[cfg(feature = "planted")]
         if actors::planted::is(actors::planted::Planted::StaleRead) && self.role().leading {
@@ -365,16 +359,16 @@ impl RaftGroup {
         }
     }
 
-    /// Whether this replica may stand for election by itself when it does not hear its leader. To
-    /// be called again and again: one that was given back once does not before it has caught up.
+    /// Controls whether this replica may start an election after a timeout. Must be called periodically, because a
+    /// previously removed replica only qualifies once it has caught up.
     pub fn allow_election(&self, allowed: bool) {
         self.raft.runtime_config().elect(allowed && self.is_restored());
     }
 
-    /// Whether this replica has all that it had before this node gave it back.
+    /// Whether this replica has all entries that it had before it was removed.
     ///
-    /// While it has less, its log may end in a membership from long ago. If that names this node
-    /// alone, nobody else's vote would be needed to lead, and to commit what contradicts the others.
+    /// Until then, its log may end in an old membership. If that contains only this node, it could elect itself and
+    /// commit conflicting entries.
     fn is_restored(&self) -> bool {
         if !self.restored.load(Ordering::Relaxed) && has_caught_up(&self.log, self.retired.as_ref()) {
             self.restored.store(true, Ordering::Relaxed);
@@ -401,33 +395,33 @@ impl RaftGroup {
         }
     }
 
-    /// The dead leader's lease no longer binds this voter; with `elect`, it starts a pre-vote at once.
-    /// Without the pre-vote, a voter with a shorter log would use up the term that the next one needs.
+    /// Drops the lease of a dead leader and, with `elect`, starts a pre-vote immediately. The pre-vote keeps a voter
+    /// with a shorter log from using up the term that the next candidate needs.
     pub async fn abandon_leader(&self, dead: NodeId, elect: bool) {
         let vote = self.raft.metrics().borrow_watched().vote;
         if vote.leader_id.voted_for != dead {
             return;
         }
         self.quiescence.release();
-        // A transfer to another node only ends the lease here: safety is in the votes.
+        // A transfer to another node only ends the local lease. Votes still guarantee safety.
         let request = TransferLeaderRequest::new(vote, dead, None);
         let mut done = self.raft.handle_transfer_leader(request).await.map(drop);
         if done.is_ok() && elect && self.is_restored() {
             done = self.raft.trigger().elect(true).await;
         }
         if let Err(error) = done {
-            tracing::warn!(shard = %self.shard, %error, "cannot stand for election");
+            tracing::warn!(shard = %self.shard, %error, "failed to start an election");
         }
     }
 
-    /// Asks `to` to take over. Returns at once; watch the role.
+    /// Starts a leadership transfer to `to`. Returns immediately; watch the role for the result.
     pub async fn start_transfer(&self, to: NodeId) {
         self.quiescence.record_transfer(self.role().term);
         let _ = self.raft.trigger().transfer_leader(to).await;
     }
 
-    /// Ends a hand-over that came to nothing. openraft refuses writes for the rest of a term once
-    /// it has been told to hand over, so this leader really steps down, and stands again.
+    /// Cancels a failed leadership transfer. openraft rejects writes for the rest of the term once a transfer has
+    /// started, so this leader steps down and starts a new election.
     pub async fn end_transfer(&self, other: NodeId) {
         let leader = self.raft.metrics().borrow_watched().vote.leader_id.voted_for;
         if leader == self.node && other != self.node {
@@ -436,32 +430,31 @@ impl RaftGroup {
         }
     }
 
-    /// Called now and then: what was not used since the last time leaves memory.
+    /// Evicts cached data that has not been used since the previous call.
     pub fn shed_memory(&self) {
         self.shared.evict_unused();
         self.log.evict_unused();
     }
 
-    /// Lets openraft purge the log up to what is durable.
+    /// Lets openraft purge the log up to the durable index.
     pub async fn snapshot_metadata(&self) {
         let _ = self.raft.trigger().snapshot().await;
     }
 
-    /// Somebody who wants all of the log has read up to `index`, and comes again.
+    /// Records that a log reader has read up to `index` and needs the entries after it.
     pub fn record_log_reader(&self, index: u64) {
-        *self.log_reader.lock().expect("no holder of this lock panics") = Some((index, tokio::time::Instant::now()));
+        *self.log_reader.lock().expect("lock is not poisoned") = Some((index, tokio::time::Instant::now()));
     }
 
-    /// How far whoever follows the log has read.
+    /// The position of the active log reader, if any.
     pub(super) fn log_reader_position(&self) -> Option<u64> {
-        let log_reader = *self.log_reader.lock().expect("no holder of this lock panics");
+        let log_reader = *self.log_reader.lock().expect("lock is not poisoned");
         log_reader
             .filter(|(_, at)| at.elapsed() < LOG_READER_TIMEOUT)
             .map(|(index, _)| index)
     }
 
-    /// Purges what is durable and lies before the newest [`LOG_BYTES_TO_KEEP`], unless another replica
-    /// still reads there.
+    /// Purges durable entries older than the newest [`LOG_BYTES_TO_KEEP`], unless another replica still needs them.
     pub async fn purge_excess(&self) {
         let Some(first_kept) = self.log.newest_within(LOG_BYTES_TO_KEEP) else {
             return;
@@ -507,15 +500,15 @@ impl RaftGroup {
         self.shared.with_meta(super::machine::GroupMeta::applied_index)
     }
 
-    /// Entries each other replica is behind; empty unless leading.
+    /// The lag of each other replica in entries. Empty unless this replica leads.
     pub fn lag(&self) -> BTreeMap<NodeId, u64> {
         let progress = self.progress_in(&self.raft.metrics().borrow_watched());
         let progress = progress.into_iter();
         progress.map(|(id, progress)| (id, progress.lag)).collect()
     }
 
-    /// What a leader knows of the others, in metrics that are at hand: whoever holds them must not
-    /// ask for them again, a writer may be waiting in between.
+    /// Computes replication progress from already borrowed metrics. Borrowing them again could deadlock with a waiting
+    /// writer.
     pub(super) fn progress_in(&self, metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<NodeId, ReplicationProgress> {
         let last = metrics.last_log_index.unwrap_or(0);
         let others = metrics.replication.iter().flatten().filter(|(id, _)| **id != self.node);
@@ -529,8 +522,8 @@ impl RaftGroup {
         progress.collect()
     }
 
-    /// A new replica is being brought in, or somebody follows the log, and still needs what a purge would take. Not while the disk
-    /// needs the room more: its rows are sent again.
+    /// Whether a learner or log reader still needs entries that a purge would delete. Always `false` when disk space is
+    /// low; the learner then gets a new snapshot.
     pub fn must_retain_log(&self, disk: DiskLevel) -> bool {
         if disk > DiskLevel::Ample {
             return false;
@@ -549,15 +542,15 @@ impl RaftGroup {
         held < LOG_HELD_MAX && (is_followed_behind || learners.iter().any(behind))
     }
 
-    /// The payload of a log entry, as long as it is not purged.
+    /// The payload of a log entry, unless it has been purged.
     pub fn payload_at(&self, index: u64) -> Option<Bytes> {
         self.log.payload_at(index)
     }
 
-    /// Entries of `from..to` that are still there; see [`GroupLog::entries`].
+    /// The retained entries in `from..to`; see [`GroupLog::entries`].
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn log_entries(&self, from: u64, to: u64, bytes_max: usize) -> std::io::Result<Vec<PlainLogEntry>> {
         let entries = self.log.entries(from, to, bytes_max)?;
         let logged = |entry: RaftEntry| PlainLogEntry {
@@ -571,10 +564,10 @@ impl RaftGroup {
         Ok(entries.into_iter().map(logged).collect())
     }
 
-    /// Returns once more than `index` is applied here; never, if the group has stopped.
+    /// Waits until the applied index exceeds `index`. Never returns if the group has stopped.
     pub async fn applied_beyond(&self, index: u64) {
         let mut metrics = self.raft.data_metrics();
-        // openraft tells of what is applied after the machine has published it.
+        // openraft updates its metrics after the state machine has published the applied index.
         while self.applied_index() <= index {
             if metrics.changed().await.is_err() {
                 return std::future::pending().await;
@@ -582,7 +575,7 @@ impl RaftGroup {
         }
     }
 
-    /// Why the group has stopped, if it has.
+    /// The error that stopped the group, if any.
     pub fn failure(&self) -> Option<String> {
         self.raft
             .metrics()
@@ -593,8 +586,7 @@ impl RaftGroup {
             .map(ToString::to_string)
     }
 
-    /// Why the process must end when this group has stopped, or its task has ended. What a store said is a
-    /// text by now.
+    /// The fatal error for a stopped group. Storage errors are only available as text here.
     pub fn fatal_error(&self, what: &str) -> FatalError {
         let metrics = self.raft.metrics();
         let running = metrics.borrow_watched().running_state.clone();
@@ -607,7 +599,7 @@ impl RaftGroup {
         }
     }
 
-    /// Serves one message of a peer. `None`: it is not one of ours, or the group has stopped.
+    /// Handles a peer's message. Returns `None` if it is invalid or the group has stopped.
     pub async fn serve(&self, from: NodeId, kind: u8, body: Bytes) -> Option<Bytes> {
         let answer = match kind {
             rpc::KIND_APPEND => {
@@ -629,7 +621,7 @@ impl RaftGroup {
                 codec::encode(&self.raft.handle_transfer_leader(request).await.ok()?)
             }
             rpc::KIND_SNAPSHOT_BEGIN | rpc::KIND_SNAPSHOT_CHUNK | rpc::KIND_SNAPSHOT_END => {
-                // In a box: every append would keep room for it.
+                // Boxed, so that it does not enlarge the future of every append.
                 return Some(Box::pin(self.receiver.serve(SnapshotTarget::Raft(&self.raft), from, kind, body)).await);
             }
             _ => return None,
@@ -637,13 +629,13 @@ impl RaftGroup {
         Some(Bytes::from(answer))
     }
 
-    /// Streams this replica's state to one that has none and whose group does not run.
+    /// Streams this replica's state to a node that is rebuilding its replica.
     ///
     /// # Errors
-    /// It cannot be read or was not taken; nothing has changed there.
+    /// Fails if the state cannot be read or is rejected. The receiver is unchanged then.
     pub async fn send_state(&self, to: NodeId) -> Result<(), TransferError> {
         let snapshot = self.shared.snapshot()?;
-        let snapshot = snapshot.ok_or_else(|| TransferError::Refused("there is no state here either".into()))?;
+        let snapshot = snapshot.ok_or_else(|| TransferError::Refused("this replica has no state to send".into()))?;
         let vote = self.raft.metrics().borrow_watched().vote;
         let sender = SnapshotSender {
             transport: &self.transport,
@@ -653,8 +645,7 @@ impl RaftGroup {
         sender.send(vote, snapshot).await.map(|_| ())
     }
 
-    /// The entry up to which `node` is known to have this group's log on its disk, and the term of
-    /// the leader, this replica, that knows it. `None` where this one does not lead.
+    /// This leader's term and the last entry that `node` has acknowledged as durable. `None` unless this replica leads.
     pub fn acked_by(&self, node: NodeId) -> Option<(u64, RaftPosition)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -666,7 +657,7 @@ impl RaftGroup {
         Some((metrics.vote.leader_id.term, at))
     }
 
-    /// Whether `node` has answered this leader within `age`.
+    /// Whether `node` has responded to this leader within `age`.
     pub fn has_contact_with(&self, node: NodeId, age: Duration) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -680,8 +671,8 @@ impl RaftGroup {
         heard.is_some_and(|silent| silent <= age) || has_node_heartbeat()
     }
 
-    /// A request for a vote, unless it is one of a candidate that lacks what this node had before
-    /// it gave its replica back.
+    /// Decodes a vote request. Returns `None` if the candidate lacks entries that this replica had before it was
+    /// removed.
     fn decode_vote_request(&self, body: &[u8]) -> Option<VoteRequest<TypeConfig>> {
         let request: VoteRequest<TypeConfig> = codec::decode(body).ok()?;
         let floor = self.retired.as_ref().and_then(|retired| retired.floor);
@@ -695,7 +686,7 @@ impl RaftGroup {
     }
 }
 
-/// An error counts as no: its log cannot be read, and it must not lead.
+/// A read error counts as `false`, because a replica with an unreadable log must not lead.
 fn has_caught_up(log: &GroupLog, retired: Option<&RetiredReplica>) -> bool {
     let floor = retired.and_then(|retired| retired.floor);
     floor.is_none() || log.last_id().is_ok_and(|last| last >= floor)
@@ -721,7 +712,7 @@ fn translate(result: WriteResult) -> ProposeResult {
     }
 }
 
-/// `done`, which also hears when nobody calls it: `Unknown`, as soon as it is dropped.
+/// Wraps `done` so that it is called with `Unknown` if it is dropped without being called.
 pub fn with_drop_guard(
     done: impl FnOnce(ProposeResult) + Send + 'static,
 ) -> impl FnOnce(ProposeResult) + Send + 'static {

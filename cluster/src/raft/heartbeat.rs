@@ -1,5 +1,6 @@
-//! One heartbeat between two nodes, for all groups that the first leads and the second has a replica of
-//! (`docs/adr/0066`). It names each group and its term; the answer says for each whether it is followed.
+//! A single heartbeat between two nodes, covering all groups that the sender leads and the receiver replicates
+//! (`docs/adr/0066`). The request lists each group and its term; the response says for each whether the receiver
+//! follows that leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,8 +21,8 @@ type NodeHeartbeatRequest = Vec<(ShardId, u64)>;
 type NodeHeartbeatResponse = Vec<Option<FollowerAck>>;
 type LeaderClaims = Vec<Arc<(RaftGroup, LeaderClaim)>>;
 
-/// Lets those of a node's groups rest that may, and vouches for its leaders. `runs` says whether a shard's thread
-/// does its work.
+/// Quiesces eligible groups and sends heartbeats for those that this node leads. `runs` reports whether a shard's
+/// thread is responsive.
 pub fn beat<'a>(
     transport: &Transport,
     groups: impl IntoIterator<Item = &'a RaftGroup>,
@@ -48,7 +49,7 @@ fn send(transport: &Transport, peer: NodeId, claims: LeaderClaims) {
     let request: NodeHeartbeatRequest = claims.iter().map(|led| (led.0.shard, led.1.term)).collect();
     let sent = Instant::now();
     let done = move |answer: Result<Bytes, SendError>| {
-        // Silence needs no note: what was heard before grows old.
+        // A missing response needs no handling: the last contact simply ages.
         let responses = answer
             .ok()
             .and_then(|body| codec::decode::<NodeHeartbeatResponse>(&body).ok());
@@ -67,7 +68,8 @@ fn send(transport: &Transport, peer: NodeId, claims: LeaderClaims) {
     );
 }
 
-/// The answer to the heartbeat of `leader`; `None` for bytes that are none. `replica` finds those that run here.
+/// Builds the response to a heartbeat from `leader`, or `None` if it is malformed. `replica` looks up running local
+/// replicas.
 pub fn answer<'a>(leader: NodeId, body: &[u8], replica: impl Fn(ShardId) -> Option<&'a RaftGroup>) -> Option<Bytes> {
     let request: NodeHeartbeatRequest = codec::decode(body).ok()?;
     let follows = |(shard, term)| replica(shard)?.on_leader_claim(LeaderTerm { leader, term });

@@ -1,7 +1,8 @@
-//! What the heartbeat between two nodes has said of one group, and whether the group may rest for it.
+//! Tracks what node heartbeats have confirmed about one Raft group, and decides whether the group may stay quiescent.
 //!
-//! Nothing has to be woken: a vouch runs out unless it is repeated, and then the group's own timers run
-//! (`docs/adr/0066`). No vouch counts for a commit or a read. Pure: evidence and time in, judgements out.
+//! No wake-up is needed: a liveness confirmation expires unless it is repeated, and the group's own timers then take
+//! over (`docs/adr/0066`). Confirmations never count towards a commit or a read. The module is pure: the caller
+//! supplies evidence and time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,17 +13,18 @@ use tokio::time::Instant;
 
 use crate::config::ClusterConfig;
 
-/// Heartbeats at which a follower may stand behind its leader without a step. A commit reaches it within two.
+/// Number of heartbeats for which a follower may lag without progress. A commit reaches it within two.
 const STALLED_HEARTBEATS_MAX: u8 = 3;
-/// Whoever asks whether a follower was heard within a second must not depend on a single answer.
+/// Upper limit of the extended heartbeat interval. A check for contact within the last second must not depend on a
+/// single response.
 const NODE_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug)]
 pub struct HeartbeatTiming {
-    /// Between those of one group.
+    /// Heartbeat interval of one group.
     pub heartbeat: Duration,
     pub election_min: Duration,
-    /// Also how long a follower is loyal after it has heard its leader.
+    /// Also how long a follower rejects candidates after its last contact with the leader.
     pub election_max: Duration,
 }
 
@@ -35,35 +37,35 @@ impl HeartbeatTiming {
         }
     }
 
-    /// Between the heartbeats of a node. Up to twice a group's: when one is missed, the groups' own begin.
+    /// Interval of node heartbeats, up to twice a group's. If one is missed, the groups resume their own heartbeats.
     pub fn node_interval(self) -> Duration {
         let stretched = (2 * self.heartbeat).min(self.election_max / 3);
         stretched.min(NODE_INTERVAL_MAX).max(self.heartbeat)
     }
 }
 
-/// A leader in one of its terms.
+/// A leader and its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderTerm {
     pub leader: NodeId,
     pub term: u64,
 }
 
-/// What a follower answers that follows the leader in question.
+/// Heartbeat response of a follower that recognizes the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowerAck {
-    /// How far it knows the log to be committed.
+    /// The follower's commit index.
     pub committed: u64,
-    /// Somebody reads from it as the log grows.
+    /// Whether a reader is tailing the follower's log.
     pub has_readers: bool,
 }
 
-/// On a follower: the last time that its leader's node vouched for the leader.
+/// A follower's record of the last node heartbeat that confirmed its leader.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaderLease {
     pub leader_term: LeaderTerm,
     pub at: Instant,
-    /// Unless the leader has died since, or is handing over.
+    /// False if the leader has since failed or is transferring leadership.
     pub is_active: bool,
 }
 
@@ -75,19 +77,19 @@ impl LeaderLease {
         }
     }
 
-    /// Whether candidates are refused.
+    /// Whether the follower rejects candidates.
     pub fn rejects_candidates(&self, timing: HeartbeatTiming, now: Instant) -> bool {
         now < self.expires_at(timing)
     }
 
-    /// Whether the voter with this place in line has to wait with an election.
+    /// Whether the voter with this rank in the election order must postpone its election.
     pub fn defers_election(&self, rank: u32, timing: HeartbeatTiming, now: Instant) -> bool {
         let spacing = timing.election_max.saturating_sub(timing.election_min);
         now < self.expires_at(timing) + timing.election_min + spacing * rank
     }
 }
 
-/// On a leader: what the nodes of its followers have answered in one term.
+/// A leader's record of its followers' responses to node heartbeats in one term.
 #[derive(Debug, Default)]
 pub struct FollowerResponses {
     followers: BTreeMap<NodeId, FollowerProgress>,
@@ -95,16 +97,16 @@ pub struct FollowerResponses {
 
 #[derive(Clone, Copy, Debug)]
 struct FollowerProgress {
-    /// When the last heartbeat left that found it in step.
+    /// Send time of the last heartbeat that found the follower in sync.
     in_sync_at: Option<Instant>,
     last: FollowerAck,
-    /// Heartbeats on end at which it was behind and no further.
+    /// Consecutive heartbeats at which the follower lagged without progress.
     stalled_heartbeats: u8,
 }
 
 impl FollowerResponses {
-    /// The answer to a heartbeat that left at `sent`, when the leader had `committed`. A follower that is behind and
-    /// does not move needs the group's own heartbeats, or its disk hangs.
+    /// Records the response to a heartbeat sent at `sent`, when the leader's commit index was `committed`. A follower
+    /// that lags without progress either needs the group's own heartbeats or has a stalled disk.
     pub fn record(&mut self, node: NodeId, answer: Option<FollowerAck>, committed: u64, sent: Instant) {
         let Some(now) = answer else {
             self.followers.remove(&node);
@@ -130,7 +132,7 @@ impl FollowerResponses {
         at.is_some_and(|at| now.saturating_duration_since(at) <= age)
     }
 
-    /// Whether the follower has said that nobody waits for its news.
+    /// Whether the follower has reported that no reader is tailing its log.
     pub fn has_no_readers(&self, node: NodeId) -> bool {
         self.followers
             .get(&node)
@@ -152,7 +154,7 @@ mod tests {
     fn lease_expires_for_voters_in_rank_order() {
         let at = Instant::now();
         let leader_term = LeaderTerm { leader: 1, term: 1 };
-        // Whether it binds, milliseconds later: whether it is loyal, the first voter waits, the second one waits.
+        // Columns: lease active; elapsed milliseconds; [rejects candidates, first voter waits, second voter waits].
         for (is_active, ms, expected) in [
             (true, 599, [true, true, true]),
             (true, 600, [false, true, true]),
@@ -193,7 +195,7 @@ mod tests {
 
     #[test]
     fn follower_counts_while_in_sync_or_progressing() {
-        // What a follower answers to one heartbeat after the other, of a leader that has committed 10.
+        // A follower's responses to consecutive heartbeats from a leader with commit index 10.
         let cases: [(&[Option<u64>], bool); 7] = [
             (&[Some(10)], true),
             (&[Some(9)], false),

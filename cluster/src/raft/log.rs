@@ -1,7 +1,7 @@
-//! openraft's log storage over the node's one [`LogStore`].
+//! Implements openraft's log storage on the node's shared [`LogStore`].
 //!
-//! Keeps the newest entries of the group [in memory](Tail), so that replication and apply read the disk
-//! only for a follower that is far behind.
+//! The group's newest entries are cached [in memory](Tail), so replication and apply only read from disk for a follower
+//! that is far behind.
 
 use std::fmt::Debug;
 use std::io;
@@ -20,10 +20,10 @@ use super::types::{EntryPayload, LogId, RaftEntry, RaftMembership, RaftPayload, 
 use crate::storage::shard_watermarks::{ShardWatermark, ShardWatermarks};
 use crate::storage::{LogOp, LogRecord, LogStore};
 
-/// Turns of the loop from the first queued append to waking the writer: as many as it takes from a
-/// peer's append being received to this node's own round, which it sets off, being queued.
+/// Event loop turns between the first queued append and waking the writer: enough for a peer's append to trigger and
+/// queue this node's own proposal round.
 const WAKE_TURNS: usize = 6;
-/// Bytes one read hands to replication or apply.
+/// Maximum bytes per read for replication or apply.
 const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// One group's log. Clones share the same tail and vote.
@@ -43,7 +43,7 @@ struct GroupLogState {
 
 impl GroupLog {
     /// # Errors
-    /// The disk failed, or holds bytes that are not a log of ours.
+    /// Fails on a disk error or an invalid log.
     pub fn open(shard: ShardId, store: Arc<dyn LogStore>) -> io::Result<Self> {
         let vote = read_record(&*store, shard, LogRecord::Vote)?;
         let purged = read_record(&*store, shard, LogRecord::Purged)?;
@@ -62,7 +62,7 @@ impl GroupLog {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, GroupLogState> {
-        self.shared.lock().expect("no holder of this lock panics")
+        self.shared.lock().expect("lock is not poisoned")
     }
 
     /// Queues `op` and waits until it is on disk.
@@ -78,13 +78,12 @@ impl GroupLog {
         rx.await.map_err(|_| io::Error::other("the log writer has stopped"))?
     }
 
-    /// Written with whatever is written next.
+    /// Queues `op` for the next write without waking the writer.
     fn queue(&self, op: LogOp) {
         self.store.queue(op, Box::new(|_| {}));
     }
 
-    /// Has the log written once those who are ready now have queued theirs, so that they share a
-    /// sync: appends of many groups arrive, or are proposed, together.
+    /// Wakes the writer after all ready tasks have queued their appends, so that many groups share one fsync.
     fn wake_soon(&self) {
         thread_local! {
             static SOON: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
@@ -102,8 +101,7 @@ impl GroupLog {
         });
     }
 
-    /// Where the newest entries begin that together have at most `bytes_max` bytes; `None` while
-    /// all that the tail knows of have no more.
+    /// The first index of the newest entries that total at most `bytes_max` bytes. `None` if all tracked entries fit.
     pub fn newest_within(&self, bytes_max: usize) -> Option<u64> {
         self.lock().tail.newest_within(bytes_max)
     }
@@ -113,7 +111,7 @@ impl GroupLog {
         self.lock().tail.evict_unused();
     }
 
-    /// The payload of a normal entry that is there.
+    /// The payload of a retained normal entry.
     pub fn payload_at(&self, index: u64) -> Option<Bytes> {
         match self.read(index, index.checked_add(1)?, usize::MAX).ok()?.pop()?.payload {
             EntryPayload::Normal(payload) => Some(payload.0),
@@ -121,19 +119,18 @@ impl GroupLog {
         }
     }
 
-    /// Entries of `from..to` that are still there, without holes: at least one if any, then up to
-    /// about `bytes_max` bytes.
+    /// Contiguous retained entries in `from..to`: at least one if any exist, then up to about `bytes_max` bytes.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn entries(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         self.read(from, to, bytes_max)
     }
 
-    /// The last entry there is, or else the last that was purged.
+    /// The id of the last entry, or of the last purged one if the log is empty.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn last_id(&self) -> io::Result<Option<LogId>> {
         match self.store.last_index(self.shard)? {
             Some(index) => {
@@ -156,10 +153,10 @@ impl GroupLog {
     }
 }
 
-/// How far a group's log has come, before anything of it is opened.
+/// Reads a group's log watermark without opening the group.
 ///
 /// # Errors
-/// The disk failed, or holds bytes that are not a log of ours.
+/// Fails on a disk error or an invalid log.
 pub fn watermark(store: &dyn LogStore, shard: ShardId) -> io::Result<ShardWatermark> {
     let vote: Option<RaftVote> = read_record(store, shard, LogRecord::Vote)?;
     let committed: Option<LogId> = read_record::<Option<LogId>>(store, shard, LogRecord::Committed)?.flatten();
@@ -167,7 +164,7 @@ pub fn watermark(store: &dyn LogStore, shard: ShardId) -> io::Result<ShardWaterm
         Some(index) => entry_at(store, shard, index)?.map(|entry| entry.log_id),
         None => None,
     };
-    // What was given back on purpose is not lost.
+    // Entries of a deliberately removed replica do not count as lost.
     let retired_floor = super::retire::retired(store, shard)?.and_then(|retired| retired.floor);
     let furthest = [last, purged(store, shard)?, retired_floor].into_iter().flatten();
     let furthest = furthest.max_by_key(|id| id.index);
@@ -175,25 +172,24 @@ pub fn watermark(store: &dyn LogStore, shard: ShardId) -> io::Result<ShardWaterm
         term: vote.map_or(0, |vote| vote.leader_id.term),
         last_term: furthest.map_or(0, |id| super::types::term_of(&id)),
         last: furthest.map_or(0, |id| id.index),
-        // A hint may be ahead of what is here, after a loss.
+        // After data loss, this hint may be ahead of the log.
         committed: committed.map_or(0, |id| id.index),
     })
 }
 
-/// How far the logs of `shards` have come.
+/// The log watermarks of `shards`.
 ///
 /// # Errors
-/// As [`watermark`].
+/// See [`watermark`].
 pub fn watermarks(store: &dyn LogStore, shards: &[ShardId]) -> io::Result<ShardWatermarks> {
     let each = shards.iter().map(|shard| Ok((*shard, watermark(store, *shard)?)));
     each.collect()
 }
 
-/// What is missing where a group's log begins, if anything: it goes on where it was purged to, or
-/// begins with the first entry of all.
+/// Describes a gap at the start of a group's log, which must start at index 0 or directly after the purged index.
 ///
 /// # Errors
-/// As [`watermark`].
+/// See [`watermark`].
 pub fn missing_prefix(store: &dyn LogStore, shard: ShardId) -> io::Result<Option<String>> {
     let found = store.entries(shard, 0..u64::MAX, 1)?;
     let Some((first, _)) = found.first() else {
@@ -210,19 +206,18 @@ fn entry_at(store: &dyn LogStore, shard: ShardId, index: u64) -> io::Result<Opti
     found.first().map(|(_, bytes)| decode_entry(bytes)).transpose()
 }
 
-/// The last entry that is in no log any more, only in the state.
+/// The id of the last purged entry.
 ///
 /// # Errors
-/// As [`watermark`].
+/// See [`watermark`].
 pub fn purged(store: &dyn LogStore, shard: ShardId) -> io::Result<Option<LogId>> {
     read_record(store, shard, LogRecord::Purged)
 }
 
-/// Whether the log holds, or held, the entry at `index` under `term`. `None`: it is purged, and
-/// nobody here knows its term.
+/// Whether the entry at `index` has `term`. `None` if it has been purged and its term is unknown.
 ///
 /// # Errors
-/// As [`watermark`].
+/// See [`watermark`].
 pub fn contains_entry(store: &dyn LogStore, shard: ShardId, term: u64, index: u64) -> io::Result<Option<bool>> {
     if purged(store, shard)?.is_some_and(|id| id.index >= index) {
         return Ok(None);
@@ -233,11 +228,10 @@ pub fn contains_entry(store: &dyn LogStore, shard: ShardId, term: u64, index: u6
     ))
 }
 
-/// Removes what contradicts `applied`, which a majority has committed: entries that only a deposed
-/// leader ever wanted. Durable when it returns.
+/// Durably truncates entries from a deposed leader that conflict with the committed entry `applied`.
 ///
 /// # Errors
-/// The disk failed.
+/// Fails on a disk error.
 pub async fn truncate_conflicts(store: &dyn LogStore, shard: ShardId, applied: LogId) -> io::Result<()> {
     let term = super::types::term_of(&applied);
     let ahead = store.last_index(shard)?.is_some_and(|last| last >= applied.index);
@@ -279,8 +273,8 @@ impl RaftLogReader<TypeConfig> for GroupLog {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
         let found = self.read(start, end, READ_BYTES_MAX)?;
-        // What was purged meanwhile is missing in front, and a follower must not be sent a gap. Nothing at all is
-        // sent as a heartbeat, and asked for again.
+        // A concurrent purge may have removed the first entries, and a follower must not be sent a gap. An empty result
+        // is sent as a heartbeat and retried.
         let is_contiguous = found.first().is_some_and(|first| first.log_id.index == start);
         Ok(if is_contiguous { found } else { Vec::new() })
     }
@@ -294,7 +288,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        // One after the other: both look under the same lock.
+        // Separate statements, because both take the same lock.
         let last_log_id = self.last_id()?;
         let last_purged_log_id = self.lock().purged;
         Ok(LogState {
@@ -311,7 +305,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         let value = Bytes::from(codec::encode(vote));
         #[cfg(feature = "planted")]
         if actors::planted::is(actors::planted::Planted::VoteNotSynced) {
-            // On the disk with the leader's word only, and nobody waits for that.
+            // Planted bug: only committed votes are written, and the write is not awaited.
             if vote.committed {
                 let record = LogRecord::Vote;
                 let shard = self.shard;
@@ -330,7 +324,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         Ok(())
     }
 
-    /// Rides along with the next write; losing it costs a little replay, never data.
+    /// Written with the next write. Losing it only causes a little replay, never data loss.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         self.lock().committed = committed;
         let value = Bytes::from(codec::encode(&committed));
@@ -358,8 +352,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             for mut entry in entries {
                 first_index.get_or_insert(entry.log_id.index);
                 let bytes = encode_entry(&entry);
-                // What the tail keeps is this copy: the original may be a piece of a whole frame,
-                // or lie in a buffer that was made for a larger batch.
+                // Cache the encoded copy, because the original may keep a whole frame or an oversized buffer alive.
                 if let EntryPayload::Normal(payload) = &mut entry.payload {
                     payload.0 = bytes.slice(ENTRY_HEADER_LEN..);
                 }
@@ -404,7 +397,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             shared.purged = Some(log_id);
         }
         let record = Bytes::from(codec::encode(&log_id));
-        // Not awaited: purging is only about space, and order with later writes is kept.
+        // Not awaited: purging only reclaims space, and its order relative to later writes is preserved.
         self.queue(LogOp::Purge {
             shard: self.shard,
             up_to: log_id.index,
@@ -441,7 +434,7 @@ pub(super) fn encode_entry(entry: &RaftEntry) -> Bytes {
     Bytes::from(out)
 }
 
-/// Bytes of an entry before its body.
+/// Length of an entry's header.
 pub(super) const ENTRY_HEADER_LEN: usize = 17;
 
 /// Kind and body of an entry; a payload is not copied.

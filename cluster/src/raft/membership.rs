@@ -1,6 +1,6 @@
-//! Who belongs to a group, and changing it one step at a time.
+//! Reads a group's membership and changes it one step at a time.
 //!
-//! A step is bound to the membership it was decided on: whoever decides on an old one is refused.
+//! Each step names the membership that it was planned for and is rejected if that has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,20 +19,20 @@ use super::types::{term_of, ClientWriteError, TypeConfig};
 const BACKUP_WAIT_MAX: Duration = Duration::from_secs(2);
 const BACKUP_POLL: Duration = Duration::from_millis(50);
 
-/// A group as its leader sees it.
+/// A group's membership as seen by its leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupMembership {
     pub shard: ShardId,
     pub leader: NodeId,
     pub term: u64,
-    /// Of the entry that made it what it is.
+    /// The position of the membership entry.
     pub at: RaftPosition,
-    /// That entry is committed.
+    /// Whether that entry is committed.
     pub committed: bool,
-    /// One set of voters, or two while a change of them is under way.
+    /// One voter set, or two during a joint consensus.
     pub voters: Vec<BTreeSet<NodeId>>,
     pub learners: BTreeSet<NodeId>,
-    /// Entries each other replica is behind. One that has none yet is not named.
+    /// The lag of each other replica in entries. Replicas without any entry are omitted.
     pub lag: BTreeMap<NodeId, u64>,
 }
 
@@ -40,24 +40,24 @@ pub struct GroupMembership {
 pub enum MembershipStep {
     AddLearner(NodeId),
     RemoveLearner(NodeId),
-    /// From the present voters to these, through a joint membership; each must be a learner or a
-    /// voter. Whoever is left out is no member any more.
+    /// Changes to these voters via joint consensus. Each must already be a learner or voter; omitted voters leave the
+    /// group.
     Voters(BTreeSet<NodeId>),
-    /// Leaves a joint membership that somebody else's change was left in.
+    /// Completes an interrupted joint consensus.
     Finish,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StepError {
-    #[error("this node does not lead")]
+    #[error("this node is not the leader")]
     NotLeader { leader: Option<NodeId> },
-    /// Nothing was changed, or half of it: look again.
+    /// The change was not applied or only partly applied. Re-read the membership.
     #[error("{0}")]
     Refused(String),
 }
 
 impl RaftGroup {
-    /// `None` unless this node leads.
+    /// Returns `None` unless this node is the leader.
     pub fn membership(&self) -> Option<GroupMembership> {
         let role = self.role();
         if !role.leading {
@@ -84,12 +84,10 @@ impl RaftGroup {
         })
     }
 
-    /// Takes one step from the membership that was made at `from`, and returns when it is
-    /// committed.
+    /// Applies one step to the membership at position `from` and waits until it is committed.
     ///
     /// # Errors
-    /// The membership is another one by now, this node does not lead, or a former step is not
-    /// committed yet.
+    /// Fails if the membership has changed, this node is not the leader, or an earlier step is uncommitted.
     pub async fn change_membership(&self, from: RaftPosition, step: MembershipStep) -> Result<(), StepError> {
         if matches!(step, MembershipStep::Voters(_)) {
             self.wait_for_backup().await;
@@ -129,7 +127,7 @@ fn to_step_error(error: RaftError<TypeConfig, ClientWriteError>) -> StepError {
             leader: forward.leader_id,
         },
         RaftError::APIError(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))) => {
-            StepError::Refused("the step before is not committed yet".into())
+            StepError::Refused("the previous membership change is not committed yet".into())
         }
         other => StepError::Refused(other.to_string()),
     }

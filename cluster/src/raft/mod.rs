@@ -1,7 +1,7 @@
-//! One Raft group: openraft's types, storage, network and state machine, tied to ours.
+//! Adapts openraft's types, storage, network and state machine to this crate, for one Raft group.
 //!
-//! The only module that names openraft's traits. It moves opaque payloads: what a shard or the
-//! catalog does with them is behind [`machine::GroupApplication`].
+//! This is the only module that uses openraft's traits. Payloads are opaque here; shards and the catalog interpret them
+//! through [`machine::GroupApplication`].
 
 mod append;
 mod election;

@@ -1,4 +1,4 @@
-//! How a group's leader reaches a replica: openraft's network over the node's transport.
+//! Implements openraft's network interface on the node's peer transport.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use super::snapshot::{describe, RaftSnapshotPayload, SnapshotSender, TransferErr
 use super::types::{RaftVote, TypeConfig};
 use crate::transport::{SendError, TrafficClass, Transport};
 
-/// Makes the connections of one group.
+/// Creates the connections of one group.
 pub struct GroupNetworkFactory {
     pub(super) quiescence: Arc<Quiescence>,
     pub transport: Transport,
@@ -64,7 +64,7 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetworkFactory {
     }
 }
 
-/// One group's way to one replica. `class` is where its appends go.
+/// A group's connection to one replica. `class` is the traffic class of its appends.
 pub struct GroupLink {
     quiescence: Arc<Quiescence>,
     transport: Transport,
@@ -73,11 +73,12 @@ pub struct GroupLink {
     class: TrafficClass,
 }
 
-/// How much later a follower may learn that something was committed, if somebody waits for that.
+/// Maximum delay of a commit notification when a reader is waiting for it.
 const COMMIT_LINGER: Duration = Duration::from_millis(10);
 
 impl GroupLink {
-    /// How long news of a commit waits for entries to travel with. Every node acts on the catalog at once.
+    /// How long a commit notification waits to be combined with new entries. Always short for the catalog, which every
+    /// node acts on immediately.
     pub(super) fn commit_linger(&self) -> Duration {
         match self.shared.shard != ShardId::CATALOG && self.quiescence.has_no_readers(self.target) {
             true => self.quiescence.timing.heartbeat,
@@ -123,17 +124,17 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let body = rpc::encode_append(self.shared.shard, &rpc);
-        // A heartbeat carries no entries wherever it comes from; it must not queue behind appends.
+        // An append without entries is a heartbeat and must not queue behind other appends.
         let class = if rpc.entries.is_empty() {
             TrafficClass::Control
         } else {
             self.class
         };
-        // A follower may be busy with its disk; give up only when its silence means something.
+        // Allow extra time, because the follower may be waiting for its disk.
         let ttl = if rpc.entries.is_empty() {
             option.hard_ttl()
         } else {
-            // A large entry, such as a table, must also pass a slow link.
+            // Large entries, such as tables, must also get through slow links.
             option.hard_ttl().max(APPEND_DEADLINE) + APPEND_DEADLINE_PER_MIB * (body.len() >> 20) as u32
         };
         let response = self.send(class, rpc::KIND_APPEND, body, ttl).await?;
@@ -191,7 +192,7 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
                     Err(StreamingError::Unreachable(Unreachable::new(&error)))
                 }
                 Err(error) => {
-                    tracing::warn!(%what, %error, "not installed, will try again");
+                    tracing::warn!(%what, %error, "failed to install the snapshot; will retry");
                     Err(StreamingError::Network(NetworkError::new(&error)))
                 }
             },
@@ -207,7 +208,7 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
     }
 }
 
-/// How long a refused snapshot is not offered again: what was in its way takes a while to change.
+/// Delay before a rejected snapshot is sent again, since the cause is unlikely to clear quickly.
 const REJECTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 async fn send(

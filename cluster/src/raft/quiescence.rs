@@ -1,5 +1,5 @@
-//! A group at rest: openraft's timers stand still while the [heartbeat](super::heartbeat) between nodes does
-//! their work, and what openraft would know from its own heartbeats is known here.
+//! Quiescence of Raft groups. openraft's timers are paused while the [node heartbeat](super::heartbeat) replaces them,
+//! and this module tracks the liveness information that openraft's own heartbeats would provide.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,7 +17,7 @@ use super::group::RaftGroup;
 use super::leader_liveness::{FollowerAck, FollowerResponses, HeartbeatTiming, LeaderLease, LeaderTerm};
 use super::types::TypeConfig;
 
-/// Whoever reads from a replica asks again within this time.
+/// A replica counts as having readers for this long after a read.
 const READER_TTL: Duration = Duration::from_secs(10);
 
 type GroupRaftMetrics = RaftMetrics<TypeConfig>;
@@ -26,7 +26,7 @@ type GroupRaftMetrics = RaftMetrics<TypeConfig>;
 pub(super) struct Quiescence {
     pub timing: HeartbeatTiming,
     pub election: ElectionState,
-    /// Proposals and reads that were begun, and that have ended.
+    /// Counters of started and finished proposals and reads.
     started: AtomicU64,
     finished: AtomicU64,
     state: Mutex<QuiescenceState>,
@@ -35,18 +35,18 @@ pub(super) struct Quiescence {
 #[derive(Default)]
 struct QuiescenceState {
     leader_heartbeat: Option<LeaderLease>,
-    /// Of the term in which this replica led last.
+    /// Heartbeat responses for the last term that this replica led.
     responses: (u64, FollowerResponses),
-    /// The term that it was told to hand over.
+    /// The term in which a leadership transfer was started.
     transfer_term: Option<u64>,
-    /// What was begun before the last heartbeat.
+    /// The count of started operations at the previous heartbeat.
     started: u64,
-    /// Since when somebody reads from it, and when last.
+    /// The first and latest read of the current read period.
     read: Option<(Instant, Instant)>,
     is_quiesced: bool,
 }
 
-/// A proposal or a read, until it has its outcome.
+/// Guard for a proposal or read in flight.
 pub(super) struct InFlightGuard(Arc<Quiescence>);
 
 impl Drop for InFlightGuard {
@@ -55,7 +55,7 @@ impl Drop for InFlightGuard {
     }
 }
 
-/// What a leader wants its node to say.
+/// A leader's entry in the node heartbeat.
 pub(super) struct LeaderClaim {
     pub term: u64,
     pub committed: u64,
@@ -73,9 +73,9 @@ impl Quiescence {
         })
     }
 
-    /// Taken after openraft's metrics, never before.
+    /// Lock order: after openraft's metrics, never before.
     fn lock(&self) -> MutexGuard<'_, QuiescenceState> {
-        self.state.lock().expect("no holder of this lock panics")
+        self.state.lock().expect("lock is not poisoned")
     }
 
     pub fn track_operation(self: &Arc<Self>) -> InFlightGuard {
@@ -83,7 +83,7 @@ impl Quiescence {
         InFlightGuard(self.clone())
     }
 
-    /// The leader has died, or hands over: candidates are welcome.
+    /// Allows votes for other candidates, because the leader died or is transferring leadership.
     pub fn release(&self) {
         if let Some(leader_heartbeat) = &mut self.lock().leader_heartbeat {
             leader_heartbeat.is_active = false;
@@ -94,12 +94,12 @@ impl Quiescence {
         self.lock().transfer_term = Some(term);
     }
 
-    /// Whether `node` has answered a heartbeat for this leader of `term` within `age`.
+    /// Whether `node` has responded to a node heartbeat for `term` within `age`.
     pub fn has_contact_with(&self, term: u64, node: NodeId, age: Duration) -> bool {
         self.lock().has_contact_with(term, node, age)
     }
 
-    /// Whether `node` may learn late what is committed.
+    /// Whether `node` has no readers, so that commit notifications may be delayed.
     pub fn has_no_readers(&self, node: NodeId) -> bool {
         self.lock().responses.1.has_no_readers(node)
     }
@@ -124,7 +124,7 @@ impl QuiescenceState {
             .map(|(since, _)| since)
     }
 
-    /// Of the leader that the replica follows now.
+    /// The last heartbeat from the replica's current leader.
     fn leader_heartbeat(&self, metrics: &GroupRaftMetrics) -> Option<LeaderLease> {
         self.leader_heartbeat
             .filter(|leader_heartbeat| Some(leader_heartbeat.leader_term) == followed_leader(metrics))
@@ -132,13 +132,13 @@ impl QuiescenceState {
 }
 
 impl RaftGroup {
-    /// Whether openraft's timers stand still.
+    /// Whether openraft's timers are paused.
     pub fn is_quiesced(&self) -> bool {
         self.quiescence.lock().is_quiesced
     }
 
-    /// Before a read of what this replica has applied. A follower that nobody reads from learns late what is
-    /// committed; until its leader knows of the reader, the reader waits for what is in the log here.
+    /// Must be called before reading applied state. A follower without readers learns of commits late, so until its
+    /// leader knows of the reader, this waits for the local log to be applied.
     pub async fn admit_reader(&self) {
         let (now, wait_time) = (Instant::now(), self.quiescence.timing.node_interval() * 2);
         let since = {
@@ -150,18 +150,18 @@ impl RaftGroup {
         if now < since + wait_time {
             let last = self.raft.metrics().borrow_watched().last_log_index;
             let applied = self.applied_beyond(last.unwrap_or(0).saturating_sub(1));
-            // What is not committed by then is not read.
+            // Entries that are not committed by then are not read.
             let _ = tokio::time::timeout(wait_time, applied).await;
         }
     }
 
-    /// Once a heartbeat: stops or starts the timers, and says what this node may vouch for. `runs`: the replica's
-    /// thread does its work.
+    /// Called once per heartbeat. Pauses or resumes the timers and returns this replica's leader claim, if any. `runs`
+    /// is whether its thread is responsive.
     pub(super) fn beat(&self, runs: bool) -> Option<LeaderClaim> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let mut state = self.quiescence.lock();
-        // Of a leader that gets nothing done, its own heartbeats have to show that it lives.
+        // A leader that makes no progress must prove its liveness with its own heartbeats.
         let started = std::mem::replace(&mut state.started, self.quiescence.started.load(Relaxed));
         let keeps_up = runs && self.quiescence.finished.load(Relaxed) >= started;
         let may_claim = keeps_up && state.transfer_term != Some(metrics.current_term);
@@ -170,7 +170,7 @@ impl RaftGroup {
         let is_quiesced = match &claim {
             Some(claim) => {
                 let recent = timing.node_interval() * 3 / 2;
-                // Who is not connected would not hear the group's heartbeats either.
+                // A disconnected follower would not receive the group's heartbeats either.
                 let is_served = |id: &NodeId| {
                     state.has_contact_with(claim.term, *id, recent) || self.transport.boot_of(*id).is_none()
                 };
@@ -187,7 +187,7 @@ impl RaftGroup {
         claim
     }
 
-    /// In an order that differs from group to group, so that successors spread.
+    /// This replica's rank as a successor. The order varies by group to spread the new leaders.
     fn successor_rank(&self, leader: NodeId, metrics: &GroupRaftMetrics) -> u32 {
         let voters = metrics.membership_config.membership().get_joint_config().last();
         let others = || voters.into_iter().flatten().filter(|id| **id != leader);
@@ -195,12 +195,12 @@ impl RaftGroup {
             return 0;
         };
         let count = others().count();
-        // Shards of one leader are as far apart as there are nodes, so the quotient tells them apart.
+        // Shards with the same leader are one node count apart, so the quotient distinguishes them.
         let turn = usize::from(self.shard.0) / (count + 1);
         u32::try_from((rank + turn) % count).unwrap_or(0)
     }
 
-    /// A leader's node has vouched for it. `None`: this replica follows another, or nobody.
+    /// Handles a leader's claim in a node heartbeat. Returns `None` if this replica does not follow that leader.
     pub(super) fn on_leader_claim(&self, leader_term: LeaderTerm) -> Option<FollowerAck> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -221,7 +221,7 @@ impl RaftGroup {
         })
     }
 
-    /// What `node` has answered to a claim that left at `sent`.
+    /// Records the response of `node` to a claim sent at `sent`.
     pub(super) fn on_claim_response(
         &self,
         claim: &LeaderClaim,
@@ -229,13 +229,13 @@ impl RaftGroup {
         answer: Option<FollowerAck>,
         sent: Instant,
     ) {
-        // What is not on its disk does not count.
+        // Only count entries that are durable on that node.
         let stored = self.acked_by(node).map_or(0, |(_, at)| at.index);
         let answer = answer.map(|follows| FollowerAck {
             committed: follows.committed.min(stored),
             ..follows
         });
-        // The usual round trip does not count as silence, or a group with distant followers would never rest.
+        // Exclude the usual round trip, or a group with distant followers would never quiesce.
         let sent = Instant::now().min(sent + self.transport.round_trip(node));
         let (term, responses) = &mut self.quiescence.lock().responses;
         if *term < claim.term {
@@ -246,7 +246,7 @@ impl RaftGroup {
         }
     }
 
-    /// The answer to a candidate while the leader is vouched for. openraft's own leases have run out at rest.
+    /// Rejects a candidate while node heartbeats confirm the leader. openraft's own leases expire during quiescence.
     pub(super) fn reject_candidate(&self, request: &VoteRequest<TypeConfig>) -> Option<VoteResponse<TypeConfig>> {
         let last = self.raft.data_metrics().borrow_watched().last_log;
         let metrics = self.raft.metrics();
@@ -261,26 +261,26 @@ impl RaftGroup {
         (has_live_leader && !request.leadership_transfer).then(|| VoteResponse::new(metrics.vote, last, false))
     }
 
-    /// Before a write: openraft takes none from a leader that has rested for longer than its lease, until a majority
-    /// has answered the group's own heartbeat.
+    /// Renews the leader lease before a write. After a long quiescence, openraft accepts no writes until a majority has
+    /// responded to the group's own heartbeat.
     ///
     /// # Errors
-    /// That leadership has ended meanwhile; who leads, if known.
+    /// Fails if leadership was lost, with the new leader if known.
     pub(super) async fn renew_lease(&self) -> Result<(), Option<NodeId>> {
         let Some(term) = self.expired_lease_term() else {
             return Ok(());
         };
-        // In a box: every write would keep room for it.
+        // Boxed, so that it does not enlarge the future of every write.
         let confirmed = Box::pin(self.raft.get_read_linearizer(self.read_index_option())).await;
         match confirmed {
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => Err(forward.leader_id),
             _ if self.role().term != term => Err(None),
-            // Without a majority the write is refused as any other.
+            // Without a majority, the write is rejected in the usual way.
             _ => Ok(()),
         }
     }
 
-    /// The term of a leader whose lease is over, or nearly, though it is followed.
+    /// The current term if this leader still has a quorum but its lease has expired or is about to.
     fn expired_lease_term(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -295,7 +295,7 @@ impl RaftGroup {
     }
 }
 
-/// Of a leader whose membership is settled.
+/// The claim of a leader whose membership is committed and not joint.
 fn claim(metrics: &GroupRaftMetrics) -> Option<LeaderClaim> {
     let committed = metrics.cluster_committed?;
     let membership = metrics.membership_config.membership();

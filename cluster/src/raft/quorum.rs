@@ -1,7 +1,7 @@
-//! A leader that hears too few of its voters, and how one steps down.
+//! Detects a leader that has lost contact with its quorum, and makes it step down.
 //!
-//! openraft has a probe of its own for that, which also silences a leader that only hears late
-//! (see `raft_config`).
+//! openraft's own probe is not used, because it also silences a leader whose responses are merely late (see
+//! `raft_config`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use super::group::RaftGroup;
 use super::log::log_id;
 use super::types::RaftVote;
 
-/// How lately a majority must have answered a leader: its writes would wait in vain.
+/// How recently a majority must have responded for a leader to count as able to commit.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
 impl RaftGroup {
-    /// Whether this replica leads and can commit, as far as it knows. One that is cut off takes itself for the leader
-    /// until it hears of another one.
+    /// Whether this replica is the leader and has recent contact with a quorum. The role alone is not enough: an
+    /// isolated leader keeps it until it learns of a new one.
     pub fn leads(&self) -> bool {
         if !self.role().leading {
             return false;
@@ -34,9 +34,9 @@ impl RaftGroup {
         configs.iter().all(has_majority)
     }
 
-    /// Whether this leader keeps others from electing one: no more than half of the voters, itself
-    /// included, have answered it within `age`, and the others may need the vote of a follower that
-    /// has and refuses all candidates. That takes four voters or more. Names one that was not heard.
+    /// Returns an unresponsive voter if this leader may be blocking an election. That is the case when at most half of
+    /// the voters, itself included, have responded within `age`, but at least one follower has: that follower rejects
+    /// all candidates. Requires four or more voters.
     pub fn blocks_election(&self, age: Duration) -> Option<NodeId> {
         if !self.role().leading {
             return None;
@@ -49,19 +49,18 @@ impl RaftGroup {
         unresponsive.first().copied().filter(|_| blocks_election)
     }
 
-    /// Ends this leadership by granting the vote of the next term to `other`, which is always safe.
-    /// Without effect on who does not lead.
+    /// Steps down by granting the next term's vote to `other`, which is always safe. A no-op on a non-leader.
     pub async fn step_down(&self, other: NodeId) {
         let vote = self.raft.metrics().borrow_watched().vote;
         if vote.leader_id.voted_for != self.node || other == self.node {
             return;
         }
         let term = vote.leader_id.term.saturating_add(1);
-        // The log id is only compared with ours; it need not exist.
+        // The log id is only compared with the local one and need not exist.
         let mut request = VoteRequest::new(RaftVote::new(term, other), Some(log_id(term, u64::MAX)));
         request.leadership_transfer = true;
         if let Err(error) = self.raft.vote(request).await {
-            tracing::warn!(shard = %self.shard, %error, "cannot step down");
+            tracing::warn!(shard = %self.shard, %error, "failed to step down");
         }
     }
 }

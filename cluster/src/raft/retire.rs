@@ -1,10 +1,9 @@
-//! Gives a replica's disk space back, and remembers what the replica had promised.
+//! Deletes a replica's data while preserving its Raft guarantees.
 //!
-//! A voter that is wiped and later asked again could help a former, partitioned voter to a
-//! majority that lacks committed entries. So the vote stays, and beside it where the log had
-//! ended: should this node hold the group again, it grants no vote to a candidate with less, and
-//! does not stand for election itself before it has as much: its log may begin with a membership
-//! in which it needed nobody else.
+//! A wiped voter could later help a partitioned former voter win an election without committed entries. The vote and
+//! the last log id are therefore retained. If this node holds the group again, it votes for no candidate with a shorter
+//! log, and starts no election until it has caught up, because its log may begin with a membership that contains only
+//! itself.
 
 use std::io;
 use std::sync::Arc;
@@ -20,25 +19,25 @@ use super::machine::GroupMeta;
 use super::types::LogId;
 use crate::storage::{keys, LogOp, LogRecord, LogStore, StateBatch, StateOp, StateStore};
 
-/// What is kept of a replica that was given back.
+/// The record that remains of a removed replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetiredReplica {
-    /// The last entry it is known to have had.
+    /// The last entry that it is known to have had.
     pub floor: Option<LogId>,
-    /// Deleting was begun and may not be finished.
+    /// Whether deletion has started but may not have finished.
     wiping: bool,
 }
 
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub fn retired(log: &dyn LogStore, shard: ShardId) -> io::Result<Option<RetiredReplica>> {
     read_record(log, shard, LogRecord::Retired)
 }
 
-/// Whether this node holds rows or entries of a group, or began to delete them.
+/// Whether this node has rows or entries of a group, or an unfinished deletion.
 ///
 /// # Errors
-/// As [`retired`].
+/// See [`retired`].
 pub fn has_data(log: &dyn LogStore, state: &dyn StateStore, shard: ShardId) -> io::Result<bool> {
     Ok(is_half_wiped(log, shard)?
         || log.last_index(shard)?.is_some()
@@ -46,19 +45,19 @@ pub fn has_data(log: &dyn LogStore, state: &dyn StateStore, shard: ShardId) -> i
         || state.get(&keys::meta(shard))?.is_some())
 }
 
-/// Whether [`delete_replica`] was interrupted and must run again before the replica may be opened.
+/// Whether [`delete_replica`] was interrupted and must run again before the replica is opened.
 ///
 /// # Errors
-/// As [`retired`].
+/// See [`retired`].
 pub fn is_half_wiped(log: &dyn LogStore, shard: ShardId) -> io::Result<bool> {
     Ok(retired(log, shard)?.is_some_and(|retired| retired.wiping))
 }
 
-/// Deletes the rows and entries of a group that does not run here. Interrupted at any point, it
-/// can be run again. `flush` makes the state durable.
+/// Deletes the rows and entries of a stopped group. Safe to repeat after an interruption. `flush` makes the state
+/// durable.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub async fn delete_replica<F>(
     shard: ShardId,
     log: Arc<dyn LogStore>,

@@ -1,4 +1,4 @@
-//! Raft messages as bytes. Appends reuse the entries' log encoding.
+//! Wire encoding of Raft messages. Appends reuse the log encoding of their entries.
 
 use actors::id::ShardId;
 use actors::wire::codec;
@@ -16,7 +16,7 @@ pub const KIND_TRANSFER: u8 = 4;
 pub const KIND_SNAPSHOT_BEGIN: u8 = 5;
 pub const KIND_SNAPSHOT_CHUNK: u8 = 6;
 pub const KIND_SNAPSHOT_END: u8 = 7;
-/// Of a node, without an envelope: see [`super::heartbeat`].
+/// The node heartbeat, which has no envelope. See [`super::heartbeat`].
 pub const KIND_HEARTBEAT: u8 = 8;
 
 #[derive(Serialize, Deserialize)]
@@ -35,7 +35,7 @@ pub fn envelope(shard: ShardId, body: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// The shard a message is for, and its body.
+/// Splits a message into its shard and body.
 pub fn open_envelope(mut bytes: Bytes) -> Option<(ShardId, Bytes)> {
     if bytes.len() < 2 {
         return None;
@@ -65,7 +65,7 @@ pub fn encode_append(shard: ShardId, rpc: &AppendEntriesRequest<TypeConfig>) -> 
     Bytes::from(out)
 }
 
-/// `None` for bytes that are not a whole append.
+/// Returns `None` if the message is malformed or truncated.
 pub fn decode_append(mut body: Bytes) -> Option<AppendEntriesRequest<TypeConfig>> {
     let head: AppendHead = codec::decode(&take_chunk(&mut body)?).ok()?;
     let mut entries = Vec::with_capacity(head.entries.min(4096) as usize);

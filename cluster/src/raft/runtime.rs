@@ -1,8 +1,8 @@
-//! The async runtime given to openraft: tokio, with the timeouts of RPCs left to the transport.
+//! The async runtime for openraft: tokio, with RPC timeouts left to the transport.
 //!
-//! openraft gives up on a heartbeat after one heartbeat interval and on a vote after the shortest election timeout,
-//! whatever the network. [`super::network`] sets these timeouts per peer, from the measured round trip. The pinned
-//! version calls [`AsyncRuntime::timeout`] only around those RPCs and in a wait during shutdown.
+//! Regardless of network latency, openraft times out a heartbeat after one heartbeat interval and a vote after the
+//! minimum election timeout. [`super::network`] sets these timeouts per peer from the measured round trip instead. The
+//! pinned version calls [`AsyncRuntime::timeout`] only around those RPCs and in a wait during shutdown.
 
 use std::future::Future;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use openraft_rt_tokio::TokioRuntime;
 
 use crate::transport::ROUND_TRIP_MAX;
 
-/// What a timeout is extended by for a peer at this distance.
+/// The amount added to a timeout for a peer with this round-trip time.
 pub fn allowance(round_trip: Duration) -> Duration {
     2 * round_trip
 }

@@ -1,5 +1,5 @@
-//! A snapshot on its way: read from a pinned view, streamed in bounded chunks, each awaited
-//! (back-pressure), written by the receiver under a new generation.
+//! Snapshot transfer. The sender reads a pinned view and streams it in bounded chunks, waiting for each to be
+//! acknowledged. The receiver writes the rows under a new generation.
 
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -25,20 +25,20 @@ use crate::transport::{SendError, TrafficClass, Transport};
 const CHUNK_BYTES: usize = 256 * 1024;
 /// How long a receiver may take to store one chunk.
 const CHUNK_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a receiver may take to flip and flush.
+/// How long a receiver may take to switch generations and flush.
 const INSTALL_DEADLINE: Duration = Duration::from_secs(120);
 
-/// What openraft carries between our own functions.
+/// The snapshot handle that openraft passes between the network and the state machine.
 pub enum RaftSnapshotPayload {
-    /// To be sent: a view of one moment.
+    /// A consistent view to be sent.
     View {
         view: Box<dyn StateView>,
         generation: u32,
         terms: Vec<(u64, u64)>,
     },
-    /// Received in whole, under a generation that does not count yet.
+    /// Completely received into a generation that is not active yet.
     Received { generation: u32, terms: Vec<(u64, u64)> },
-    /// Only the metadata matters (nothing was copied).
+    /// Metadata only, without rows.
     MetadataOnly,
 }
 
@@ -75,9 +75,9 @@ enum SnapshotReply {
 pub enum TransferError {
     #[error(transparent)]
     Send(#[from] SendError),
-    #[error("reading the snapshot: {0}")]
+    #[error("failed to read the snapshot: {0}")]
     Read(#[from] io::Error),
-    #[error("the receiver refused: {0}")]
+    #[error("the receiver rejected the snapshot: {0}")]
     Refused(String),
 }
 
@@ -90,7 +90,7 @@ pub struct SnapshotSender<'a> {
 
 impl SnapshotSender<'_> {
     /// # Errors
-    /// The follower is away or refused; openraft tries again later, from the start.
+    /// Fails if the follower is unreachable or rejects the snapshot. openraft retries from the start.
     pub async fn send(
         &self,
         vote: RaftVote,
@@ -104,7 +104,7 @@ impl SnapshotSender<'_> {
         else {
             return Err(TransferError::Refused("this snapshot has no rows to send".into()));
         };
-        // A receiver compares it, and the sender's id, for equality.
+        // The receiver identifies a transfer by this session and the sender's id.
         let session = self.shared.next_session();
         let begin = SnapshotHeader {
             session,
@@ -127,7 +127,9 @@ impl SnapshotSender<'_> {
             .await?
         {
             SnapshotReply::Installed(vote) => Ok(vote),
-            _ => Err(TransferError::Refused("the receiver did not install".into())),
+            _ => Err(TransferError::Refused(
+                "the receiver did not install the snapshot".into(),
+            )),
         }
     }
 
@@ -194,7 +196,7 @@ impl SnapshotSender<'_> {
 
 type ChunkRows = Vec<(serde_bytes::ByteBuf, serde_bytes::ByteBuf)>;
 
-/// Rows from `from` on, with keys relative to the generation, and the key to go on from.
+/// Reads one chunk starting at `from`, with keys relative to the generation. Also returns the key to resume at.
 fn read_chunk(view: &dyn StateView, from: &[u8], to: &[u8]) -> io::Result<(ChunkRows, Option<Vec<u8>>)> {
     let mut rows = ChunkRows::new();
     let mut bytes = 0;
@@ -216,26 +218,25 @@ fn read_chunk(view: &dyn StateView, from: &[u8], to: &[u8]) -> io::Result<(Chunk
     Ok((rows, next))
 }
 
-/// Takes in at most one snapshot at a time for its group.
+/// Receives at most one snapshot at a time for its group.
 pub struct SnapshotReceiver {
     shared: Arc<GroupShared>,
-    /// Whether the disk has room for it.
+    /// Whether the disk has space for a snapshot.
     has_space: HasSpace,
     incoming: Mutex<Option<IncomingSnapshot>>,
-    /// The last generation given to a snapshot. Never given twice: an earlier one may still be on
-    /// its way to being installed.
+    /// The last generation assigned to a snapshot. Never reused, because an earlier snapshot may still be installing.
     last_generation: AtomicU32,
-    /// Bytes of rows received since it was made.
+    /// Total bytes of rows received.
     bytes: AtomicU64,
-    /// A store has been given its state, which nobody else may replace.
+    /// Set once a snapshot has been written directly to the store, so that no second one replaces it.
     adopted: tokio::sync::Mutex<bool>,
 }
 
-/// Where a snapshot that has arrived in whole goes.
+/// The destination of a completely received snapshot.
 pub enum SnapshotTarget<'a> {
-    /// A running group, which decides whether it wants it.
+    /// A running group, which decides whether to install it.
     Raft(&'a RaftHandle),
-    /// The state store, of a replica whose group does not run yet.
+    /// The state store of a replica whose group is not running yet.
     Store,
 }
 
@@ -259,7 +260,7 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Serves one snapshot message; returns the answer's bytes.
+    /// Handles one snapshot message and returns the encoded response.
     pub async fn serve(&self, into: SnapshotTarget<'_>, from: NodeId, kind: u8, body: Bytes) -> Bytes {
         let result = match kind {
             rpc::KIND_SNAPSHOT_BEGIN => self.begin(from, &body),
@@ -274,7 +275,7 @@ impl SnapshotReceiver {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// A new snapshot replaces one that was not finished.
+    /// Starts a snapshot, replacing any unfinished one.
     fn begin(&self, from: NodeId, body: &[u8]) -> Result<SnapshotReply, String> {
         let begin: SnapshotHeader = codec::decode(body).map_err(|e| e.to_string())?;
         let current = self.shared.with_meta(|meta| meta.generation);
@@ -298,7 +299,7 @@ impl SnapshotReceiver {
         Ok(SnapshotReply::Ok)
     }
 
-    /// Deletes what has come of a snapshot that was not finished.
+    /// Deletes the rows of an unfinished snapshot.
     fn abort(&self) -> Result<(), String> {
         let unfinished = self.lock().take();
         unfinished.map_or(Ok(()), |incoming| self.delete(incoming.generation))
@@ -310,7 +311,7 @@ impl SnapshotReceiver {
         self.write(vec![StateOp::DeleteRange { from, to }])
     }
 
-    /// A copy must not take the room that this node's own devices need.
+    /// A snapshot must not use the disk space that this node's existing shards need.
     fn check_space(&self) -> Result<(), String> {
         if (self.has_space)() {
             return Ok(());
@@ -326,9 +327,9 @@ impl SnapshotReceiver {
             let incoming = slot
                 .as_mut()
                 .filter(|i| i.from == from && i.begin.session == chunk.session);
-            let incoming = incoming.ok_or("another snapshot has taken its place")?;
+            let incoming = incoming.ok_or("superseded by another snapshot")?;
             if incoming.next != chunk.number {
-                return Err(format!("chunk {} came instead of {}", chunk.number, incoming.next));
+                return Err(format!("received chunk {}, expected {}", chunk.number, incoming.next));
             }
             incoming.next += 1;
             incoming.hasher.update(body);
@@ -360,7 +361,7 @@ impl SnapshotReceiver {
             let mut slot = self.lock();
             slot.take().filter(|i| i.from == from && i.begin.session == end.session)
         };
-        let incoming = incoming.ok_or("another snapshot has taken its place")?;
+        let incoming = incoming.ok_or("superseded by another snapshot")?;
         if incoming.next != end.chunks || incoming.hasher.digest() != end.digest {
             return Err("the snapshot arrived incomplete".into());
         }
@@ -372,12 +373,12 @@ impl SnapshotReceiver {
                 return Ok(SnapshotReply::Installed(vote));
             }
         };
-        // What was sent for a rebuild may come late, under the vote of whoever led then: of this very
-        // node, perhaps, which would take itself for the leader.
+        // A snapshot sent for a rebuild may arrive late with the vote of an earlier leader. If that was this node, it
+        // would wrongly resume leadership.
         let vote = incoming.begin.vote;
         if !vote.committed || vote.leader_id.voted_for != from {
             self.delete(incoming.generation)?;
-            return Err("it does not come from the leader".into());
+            return Err("the sender is not the leader".into());
         }
         let data = RaftSnapshotPayload::Received {
             generation: incoming.generation,
@@ -397,7 +398,7 @@ impl SnapshotReceiver {
     async fn adopt(&self, incoming: IncomingSnapshot) -> io::Result<()> {
         let mut adopted = self.adopted.lock().await;
         if *adopted {
-            return Err(io::Error::other("another replica has sent its state already"));
+            return Err(io::Error::other("another replica has already sent its state"));
         }
         let meta = GroupMeta {
             generation: incoming.generation,
@@ -415,11 +416,11 @@ impl SnapshotReceiver {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<IncomingSnapshot>> {
-        self.incoming.lock().expect("no holder of this lock panics")
+        self.incoming.lock().expect("lock is not poisoned")
     }
 }
 
-/// For logs and errors.
+/// Describes a transfer for logs and errors.
 pub fn describe(shard: ShardId, target: NodeId) -> String {
     format!("snapshot of shard {shard} to node {target}")
 }

@@ -1,5 +1,5 @@
-//! A received snapshot and a crash at every point of it: between chunks, before the flip, before
-//! the flush, before the old rows are deleted, after.
+//! Tests snapshot installation with a crash at every stage: between chunks, and before and after the generation switch,
+//! the flush and the deletion of old rows.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ async fn fill(machine: &mut GroupMachine, entries: u64) {
     machine.apply(futures::stream::iter(all)).await.unwrap();
 }
 
-/// What a leader at index 100 would send.
+/// The messages that a leader would send for its current snapshot.
 async fn sent(from: &mut GroupMachine) -> (SnapshotHeader, Vec<Vec<u8>>) {
     let snapshot = from.get_current_snapshot().await.unwrap().unwrap();
     let RaftSnapshotPayload::View {
@@ -96,7 +96,7 @@ enum InstallStage {
     Deleted,
 }
 
-/// How far the disk of a crashed follower had come: the marks before the crash and the batches it kept.
+/// Derives a crashed follower's stage from the marks before the crash and the number of surviving batches.
 fn stage(marks: &[StoreEvent], base: usize, batches: usize, chunks: usize) -> Option<InstallStage> {
     let flushed = marks.iter().rposition(|m| matches!(m, StoreEvent::Flushed { .. }));
     let ingested = base + 1 + chunks;
@@ -111,15 +111,15 @@ fn stage(marks: &[StoreEvent], base: usize, batches: usize, chunks: usize) -> Op
     })
 }
 
-/// G: after a crash at any point of an install, a replica has all of the old state or all of the
-/// new one, the applied index says which, and nothing of other generations stays behind.
+/// After a crash at any point of an install, the replica has either the complete old state or the complete new one,
+/// with a matching applied index and no other generations.
 #[test]
 fn crash_during_install_leaves_old_or_new_state() {
     run(async {
         let (_, mut leader) = open(Arc::new(MemoryState::new()));
         fill(&mut leader, 100).await;
         let (begin, chunks) = sent(&mut leader).await;
-        assert!(chunks.len() >= 3, "several chunks are needed to stand between them");
+        assert!(chunks.len() >= 3, "the test needs several chunks");
 
         let state = Arc::new(RecordingState::default());
         let tape = state.recorder.clone();
@@ -153,7 +153,7 @@ fn crash_during_install_leaves_old_or_new_state() {
             .position(|m| matches!(m, StoreEvent::Flushed { .. }))
             .unwrap();
         let mut seen = BTreeSet::new();
-        // At every moment any prefix of what was written since the last flush may be on the disk.
+        // Any prefix of the writes since the last flush may have reached the disk.
         for written in crash_images(&marks, |at| at >= first) {
             let stage = stage(&marks[..written.at], base, written.batches, chunks.len());
             seen.extend(stage);
@@ -188,7 +188,7 @@ fn crash_during_install_leaves_old_or_new_state() {
     });
 }
 
-/// A flip whose flush failed may or may not be on disk; the group stops instead of purging on it.
+/// If the flush fails, the switch may or may not be durable, so the group must stop instead of purging.
 #[test]
 fn install_fails_if_flush_fails() {
     run(async {
@@ -213,7 +213,7 @@ fn install_fails_if_flush_fails() {
     });
 }
 
-/// Chunks of one snapshot arrive in order, from whoever began it, or not at all.
+/// Chunks are only accepted in order and from the node that started the snapshot.
 #[test]
 fn out_of_order_chunks_are_rejected() {
     run(async {
@@ -222,18 +222,20 @@ fn out_of_order_chunks_are_rejected() {
         let (begin, chunks) = sent(&mut leader).await;
         let (shared, _follower) = open(Arc::new(MemoryState::new()));
         let receiver = SnapshotReceiver::new(shared, unmonitored());
-        assert!(receiver.chunk(1, &chunks[0]).is_err(), "nothing was begun");
+        assert!(receiver.chunk(1, &chunks[0]).is_err(), "no snapshot was started");
         receiver.begin(1, &codec::encode(&begin)).unwrap();
         assert!(receiver.chunk(1, &chunks[1]).is_err(), "a chunk is missing before it");
-        assert!(receiver.chunk(2, &chunks[0]).is_err(), "another node began it");
+        assert!(
+            receiver.chunk(2, &chunks[0]).is_err(),
+            "another node started the snapshot"
+        );
         receiver.chunk(1, &chunks[0]).unwrap();
-        assert!(receiver.chunk(1, &chunks[0]).is_err(), "it has come already");
-        assert!(receiver.chunk(1, &chunks[1][..9]).is_err(), "it is cut short");
+        assert!(receiver.chunk(1, &chunks[0]).is_err(), "duplicate chunk");
+        assert!(receiver.chunk(1, &chunks[1][..9]).is_err(), "truncated chunk");
     });
 }
 
-/// Between the end of one snapshot and its flip another may begin (a new leader's). What is about
-/// to count must not be touched by it.
+/// A new leader may start a snapshot before the previous one is activated. It must not modify the previous one's rows.
 #[test]
 fn new_snapshot_does_not_affect_pending_install() {
     run(async {
@@ -263,7 +265,7 @@ fn new_snapshot_does_not_affect_pending_install() {
     });
 }
 
-/// A copy of somebody else's devices must not fill the disk that this node's own ones need.
+/// A snapshot must not fill the disk that this node's existing shards need.
 #[test]
 fn snapshot_is_rejected_and_deleted_when_disk_is_low() {
     run(async {
@@ -281,8 +283,14 @@ fn snapshot_is_rejected_and_deleted_when_disk_is_low() {
         assert!(generations(&*state).contains(&1));
 
         ample.store(false, Ordering::Relaxed);
-        assert!(receiver.chunk(1, &chunks[1]).is_err(), "the disk filled up on the way");
-        assert!(!generations(&*state).contains(&1), "the half of it still takes room");
+        assert!(
+            receiver.chunk(1, &chunks[1]).is_err(),
+            "the disk filled up during the transfer"
+        );
+        assert!(
+            !generations(&*state).contains(&1),
+            "the partial snapshot was not deleted"
+        );
         assert!(receiver.begin(1, &begin).is_err());
 
         ample.store(true, Ordering::Relaxed);
@@ -291,7 +299,7 @@ fn snapshot_is_rejected_and_deleted_when_disk_is_low() {
     });
 }
 
-/// What is still cached is of the former state, and must not be written among the rows of the new one.
+/// Cached data belongs to the old state and must not be written into the new generation.
 #[test]
 fn no_writes_after_failed_install() {
     run(async {

@@ -1,4 +1,4 @@
-//! The newest entries of a group's log, in memory. Older ones are read from the disk.
+//! In-memory cache of a group's newest log entries. Older entries are read from disk.
 
 use std::collections::VecDeque;
 
@@ -11,12 +11,13 @@ const BYTES_MAX: usize = 8 * 1024 * 1024;
 pub(super) struct LogTailCache {
     /// The index after the newest entry.
     end: u64,
-    /// Bytes of each entry up to there. They outlast the entries: how much of the log is kept depends on them.
+    /// The size of each entry up to `end`. Retained after the entries are evicted, because log retention depends on
+    /// them.
     lens: VecDeque<usize>,
     bytes: usize,
-    /// The newest of those.
+    /// The cached entries: a suffix of those in `lens`.
     entries: VecDeque<RaftEntry>,
-    /// The oldest index that was pushed or read since the last [`Self::evict_unused`].
+    /// The lowest index pushed or read since the last [`Self::evict_unused`].
     used_from: u64,
 }
 
@@ -41,8 +42,8 @@ impl LogTailCache {
         }
     }
 
-    /// Called now and then: entries that nobody has used since the last time leave memory, so that a quiet group holds
-    /// none. What is offered again and again to a follower that is away stays.
+    /// Evicts entries that have not been used since the previous call, so that an idle group caches none. Entries that
+    /// are repeatedly resent to an unreachable follower stay cached.
     pub fn evict_unused(&mut self) {
         let until = std::mem::replace(&mut self.used_from, self.end);
         let old = self.entries.partition_point(|entry| entry.log_id.index < until);
@@ -50,7 +51,7 @@ impl LogTailCache {
         self.entries.shrink_to(2 * self.entries.len());
     }
 
-    /// Where the newest entries begin that together have at most `bytes_max` bytes; `None` if all have no more.
+    /// The first index of the newest entries that total at most `bytes_max` bytes. `None` if all fit.
     pub fn newest_within(&self, bytes_max: usize) -> Option<u64> {
         let mut bytes = 0;
         let within = self.lens.iter().rev().position(|len| {
@@ -76,7 +77,7 @@ impl LogTailCache {
         }
     }
 
-    /// At least one entry if any, then up to `bytes_max` bytes. `None` when the start of the range is not held.
+    /// Returns at least one entry if any exist, then up to `bytes_max` bytes. `None` if `from` is not cached.
     pub fn range(&mut self, from: u64, to: u64, bytes_max: usize) -> Option<Vec<RaftEntry>> {
         let skip = usize::try_from(from.checked_sub(self.entries.front()?.log_id.index)?).ok()?;
         self.used_from = self.used_from.min(from);

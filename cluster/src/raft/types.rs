@@ -1,4 +1,4 @@
-//! How openraft is instantiated, once for every group, so that it is compiled once.
+//! The openraft type configuration. All groups share it, so openraft is compiled only once.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::runtime::RaftRuntime;
 
-/// Standard Raft (one leader per term), so that (term, index) names an entry for ever.
+/// Standard Raft (one leader per term), so that (term, index) permanently identifies an entry.
 #[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
 pub struct TypeConfig {}
 
@@ -50,7 +50,7 @@ pub fn term_of(id: &LogId) -> u64 {
     id.committed_leader_id().term
 }
 
-/// What a group's machine is asked to apply: bytes, encoded once by the leader.
+/// The input of a group's state machine, encoded once by the leader.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftPayload(#[serde(with = "serde_bytes_shared")] pub Bytes);
 
@@ -66,7 +66,7 @@ impl fmt::Display for RaftPayload {
     }
 }
 
-/// What applying one entry came to.
+/// The result of applying one entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApplyResult {
     /// Positions, within the batch, of items whose version did not match their device; they changed nothing.
@@ -75,7 +75,7 @@ pub struct ApplyResult {
     pub quarantined: Vec<u32>,
 }
 
-/// Hands a write's outcome straight to whoever proposed it, without a channel per write.
+/// Passes the result of a write directly to the proposer's callback, which avoids a channel per write.
 pub struct CompletionCallback<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> CompletionCallback<T> {

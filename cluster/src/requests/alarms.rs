@@ -1,4 +1,4 @@
-//! Questions about alarms and notices, for the leader of each shard.
+//! Requests about alarms and notifications, sent to shard leaders.
 
 use std::time::Duration;
 
@@ -41,8 +41,8 @@ impl NodeRequest for ListAlarms {
     }
 }
 
-/// Of all shards that the node leads. Says what it has applied, without asking whether it leads still: who is told twice
-/// can tell.
+/// Lists notifications in all shards that the node leads. Reads the applied state without confirming leadership,
+/// because receivers can detect duplicates.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListNotifications(pub NotificationQuery);
 
@@ -70,7 +70,7 @@ impl NodeRequest for ListNotifications {
     }
 }
 
-/// What the node knows of a rule at work, in the shards that it leads.
+/// Returns the runtime status of a rule in the shards that the node leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GetRuleStatus {
     pub tenant: TenantId,
@@ -112,7 +112,7 @@ impl NodeRequest for GetRuleStatus {
     }
 }
 
-/// Is answered once the node's devices go by the definitions of this version, or after [`Self::TIMEOUT`].
+/// Responds once the node's devices use the rule definitions of this version, or fails after [`Self::TIMEOUT`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AwaitRules(pub u64);
 
@@ -135,7 +135,7 @@ impl NodeRequest for AwaitRules {
     }
 }
 
-/// Whether the page has room for those of the next shard.
+/// Adds one shard's notifications to the page. Returns whether the page has capacity for the next shard.
 fn read_notifications(
     shared: &GroupShared,
     query: &NotificationQuery,

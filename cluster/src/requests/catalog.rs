@@ -1,4 +1,4 @@
-//! Questions for the catalog's leader, and for whoever keeps a part of the audit log.
+//! Requests to the catalog leader, and to nodes that store part of the audit log.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::audit::{self, AuditEvent, AuditReadRequest, AuditReadResponse};
 use crate::catalog::CatalogCommand;
 use crate::freshness::FreshnessReport;
 
-/// A change of the catalog that nobody need be told of.
+/// Changes the catalog without an audit record.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ChangeCatalog(pub CatalogCommand);
 
@@ -31,7 +31,7 @@ impl NodeRequest for ChangeCatalog {
     }
 }
 
-/// The same, for somebody of whom the audit log shall tell.
+/// Changes the catalog on behalf of a caller, who is recorded in the audit log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AuditedCatalogChange {
     pub by: Box<AuditOrigin>,
@@ -53,11 +53,11 @@ impl NodeRequest for AuditedCatalogChange {
 fn accepted(accepted: bool) -> Result<Result<(), RequestRejection>, CallError> {
     Ok(match accepted {
         true => Ok(()),
-        false => Err(RequestRejection("the catalog refused the change".into())),
+        false => Err(RequestRejection("the catalog rejected the change".into())),
     })
 }
 
-/// Who may have a replica of the shard, certainly not out of date.
+/// Returns the nodes that may hold a replica of the shard (linearizable read).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GetShardHolders {
     pub shard: ShardId,
@@ -90,7 +90,7 @@ impl NodeRequest for AdminCall {
     }
 }
 
-/// The same, for somebody of whom the audit log shall tell.
+/// An admin request on behalf of a caller, who is recorded in the audit log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AuditedAdminCall {
     pub by: Box<AuditOrigin>,
@@ -109,7 +109,7 @@ impl NodeRequest for AuditedAdminCall {
     }
 }
 
-/// For the audit log, into the catalog's group.
+/// Appends audit records to the catalog group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WriteAuditRecords(pub Vec<AuditEvent>);
 
@@ -121,7 +121,7 @@ impl NodeRequest for WriteAuditRecords {
     }
 }
 
-/// What the audit log says: of the group's leader, or of this replica as it is.
+/// Reads the audit log, either from the group's leader or from this replica's applied state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadAudit {
     pub ask: AuditReadRequest,
@@ -160,7 +160,7 @@ impl NodeRequest for ReadAudit {
     }
 }
 
-/// An index up to which the leader has applied all that was committed before.
+/// Returns an index at which the catalog leader has applied everything committed before the request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GetCatalogReadIndex;
 

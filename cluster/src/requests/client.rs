@@ -1,5 +1,4 @@
-//! Puts a [`NodeRequest`] to the right node, this one included, and again while that is certain to be
-//! harmless.
+//! Sends a [`NodeRequest`] to the responsible node, which may be this one, and retries while that is known to be safe.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,10 +23,10 @@ pub struct RpcClient {
 }
 
 impl RpcClient {
-    /// Asks one node, once.
+    /// Sends a request to one node, without retries.
     ///
     /// # Errors
-    /// `NotLeader` when it was not reached, `Unknown` when no answer came.
+    /// `NotLeader` if the node was not reached, `Unknown` if no response arrived.
     pub async fn node<R: NodeRequest>(
         &self,
         node: NodeId,
@@ -35,11 +34,11 @@ impl RpcClient {
         deadline: Duration,
     ) -> Result<R::Response, CallError> {
         let response = self.any(node, request.into(), deadline).await?;
-        // Another kind of answer: a newer peer, or damage.
+        // A response of another type means a newer peer or corruption.
         response.try_into().map_err(|_| CallError::Unknown)
     }
 
-    /// As [`Self::node`], of any request.
+    /// Like [`Self::node`], for an untyped request.
     ///
     /// # Errors
     /// As [`Self::node`].
@@ -65,7 +64,7 @@ impl RpcClient {
         }
     }
 
-    /// This node and its peers in turn: whoever knows the leader says so.
+    /// Cycles through this node and its peers. Any node that knows the leader returns a hint.
     fn round_robin_node(&self, turn: usize) -> NodeId {
         let peers = self
             .router
@@ -78,11 +77,11 @@ impl RpcClient {
         }
     }
 
-    /// Asks the leader of `shard`, following it until `deadline`. What may not be written
-    /// twice is not asked again after `Unknown`.
+    /// Sends a request to the leader of `shard`, following leader hints until `deadline`. A request that is unsafe to
+    /// retry is not sent again after `Unknown`.
     ///
     /// # Errors
-    /// The last one met.
+    /// The last error encountered.
     pub async fn leader<R: NodeRequest>(
         &self,
         shard: ShardId,
@@ -98,7 +97,7 @@ impl RpcClient {
                 probes += 1;
                 self.round_robin_node(probes - 1)
             });
-            // A paused leader must not use up all the time there is.
+            // A paused leader must not consume the entire deadline.
             let attempt = remaining.min(Duration::from_secs(3));
             let error = match self.node(leader, request.clone(), attempt).await {
                 Ok(response) => return Ok(response),

@@ -1,4 +1,4 @@
-//! Requests about consumer sessions, for the leader of the group's shard. From [`Level::CONSUMER_SESSIONS`] on.
+//! Requests about consumer sessions, sent to the leader of the group's shard. Requires [`Level::CONSUMER_SESSIONS`].
 
 use actors::id::ShardId;
 use actors::level::Level;

@@ -1,4 +1,4 @@
-//! Requests about the dead letters of routes. From [`Level::DEAD_LETTERS`] on.
+//! Requests about the dead letters of routes. Requires [`Level::DEAD_LETTERS`].
 
 use actors::id::ShardId;
 use actors::level::Level;
@@ -12,7 +12,8 @@ use crate::api::{DeadLetterChange, DeadLetterCounts, DeadLetterPage, DeadLetterQ
 use crate::feed::{dead_letters, FeedChange};
 use crate::raft::group::{ProposeError, RaftGroup};
 
-/// For the shard's leader. Refused if the dead letter does not exist, or if the device of a new one is deleted.
+/// Sent to the shard leader. Rejected if the dead letter does not exist, or if the device of a new one has been
+/// deleted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ChangeDeadLetters {
     pub shard: ShardId,
@@ -48,7 +49,7 @@ impl NodeRequest for ChangeDeadLetters {
     }
 }
 
-/// For the shard's leader.
+/// Sent to the shard leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListDeadLetters {
     pub shard: ShardId,
@@ -70,7 +71,7 @@ impl NodeRequest for ListDeadLetters {
     }
 }
 
-/// The sizes of all lists, of all tenants.
+/// Counts the dead letters of all routes and tenants.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CountDeadLetters {
     /// A linearizable read at this shard's leader. `None`: the applied state of every shard that the node leads.

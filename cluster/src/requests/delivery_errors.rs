@@ -1,5 +1,5 @@
-//! Why notifications to a destination currently fail. The node that sends them, the catalog's leader, keeps this in
-//! memory. From [`actors::level::Level::DEAD_LETTERS`] on for other nodes.
+//! Current notification delivery errors per destination. The catalog leader, which sends notifications, stores them in
+//! memory. Requests from other nodes require [`actors::level::Level::DEAD_LETTERS`].
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -19,7 +19,7 @@ pub const RETENTION: Duration = Duration::from_secs(600);
 #[derive(Default)]
 pub struct DeliveryErrorLog(Mutex<BTreeMap<(TenantId, String), (String, Instant)>>);
 
-/// For the sender's own node.
+/// Records the result of a delivery attempt. The notification sender sends this to its own node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SetDeliveryError {
     pub tenant: TenantId,
@@ -40,7 +40,7 @@ impl NodeRequest for SetDeliveryError {
     }
 }
 
-/// Of one tenant, or of all.
+/// Lists the delivery errors of one tenant, or of all tenants.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListDeliveryErrors(pub Option<TenantId>);
 

@@ -1,4 +1,4 @@
-//! Questions about devices, for the leader of their shard, and what happened to them, for any replica.
+//! Device requests, sent to the shard leader, and live event queries, which any replica can serve.
 
 use std::io;
 
@@ -31,8 +31,8 @@ impl NodeRequest for ReadTelemetry {
 
     async fn handle(self, service: &RequestService) -> Result<TelemetryPage, CallError> {
         let Self { key, query } = self;
-        // The look at the device orders the read behind everything acknowledged, and proves that
-        // the device exists; the rows are read once it is answered.
+        // `ReadDevice` orders the read after all acknowledged writes and confirms that the device exists. The rows are
+        // read once it completes.
         let rows = service.call_then_read(key, Command::ReadDevice, move |shared, key, _| {
             reads::telemetry(shared, key, &query)
         });
@@ -58,7 +58,7 @@ impl NodeRequest for ListDevices {
     }
 }
 
-/// By any condition, and with twins; only from [`actors::level::Level::EXPRESSIONS`] on.
+/// Finds devices by expression, optionally with their twins. Requires [`actors::level::Level::EXPRESSIONS`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FindDevices {
     pub shard: ShardId,
@@ -79,7 +79,7 @@ impl NodeRequest for FindDevices {
     }
 }
 
-/// Only from [`actors::level::Level::EXPRESSIONS`] on.
+/// Counts matching devices. Requires [`actors::level::Level::EXPRESSIONS`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CountDevices {
     pub shard: ShardId,
@@ -96,7 +96,7 @@ impl NodeRequest for CountDevices {
     }
 }
 
-/// Reads many rows of a shard that is led here, everything that was acknowledged before included.
+/// Scans a shard that this node leads. The scan sees all previously acknowledged writes.
 async fn scan_shard<T: Send + 'static>(
     service: &RequestService,
     shard: ShardId,
@@ -104,7 +104,8 @@ async fn scan_shard<T: Send + 'static>(
 ) -> Result<T, CallError> {
     let handle = service.shard_handle(shard)?;
     barrier(&handle).await?;
-    // Not on the thread for scans, whose turn comes late on a busy machine: nothing is applied while rows are settled.
+    // Pin the view here: apply is blocked while rows are written out, and the scan thread may be scheduled late on a
+    // busy machine.
     let shared = handle.group.shared.clone();
     let (space, view) = read(|| shared.pinned())?;
     service
@@ -128,8 +129,8 @@ impl NodeRequest for ReadReceipt {
     }
 }
 
-/// Whether the entry is still in the log and holds no telemetry of the receipt's seq. Once it is
-/// purged only term and index can be checked.
+/// Whether the entry is still in the log and contains no telemetry with the receipt's seq. After the entry is purged,
+/// only term and index can be checked.
 fn has_seq_mismatch(group: &RaftGroup, receipt: &Receipt) -> bool {
     let Some(payload) = group.payload_at(receipt.index) else {
         return false;
@@ -141,7 +142,7 @@ fn has_seq_mismatch(group: &RaftGroup, receipt: &Receipt) -> bool {
     !events.any(|event| matches!(event, Event::TelemetryRecorded(recorded) if recorded.seq == receipt.seq))
 }
 
-/// What happened on a shard the receiver has a replica of; waits for something new.
+/// Long-polls for recent events of a shard of which the receiver has a replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadLiveEvents(pub LiveQuery);
 
@@ -194,7 +195,7 @@ impl NodeRequest for ReadFeedback {
     }
 }
 
-/// Hands messages over to a connection. The content is read once it is committed that the connection has it.
+/// Assigns queued messages to a connection. Their contents are read after the assignment is committed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TakeDeviceMessages {
     pub key: DeviceKey,

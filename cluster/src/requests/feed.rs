@@ -1,4 +1,4 @@
-//! Questions about feeds, for any replica, and about those who read them, for the leader of the group's shard.
+//! Feed reads, which any replica can serve, and consumer group requests, sent to the leader of the group's shard.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::api::{FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, F
 use crate::feed::{self, FeedChange};
 use crate::raft::group::{ProposeError, RaftGroup};
 
-/// Waits for something new.
+/// Reads feed records, long-polling for new ones.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadFeed(pub FeedQuery);
 
@@ -25,7 +25,7 @@ impl NodeRequest for ReadFeed {
         let Self(mut query) = self;
         let handle = service.shard_handle(query.shard)?;
         if query.from == FeedStart::End {
-            // Only the leader knows it.
+            // Only the leader knows the end offset.
             barrier(&handle).await?;
         }
         if !service.is_current(&handle.group) {
@@ -40,7 +40,7 @@ impl NodeRequest for ReadFeed {
         if page.from <= page.upcoming {
             return Ok(page);
         }
-        // A replica that is behind, or a leader that has just begun, may not know of it yet.
+        // A lagging replica or a newly elected leader may not have applied this offset yet.
         barrier(&handle).await?;
         feed::page(&handle.group, &query, &service.feeds).await
     }
@@ -60,12 +60,12 @@ impl RequestService {
     }
 }
 
-/// A consumer group has come so far, or is to be forgotten.
+/// Commits the offsets of a consumer group, or deletes the group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct UpdateGroupOffsets {
     pub shard: ShardId,
     pub group: FeedGroupKey,
-    /// `None`: forget it.
+    /// `None` deletes the group.
     pub cursors: Option<BTreeMap<FeedPartition, FeedCursor>>,
 }
 
@@ -93,8 +93,8 @@ impl NodeRequest for UpdateGroupOffsets {
     }
 }
 
-/// Refused while the group has Kafka members, whose next commit would undo a reset or a deletion.
-/// From [`Level::ACTIVE_GROUP_CHECK`] on.
+/// Rejected while the group has Kafka members, whose next commit would undo a reset or a deletion. Requires
+/// [`Level::ACTIVE_GROUP_CHECK`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CheckGroupInactive {
     pub shard: ShardId,
@@ -129,16 +129,16 @@ pub(super) async fn propose(replica: &RaftGroup, change: &FeedChange) -> Result<
 
 pub(super) fn group_limit_reached() -> RequestRejection {
     RequestRejection(format!(
-        "there are {FEED_GROUPS_MAX} consumer groups already; `holdfast group delete` makes room"
+        "the limit of {FEED_GROUPS_MAX} consumer groups is reached; delete one with `holdfast group delete`"
     ))
 }
 
-/// How far the consumer groups of a tenant have come whose place is in this shard.
+/// Lists the offsets of the tenant's consumer groups that are stored in this shard.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListGroups {
     pub shard: ShardId,
     pub tenant: TenantId,
-    /// Only this one.
+    /// Restricts the result to the group with this name.
     pub name: Option<String>,
 }
 

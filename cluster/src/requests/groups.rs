@@ -1,4 +1,4 @@
-//! Adds up what the devices of one shard say of a rule's window, by their groups.
+//! Aggregates the window sums of a group rule over the devices of one shard, by device group.
 
 use actors::id::{ShardId, TenantId};
 use actors::ports::CallError;
@@ -54,7 +54,7 @@ impl NodeRequest for SumGroups {
             match is_corrupt {
                 true => Err(std::io::Error::new(
                     std::io::ErrorKind::InvalidData,
-                    "what rules remember of a device cannot be read",
+                    "failed to decode the rule state of a device",
                 )),
                 false => Ok(totals),
             }
@@ -71,7 +71,7 @@ impl GroupAggregates {
         }
     }
 
-    /// What another shard says of the same window.
+    /// Merges another shard's sums for the same window.
     pub fn merge(&mut self, other: Self) {
         for (group, sums) in &other.groups {
             self.add(group, sums);

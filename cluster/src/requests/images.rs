@@ -1,4 +1,4 @@
-//! Questions about images of firmware: who has which, and a piece of one.
+//! Requests about firmware images: which ones a node stores, and reading a chunk of one.
 
 use actors::id::ImageId;
 use actors::ports::CallError;
@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{NodeRequest, RequestService};
 
-/// Bytes that are asked for at once.
+/// Maximum number of bytes per request.
 pub const CHUNK_BYTES: u32 = 256 << 10;
 
-/// Which of these images the node has, whole.
+/// Returns those of the given images that the node stores completely.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListStoredImages(pub Vec<ImageId>);
 
@@ -24,7 +24,7 @@ impl NodeRequest for ListStoredImages {
     }
 }
 
-/// A piece of an image, at most [`CHUNK_BYTES`] long.
+/// Reads a chunk of a firmware image, at most [`CHUNK_BYTES`] long.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadImage {
     pub id: ImageId,
@@ -43,7 +43,7 @@ impl NodeRequest for ReadImage {
         let bytes = self.bytes.min(CHUNK_BYTES) as usize;
         let read = service.images.read(self.id, self.offset, bytes).await;
         if let Err(error) = &read {
-            tracing::debug!(id = %self.id, %error, "a piece of an image cannot be given to a peer");
+            tracing::debug!(id = %self.id, %error, "failed to read a firmware image chunk for a peer");
         }
         Ok(ImageChunk(read.ok()))
     }

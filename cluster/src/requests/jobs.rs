@@ -1,4 +1,4 @@
-//! Questions about the shares of jobs, for the leader of each shard.
+//! Requests about job executions, sent to shard leaders.
 
 use actors::device::ExecutionReason;
 use actors::id::ShardId;
@@ -14,16 +14,16 @@ use crate::catalog::jobs::{JobKey, JobTotals};
 use crate::raft::machine::GroupShared;
 use crate::shard::job_executions;
 
-/// Shares that may begin and have not, as far as they are counted.
+/// Limit for counting executions that may start but have not started yet.
 const QUEUED_MAX: usize = 1_000;
-/// Places that one shard tells.
+/// Maximum number of rollout positions that one shard returns.
 const POSITIONS_MAX: usize = 1_000;
 
-/// How many shares of each job are in which state, behind everything acknowledged.
+/// Counts the executions of each job by state, including all acknowledged writes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TallyJobs {
     pub shard: ShardId,
-    /// Each with the place below which its shares may begin.
+    /// Each job with the rollout position below which its executions may start.
     pub jobs: Vec<(JobKey, u64)>,
 }
 
@@ -35,7 +35,7 @@ impl NodeRequest for TallyJobs {
         let handle = service.shard_handle(shard)?;
         barrier(&handle).await?;
         let counted = service.scan(move || tallies(&handle.group.shared, &jobs)).await?;
-        // Below that level the driver's requests look like any other.
+        // Below this level the driver's requests cannot be distinguished from others.
         if service.router.level.get() < Level::JOB_DRIVER_CONTACT {
             service.driver_contacts.record(shard, Permits::new());
         }
@@ -43,7 +43,8 @@ impl NodeRequest for TallyJobs {
     }
 }
 
-/// The same for the job driver, whose requests keep the shard's jobs going. From [`Level::JOB_DRIVER_CONTACT`] on.
+/// [`TallyJobs`] as sent by the job driver, whose requests keep the shard's jobs running. Requires
+/// [`Level::JOB_DRIVER_CONTACT`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TallyForDriver {
     pub request: TallyJobs,
@@ -88,7 +89,7 @@ fn tallies(shared: &GroupShared, jobs: &[(JobKey, u64)]) -> std::io::Result<Vec<
     Ok(result)
 }
 
-/// The lowest places of shares that wait for their turn.
+/// Returns the lowest rollout positions among queued executions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LowestRolloutPositions {
     pub shard: ShardId,
@@ -127,7 +128,7 @@ impl NodeRequest for ListJobExecutions {
     type Response = JobExecutionPage;
 
     async fn handle(self, service: &RequestService) -> Result<JobExecutionPage, CallError> {
-        /// Rows that one page may look at.
+        /// Maximum number of rows scanned per page.
         const SCANNED_ROWS_MAX: usize = 20_000;
         let Self { shard, query } = self;
         let handle = service.shard_handle(shard)?;

@@ -1,7 +1,7 @@
-//! What nodes ask of one another besides Raft.
+//! Requests between nodes, other than Raft messages.
 //!
-//! A question is a type of its own, tied to its answer by [`NodeRequest`], which also says how a node answers it. To add
-//! one, write it beside those of its kind and append it to [`protocol::Query`].
+//! Each request is a type that implements [`NodeRequest`], which defines its response type and its handler. To add one,
+//! define it next to related requests and append it to [`protocol::Query`].
 
 pub mod alarms;
 pub mod catalog;
@@ -34,17 +34,18 @@ use protocol::{AnyRequest, AnyResponse};
 pub(crate) use service::barrier;
 pub use service::{RequestService, SNAPSHOT_SENDS_MAX};
 
-/// A question to one node; its fields are what is sent.
+/// A request to one node. Its fields are the wire payload.
 pub trait NodeRequest: Into<AnyRequest> + Clone + Send + Sync + 'static {
     type Response: Into<AnyResponse> + TryFrom<AnyResponse>;
 
-    /// Answers as this node.
+    /// Handles the request on this node.
     ///
     /// # Errors
-    /// `NotLeader` when this node is not the one to ask; nothing was done then.
+    /// `NotLeader` if this node is not responsible; the request then had no effect.
     fn handle(self, service: &RequestService) -> impl Future<Output = Result<Self::Response, CallError>> + Send;
 
-    /// Whether a late first attempt could undo, or do again, what somebody saw done since.
+    /// Whether a retry is unsafe: a delayed first attempt could undo or repeat a change that a client has since
+    /// observed.
     fn is_retry_unsafe(&self) -> bool {
         false
     }

@@ -1,4 +1,4 @@
-//! Questions about a node as a whole, and what an operator asks it to do.
+//! Node-level requests: status reports and operator actions.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ impl NodeRequest for ReachableLeaders {
     }
 }
 
-/// What this node knows of itself.
+/// Returns the node's own status.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GetNodeReport;
 
@@ -36,19 +36,19 @@ pub struct NodeReport {
     pub shards: Vec<ShardGroupStatus>,
     pub catalog: Option<ShardGroupStatus>,
     pub condition: NodeCondition,
-    /// What there is to know of damage that is repaired.
+    /// Description of corruption that has been repaired.
     pub aftermath: Option<String>,
     pub scrub: ScrubReport,
 }
 
-/// How a node is, as it sees itself.
+/// The state of a node's storage, as reported by that node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeCondition {
     #[default]
     Intact,
-    /// Some of its replicas are without state, and are given it.
+    /// Some replicas have lost their state and are being rebuilt.
     Rebuilding,
-    /// It takes no part in anything, for this reason.
+    /// The node is quarantined for this reason.
     Quarantined(String),
 }
 
@@ -82,12 +82,12 @@ fn condition(service: &RequestService) -> NodeCondition {
     }
 }
 
-/// One replica as it sees itself.
+/// Returns the status of a local replica.
 pub fn status_of(group: &RaftGroup) -> ShardGroupStatus {
     let role = group.role();
     ShardGroupStatus {
         id: group.shard,
-        // A leader without a majority leads nobody.
+        // A leader without a quorum is not reported as leader.
         leader: role.leader.filter(|leader| *leader != group.node || group.leads()),
         term: role.term,
         voters: group.voters(),
@@ -104,7 +104,7 @@ pub fn status_of(group: &RaftGroup) -> ShardGroupStatus {
     }
 }
 
-/// Read everything stored, now; answered at once. Progress is in the node's [`GetNodeReport`].
+/// Starts a scrub of all stored data and returns immediately. Progress appears in the node's [`GetNodeReport`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StartScrub;
 
@@ -116,8 +116,8 @@ impl NodeRequest for StartScrub {
     }
 }
 
-/// Write what is applied to the disk, and let the log go up to there; answered at once. A node does so by itself now
-/// and then.
+/// Requests a flush of the applied state, which allows the log to be purged up to that point. Returns immediately.
+/// Nodes also flush periodically.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StartFlush;
 
@@ -130,7 +130,7 @@ impl NodeRequest for StartFlush {
     }
 }
 
-/// Where this node takes clients in.
+/// Returns the addresses of the node's client listeners.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GetListenerAddresses;
 
@@ -142,7 +142,7 @@ impl NodeRequest for GetListenerAddresses {
     }
 }
 
-/// How this node was in the last hour.
+/// Returns the node's metrics for the last hour.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GetMetricsHistory;
 
@@ -154,7 +154,7 @@ impl NodeRequest for GetMetricsHistory {
     }
 }
 
-/// What tenants use of this node.
+/// Returns the node's resource usage per tenant.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GetTenantUsage;
 

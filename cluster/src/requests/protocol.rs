@@ -1,7 +1,7 @@
-//! How questions and answers travel: each as a variant of one enum, whose place in it is the first of its bytes.
+//! Wire format of requests and responses. Each is a variant of one enum, and the variant index is its first byte.
 //!
-//! Nodes of two versions work together during an upgrade: variants are appended, never moved, and `protocol.txt` holds
-//! the bytes that other versions send.
+//! Nodes of two versions communicate during a rolling upgrade, so variants are only appended, never reordered.
+//! `protocol.txt` records the bytes that other versions send.
 
 use std::collections::BTreeSet;
 
@@ -66,7 +66,7 @@ macro_rules! requests {
             /// # Errors
             /// As [`NodeRequest::answer`].
             pub async fn answer(self, service: &RequestService) -> RpcResult {
-                // Boxed, or whoever asks anything would contain the futures of all requests.
+                // Boxed, because otherwise every caller's future would contain the futures of all requests.
                 match self {
                     $(Self::$request(request) => Box::pin(request.handle(service)).await.map(AnyResponse::from),)*
                 }
@@ -133,7 +133,7 @@ requests! {
 }
 
 one_of! {
-    /// The answer to any [`NodeRequest`].
+    /// The response to any [`NodeRequest`].
     AnyResponse {
         Telemetry(TelemetryPage),
         Devices(DevicePage),
@@ -180,7 +180,7 @@ one_of! {
 }
 
 impl AnyRequest {
-    /// Over which connection it travels: what is large and can wait keeps nothing else waiting.
+    /// The connection class for this request. Large, low-priority transfers must not delay other requests.
     pub fn class(&self) -> TrafficClass {
         match self {
             Self::ReadImage(_) => TrafficClass::Snapshot,
@@ -191,7 +191,7 @@ impl AnyRequest {
 
 pub type RpcResult = Result<AnyResponse, CallError>;
 
-/// Why something was not done.
+/// The reason why a request was rejected.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RequestRejection(pub String);
 
@@ -213,7 +213,7 @@ impl TryFrom<AnyResponse> for Result<(), RequestRejection> {
     }
 }
 
-/// What answers have gained since their bytes were fixed.
+/// Response fields added after the original encoding was frozen.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RpcResponseExtension {
     /// [`actors::device::DeviceView::messages`] of a page of devices.

@@ -1,4 +1,4 @@
-//! Which replicas of this node are being given their state back, and how far that is.
+//! Tracks the replicas of this node that are being rebuilt from a peer's snapshot.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,15 +12,15 @@ use crate::raft::machine::GroupShared;
 use crate::raft::rpc;
 use crate::raft::snapshot::{SnapshotReceiver, SnapshotTarget};
 
-/// One replica that is being rebuilt, or waits for its turn.
+/// A replica that is being rebuilt or is queued for it.
 pub struct ReplicaRebuild {
     pub shared: Arc<GroupShared>,
     pub receiver: SnapshotReceiver,
-    /// The state must reach this index; what is below is in no log of this node any more.
+    /// The index that the state must reach. Earlier entries are no longer in this node's log.
     pub required_index: u64,
-    /// Who sends; 0 for nobody yet.
+    /// The sending node, or 0 if there is none yet.
     pub source: AtomicU64,
-    /// All others can be asked, and none of them has it either.
+    /// All other replicas are reachable, and none of them has the required state.
     pub has_no_source: AtomicBool,
 }
 
@@ -32,8 +32,8 @@ impl ReplicaRebuild {
     pub fn describe(&self) -> String {
         match self.source.load(Ordering::Relaxed) {
             0 if self.has_no_source.load(Ordering::Relaxed) => format!(
-                "rebuilding: its state was lost, and no other replica has it as far as entry {}: were these directories \
-                 copied while their nodes worked? Copy them while the nodes are stopped",
+                "rebuilding: its state was lost, and no other replica has state up to entry {}. The data directories \
+                 may have been copied while the nodes were running; copy them while the nodes are stopped",
                 self.required_index
             ),
             0 => "rebuilding: its state was lost, waiting for another replica to send it".to_owned(),
@@ -53,7 +53,7 @@ pub struct RebuildRegistry {
 
 impl RebuildRegistry {
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<ShardId, Arc<ReplicaRebuild>>> {
-        self.running.lock().expect("no holder of this lock panics")
+        self.running.lock().expect("lock is not poisoned")
     }
 
     pub fn add(&self, rebuild: Arc<ReplicaRebuild>) {
@@ -72,7 +72,7 @@ impl RebuildRegistry {
         self.lock().is_empty()
     }
 
-    /// Serves one snapshot message; `None` when nothing of this shard is being rebuilt.
+    /// Handles one snapshot message. Returns `None` if this shard is not being rebuilt.
     pub fn serve(
         &self,
         shard: ShardId,
@@ -88,7 +88,7 @@ impl RebuildRegistry {
         Some(async move { rebuild.receiver.serve(SnapshotTarget::Store, from, kind, body).await })
     }
 
-    /// The replicas as they see themselves.
+    /// Returns the status of each replica that is being rebuilt.
     pub fn status(&self) -> Vec<ShardGroupStatus> {
         let running = self.lock();
         let rows = running.iter().map(|(shard, rebuild)| ShardGroupStatus {

@@ -1,4 +1,4 @@
-//! Questions about replicas: whether they are equal, who their voters are, and how they get lost state back.
+//! Requests about replicas: digest comparison, membership changes and recovery of lost state.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::raft::membership::{GroupMembership, MembershipStep, StepError};
 /// How long a replica waits for a digest's index to be applied, and for the hashing.
 const DIGEST_WAIT: Duration = Duration::from_secs(60);
 
-/// Writes a digest marker; answered with its index.
+/// Writes a digest marker and returns its index.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MarkDigest {
     pub shard: ShardId,
@@ -64,21 +64,21 @@ impl NodeRequest for GetDigest {
 impl GetDigest {
     async fn digest(&self, service: &RequestService) -> Result<String, String> {
         let group = service.group(self.shard);
-        let group = group.map_err(|_| "no replica of this shard here")?;
+        let group = group.map_err(|_| "this node has no replica of the shard")?;
         loop {
             let applied = group.applied_index();
             match group.shared.digest_at(self.index) {
                 Some(DigestStatus::Done(digest)) => return Ok(digest),
                 Some(DigestStatus::Failed(reason)) => return Err(reason),
-                None if applied >= self.index => return Err("no digest is remembered for this index".into()),
+                None if applied >= self.index => return Err("no digest is stored for this index".into()),
                 Some(DigestStatus::Pending) | None => tokio::time::sleep(Duration::from_millis(10)).await,
             }
         }
     }
 }
 
-/// Stream the shard's state to `to`, which has lost its own and needs at least this index. Answered when that begins;
-/// whether it arrives is seen where it is received.
+/// Streams the shard's state to `to`, which has lost its own and needs at least the given index. Responds when the
+/// transfer starts; only the receiver observes its completion.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SendState {
     pub shard: ShardId,
@@ -96,7 +96,7 @@ impl NodeRequest for SendState {
             return Err(CallError::NotLeader { shard, leader: None });
         }
         let Ok(permit) = service.snapshot_permits.clone().try_acquire_owned() else {
-            let what = "states being sent".into();
+            let what = "snapshot transfers".into();
             return Err(CallError::Overloaded { what });
         };
         tracing::info!(%shard, to, "sending state to a replica that lost its own");
@@ -104,14 +104,14 @@ impl NodeRequest for SendState {
             let _permit = permit;
             match group.send_state(to).await {
                 Ok(()) => tracing::info!(%shard, to, "state sent"),
-                Err(error) => tracing::warn!(%shard, to, %error, "state not sent"),
+                Err(error) => tracing::warn!(%shard, to, %error, "failed to send state"),
             }
         }));
         Ok(())
     }
 }
 
-/// What this node, as a leader, knows to be on `node`'s disk.
+/// Returns the entries that `node` has acknowledged as durable in the groups that this node leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListAckedEntries {
     pub node: NodeId,
@@ -141,7 +141,7 @@ impl NodeRequest for ListAckedEntries {
     }
 }
 
-/// The groups this node leads.
+/// Returns the memberships of the groups that this node leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListMemberships;
 
@@ -154,7 +154,7 @@ impl NodeRequest for ListMemberships {
     }
 }
 
-/// A step of a group this node leads, from the membership made at `from`.
+/// Applies one membership change to a group that this node leads, provided its membership is still the one at `from`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ApplyMembershipStep {
     pub shard: ShardId,

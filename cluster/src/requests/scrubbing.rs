@@ -1,4 +1,4 @@
-//! How this node is asked to read everything it has stored, and how far that is.
+//! Trigger and progress of scrubbing, which reads all stored data of this node to detect corruption.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -6,25 +6,25 @@ use tokio::sync::{watch, Notify};
 
 use crate::api::ScrubReport;
 
-/// How a scrub is asked for, and what came of the last one.
+/// State shared between the scrubber and the request handlers.
 #[derive(Default)]
 pub struct ScrubControl {
     pub requested: Notify,
     pub running: AtomicBool,
     pub passes: AtomicU64,
     pub bytes: AtomicU64,
-    /// The disk has no room for files that nobody but a pass still needs.
+    /// The disk is too full to retain files that only a scrub pass still needs.
     pub disk_low: watch::Sender<bool>,
 }
 
 impl ScrubControl {
-    /// Whoever watches the disk says whether it is nearly full; as long as it is, a pass waits.
+    /// Called by the disk monitor. A scrub pass waits while the disk is nearly full.
     pub fn set_disk_low(&self, disk_low: bool) {
         self.disk_low
             .send_if_modified(|previous| std::mem::replace(previous, disk_low) != disk_low);
     }
 
-    /// Asks for a pass now; one that runs already counts.
+    /// Requests a scrub pass unless one is already running.
     pub fn start(&self) -> ScrubReport {
         if !self.running.swap(true, Ordering::AcqRel) {
             self.requested.notify_one();

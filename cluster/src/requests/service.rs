@@ -1,4 +1,4 @@
-//! What a node needs to answer a [`Request`](super::Request), its own and its peers'.
+//! The node state needed to handle a [`Request`](super::Request), whether local or from a peer.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -26,44 +26,44 @@ use crate::raft::machine::GroupShared;
 use crate::router::Router;
 use crate::shard::runtime::{ShardHandle, ShardMsg};
 
-/// How long a read of many rows waits for its turn; whoever asks does so again until its own deadline.
+/// How long a scan waits for the scan thread. The caller retries until its own deadline.
 const SCAN_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// States this node sends at the same time.
+/// Maximum number of concurrent outgoing snapshot transfers.
 pub const SNAPSHOT_SENDS_MAX: usize = 4;
 
-/// Answers as this node.
+/// Handles requests addressed to this node.
 pub struct RequestService {
     pub router: Arc<Router>,
-    /// Of the catalog; not open yet at the very start, and never in quarantine.
+    /// The catalog replica. Unset during early startup and in quarantine.
     pub catalog: Arc<OnceLock<RaftGroup>>,
     /// How current this node's catalog is.
     pub freshness: Arc<Freshness>,
     pub driver_contacts: DriverContacts,
     pub active_consumers: ActiveConsumers,
     pub rebuilds: Arc<RebuildRegistry>,
-    /// Why this node takes no part in anything, if it does not.
+    /// The reason why this node is quarantined, if it is.
     pub quarantine: Option<String>,
-    /// What there is to know of damage that is repaired.
+    /// Description of corruption that has been repaired.
     pub repair_summary: Option<String>,
     pub scrubbing: Arc<ScrubControl>,
-    /// Somebody wants a flush now.
+    /// Signals a request for an immediate flush.
     pub flush_requested: Arc<Notify>,
-    /// States being sent to replicas that lost theirs.
+    /// Limits concurrent snapshot transfers to replicas that lost their state.
     pub snapshot_permits: Arc<Semaphore>,
     pub admin: OnceLock<CatalogAdmin>,
     pub meters: Arc<Meters>,
     pub images: Arc<ImageStore>,
-    /// For reads of many rows, one at a time.
+    /// Runs scans, one at a time.
     pub scans: BackgroundWorker,
     pub scan_lock: tokio::sync::Mutex<()>,
-    /// For records of feeds that are not in memory any more.
+    /// Reads feed records that are no longer in memory.
     pub feeds: BackgroundWorker,
-    /// Where this node takes clients in, beside those that the catalog tells of.
+    /// Client listener addresses in addition to those recorded in the catalog.
     pub listeners: OnceLock<ListenerAddresses>,
     pub metrics_history: MetricsHistory,
     pub delivery_errors: DeliveryErrorLog,
-    /// What devices go by on this node.
+    /// The device policy currently in effect on this node.
     pub policy: LivePolicy,
 }
 
@@ -93,26 +93,24 @@ impl RequestService {
         self.shard_handle(shard).map(|handle| handle.group)
     }
 
-    /// All of this node, the catalog's last.
+    /// Returns all groups of this node, with the catalog last.
     pub(super) fn groups(&self) -> Vec<RaftGroup> {
         let shards = self.router.handles().into_iter().map(|handle| handle.group);
         shards.chain(self.catalog.get().cloned()).collect()
     }
 
-    /// Reads many rows, on a thread of its own: this one may carry the heartbeats of every group.
+    /// Runs a scan on the scan thread, because the current thread may carry the heartbeats of all groups.
     pub(crate) async fn scan<T: Send + 'static>(
         &self,
         rows: impl FnOnce() -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, CallError> {
         let guard = tokio::time::timeout(SCAN_QUEUE_TIMEOUT, self.scan_lock.lock()).await;
-        let _guard = guard.map_err(|_| CallError::Overloaded {
-            what: "reads of many rows".into(),
-        })?;
+        let _guard = guard.map_err(|_| CallError::Overloaded { what: "scans".into() })?;
         let scanned = self.scans.call(rows).await;
         read(move || scanned?)
     }
 
-    /// Runs a command of a device, and reads rows of it once it is answered.
+    /// Runs a device command, then reads the device's rows.
     pub(super) async fn call_then_read<T: Send + 'static>(
         &self,
         key: DeviceKey,
@@ -137,7 +135,7 @@ impl RequestService {
     }
 }
 
-/// Returns once everything acknowledged before is applied here.
+/// Waits until all previously acknowledged writes are applied on this replica.
 pub(crate) async fn barrier(handle: &ShardHandle) -> Result<(), CallError> {
     let (tx, rx) = oneshot::channel();
     handle.send(ShardMsg::Barrier(Box::new(move |result| {
@@ -148,10 +146,10 @@ pub(crate) async fn barrier(handle: &ShardHandle) -> Result<(), CallError> {
 
 pub(super) fn read<T>(rows: impl FnOnce() -> std::io::Result<T>) -> Result<T, CallError> {
     rows().map_err(|error| {
-        // Damaged bytes are never served; the replica's group stops when it meets them itself. One
-        // that was given back meanwhile is no trouble.
+        // Corrupt data is never served; the group stops when it reads that data itself. `NotConnected` only means that
+        // the replica was retired in the meantime.
         if error.kind() != std::io::ErrorKind::NotConnected {
-            tracing::error!(%error, "rows cannot be read");
+            tracing::error!(%error, "failed to read rows");
         }
         CallError::Unknown
     })

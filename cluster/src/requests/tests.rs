@@ -1,4 +1,4 @@
-//! What travels between nodes of two versions.
+//! Wire compatibility tests for requests and responses between versions.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -9,10 +9,11 @@ use serde::Serialize;
 
 use super::protocol::{AnyRequest, RpcResult};
 
-/// As the first version with protocol 4 writes them: an `ask` or what is `told`, its bytes, and what they mean there.
+/// Messages as written by the first version with protocol 4. Each line has the kind (`ask` for a request, `told` for a
+/// response), the bytes, and the debug text in that version.
 const STORED: &str = include_str!("protocol.txt");
 
-/// Fields and their values; types may be called otherwise.
+/// Extracts field names and values. Type names are ignored, because they may change.
 fn fields(debug_text: &str) -> Vec<&str> {
     let words = debug_text.split(|c: char| !c.is_alphanumeric() && c != '_');
     let is_type = |word: &&str| word.starts_with(|c: char| c.is_uppercase());
@@ -22,7 +23,7 @@ fn fields(debug_text: &str) -> Vec<&str> {
 fn check<T: Serialize + DeserializeOwned + Debug>(bytes: &[u8], debug_text: &str) {
     let read: T = codec::decode(bytes).unwrap();
     let text = format!("{read:?}");
-    // What was added since has fields between the others.
+    // Fields added since then may appear between the original ones.
     let mut actual = fields(&text).into_iter();
     for expected in fields(debug_text) {
         assert!(
@@ -56,5 +57,8 @@ fn wire_format_matches_other_versions() {
             }
         }
     }
-    assert!((0..25).eq(requests) && (0..19).eq(responses), "each has a line");
+    assert!(
+        (0..25).eq(requests) && (0..19).eq(responses),
+        "every original request and response must have a line"
+    );
 }

@@ -1,4 +1,5 @@
-//! The readings that one node could not evaluate. From [`actors::level::Level::UNEVALUATED`] on for other nodes.
+//! Counts the readings that one node could not evaluate. Requests to other nodes require
+//! [`actors::level::Level::UNEVALUATED`].
 
 use actors::id::TenantId;
 use actors::ports::CallError;

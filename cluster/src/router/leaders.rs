@@ -1,5 +1,5 @@
-//! Who leads one shard, from two sources: this node's own replica, and what leaders tell their
-//! peers of themselves. The later term is right.
+//! Tracks the leader of one shard from two sources: the local replica, and the leaderships that peers announce. The
+//! higher term wins.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Mutex;
@@ -8,21 +8,21 @@ use actors::id::NodeId;
 
 #[derive(Default)]
 pub struct LeaderTracker {
-    /// 0: nobody is known.
+    /// 0 if no leader is known.
     leader: AtomicU64,
     sources: Mutex<LeaderSources>,
 }
 
 #[derive(Clone, Copy, Default)]
 struct LeaderSources {
-    /// Of the replica here.
+    /// Term and leader as observed by the local replica.
     observed: (u64, Option<NodeId>),
     announced: (u64, Option<NodeId>),
 }
 
 impl LeaderSources {
     fn leader(&self) -> Option<NodeId> {
-        // A replica that knows nobody in this term may not have heard yet.
+        // A replica that knows no leader in this term may not have been contacted yet.
         let (observed, announced) = (self.observed, self.announced);
         if (announced.0, announced.1.is_some()) > (observed.0, observed.1.is_some()) {
             announced.1
@@ -37,15 +37,15 @@ impl LeaderTracker {
         Some(self.leader.load(Ordering::Acquire)).filter(|id| *id != 0)
     }
 
-    /// What the replica here sees. `Some` when the leader is another one now.
+    /// Records the local replica's view. Returns `Some` if the leader has changed.
     pub fn observed(&self, term: u64, leader: Option<NodeId>) -> Option<Option<NodeId>> {
         self.update(|sources| sources.observed = (term, leader))
     }
 
-    /// There is no replica here any more.
+    /// Records that the local replica was closed.
     pub fn on_replica_closed(&self) -> Option<Option<NodeId>> {
         self.update(|sources| {
-            // What it saw last is as good as being told.
+            // Retain its last observation as if a peer had announced it.
             if sources.observed > sources.announced {
                 sources.announced = sources.observed;
             }
@@ -70,7 +70,7 @@ impl LeaderTracker {
     }
 
     fn update(&self, change: impl FnOnce(&mut LeaderSources)) -> Option<Option<NodeId>> {
-        let mut sources = self.sources.lock().expect("no holder of this lock panics");
+        let mut sources = self.sources.lock().expect("lock is not poisoned");
         change(&mut sources);
         let leader = sources.leader();
         let new = leader.unwrap_or(0);
@@ -89,13 +89,17 @@ mod tests {
         assert_eq!(
             tracker.observed(0, None),
             None,
-            "a replica that was only just opened knows nothing"
+            "a newly opened replica knows no leader"
         );
-        assert_eq!(tracker.observed(4, None), Some(None), "an election is going on");
-        assert_eq!(tracker.announced(3, 1), None, "an old leader says so again");
+        assert_eq!(tracker.observed(4, None), Some(None), "an election is in progress");
+        assert_eq!(
+            tracker.announced(3, 1),
+            None,
+            "a former leader repeats its announcement"
+        );
         assert_eq!(tracker.observed(4, Some(2)), Some(Some(2)));
         assert_eq!(tracker.announced(5, 3), Some(Some(3)));
-        assert_eq!(tracker.on_peer_exit(3), Some(None), "2 led an older term");
+        assert_eq!(tracker.on_peer_exit(3), Some(None), "node 2 led an older term");
     }
 
     #[test]

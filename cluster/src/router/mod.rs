@@ -1,7 +1,7 @@
-//! Routes commands from any node to the leader of the device's shard, and the answers back.
+//! Routes commands from any node to the leader of the device's shard, and returns the responses.
 //!
-//! Knows who leads what (from this node's own replicas), forwards what is led elsewhere, and
-//! turns every way a request can end into an outcome, a retryable refusal, or *unknown*.
+//! Tracks shard leaders, forwards commands for shards led by other nodes, and maps every result to an outcome, a
+//! retryable rejection, or *unknown*.
 
 mod leaders;
 pub mod protocol;
@@ -25,37 +25,37 @@ use crate::transport::{SendError, TrafficClass, Transport};
 use leaders::LeaderTracker;
 use protocol::{ForwardedCall, ShardLeadership, WireFormat};
 
-/// How long a forwarded command may stay unanswered. A change of leadership ends it earlier.
+/// Timeout of a forwarded command. A leadership change ends the wait earlier.
 const FORWARD_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long a former leader may take to answer what it was sent before it lost the lead.
+/// How long a former leader may take to respond to calls sent before it lost leadership.
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(500);
 
-/// Room for most forwarded commands, so that the bytes of one do not move while they are written.
+/// Initial buffer capacity, large enough to encode most forwarded commands without reallocation.
 const CALL_BYTES: usize = 512;
 
-/// Where forwarded commands wait for their answer, by shard, so that a change of leadership can
-/// end those the former leader will not answer any more.
+/// Forwarded commands that await a response, keyed by shard so that a leadership change can fail those sent to the
+/// former leader.
 #[derive(Default)]
 struct OutstandingCalls {
     calls: BTreeMap<(ShardId, u64), (NodeId, ReplyTo)>,
     next: u64,
 }
 
-/// The W3C `traceparent` of the task that runs, if it has one.
+/// Returns the W3C `traceparent` of the current task, if it has one.
 pub type TraceSource = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
 pub struct Router {
     pub node: NodeId,
     shards: u16,
     handles: RwLock<BTreeMap<ShardId, ShardHandle>>,
-    /// By shard; the catalog's is the last.
+    /// Indexed by shard, with the catalog last.
     leaders: Vec<LeaderTracker>,
     changes: watch::Sender<u64>,
     transport: OnceLock<Transport>,
     outstanding: Arc<Mutex<OutstandingCalls>>,
     epoch: AtomicU64,
-    /// What all members can read.
+    /// The feature level that all members support.
     pub level: Arc<CurrentLevel>,
     trace: OnceLock<TraceSource>,
 }
@@ -77,7 +77,7 @@ impl Router {
     }
 
     pub fn connect(&self, transport: Transport) {
-        // A node has one transport; a second one would be a mistake in start-up.
+        // A node has one transport; a second one indicates a startup bug.
         assert!(self.transport.set(transport).is_ok(), "the transport is set once");
     }
 
@@ -95,31 +95,24 @@ impl Router {
     }
 
     pub fn add(&self, handle: ShardHandle) {
-        let mut handles = self.handles.write().expect("no holder of this lock panics");
+        let mut handles = self.handles.write().expect("lock is not poisoned");
         handles.insert(handle.group.shard, handle);
     }
 
-    /// This node has no replica of the shard any more.
+    /// Unregisters the local replica of the shard.
     pub fn remove(&self, shard: ShardId) {
-        self.handles
-            .write()
-            .expect("no holder of this lock panics")
-            .remove(&shard);
+        self.handles.write().expect("lock is not poisoned").remove(&shard);
         self.update_leader(shard, LeaderTracker::on_replica_closed);
     }
 
     pub fn handle(&self, shard: ShardId) -> Option<ShardHandle> {
-        self.handles
-            .read()
-            .expect("no holder of this lock panics")
-            .get(&shard)
-            .cloned()
+        self.handles.read().expect("lock is not poisoned").get(&shard).cloned()
     }
 
     pub fn handles(&self) -> Vec<ShardHandle> {
         self.handles
             .read()
-            .expect("no holder of this lock panics")
+            .expect("lock is not poisoned")
             .values()
             .cloned()
             .collect()
@@ -177,26 +170,26 @@ impl Router {
         shards.any(|shard| self.leader(shard).is_some_and(|leader| reached(shard, leader)))
     }
 
-    /// A replica of this node saw its group's role change.
+    /// Records a role change observed by a local replica.
     pub fn role_changed(&self, shard: ShardId, role: &RaftRole) {
         self.update_leader(shard, |tracker| tracker.observed(role.term, role.leader));
     }
 
-    /// A peer says which shards it leads; counts where this node has no replica that knows better.
+    /// Records the shards that a peer reports leading. A local replica with newer information takes precedence.
     pub fn on_peer_leaderships(&self, peer: NodeId, leads: &[ShardLeadership]) {
         for lead in leads {
             self.update_leader(lead.shard, |tracker| tracker.announced(lead.term, peer));
         }
     }
 
-    /// The process of a peer is gone, and with it what it led.
+    /// Clears the leaderships reported by a peer whose process has exited.
     pub fn on_peer_exit(&self, peer: NodeId) {
         for shard in (0..self.shards).map(ShardId) {
             self.update_leader(shard, |tracker| tracker.on_peer_exit(peer));
         }
     }
 
-    /// What this node's own replicas lead, for its peers.
+    /// Returns the shards that this node leads, to be announced to peers.
     pub fn local_leaderships(&self) -> Vec<ShardLeadership> {
         let lead = |handle: ShardHandle| {
             handle.group.leads().then(|| ShardLeadership {
@@ -217,9 +210,9 @@ impl Router {
         }
     }
 
-    /// The former leader may be paused for long; whoever still waits for it after a while can ask
-    /// the new one. One that is alive has answered by then. What is asked from now on is left alone:
-    /// leadership may have gone on, or back, in the meantime.
+    /// Fails calls to the former leader after a grace period, so that callers can retry at the new one. The former
+    /// leader may be paused for a long time; a healthy one has responded by then. Later calls are not affected, because
+    /// leadership may have moved again or moved back.
     fn expire_former_leader_calls(&self, shard: ShardId, leader: NodeId) {
         let outstanding = self.outstanding.clone();
         let last = self.lock().next;
@@ -235,10 +228,10 @@ impl Router {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, OutstandingCalls> {
-        self.outstanding.lock().expect("no holder of this lock panics")
+        self.outstanding.lock().expect("lock is not poisoned")
     }
 
-    /// One attempt at the leader this node knows of.
+    /// Makes one attempt at the currently known leader.
     pub fn submit(&self, key: DeviceKey, command: Command, reply: ReplyTo) {
         let shard = self.shard_of(&key);
         let command = command.at_level(self.level.get());
@@ -248,9 +241,9 @@ impl Router {
         }
     }
 
-    /// To this node's own replica, whoever leads.
+    /// Submits to the local replica, whether or not it is the leader.
     pub fn submit_local(&self, shard: ShardId, key: DeviceKey, command: Command, reply: ReplyTo) {
-        let handles = self.handles.read().expect("no holder of this lock panics");
+        let handles = self.handles.read().expect("lock is not poisoned");
         match handles.get(&shard) {
             Some(handle) => handle.send(ShardMsg::Call {
                 key,
@@ -285,11 +278,7 @@ impl Router {
         };
         let outstanding = self.outstanding.clone();
         let done = move |result: Result<Bytes, SendError>| {
-            let waiting = outstanding
-                .lock()
-                .expect("no holder of this lock panics")
-                .calls
-                .remove(&id);
+            let waiting = outstanding.lock().expect("lock is not poisoned").calls.remove(&id);
             let Some((_, reply)) = waiting else { return };
             reply.send(match result {
                 Ok(bytes) => form.decode_call_result(&bytes).unwrap_or(Err(CallError::Unknown)),
@@ -308,14 +297,14 @@ impl Router {
     }
 }
 
-/// Takes out what waits for another node than `leader`, up to the `last` call.
+/// Removes and returns the calls up to ID `last` that were sent to a node other than `leader`.
 fn take_former_leader_calls(
     outstanding: &Mutex<OutstandingCalls>,
     shard: ShardId,
     leader: NodeId,
     last: u64,
 ) -> Vec<ReplyTo> {
-    let mut outstanding = outstanding.lock().expect("no holder of this lock panics");
+    let mut outstanding = outstanding.lock().expect("lock is not poisoned");
     let ids: Vec<_> = outstanding
         .calls
         .range((shard, 0)..=(shard, last))

@@ -1,4 +1,5 @@
-//! What nodes send one another besides Raft, on the Device class: its kinds, and what the router sends.
+//! Message kinds on the Device connection class (non-Raft traffic between nodes), and the messages that the router
+//! sends.
 
 use actors::device::{Command, CommandExtension, ResponseExtension};
 use actors::id::{DeviceKey, ShardId};
@@ -7,30 +8,32 @@ use actors::ports::{CallError, CallResult};
 use actors::wire::codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
-/// A [`ForwardedCall`] for a device whose shard the receiver leads; answered with a `CallResult`.
+/// A [`ForwardedCall`] for a device whose shard the receiver leads. The response is a `CallResult`.
 pub const KIND_CALL: u8 = 32;
-/// The same from level 1 on: [`CommandExtension`] follows the call, [`ResponseExtension`] the answer.
+/// [`KIND_CALL`] from level 1 on: [`CommandExtension`] follows the call, and [`ResponseExtension`] follows the
+/// response.
 pub const KIND_CALL_EXTENDED: u8 = 42;
-/// An [`AnyRequest`](crate::requests::protocol::AnyRequest); answered with a `Result<Told, CallError>`.
+/// An [`AnyRequest`](crate::requests::protocol::AnyRequest). The response is an `RpcResult`.
 pub const KIND_REQUEST: u8 = 33;
-/// The same from level 1 on: a [`RpcResponseExtension`](crate::requests::protocol::ToldMore) follows the answer.
+/// [`KIND_REQUEST`] from level 1 on: a [`RpcResponseExtension`](crate::requests::protocol::ToldMore) follows the
+/// response.
 pub const KIND_REQUEST_EXTENDED: u8 = 43;
-/// A `Downlink`, without an answer.
+/// A `Downlink`. One-way.
 pub const KIND_DOWNLINK: u8 = 34;
-/// A `MethodCall`; answered with a `MethodResult`.
+/// A `MethodCall`. The response is a `MethodResult`.
 pub const KIND_METHOD: u8 = 40;
-/// A `Vec<Lead>`, without an answer: what the sender leads.
+/// The shards that the sender leads. One-way.
 pub const KIND_LEADERSHIPS: u8 = 35;
-/// A [`crate::clock::TimeReport`], without an answer.
+/// A [`crate::clock::TimeReport`]. One-way.
 pub const KIND_TIME: u8 = 41;
 
-/// A `Vec<Unfit>`, without an answer: what holds the sender back. Who has nothing to say falls silent.
+/// A list of `NodeHealthIssue`: the reasons why the sender is unhealthy. One-way; healthy nodes do not send it.
 pub const KIND_UNHEALTHY: u8 = 36;
 
-/// What a node tells every peer now and then.
+/// A node's periodic announcement to every peer.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LeadershipAnnouncement {
-    /// Of the sender's process.
+    /// Boot ID of the sender's process.
     pub boot: u64,
     /// Downlinks sent to this peer since the process started.
     pub downlinks_sent: u64,
@@ -46,7 +49,7 @@ pub struct ShardLeadership {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ForwardedCall {
-    /// Of the sender's map.
+    /// Epoch of the sender's shard map.
     pub epoch: u64,
     /// W3C `traceparent`, for the receiver's log.
     pub trace: Option<String>,
@@ -54,7 +57,7 @@ pub struct ForwardedCall {
     pub command: Command,
 }
 
-/// In which form requests and their answers travel: the asker chooses, by what all members can read.
+/// The encoding of requests and responses. The sender chooses it according to the cluster's feature level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WireFormat {
     Original,

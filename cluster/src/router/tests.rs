@@ -1,4 +1,4 @@
-//! A forwarded call ends as an outcome, a retryable refusal, or unknown; never as a wrong success.
+//! Tests that a forwarded call ends with an outcome, a retryable rejection or unknown, and never with a false success.
 
 use std::sync::Mutex;
 
@@ -28,7 +28,7 @@ fn observe_leader(router: &Router, shard: u16, term: u64, leader: Option<NodeId>
 
 type RecordedResults = Arc<Mutex<Vec<CallResult>>>;
 
-/// Also called while a failed test unwinds: then nobody reads it any more.
+/// Ignores a poisoned lock, because this is also called while a failed test unwinds.
 fn record(results: &RecordedResults, result: CallResult) {
     if let Ok(mut results) = results.lock() {
         results.push(result);
@@ -92,8 +92,7 @@ fn call_to_unreachable_shard_is_rejected() {
     assert_eq!(*call(&router).lock().unwrap(), vec![expected], "no transport yet");
 }
 
-/// The other node's handler keeps calls until told (a call's kind is none of its kinds: it echoes),
-/// so what it echoes is not an answer, and its silence is not one either.
+/// The peer's test handler does not know the call's kind and echoes it. The echo is not a valid response.
 #[test]
 fn undecodable_response_yields_unknown() {
     run(async {
@@ -103,7 +102,7 @@ fn undecodable_response_yields_unknown() {
         let (one, two) = pair().await;
         let router = router(&one, two.id);
         assert_eq!(wait_for_result(&call(&router)).await, Err(CallError::Unknown));
-        assert_eq!(router.lock().calls.len(), 0, "nothing stays outstanding");
+        assert_eq!(router.lock().calls.len(), 0, "no call remains outstanding");
     });
 }
 
@@ -125,7 +124,7 @@ fn lost_connection_yields_unknown_or_not_leader() {
     });
 }
 
-/// A call at `peer` that nobody answers.
+/// Registers a call to `peer` that never gets a response.
 fn pending_call(router: &Router, peer: NodeId) -> RecordedResults {
     let results = RecordedResults::default();
     let recorder = results.clone();
@@ -151,7 +150,7 @@ fn leadership_change_fails_calls_to_former_leader() {
             "the same leader, or none known: it may still answer"
         );
         observe_leader(&router, 0, 2, Some(3));
-        // A former leader that is alive gets a moment to answer what it was asked.
+        // The former leader gets a grace period to respond.
         let ended = results.clone();
         eventually("the call ends", move || !ended.lock().unwrap().is_empty()).await;
         assert_eq!(*results.lock().unwrap(), vec![Err(CallError::Unknown)]);
@@ -159,7 +158,7 @@ fn leadership_change_fails_calls_to_former_leader() {
     });
 }
 
-/// A drain that ends at once takes a shard away from a node and gives it back.
+/// A drain that is cancelled immediately moves a shard's leadership away from a node and back.
 #[test]
 fn reelected_leader_is_not_treated_as_former() {
     run(async {

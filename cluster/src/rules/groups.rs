@@ -22,11 +22,10 @@ use crate::Cluster;
 
 const TICK: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(5);
-/// Shards that are queried, and groups that get a verdict, at once.
+/// Maximum number of concurrent shard queries or verdict calls.
 const CONCURRENCY: usize = 16;
 
-/// Works on the catalog's leader. After a change of leaders the last window may be evaluated twice, which changes
-/// nothing.
+/// Runs on the catalog leader. After a leadership change the last window may be evaluated twice, which is idempotent.
 pub async fn run(cluster: Cluster) {
     let mut evaluator = None;
     // On every node, because any may become the leader.
@@ -59,7 +58,7 @@ pub async fn run(cluster: Cluster) {
 
 struct GroupEvaluator {
     queues: BTreeMap<(TenantId, String), WindowQueue>,
-    /// The progress that the catalog holds.
+    /// The progress stored in the catalog.
     recorded: GroupWindows,
 }
 
@@ -81,7 +80,7 @@ impl GroupEvaluator {
             .enabled_tenants()
             .flat_map(|(tenant, rules)| rules.all.iter().map(move |rule| (tenant, rules, rule)));
         let mut previous = std::mem::take(&mut self.queues);
-        // A shard that fails costs a round one timeout, however many rules there are.
+        // A failing shard costs one timeout per round, regardless of the number of rules.
         let mut unavailable = BTreeSet::new();
         for (tenant, rules, rule) in rules.filter(|(_, _, rule)| rule.per.is_some() && !rule.is_quarantined()) {
             let at = (tenant, rule.name.clone());
@@ -155,7 +154,7 @@ async fn collect(
                 pending.missing.remove(&shard);
             }
             Err(error) => {
-                tracing::debug!(rule = window.rule, %shard, %error, "a group rule waits for a shard");
+                tracing::debug!(rule = window.rule, %shard, %error, "failed to read group rule sums from a shard; retrying");
                 unavailable.insert(shard);
             }
         }
@@ -173,7 +172,7 @@ async fn evaluate(
     if groups.len() > RULE_GROUPS_MAX {
         tracing::error!(
             rule = rule.name,
-            "a rule over groups is not judged: it has more than {RULE_GROUPS_MAX} of them"
+            "skipped evaluation of a group rule: it has more than {RULE_GROUPS_MAX} groups"
         );
         return Ok(());
     }

@@ -1,6 +1,6 @@
-//! Rules at work: on every node [`reloader`] has devices go by what is defined, and looks after those who would not notice
-//! by themselves that a rule has come or gone; on the catalog's leader [`groups`] judges rules over many devices. What a
-//! rule does is decided by the device, in `actors`.
+//! Background tasks for rules. On every node, [`reloader`] reloads the definitions and updates devices that would not
+//! otherwise notice a changed rule. On the catalog leader, [`groups`] evaluates rules over groups of devices.
+//! Per-device evaluation happens in `actors`.
 
 mod groups;
 mod reloader;
@@ -15,17 +15,17 @@ pub(crate) use reloader::DefinitionCache;
 
 use crate::Cluster;
 
-/// Before it begins again after a failure.
+/// Delay before a failed task is restarted.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// Works until the node stops. Runs on a `LocalSet`.
+/// Runs until the node stops. Requires a `LocalSet`.
 pub async fn run(cluster: Cluster) {
     let mut stop = cluster.running.stop.subscribe();
-    let reload = supervise("whoever looks after rules", || {
+    let reload = supervise("the rule reloader", || {
         reloader::RuleReloader::new(cluster.clone()).run()
     });
-    let evaluate = supervise("whoever judges groups", || groups::run(cluster.clone()));
-    let export = supervise("the exporter of rule metrics", || skip_metrics::run(cluster.clone()));
+    let evaluate = supervise("the group rule evaluator", || groups::run(cluster.clone()));
+    let export = supervise("the rule metrics exporter", || skip_metrics::run(cluster.clone()));
     tokio::select! {
         _ = stop.wait_for(|stopped| *stopped) => {}
         () = reload => {}
@@ -40,7 +40,7 @@ where
 {
     loop {
         let ended = tokio::task::spawn_local(start()).await;
-        tracing::error!(?ended, "{task_name} has failed, and begins again");
+        tracing::error!(?ended, "{task_name} failed; restarting");
         tokio::time::sleep(RESTART_DELAY).await;
     }
 }

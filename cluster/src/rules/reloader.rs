@@ -22,16 +22,16 @@ use crate::shard::runtime::{ShardHandle, ShardMsg};
 use crate::storage::keys::{self, KeyRange};
 use crate::Cluster;
 
-/// Between looks at who leads.
+/// Interval between leadership checks.
 const TICK: Duration = Duration::from_millis(500);
-/// Devices of a page, and of those how many are told at once.
+/// Devices per page. `DEVICE_CONCURRENCY` of them are updated concurrently.
 const DEVICES_MAX: u32 = 1_000;
 const DEVICE_CONCURRENCY: usize = 32;
 const LARGE_TABLE_BYTES: usize = 64 << 10;
 
 type ParsedDefinitions<T> = BTreeMap<DefinitionKey, (u64, Option<Arc<T>>)>;
 
-/// Definitions that were read, so that each is read once.
+/// Cache of parsed definitions, so that each revision is parsed once.
 #[derive(Clone, Default)]
 pub struct DefinitionCache {
     rules: ParsedDefinitions<Rule>,
@@ -39,7 +39,7 @@ pub struct DefinitionCache {
 }
 
 impl DefinitionCache {
-    /// Whether [`Self::read_tables`] would keep its thread busy for more than a few milliseconds.
+    /// Whether [`Self::read_tables`] would block its thread for more than a few milliseconds.
     pub fn lacks_large_table(&self, all: &Definitions) -> bool {
         let mut tables = all.all(DefinitionKind::Table);
         tables.any(|(at, table)| {
@@ -54,7 +54,7 @@ impl DefinitionCache {
         });
     }
 
-    /// Skips a definition that cannot be parsed: another version wrote it.
+    /// Builds the rule set. Skips definitions that cannot be parsed, which another version may have written.
     pub fn read(&mut self, all: &Definitions) -> RuleSet {
         refresh(
             &mut self.rules,
@@ -69,7 +69,7 @@ impl DefinitionCache {
             },
         );
         self.read_tables(all);
-        // Other definitions change as well.
+        // `all.version` is unsuitable here, because it also changes with unrelated definitions.
         let revisions = self.rules.values().map(|known| known.0);
         let revisions = revisions.chain(self.tables.values().map(|known| known.0));
         let revisions = revisions.chain(all.restore_revision());
@@ -112,7 +112,7 @@ fn refresh<T>(
                 kind = kind.name(),
                 name = at.2,
                 reason,
-                "a definition is not understood here"
+                "failed to parse a definition; skipping it"
             );
             None
         });
@@ -122,7 +122,7 @@ fn refresh<T>(
 
 pub struct RuleReloader {
     cluster: Cluster,
-    /// The last complete pass over each shard's devices, and the version of the definitions that it applied.
+    /// The last completed scan of each shard's devices, and the definitions version that it applied.
     done: BTreeMap<ShardId, (ReloadPassKey, u64)>,
 }
 
@@ -177,7 +177,9 @@ impl RuleReloader {
             };
             match self.update_shard(&handle, rule_set, checked).await {
                 Ok(()) => drop(self.done.insert(shard, (pass, rule_set.definitions_version))),
-                Err(error) => tracing::debug!(%shard, %error, "rules are brought to a shard's devices later"),
+                Err(error) => {
+                    tracing::debug!(%shard, %error, "failed to apply rule changes to the devices of a shard; retrying")
+                }
             }
         }
     }
@@ -223,7 +225,7 @@ impl RuleReloader {
                         let known = rule_set.for_tenant(device.tenant);
                         let is_outdated = |track: &RuleState| {
                             let rule = known.and_then(|rules| rules.get(&track.rule));
-                            // One that was about devices may be about groups now.
+                            // An edit may have changed a per-device rule into a group rule.
                             let group = track.alarm.as_ref().and_then(|alarm| alarm.group.as_deref());
                             let is_of_group = track.group.is_some() || group.is_some();
                             rule.is_none_or(|rule| {
@@ -250,7 +252,7 @@ impl RuleReloader {
         }
     }
 
-    /// Devices whose silence the rule wants to know of, and that have not heard of it.
+    /// Updates the devices that a silence rule selects and that have no state for it yet.
     async fn enroll_silence_rule_devices(
         &self,
         handle: &ShardHandle,
@@ -309,7 +311,7 @@ async fn send_to_devices(
     let mut calls = stream::iter(calls).buffer_unordered(DEVICE_CONCURRENCY);
     while let Some(outcome) = calls.next().await {
         match outcome {
-            // It is damaged, and looked after by others.
+            // A rejection means that the device is quarantined, which is handled elsewhere.
             Ok(_) | Err(CallError::Refused(_)) => {}
             Err(error) => return Err(error),
         }

@@ -1,4 +1,4 @@
-//! Exports the counts of unevaluated readings as metrics, off the path of a message.
+//! Exports the counts of unevaluated readings as metrics, outside the message hot path.
 
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use actors::time::Timestamp;
 
 use crate::api::GroupAggregates;
 
-/// Windows of one rule that wait for a shard. Beyond that, the oldest ones and the latest are kept.
+/// Maximum number of pending windows per rule. Beyond that, the oldest ones and the latest are retained.
 const WINDOWS_MAX: usize = 64;
 
 pub struct PendingWindow {
@@ -36,7 +36,7 @@ impl PendingWindow {
 }
 
 pub struct WindowQueue {
-    /// Of the rule's definition.
+    /// Revision of the rule's definition.
     pub revision: u64,
     /// The end of the last evaluated window.
     pub evaluated: Option<Timestamp>,
@@ -71,7 +71,7 @@ impl WindowQueue {
         }
     }
 
-    /// Queues the windows that have ended by `now`. Returns whether any was dropped for lack of room.
+    /// Queues the windows that have ended by `now`. Returns whether any was dropped because the queue is full.
     pub fn extend(&mut self, rule: &Rule, now: Timestamp, shards: u16) -> bool {
         let latest = GroupWindow::latest(rule, now);
         let mut newest = self.pending.back().map(|last| last.window.to).or(self.evaluated);
@@ -103,7 +103,7 @@ impl WindowQueue {
         });
     }
 
-    /// The oldest window is evaluated.
+    /// Marks the oldest window as evaluated.
     pub fn pop(&mut self) {
         self.evaluated = self.pending.pop_front().map(|done| done.window.to).or(self.evaluated);
         if self.pending.is_empty() {

@@ -1,4 +1,4 @@
-//! Rows of alarms: what rules remember of a device, its open alarms, and those that have ended.
+//! Storage of alarms: a device's rule state, its open alarms and its cleared alarms.
 
 use std::io;
 
@@ -15,7 +15,7 @@ use crate::raft::machine::RowWriter;
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
-/// Rows that one page may look at.
+/// Maximum number of rows scanned per page.
 const SCANNED_ROWS_MAX: usize = 20_000;
 
 #[derive(Serialize, Deserialize)]
@@ -24,7 +24,7 @@ struct AlarmRow {
     alarm: Alarm,
 }
 
-/// Of what rules remember, once devices are settled.
+/// Writes the device's rule state. Called when changed devices are written out.
 pub fn write_rule_state(state: &DeviceState, key: &DeviceKey, rows: &mut RowWriter<'_>) {
     let row = rows.space.rules(key);
     match &state.rules {
@@ -33,7 +33,7 @@ pub fn write_rule_state(state: &DeviceState, key: &DeviceKey, rows: &mut RowWrit
     }
 }
 
-/// `gone`: the ended one that gives way to it, by rule and number.
+/// Writes an alarm change. `gone` identifies, by rule and number, the cleared alarm that it evicts.
 pub fn write(changed: &AlarmChanged, evicted: Option<(Box<str>, u64)>, key: &DeviceKey, rows: &mut RowWriter<'_>) {
     let space = rows.space;
     let open = space.alarm(key, &changed.rule);
@@ -55,10 +55,10 @@ pub fn write(changed: &AlarmChanged, evicted: Option<(Box<str>, u64)>, key: &Dev
     }
 }
 
-/// Alarms of a tenant in the order of their devices.
+/// Lists a tenant's alarms, ordered by device.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// A disk read failed or the data is corrupt.
 pub fn list(view: &dyn StateView, space: KeySpace, query: &AlarmQuery, filter: Option<&Expr>) -> io::Result<AlarmPage> {
     let limit = query.limit.clamp(1, 1000) as usize;
     let KeyRange { from, to } = match &query.device {
@@ -70,7 +70,7 @@ pub fn list(view: &dyn StateView, space: KeySpace, query: &AlarmQuery, filter: O
     view.scan(&from, &to, &mut |key, value| {
         let (Some((device, rule)), Ok(AlarmRow { revision, alarm })) = (keys::parse_alarm(key), codec::decode(value))
         else {
-            corruption = Some(invalid("an alarm cannot be read"));
+            corruption = Some(invalid("failed to decode an alarm"));
             return false;
         };
         let is_next = last.as_ref() != Some(&device.device);
@@ -132,10 +132,10 @@ fn matches_filter(
     filter.selects(&device_view, read)
 }
 
-/// What rules remember of a device.
+/// Reads a device's rule state.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// A disk read failed or the data is corrupt.
 pub fn read_rule_state(view: &dyn StateView, space: KeySpace, key: &DeviceKey) -> io::Result<Option<DeviceRuleState>> {
     let bytes = view.get(&space.rules(key))?;
     bytes.map(|bytes| codec::decode(&bytes).map_err(invalid)).transpose()

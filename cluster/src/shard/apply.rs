@@ -1,4 +1,4 @@
-//! Applies a shard's log to its devices, the same way on every replica.
+//! The shard state machine: applies log entries to devices, deterministically on every replica.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -37,17 +37,17 @@ use crate::skip_index::SkipIndex;
 use crate::storage::keys::{KeyRange, KeySpace};
 use crate::storage::StateStore;
 
-/// What one shard keeps decoded of the applied state of its devices.
+/// Per-shard limits of the decoded device state cache.
 const CACHE_LIMITS: CacheLimits = CacheLimits {
     devices: 8192,
     bytes: 64 * 1024 * 1024,
 };
 
-/// How an item met its device.
+/// The result of applying an item to its device.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ItemOutcome {
     Applied,
-    /// Another version than expected, or a quarantined device: nothing changed.
+    /// The version did not match or the device is quarantined. Nothing changed.
     Mismatch,
     /// An event could not be applied, and the device is quarantined now.
     Quarantined,
@@ -72,7 +72,7 @@ pub struct ShardApply {
 
 impl ShardApply {
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// A disk read failed or the data is corrupt.
     pub fn new(shared: &GroupShared) -> io::Result<Self> {
         Ok(Self {
             store: shared.store.clone(),
@@ -91,7 +91,7 @@ impl ShardApply {
         })
     }
 
-    /// `position`: of the item within its entry.
+    /// `position` is the index of the item within its entry.
     fn apply_item(
         &mut self,
         (at, position): (RaftPosition, u32),
@@ -149,7 +149,7 @@ impl ShardApply {
                 || rows::load(store, space, &key),
                 |cached| (cached.state.registration.is_some(), false),
             )?;
-            // The alarms of groups belong to devices that are never registered.
+            // Group alarms belong to pseudo-devices, which are never registered.
             if !is_registered && !actors::rules::is_group(&key.device) {
                 return Ok(false);
             }
@@ -157,7 +157,7 @@ impl ShardApply {
         Ok(self.dead_letters.apply(route, change, rows))
     }
 
-    /// In the same write as what it tells of, or not at all.
+    /// Appends the audit record atomically with the change that it describes.
     fn record(&mut self, item: &ShardBatchItem, audited: &AuditedChange, rows: &mut RowWriter<'_>) -> io::Result<()> {
         let kind = if item.events.len() > 1 {
             AuditRecordKind::Changed
@@ -183,7 +183,7 @@ fn affects_rule_state(event: &Event) -> bool {
     )
 }
 
-/// Most items hold telemetry and what rules gather from it, and nothing else.
+/// Most items contain only telemetry and the rule state derived from it.
 fn is_more_than_telemetry(item: &ShardBatchItem) -> bool {
     !item
         .events
@@ -191,7 +191,7 @@ fn is_more_than_telemetry(item: &ShardBatchItem) -> bool {
         .all(|event| matches!(event, Event::TelemetryRecorded(_) | Event::RuleStateChanged(_)))
 }
 
-/// What the device has become by the item, and was not before.
+/// Adds the device's fingerprints to the skip index if the item changed them.
 fn update_skip_index(
     index: &SkipIndex,
     at: u64,
@@ -212,7 +212,7 @@ fn update_skip_index(
     index.add(at, || {
         let mut fingerprints = after.to_vec();
         for change in documents() {
-            // A document that cannot be read is found by nobody.
+            // No query can match a document that cannot be parsed.
             let _ = Fingerprint::of_document(change.section, &change.json, &mut fingerprints);
         }
         (space.device(&item.key), fingerprints)
@@ -248,7 +248,7 @@ fn change(
             event => matches!(event, Event::Rejections(_)),
         };
         if let Err(reason) = apply(&mut cached.state, event, item.at) {
-            // Every replica sees the same event and the same state, and does the same.
+            // Deterministic: every replica sees the same event and the same state.
             tracing::error!(device = %item.key, index = at.index, %reason, "device quarantined");
             metrics::counter!("holdfast_devices_quarantined_total").increment(1);
             cached.state.quarantined = true;
@@ -294,7 +294,7 @@ fn change(
     outcome
 }
 
-/// The same message once more, as the next one.
+/// Planted bug: applies the same message a second time, under the next seq.
 #[cfg(feature = "planted")]
 fn apply_duplicate(
     at: RaftPosition,
@@ -319,7 +319,7 @@ fn apply_duplicate(
     }
 }
 
-/// What an event writes besides the device's core row.
+/// Writes the rows of an event other than the device's core row.
 fn project(
     at: RaftPosition,
     item: &ShardBatchItem,
@@ -369,8 +369,8 @@ impl GroupApplication for ShardApply {
             let outcome = match item {
                 Ok(item) => self.apply_item((at, position), item, rows)?,
                 Err(error) => {
-                    // Past the log's checksums, so every replica skips the same bytes.
-                    tracing::error!(index = at.index, %error, "rest of a batch cannot be read");
+                    // The entry passed the log's checksums, so every replica skips the same bytes.
+                    tracing::error!(index = at.index, %error, "failed to decode the rest of a batch");
                     ItemOutcome::Mismatch
                 }
             };
@@ -383,7 +383,8 @@ impl GroupApplication for ShardApply {
         Ok(applied)
     }
 
-    /// Feeds hold telemetry a second time: they shall not have devices written twice as often.
+    /// Feeds buffer a second copy of the telemetry. Using the maximum instead of the sum avoids writing devices twice
+    /// as often.
     fn buffered_bytes(&self) -> usize {
         self.cache.buffered_bytes().max(self.feeds.buffered_bytes())
     }
@@ -454,7 +455,7 @@ impl GroupApplication for ShardApply {
             Ok(FeedChange::DeleteGroup { group }) => self.groups.delete(&group, rows),
             Ok(FeedChange::DeadLetters { route, change }) => self.change_dead_letters(&route, change, rows)?,
             Err(error) => {
-                tracing::error!(shard = %self.shard, %error, "a change of feeds cannot be read");
+                tracing::error!(shard = %self.shard, %error, "failed to decode a feed change");
                 false
             }
         })

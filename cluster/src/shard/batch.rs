@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::machine::PAYLOAD_APP;
 
-/// What one command did to one device.
+/// The events that one command produced for one device.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ShardBatchItem {
     pub key: DeviceKey,
-    /// The device's version before; an item that does not fit changes nothing.
+    /// The expected device version. An item whose version does not match has no effect.
     pub prev_version: u64,
     pub at: Timestamp,
     pub events: Vec<Event>,
@@ -43,7 +43,7 @@ impl Default for BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// Empty, with room for a payload of so many bytes: growing costs copies.
+    /// Creates an empty builder with preallocated capacity, to avoid copying on growth.
     pub fn with_capacity(bytes: usize) -> Self {
         let mut builder = Self::default();
         builder.bytes.reserve(bytes);
@@ -79,7 +79,7 @@ impl BatchBuilder {
     }
 }
 
-/// The items of a payload (its first byte already taken off), in order.
+/// Decodes the items of a payload (without its first byte) in order.
 pub fn items(payload: &[u8]) -> impl Iterator<Item = Result<ShardBatchItem, CodecError>> + '_ {
     let mut rest = payload;
     std::iter::from_fn(move || {

@@ -1,7 +1,7 @@
-//! Reads the items of a payload one over the other, for whoever applies them.
+//! Decodes the items of a payload into one reused buffer, for the apply path.
 //!
-//! Most are one message and nothing else. Those are read by hand into the memory of the one before, which takes a
-//! fraction of decoding them anew; [`super::batch::items`] says what the result must be.
+//! Most items contain a single telemetry message. A hand-written decoder reads those into the previous item's
+//! allocations, which is much faster than decoding from scratch. The result must equal that of [`super::batch::items`].
 
 use actors::device::{Event, TelemetryMessage, TelemetryRecorded};
 use actors::id::{DeviceId, DeviceKey, TenantId};
@@ -10,7 +10,7 @@ use actors::wire::codec::{self, CodecError, FieldReader};
 
 use super::batch::ShardBatchItem;
 
-/// The place of [`Event::TelemetryRecorded`] among its variants.
+/// The variant index of [`Event::TelemetryRecorded`].
 const TELEMETRY_RECORDED: u32 = 9;
 
 pub struct BatchReader<'a> {
@@ -19,7 +19,7 @@ pub struct BatchReader<'a> {
 }
 
 impl<'a> BatchReader<'a> {
-    /// `payload` is without its first byte.
+    /// `payload` excludes the first byte.
     pub fn new(payload: &'a [u8]) -> Self {
         Self {
             rest: payload,
@@ -27,7 +27,7 @@ impl<'a> BatchReader<'a> {
         }
     }
 
-    /// Nothing follows an error.
+    /// Returns the next item. After an error, returns `None`.
     pub fn read(&mut self) -> Option<Result<&ShardBatchItem, CodecError>> {
         let bytes = std::mem::take(&mut self.rest);
         if bytes.is_empty() {
@@ -45,7 +45,8 @@ impl<'a> BatchReader<'a> {
     }
 }
 
-/// If both are one message. Otherwise `item` may be left half overwritten.
+/// Decodes in place if both the old and the new item are a single telemetry message. On `None`, `item` may be partially
+/// overwritten.
 fn decode_in_place(item: &mut ShardBatchItem, fields: &mut FieldReader<'_>) -> Option<()> {
     let ShardBatchItem {
         key,
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
     use crate::shard::batch;
 
-    /// Of each length that a number may take.
+    /// Generates numbers of every encoded length.
     fn number() -> impl Strategy<Value = u64> {
         (any::<u64>(), 0..64u32).prop_map(|(number, shift)| number >> shift)
     }
@@ -193,7 +194,7 @@ mod tests {
             prop_assert_eq!((previous, fields.0), (next, &[][..]));
         }
 
-        /// Replicas of another version decode every item.
+        /// Replicas of other versions use the generic decoder for every item.
         #[test]
         fn reader_matches_generic_decoder(
             items in vec(any_item(), 1..6),

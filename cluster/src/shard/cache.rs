@@ -1,5 +1,5 @@
-//! The applied state of devices that were written lately: what the store does not hold yet, and
-//! what need not be read back from it.
+//! Write-back cache of the applied state of recently changed devices. It buffers changes that are not yet in the store
+//! and avoids reading them back.
 
 use std::hash::{BuildHasherDefault, Hasher};
 use std::io;
@@ -13,36 +13,36 @@ use super::packs::OpenPack;
 use super::{alarms, rows};
 use crate::raft::machine::RowWriter;
 
-/// About what a device holds, beside what may be large.
+/// Estimated size of a device's state, excluding its variable-size parts.
 const CORE_BYTES: usize = 512;
 
-/// How much there may be.
+/// Size limits of the cache.
 #[derive(Clone, Copy, Default)]
 pub struct CacheLimits {
     pub devices: usize,
-    /// About, and without telemetry.
+    /// Approximate, excluding telemetry.
     pub bytes: usize,
 }
 
-/// One device in memory.
+/// A cached device.
 #[derive(Default)]
 pub struct CachedDeviceState {
     pub state: DeviceState,
     pub pack: OpenPack,
-    /// What rules remember has changed, and its row has not.
+    /// The rule state has changed since its row was written.
     pub is_rule_state_dirty: bool,
-    /// The same for its rejected messages.
+    /// The list of rejected messages has changed since its row was written.
     pub has_new_rejections: bool,
     changed: bool,
     size: StateSize,
 }
 
-/// About how many bytes a state takes. Narrow numbers, so that [`CachedDeviceState`] fits an allocation of 320 bytes.
+/// Estimated size of a state in bytes. Uses `u32` so that [`CachedDeviceState`] fits an allocation of 320 bytes.
 #[derive(Clone, Copy, Default)]
 struct StateSize {
-    /// What is written whenever anything has changed.
+    /// Size of the core row, which is rewritten on every change.
     core: u32,
-    /// What has rows of its own.
+    /// Size of the parts stored in separate rows.
     separate: u32,
 }
 
@@ -71,7 +71,7 @@ impl CachedDeviceState {
         cached
     }
 
-    /// To be called after every change but telemetry, which makes a state little larger.
+    /// Recomputes the size estimate. Call it after every change except telemetry, which barely grows the state.
     pub fn measure(&mut self) {
         let session = self.state.session.as_deref();
         let will = session.and_then(|session| session.will.as_deref());
@@ -94,11 +94,11 @@ impl CachedDeviceState {
     }
 }
 
-/// Never iterated, and hashed with a fixed seed: no run differs from another by it.
+/// Deterministic: never iterated, and hashed with a fixed seed.
 #[allow(clippy::disallowed_types)]
 type DeviceMap = std::collections::HashMap<DeviceKey, Box<CachedDeviceState>, BuildHasherDefault<KeyHasher>>;
 
-/// For a few short pieces: xxh3's own hasher sets up a buffer of 256 bytes first.
+/// Hasher for a few short inputs. xxh3's own hasher first initializes a 256-byte buffer.
 #[derive(Default)]
 struct KeyHasher(u64);
 
@@ -112,19 +112,19 @@ impl Hasher for KeyHasher {
     }
 }
 
-/// Two generations: when the young one is full it becomes the old one, and what was not used
-/// since then is dropped. Changed devices are always in the young one, and are never dropped.
+/// A two-generation cache. When the young generation is full it replaces the old one, which evicts devices unused since
+/// the previous rotation. Dirty devices are always in the young generation and are never evicted.
 #[derive(Default)]
 pub struct StateCache {
     young: DeviceMap,
     old: DeviceMap,
-    /// When the young one is full.
+    /// Limits at which the young generation is full.
     generation_limits: CacheLimits,
-    /// Of the young one.
+    /// Size of the young generation.
     bytes: usize,
-    /// In the order in which they were changed first.
+    /// Dirty devices, in the order of their first change.
     changed: Vec<DeviceKey>,
-    /// What they will write, beside telemetry.
+    /// Bytes that the dirty devices will write, excluding telemetry.
     core_bytes: usize,
     telemetry_bytes: usize,
 }
@@ -146,10 +146,10 @@ impl StateCache {
         Some(&cached.state)
     }
 
-    /// The device, to be looked at or changed; `change` says whether it was.
+    /// Runs `change` on the device, loading it if necessary. `change` returns whether it modified the device.
     ///
     /// # Errors
-    /// It had to be loaded, and could not.
+    /// Loading the device failed.
     pub fn with<T>(
         &mut self,
         key: &DeviceKey,
@@ -181,17 +181,19 @@ impl StateCache {
         Ok(result)
     }
 
-    /// About what is held back. What the young generation has too much counts as well: nothing but
-    /// [`Self::drain`] lets go of it.
+    /// Estimated size of the buffered writes. Includes the excess of the young generation, because only [`Self::drain`]
+    /// releases it.
     pub fn buffered_bytes(&self) -> usize {
         self.telemetry_bytes + self.core_bytes + self.bytes.saturating_sub(self.generation_limits.bytes)
     }
 
-    /// Turns everything changed into rows. Only then may anything be forgotten, or a device would
-    /// be read back as it was before.
+    /// Writes all dirty devices to rows. Eviction is only safe afterwards; otherwise a stale state would be read back.
     pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
         for key in std::mem::take(&mut self.changed) {
-            let cached = self.young.get_mut(&key).expect("a changed device is young");
+            let cached = self
+                .young
+                .get_mut(&key)
+                .expect("a dirty device is in the young generation");
             if cached.state.version == 0 && !cached.state.quarantined {
                 // Purged.
                 rows.delete(rows.space.device(&key));
@@ -213,8 +215,8 @@ impl StateCache {
         }
     }
 
-    /// Forgets what was not used since the last time, so that devices that fell silent leave memory.
-    /// Not while some are changed and not yet turned into rows.
+    /// Evicts devices unused since the previous call, so that inactive devices leave memory. Does nothing while any
+    /// device is dirty.
     pub fn evict_idle(&mut self) {
         if self.changed.is_empty() {
             self.rotate();
@@ -268,7 +270,7 @@ mod tests {
         .unwrap();
     }
 
-    /// Whether they were as large when they came, or have grown since.
+    /// Covers devices that were loaded large and devices that grew in the cache.
     #[test]
     fn large_devices_are_evicted_by_size() {
         const LIMITS: CacheLimits = CacheLimits {
@@ -292,11 +294,14 @@ mod tests {
                 let retained = documents(&cache);
                 assert!(retained <= LIMITS.bytes + 2 * BUFFERED_MAX, "{retained} after {number}");
             }
-            assert!(documents(&cache) >= LIMITS.bytes / 4, "it is still good for something");
+            assert!(
+                documents(&cache) >= LIMITS.bytes / 4,
+                "the cache must still retain devices"
+            );
         }
     }
 
-    /// It is written again with whatever changes.
+    /// The will is part of the core row, which is rewritten on every change.
     #[test]
     fn large_will_counts_as_buffered() {
         let will = Will {

@@ -1,5 +1,5 @@
-//! How many devices each tenant has in one shard: counted as they come and go, alike on every
-//! replica, and kept as one row, so that nobody has to read all devices to know.
+//! Device counts per tenant in one shard. Every replica updates them on registration and deletion and stores them in
+//! one row, so counting needs no scan.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,13 +16,13 @@ const ROW: &[u8] = b"census";
 #[derive(Debug, Default)]
 pub struct TenantDeviceCounts {
     counts: BTreeMap<TenantId, u64>,
-    /// The row says something else.
+    /// The counts differ from the stored row.
     changed: bool,
 }
 
 impl TenantDeviceCounts {
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// A disk read failed or the data is corrupt.
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         let counts = match store.get(&space.extra(ROW))? {
             Some(bytes) => {
@@ -33,7 +33,7 @@ impl TenantDeviceCounts {
         Ok(Self { counts, changed: false })
     }
 
-    /// A device of the tenant is registered now, or is not any more.
+    /// Updates the count, given whether a device was registered before and after a change.
     pub fn count(&mut self, tenant: TenantId, before: bool, after: bool) {
         if before == after {
             return;

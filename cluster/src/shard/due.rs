@@ -1,4 +1,4 @@
-//! Timers of devices that may not be in memory: the leader reads the due index and lets each device decide.
+//! Timers of devices that may not be in memory. The leader scans the due index and sends a command to each due device.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,17 +15,18 @@ use crate::raft::machine::{GroupMeta, GroupShared};
 use crate::storage::keys::{self, DueKind, KeyRange, KeySpace};
 use crate::storage::StateView;
 
-/// Devices looked at per kind and sweep.
+/// Maximum number of devices per kind and sweep.
 const SWEEP_MAX: usize = 256;
-/// Of those that rules wait for: many windows end at the same moment.
+/// The limit for rule timers, which is higher because many windows end at the same time.
 const RULES_SWEEP_MAX: usize = 4_096;
-/// Telemetry rows looked at per device and sweep.
+/// Maximum number of telemetry rows scanned per device and sweep.
 const TRIM_ROWS_MAX: usize = 10_000;
 
-/// How far a shard in which nothing changes looks ahead.
+/// Lookahead of an idle shard.
 const LOOKAHEAD_MS: u64 = 60_000;
 
-/// What a device is told when its row is due; telemetry's row says when its oldest message came.
+/// The command sent to a device for each kind of due row. Telemetry is handled separately: its row holds the time of
+/// the oldest message.
 const DUE_COMMANDS: [(DueKind, Command); 4] = [
     (DueKind::SessionExpiry, Command::ExpireSession),
     (DueKind::Will, Command::PublishWill),
@@ -33,19 +34,19 @@ const DUE_COMMANDS: [(DueKind, Command); 4] = [
     (DueKind::Rules, Command::Rules(RuleRequest::Reevaluate)),
 ];
 
-/// Looks into the due index again and again. What is found there and does not go, because its device
-/// has nothing to end yet, does not stand before the others: each sweep goes on where the last one ended.
+/// State of the periodic scan of the due index. Each sweep resumes where the previous one ended, so rows that remain
+/// due do not starve the others.
 #[derive(Default)]
 pub struct DueSweeper {
-    /// Per kind: the row looked at last, if there were more behind it.
+    /// Per kind, the last row scanned, if more rows followed it.
     last: BTreeMap<u8, Vec<u8>>,
     /// The applied index at the last sweep.
     applied: u64,
-    /// Nothing is due in this time, unless more is applied.
+    /// Nothing is due in this interval unless more entries are applied.
     nothing_due: Option<Range<Timestamp>>,
 }
 
-/// Now, and where the clock was corrected before.
+/// The current time and the earlier clock corrections.
 #[derive(Clone, Copy)]
 pub struct SweepTime {
     pub now: Timestamp,
@@ -53,10 +54,10 @@ pub struct SweepTime {
 }
 
 impl DueSweeper {
-    /// Commands that may be due, for the devices to decide.
+    /// Returns the commands that may be due. Each device makes the final decision.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// A disk read failed or the data is corrupt.
     pub fn sweep(
         &mut self,
         shared: &GroupShared,
@@ -110,7 +111,7 @@ impl DueSweeper {
             .remove(&(kind as u8))
             .filter(|last| from < *last && *last < to)
         {
-            // The first key behind it.
+            // The smallest key after `last`.
             from = [last, vec![0]].concat();
         }
         let limit = match kind {
@@ -129,7 +130,7 @@ impl DueSweeper {
     }
 }
 
-/// When the first row is due, or the look ahead ends.
+/// Returns when the first row is due, at most the end of the lookahead.
 fn next_due(space: KeySpace, view: &dyn StateView, now: Timestamp, telemetry_age_ms: u64) -> io::Result<Timestamp> {
     let mut next = now.plus_millis(LOOKAHEAD_MS);
     let kinds = DUE_COMMANDS.map(|(kind, _)| (kind, 0)).into_iter();
@@ -143,7 +144,7 @@ fn next_due(space: KeySpace, view: &dyn StateView, now: Timestamp, telemetry_age
     Ok(next)
 }
 
-/// How far a device's telemetry is older than `age_ms`.
+/// Returns the command that trims a device's telemetry older than `age_ms`, if needed.
 fn trim(
     space: KeySpace,
     view: &dyn StateView,

@@ -21,15 +21,15 @@ pub struct CatalogFence {
     level: Arc<CurrentLevel>,
     /// The newest version in the shard's log.
     recorded: Cell<CatalogVersion>,
-    /// Since when the shard waits for its node to get that version.
+    /// When the shard started waiting for its node to receive that version.
     waiting_since: Cell<Option<Instant>>,
 }
 
 impl CatalogFence {
-    /// To be called once the entries of all former leaders are applied.
+    /// Call this once the entries of all former leaders are applied.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// A disk read failed or the data is corrupt.
     pub fn read(shared: &GroupShared, freshness: Arc<Freshness>, level: Arc<CurrentLevel>) -> io::Result<Self> {
         let (space, view) = shared.pinned()?;
         let recorded = match view.get(&space.extra(CATALOG_VERSION_ROW))? {
@@ -75,10 +75,10 @@ impl CatalogFence {
     }
 }
 
-/// Removes the fence of a restored shard, whose catalog may be restored to an earlier moment than the shard.
+/// Removes the fence of a restored shard, whose catalog may have an earlier restore point than the shard.
 ///
 /// # Errors
-/// The disk failed.
+/// The disk write failed.
 pub fn clear(shared: &GroupShared) -> io::Result<()> {
     shared.write(RowWriter::collect(shared.space(), |rows| {
         rows.delete(rows.space.extra(CATALOG_VERSION_ROW));

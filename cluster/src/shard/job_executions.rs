@@ -1,4 +1,5 @@
-//! Rows of shares: what jobs want of a device, the device's share of each job, and whose turn has not come.
+//! Storage of job executions: each device's job state, the per-job list of executions, and the queue of executions
+//! waiting to start.
 
 use std::io;
 
@@ -12,11 +13,11 @@ use crate::raft::machine::{RaftPosition, RowWriter};
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
-/// A share as it lies in its job's list.
+/// An execution as stored in its job's list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobExecutionRow {
     pub share: JobExecution,
-    /// The entry that changed it last.
+    /// The log entry that last changed it.
     at: RaftPosition,
 }
 
@@ -31,7 +32,7 @@ impl JobExecutionRow {
     }
 }
 
-/// The share that an event is about to change.
+/// Returns the execution that an event is about to change.
 pub fn before(state: &DeviceState, event: &Event) -> Option<JobExecution> {
     match event {
         Event::JobExecutionChanged(after) => state.executions().get(after.job).cloned(),
@@ -39,7 +40,7 @@ pub fn before(state: &DeviceState, event: &Event) -> Option<JobExecution> {
     }
 }
 
-/// Whether what a device's row of shares says may be something else after it.
+/// Whether the event may change the device's job state row.
 pub fn affects_head(event: &Event) -> bool {
     matches!(
         event,
@@ -96,10 +97,10 @@ pub fn write(
     rows.put(space.job_execution(after.job, key), codec::encode(&row));
 }
 
-/// Devices whose turn has come, at most `limit`.
+/// Returns up to `limit` queued devices that may start.
 ///
 /// # Errors
-/// The disk failed.
+/// A disk read failed.
 pub fn startable_devices(
     view: &dyn StateView,
     space: KeySpace,
@@ -118,10 +119,10 @@ pub fn startable_devices(
     Ok(found)
 }
 
-/// Shares of a job in the order of their devices, after `after`; `look` says whether to go on.
+/// Calls `visit` with a job's executions in device order, starting after `after`, until it returns `false`.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// A disk read failed or the data is corrupt.
 pub fn scan(
     view: &dyn StateView,
     space: KeySpace,
@@ -136,7 +137,10 @@ pub fn scan(
         &mut |key, value| match (keys::parse_job_execution(key), codec::decode(value)) {
             (Some(device), Ok(row)) => visit(device, row),
             _ => {
-                corruption = Some(io::Error::new(io::ErrorKind::InvalidData, "a share cannot be read"));
+                corruption = Some(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "failed to decode a job execution",
+                ));
                 false
             }
         },

@@ -1,8 +1,8 @@
-//! The journal of a led shard: batches what its devices decided into proposals, and answers in
-//! the order of submission.
+//! The journal of a shard leader: batches the events that devices produce into Raft proposals, and responds in
+//! submission order.
 //!
-//! No timer: while proposals are in flight the next batch grows by itself. One per term of
-//! leadership; the first failure ends it.
+//! Batching needs no timer, because the next batch grows while a proposal is in flight. There is one journal per
+//! leadership term, and the first failure ends it.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
@@ -23,21 +23,21 @@ use super::proposal_scheduler::{ProposalPermit, ProposalScheduler, ProposalSlot}
 use super::reads;
 use crate::raft::group::{with_drop_guard, ProposeError, ProposeResult, RaftGroup};
 
-/// Proposals of one shard that may be in flight at once. The catalog fence relies on there being one.
+/// Maximum number of proposals in flight per shard. The catalog fence relies on this being one.
 const IN_FLIGHT_MAX: usize = 1;
-/// Items and bytes of one proposal.
+/// Item and byte limits of one proposal.
 const BATCH_ITEMS_MAX: usize = 4096;
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
 
-/// A leader that has not heard from a quorum takes nothing new: its proposals are made again after
-/// this pause, for this long. They were not appended, and nothing has to be read again.
+/// A leader without recent contact to a quorum accepts no proposals. They are retried at this interval until the
+/// timeout below. They were not appended, so no state needs reloading.
 const NO_QUORUM_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 const NO_QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Barriers that may wait for one proposal.
+/// Maximum number of barriers waiting for one proposal.
 const BARRIERS_MAX: usize = 1024;
 
-/// Runs once what it was given has been read behind everything submitted before.
+/// Callback that runs once everything submitted before it has completed.
 pub type BarrierCallback = Box<dyn FnOnce(Result<(), CallError>) + Send>;
 
 struct PendingItem {
@@ -56,9 +56,9 @@ struct JournalBatch {
     barriers: Vec<BarrierCallback>,
     /// Ticket of the last item.
     last: Ticket,
-    /// In place of items: the entry that records the catalog version for the batches behind it.
+    /// Set instead of items: the entry that records the catalog version for the following batches.
     fence_entry: Option<Bytes>,
-    /// Such an entry covers its items; later ones may be decided with a newer catalog.
+    /// A fence entry covers this batch. It takes no more items, because later ones may use a newer catalog.
     is_sealed: bool,
 }
 
@@ -82,11 +82,11 @@ struct InFlightProposal {
     /// `None` for reads.
     payload: Option<Bytes>,
     result: Option<ProposeResult>,
-    /// In the round this left with.
+    /// Permit of the round in which this batch was proposed.
     _permit: ProposalPermit,
 }
 
-/// What the flush task and the device actors share.
+/// State shared between the proposal task and the device actors.
 pub struct ShardJournal {
     group: RaftGroup,
     downlink: Rc<dyn Fn(Downlink)>,
@@ -95,10 +95,10 @@ pub struct ShardJournal {
     in_flight: RefCell<VecDeque<InFlightProposal>>,
     tickets: Cell<u64>,
     settled: Cell<Ticket>,
-    /// What the last proposal came to; a guess at the next.
+    /// Size of the last proposal, used to preallocate the next one.
     batch_bytes: Cell<usize>,
     next_id: Cell<u64>,
-    /// Nothing new is proposed while leadership is being handed over.
+    /// Set during a leadership transfer, when nothing new is proposed.
     paused: Cell<bool>,
     failed: Cell<bool>,
     work: Arc<Notify>,
@@ -117,12 +117,12 @@ impl EventJournal for ShardJournal {
             return ticket;
         }
         let mut waiting = self.waiting.borrow_mut();
-        // Whoever waits has woken the task already, and it has asked for a permit.
+        // If a batch is waiting, the task has already been woken and has requested a permit.
         let is_first = waiting.is_empty();
         if waiting.back().is_none_or(JournalBatch::is_full) {
             waiting.push_back(JournalBatch::with_capacity(self.batch_bytes.get()));
         }
-        let batch = waiting.back_mut().expect("one was pushed if there was none");
+        let batch = waiting.back_mut().expect("the queue is not empty");
         let position =
             (!item.events.is_empty()).then(|| batch.builder.push(&item.key, item.prev_version, item.at, &item.events));
         batch.pending.push(PendingItem {
@@ -167,13 +167,12 @@ impl ShardJournal {
         })
     }
 
-    /// From now on the catalog version is committed before the events that were decided with it.
+    /// Sets the fence, which commits each catalog version before the events decided with it.
     pub fn set_fence(&self, fence: Rc<CatalogFence>) {
         let _ = self.fence.set(fence);
     }
 
-    /// Runs `done` once everything submitted so far has been answered and this node is known to
-    /// lead still.
+    /// Runs `done` once everything submitted so far has completed and leadership is confirmed.
     pub fn barrier(&self, done: BarrierCallback) {
         if self.failed.get() {
             return done(Err(self.not_leader(None)));
@@ -182,7 +181,7 @@ impl ShardJournal {
         if waiting.is_empty() {
             waiting.push_back(JournalBatch::default());
         }
-        let batch = waiting.back_mut().expect("one was pushed if there was none");
+        let batch = waiting.back_mut().expect("the queue is not empty");
         if batch.barriers.len() >= BARRIERS_MAX {
             return done(Err(CallError::Overloaded {
                 what: "reads of this shard".into(),
@@ -193,13 +192,14 @@ impl ShardJournal {
         self.work.notify_one();
     }
 
-    /// Stops proposing (or goes on). What is submitted meanwhile waits.
+    /// Pauses or resumes proposing. Submissions are queued while paused.
     pub fn set_paused(&self, paused: bool) {
         self.paused.set(paused);
         self.work.notify_one();
     }
 
-    /// Leadership is lost: what waits was not committed, what is in flight ends as its proposal does.
+    /// Handles a loss of leadership. Queued items fail as not committed; items in flight get the result of their
+    /// proposal.
     pub fn on_leadership_lost(&self) {
         self.fail(None);
     }
@@ -215,8 +215,8 @@ impl ShardJournal {
         waiting + in_flight
     }
 
-    /// Proposes and settles until the journal has failed or is dropped by everyone else; runs on
-    /// the shard's arbiter. Returns when nothing more will be answered here.
+    /// Proposes batches and completes their items until the journal fails or is stopped. Runs on the shard's arbiter,
+    /// and returns when no more responses will be sent.
     pub async fn run(self: Rc<Self>, mut stop: tokio::sync::watch::Receiver<bool>) {
         let (tx, mut results) = mpsc::unbounded_channel::<(u64, ProposeResult)>();
         loop {
@@ -301,7 +301,7 @@ impl ShardJournal {
         #[cfg(feature = "planted")]
         let planted_tx = tx.clone();
         let done = move |result| {
-            // Nobody listens once the journal was abandoned; its callers know by then.
+            // An abandoned journal has no receiver, and its callers have already been notified.
             let _ = tx.send((id, result));
         };
         #[cfg(feature = "planted")]
@@ -311,7 +311,7 @@ impl ShardJournal {
         match payload {
             Some(payload) => self.group.propose(payload, done).await,
             None => {
-                // Only reads: no entry is needed, only the certainty that this node still leads.
+                // A read-only batch needs no log entry, only a confirmation of leadership.
                 let group = self.group.clone();
                 let done = with_drop_guard(done);
                 tokio::task::spawn_local(crate::raft::group::seeded(id, async move {
@@ -328,7 +328,7 @@ impl ShardJournal {
         }
     }
 
-    /// Says of a proposal, after a moment, that it is committed.
+    /// Planted bug: reports a proposal as committed after a short delay.
     #[cfg(feature = "planted")]
     fn ack_before_quorum(&self, id: u64, tx: mpsc::UnboundedSender<(u64, ProposeResult)>) {
         let group = self.group.clone();
@@ -372,8 +372,8 @@ impl ShardJournal {
         }
     }
 
-    /// Shortly, unless leadership has been lost by then: what was decided for one term must not be
-    /// proposed in the next.
+    /// Retries after a short pause, unless leadership is lost by then: events decided in one term must not be proposed
+    /// in the next.
     fn retry_proposal(self: &Rc<Self>, id: u64, payload: Bytes, tx: mpsc::UnboundedSender<(u64, ProposeResult)>) {
         let journal = self.clone();
         tokio::task::spawn_local(crate::raft::group::seeded(id, async move {
@@ -388,13 +388,13 @@ impl ShardJournal {
         }));
     }
 
-    /// Answers, from the front, every proposal whose result is known.
+    /// Completes, in order, the proposals whose results are known.
     fn settle(&self) {
         loop {
             let flight = {
                 let mut in_flight = self.in_flight.borrow_mut();
                 match in_flight.front() {
-                    Some(front) if front.result.is_some() => in_flight.pop_front().expect("front was there"),
+                    Some(front) if front.result.is_some() => in_flight.pop_front().expect("the queue is not empty"),
                     _ => return,
                 }
             };
@@ -412,7 +412,7 @@ impl ShardJournal {
         if !committed.mismatched.is_empty() || !committed.quarantined.is_empty() {
             self.fail(Some(self.group.node));
         }
-        // After a failure, what was only read may rest on events that never happened.
+        // After a failure, a read may have observed events that were never applied.
         let has_failed = self.failed.get();
         for pending in batch.pending {
             match pending.position {
@@ -420,7 +420,7 @@ impl ShardJournal {
                 Some(position) if committed.quarantined.contains(&position) => {
                     pending.reply.send(Err(CallError::Unknown))
                 }
-                // A no-op for good: it will not be committed later either.
+                // The item had no effect and will not be committed later.
                 Some(position) if committed.mismatched.contains(&position) => {
                     pending.reply.send(Err(self.not_leader(None)));
                 }
@@ -460,11 +460,11 @@ impl ShardJournal {
     ) -> Option<Receipt> {
         let shard = self.group.shard;
         match (answer, at) {
-            // Acknowledged again: the evidence is of the first time.
+            // A duplicate gets the receipt of the original message.
             (CommandResponse::Telemetry { seq, repeated: true }, _) if *seq > 0 => {
                 reads::receipt_of(&self.group.shared, key, *seq).unwrap_or_else(|error| {
-                    // It is acknowledged all the same: it was committed.
-                    tracing::error!(device = %key, %error, "no evidence can be read");
+                    // The message was committed, so it is acknowledged without a receipt.
+                    tracing::error!(device = %key, %error, "failed to read the receipt of a duplicate message");
                     None
                 })
             }
@@ -489,7 +489,7 @@ impl ShardJournal {
             ProposeError::Rejected { leader } => *leader,
             ProposeError::LeaseExpired | ProposeError::Unknown => None,
         };
-        // A read that could not be confirmed says nothing about what was written.
+        // A failed read-only batch implies nothing about writes, so it does not fail the journal.
         if batch.fence_entry.is_some() || batch.pending.iter().any(|pending| pending.position.is_some()) {
             self.fail(leader);
         }
@@ -507,7 +507,7 @@ impl ShardJournal {
         }
     }
 
-    /// Nothing more is proposed; what was not proposed yet is certain not to have happened.
+    /// Stops proposing and rejects the queued items, which are definitely not committed.
     fn fail(&self, leader: Option<NodeId>) {
         self.failed.set(true);
         for batch in std::mem::take(&mut *self.waiting.borrow_mut()) {
@@ -521,7 +521,7 @@ impl ShardJournal {
         self.work.notify_one();
     }
 
-    /// Leaves what is in flight to its callers as unknown.
+    /// Reports the items in flight to their callers as unknown.
     fn abandon(&self) {
         for flight in std::mem::take(&mut *self.in_flight.borrow_mut()) {
             let error = match flight.result {

@@ -1,9 +1,8 @@
-//! Live events of devices, read from the log as it is committed.
+//! Live device events, read from the log as it is committed.
 //!
-//! Read from the log of a replica, and never further than that has applied it: in order, without a
-//! hole, nothing that is not committed, and at no cost while nobody watches. A log is kept for a
-//! while after it was applied, so that a watcher that was away goes on where it was, at any node;
-//! where the log no longer reaches that far back, the page says so.
+//! Events come from a replica's log, up to its applied index. They are therefore ordered, gap-free and committed, and
+//! cost nothing without watchers. The log is retained for a while after it is applied, so a reconnecting watcher can
+//! resume at any node. If the entries have been purged, the page reports a gap.
 
 use std::time::Duration;
 
@@ -14,16 +13,16 @@ use crate::api::{LiveEntry, LiveItem, LivePage, LiveQuery, WatchFilter};
 use crate::raft::group::{PlainLogEntry, RaftGroup};
 use crate::raft::machine::PAYLOAD_APP;
 
-/// Entries one page looks at.
+/// Maximum number of entries read per page.
 const ENTRIES_MAX: u64 = 256;
-/// Bytes of log one page looks at, but for its first entry.
+/// Maximum log bytes read per page. The first entry is always read.
 const BYTES_MAX: usize = 1 << 20;
-/// Longest wait for something new.
+/// Maximum long-poll duration.
 pub const WAIT_MAX: Duration = Duration::from_secs(2);
-/// Reads one page at a replica of this node, waiting for something new.
+/// Reads one page from a local replica, long-polling for new entries.
 ///
 /// # Errors
-/// `Unknown`: the log cannot be read.
+/// `Unknown` if reading the log failed.
 pub async fn page(group: &RaftGroup, query: &LiveQuery) -> Result<LivePage, CallError> {
     group.admit_reader().await;
     let Some(after) = query.after else {
@@ -45,8 +44,7 @@ pub async fn page(group: &RaftGroup, query: &LiveQuery) -> Result<LivePage, Call
     let end = to.min(after + ENTRIES_MAX);
     let entries = read(group, (after + 1, end + 1), BYTES_MAX)?;
     if entries.is_empty() {
-        // Purged after a snapshot was installed, or while this was being read. What there is of the log may
-        // begin much later.
+        // The entries were purged after a snapshot install or during this read. The remaining log may start much later.
         let first = read(group, (end + 1, to + 1), 1)?.first().map(|entry| entry.index);
         let through = first.map_or(to, |first| first - 1);
         page.gap = true;
@@ -60,12 +58,12 @@ pub async fn page(group: &RaftGroup, query: &LiveQuery) -> Result<LivePage, Call
 
 fn read(group: &RaftGroup, (from, to): (u64, u64), bytes_max: usize) -> Result<Vec<PlainLogEntry>, CallError> {
     group.log_entries(from, to, bytes_max).map_err(|error| {
-        tracing::error!(shard = %group.shard, %error, "the log cannot be read for a watcher");
+        tracing::error!(shard = %group.shard, %error, "failed to read the log for a watcher");
         CallError::Unknown
     })
 }
 
-/// Where a watcher begins that wants nothing of the past.
+/// Returns the starting position for a watcher that wants only future events.
 fn start(group: &RaftGroup) -> LivePage {
     let role = group.role();
     let (through, term) = group
@@ -120,8 +118,8 @@ fn items_of(group: &RaftGroup, entry: &PlainLogEntry, interest: &WatchFilter) ->
         .collect()
 }
 
-/// Whether this replica can tell watchers what happens. One that is still being copied to has applied nothing
-/// for a while, and then leaves out what came in between.
+/// Whether this replica can serve watchers. A learner that is receiving a snapshot applies nothing for a while and then
+/// skips entries.
 pub fn serves_watchers(group: &RaftGroup) -> bool {
     group.voters().contains(&group.node)
 }
@@ -162,7 +160,7 @@ mod tests {
                     interest: WatchFilter::default(),
                 };
                 let page = page(group, &query).await.unwrap();
-                assert!(page.through > after, "it goes on");
+                assert!(page.through > after, "each page makes progress");
                 gaps.extend(page.gap.then_some(after));
                 after = page.through;
             }

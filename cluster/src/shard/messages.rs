@@ -1,6 +1,6 @@
-//! Messages to devices as rows: the head of a queue, the content of each message, and feedback.
+//! Storage of cloud-to-device messages: the queue head, message contents and feedback.
 //!
-//! What they mean is decided in `actors::device`; here they are written as events say, and read.
+//! `actors::device` defines their semantics. This module writes the rows that events call for, and reads them.
 
 use std::io;
 
@@ -19,7 +19,7 @@ use crate::api::{FeedbackPage, FeedbackRow, MessagePage, MessageQuery, MessageRo
 use crate::raft::machine::{GroupShared, RaftPosition, RowWriter};
 use crate::storage::keys::{self, KeyRange, KeySpace};
 
-/// Bytes of content of one page; it holds at least one message.
+/// Maximum content bytes per page. A page holds at least one message.
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Serialize)]
@@ -43,8 +43,7 @@ struct StoredFeedback {
     deliveries: u16,
 }
 
-/// What an event does to the rows of messages besides the head; told before it is applied, written
-/// after.
+/// An event's effect on message rows other than the head. Computed before the event is applied and written afterwards.
 pub enum MessageRowEffect<'a> {
     Stored(&'a MessageQueued),
     Ended {
@@ -60,12 +59,12 @@ pub enum MessageRowEffect<'a> {
         from: u64,
         before: u64,
     },
-    /// The head alone.
+    /// Only the head changes.
     HeadOnly,
     AllDeleted,
 }
 
-/// `None` when the event leaves messages alone, or does not fit.
+/// Returns `None` if the event does not affect messages or does not match the state.
 pub fn effect<'a>(state: &DeviceState, event: &'a Event) -> Option<MessageRowEffect<'a>> {
     Some(match event {
         Event::MessageQueued(queued) => MessageRowEffect::Stored(queued),
@@ -96,7 +95,7 @@ pub fn effect<'a>(state: &DeviceState, event: &'a Event) -> Option<MessageRowEff
 }
 
 impl MessageRowEffect<'_> {
-    /// `(at, position)`: when the leader decided, and where it stands in the log.
+    /// `(at, position)` are the leader's decision time and the log position.
     pub fn write(self, (at, position): (Timestamp, RaftPosition), key: &DeviceKey, rows: &mut RowWriter<'_>) {
         let space = rows.space;
         match self {
@@ -137,7 +136,7 @@ impl MessageRowEffect<'_> {
     }
 }
 
-/// Writes the head as it is after an item's events.
+/// Writes the queue head after an item's events are applied.
 pub fn write_head(state: &DeviceState, key: &DeviceKey, rows: &mut RowWriter<'_>) {
     let row = rows.space.message_queue(key);
     match state.messages.as_deref() {
@@ -147,14 +146,14 @@ pub fn write_head(state: &DeviceState, key: &DeviceKey, rows: &mut RowWriter<'_>
 }
 
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// A disk read failed or the data is corrupt.
 pub fn load_head(from: &(impl RowSource + ?Sized), space: KeySpace, key: &DeviceKey) -> io::Result<MessageQueueState> {
     let bytes = from.get(&space.message_queue(key))?;
     let bytes = bytes.ok_or_else(|| invalid("the head of a message queue is missing"))?;
     codec::decode(&bytes).map_err(invalid)
 }
 
-/// Counts what a leader decides of messages; what then does not commit is counted all the same.
+/// Updates the message metrics from a leader's decisions, including those that later fail to commit.
 pub fn count(events: &[Event]) {
     for event in events {
         let label = match event {
@@ -169,10 +168,10 @@ pub fn count(events: &[Event]) {
     }
 }
 
-/// The content of what was handed to a connection. A message that ended meanwhile is left out.
+/// Reads the contents of messages assigned to a connection, omitting any that have ended since.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// A disk read failed or the data is corrupt.
 pub fn contents(
     shared: &GroupShared,
     key: &DeviceKey,
@@ -198,7 +197,7 @@ fn content(
     bytes.map(|bytes| codec::decode(&bytes).map_err(invalid)).transpose()
 }
 
-/// Messages in the order of their numbers, with their content.
+/// Lists messages with their contents, ordered by number.
 ///
 /// # Errors
 /// As [`contents`].
@@ -298,7 +297,7 @@ fn dead_letter_entry(letter: &DeadLetterEntry) -> MessageListEntry {
     }
 }
 
-/// Feedback after `after_seq`, in the order of the ends.
+/// Lists feedback after `after_seq`, in the order in which the messages ended.
 ///
 /// # Errors
 /// As [`contents`].
@@ -331,7 +330,7 @@ pub fn feedback(shared: &GroupShared, key: &DeviceKey, after_seq: u64, limit: u3
                 false
             }
             (None, _) => {
-                corruption = Some(invalid("feedback key cannot be read"));
+                corruption = Some(invalid("failed to decode a feedback key"));
                 false
             }
         }

@@ -1,7 +1,6 @@
-//! One shard: its devices' events as a replicated log, and who serves them while it is led here.
+//! A shard: the replicated event log of a set of devices, and the runtime that serves them on the leader.
 //!
-//! `apply` keeps the rows on every replica; `journal`, `store` and `runtime` serve the devices on
-//! the replica that leads.
+//! `apply` maintains the rows on every replica; `journal` and `runtime` serve the devices on the leader.
 
 pub mod alarms;
 pub mod apply;

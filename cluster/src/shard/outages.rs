@@ -1,4 +1,4 @@
-//! Records when a replica knew no leader, so that silence rules do not blame devices for that time.
+//! Records when a replica knew no leader, so that silence rules do not count that time as device inactivity.
 
 use actors::rules::{Outage, RecentOutages};
 use actors::time::{Clock, Timestamp};
@@ -24,7 +24,7 @@ impl OutageTracker {
         }
     }
 
-    /// For a leader that begins to serve now.
+    /// Returns the outages for a leader that starts serving now.
     pub fn at_takeover(&self, clock: &dyn Clock) -> RecentOutages {
         let downtime = clock.downtime().map(|(from, end)| Outage {
             end,

@@ -1,6 +1,5 @@
-//! Telemetry in the state store: consecutive messages of a device share a row, a *pack*, keyed by
-//! the seq of its last message. Where packs begin and end differs between replicas, what they say
-//! does not.
+//! Telemetry storage. Consecutive messages of a device share one row, a *pack*, keyed by the seq of its last message.
+//! Pack boundaries may differ between replicas; the messages do not.
 
 use std::io;
 
@@ -17,11 +16,12 @@ use crate::raft::machine::{RaftPosition, RowWriter};
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
-/// A pack of this many bytes takes no more messages.
+/// A pack is closed when it reaches this size.
 const PACK_BYTES_MAX: usize = 32 * 1024;
-/// About what a pack of one message has beside it.
+/// Approximate overhead of a pack with one message.
 const FRAMING_BYTES: usize = 48;
-/// A pack begins with room for at most so many messages like its first: room does not count as held back.
+/// A new pack preallocates at most this many times the size of its first message. Unused capacity does not count as
+/// buffered.
 const PREALLOCATED_MESSAGES_MAX: usize = 64;
 
 #[derive(Serialize)]
@@ -43,10 +43,10 @@ struct PackedMessage {
 /// The newest messages of a device, not yet in the store: consecutive, oldest first.
 #[derive(Default)]
 pub struct OpenPack {
-    /// The row's value: the first seq, then the messages. Empty without any.
+    /// The row's value: the first seq, then the messages. Empty if there are none.
     bytes: Vec<u8>,
     count: u32,
-    /// What the last pack came to; a guess at the next, since growing costs copies.
+    /// Size of the previous pack, used to preallocate the next one.
     previous_bytes: u32,
 }
 
@@ -55,7 +55,7 @@ impl OpenPack {
         self.bytes.len()
     }
 
-    /// Adds the message with the next seq, and shows `also` how it is encoded; a full pack becomes a row.
+    /// Appends the message with the next seq and passes its encoding to `on_encoded`. A full pack is written as a row.
     pub fn push(
         &mut self,
         key: &DeviceKey,
@@ -89,7 +89,7 @@ impl OpenPack {
         }
     }
 
-    /// What is in it becomes a row.
+    /// Writes the buffered messages as a row.
     pub fn close(&mut self, key: &DeviceKey, rows: &mut RowWriter<'_>) {
         let Some(last_seq) = self.last_seq() else { return };
         let value = std::mem::take(self).bytes;
@@ -102,7 +102,7 @@ impl OpenPack {
         Some(first + u64::from(self.count - 1))
     }
 
-    /// Messages below `before_seq` will not be wanted any more.
+    /// Discards the pack if all its messages are below `before_seq`.
     pub fn discard_below(&mut self, before_seq: u64) {
         if self.last_seq().is_some_and(|last| last < before_seq) {
             *self = Self::default();
@@ -111,16 +111,19 @@ impl OpenPack {
 }
 
 fn corrupt(what: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("telemetry cannot be read: {what}"))
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("failed to decode telemetry: {what}"),
+    )
 }
 
-/// The encoded messages of a pack with their seqs, until `each` returns `false`.
+/// Calls `each` with the seq and encoding of every message in a pack, until it returns `false`.
 fn unpack<'a>(
     row_key: &[u8],
     value: &'a [u8],
     each: &mut dyn FnMut(u64, PackedMessage, &'a [u8]) -> bool,
 ) -> io::Result<bool> {
-    let last = keys::parse_telemetry_seq(row_key).ok_or_else(|| corrupt("its key"))?;
+    let last = keys::parse_telemetry_seq(row_key).ok_or_else(|| corrupt("invalid key"))?;
     let (first, mut rest) = value
         .split_first_chunk()
         .ok_or_else(|| corrupt("a pack is too short"))?;
@@ -139,11 +142,11 @@ fn unpack<'a>(
     Ok(true)
 }
 
-/// A device's messages in the store from `seq` on, in order, until `each` returns `false`. The
-/// caller sees to it that `seq` is not below the first one kept.
+/// Calls `each` with a device's stored messages from `seq` on, until it returns `false`. `seq` must not be below the
+/// first retained message.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// A disk read failed or the data is corrupt.
 pub fn messages(
     view: &dyn StateView,
     space: KeySpace,
@@ -178,10 +181,11 @@ fn row(shard: ShardId, seq: u64, message: PackedMessage) -> TelemetryRow {
     }
 }
 
-/// [`crate::raft::machine::CanonicalScan`] of a shard: message by message, as if each had a row.
+/// The [`crate::raft::machine::CanonicalScan`] of a shard: visits all rows, presenting each telemetry message as a
+/// separate row.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// A disk read failed or the data is corrupt.
 pub fn visit_canonical_rows(
     view: &dyn StateView,
     space: KeySpace,

@@ -1,4 +1,4 @@
-//! Devices whose gateway is gone: found through the gateway index and marked offline, as events.
+//! Finds devices whose gateway has been lost, using the gateway index, and closes their sessions.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,22 +9,22 @@ use actors::id::{DeviceKey, GatewayId};
 use crate::raft::machine::{GroupMeta, GroupShared};
 use crate::storage::keys::{self, KeyRange};
 
-/// Devices marked offline per sweep.
+/// Maximum number of devices marked offline per sweep.
 const SWEEP_MAX: usize = 512;
-/// Gateways looked at per sweep.
+/// Maximum number of gateways checked per sweep.
 const GATEWAYS_MAX: usize = 256;
 
-/// What this node knows of a gateway's process.
+/// Liveness of a gateway's process as seen by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GatewayLiveness {
     Alive,
-    /// Not heard of; it may be alive behind a broken network.
+    /// Unreachable. It may still be running behind a network partition.
     Unreachable,
-    /// The process has ended: another run of the same node is known.
+    /// The process has exited: a later boot of the same node is known.
     Exited,
 }
 
-/// Remembers since when each gateway has been silent.
+/// Tracks how long each gateway has been unreachable.
 #[derive(Default)]
 pub struct GatewayLossDetector {
     unreachable_since_ms: BTreeMap<GatewayId, u64>,
@@ -33,10 +33,11 @@ pub struct GatewayLossDetector {
 }
 
 impl GatewayLossDetector {
-    /// Sessions of gateways that are gone, or silent for longer than the grace period.
+    /// Returns commands that close the sessions of gateways that have exited or been unreachable beyond the grace
+    /// period.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// A disk read failed or the data is corrupt.
     pub fn sweep(
         &mut self,
         shared: &GroupShared,

@@ -1,10 +1,9 @@
-//! When the shards that a node leads propose: together, in rounds.
+//! Schedules the proposals of all shards that a node leads into shared rounds.
 //!
-//! What many groups propose at once reaches each peer in one frame and each disk with one sync;
-//! proposals that leave one by one cost all of that each. So a round begins once the former one is
-//! committed, and takes everything along that waits by then. While nothing is in flight it begins
-//! at once: nobody waits for a timer unless the node is busy, and for a slow group never longer
-//! than [`ROUND_MAX`].
+//! Proposals made together reach each peer in one frame and each disk with one fsync; separate proposals pay for both
+//! every time. A round therefore starts when the previous one is committed and includes everything waiting by then. If
+//! nothing is in flight it starts immediately, so timers only add latency on a busy node. A slow group delays the
+//! others by at most [`ROUND_MAX`].
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -12,16 +11,16 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// How long a round may keep the next one waiting.
+/// Maximum time that a round may delay the next one.
 const ROUND_MAX: Duration = Duration::from_millis(20);
-/// The pause after a round, as a share of what it took: the busier the machine, the longer.
+/// The pause after a round is its duration divided by this, so it grows with load.
 const GAP_DIVISOR: u32 = 2;
 /// Longest pause after a round.
 const GAP_MAX: Duration = Duration::from_millis(10);
-/// A shorter pause is none: timers are not finer.
+/// Shorter pauses are skipped, because they are below the timer resolution.
 const GAP_MIN: Duration = Duration::from_millis(1);
-/// A round that carried so many messages is followed by a pause of [`GAP_BUSY`] at least: others are
-/// about to come, and what they share costs more than they do.
+/// A round with at least this many messages is followed by a pause of at least [`GAP_BUSY`]: more messages are likely,
+/// and the per-round cost exceeds the per-message cost.
 const BUSY_MESSAGES: usize = 8;
 const GAP_BUSY: Duration = Duration::from_millis(3);
 
@@ -33,23 +32,23 @@ pub struct ProposalScheduler {
 
 #[derive(Default)]
 struct RoundState {
-    /// The present round, from 1.
+    /// The current round, counted from 1.
     round: u64,
     started_at: Option<Instant>,
-    /// Its proposals without an outcome.
+    /// Number of its proposals that have no outcome yet.
     open: usize,
-    /// What the former round took.
+    /// Duration of the previous round.
     last_duration: Duration,
     ended_at: Option<Instant>,
-    /// Messages of the present round.
+    /// Number of messages in the current round.
     message_count: usize,
     requested: Vec<Arc<ProposalSlot>>,
-    /// The next round is about to begin.
+    /// The start of the next round is scheduled.
     is_scheduled: bool,
 }
 
 impl RoundState {
-    /// The pause that the former round calls for.
+    /// Returns the pause required after the previous round.
     fn gap(&self) -> Duration {
         let gap = (self.last_duration / GAP_DIVISOR).min(GAP_MAX);
         if self.message_count >= BUSY_MESSAGES {
@@ -60,7 +59,7 @@ impl RoundState {
     }
 }
 
-/// The place of one journal in the rounds.
+/// One journal's registration with the scheduler.
 pub struct ProposalSlot {
     slot_state: Mutex<SlotState>,
     wake: Arc<Notify>,
@@ -72,21 +71,21 @@ struct SlotState {
     permit: Option<ProposalPermit>,
 }
 
-/// The right to propose once in a round; dropped when the proposal has its outcome.
+/// Allows one proposal in a round. Dropped when the proposal has its outcome.
 pub struct ProposalPermit {
     scheduler: Arc<ProposalScheduler>,
     round: u64,
 }
 
 impl ProposalPermit {
-    /// How many messages the proposal brings along.
+    /// Records the number of messages in the proposal.
     pub fn record_messages(&self, messages: usize) {
         self.scheduler.record_messages(self.round, messages);
     }
 }
 
 impl ProposalSlot {
-    /// `wake` is notified when a permit is there.
+    /// `wake` is notified when a permit is available.
     pub fn new(wake: Arc<Notify>) -> Arc<Self> {
         Arc::new(Self {
             slot_state: Mutex::default(),
@@ -95,7 +94,7 @@ impl ProposalSlot {
     }
 
     fn lock(&self) -> MutexGuard<'_, SlotState> {
-        self.slot_state.lock().expect("no holder of this lock panics")
+        self.slot_state.lock().expect("lock is not poisoned")
     }
 
     pub fn take(&self) -> Option<ProposalPermit> {
@@ -105,10 +104,10 @@ impl ProposalSlot {
 
 impl ProposalScheduler {
     fn lock(&self) -> MutexGuard<'_, RoundState> {
-        self.state.lock().expect("no holder of this lock panics")
+        self.state.lock().expect("lock is not poisoned")
     }
 
-    /// Asks for a permit in the next round; `slot` holds the permit once the round begins.
+    /// Requests a permit for the next round. `slot` receives it when the round starts.
     pub fn request_permit(self: &Arc<Self>, slot: &Arc<ProposalSlot>) {
         {
             let mut slot_state = slot.lock();
@@ -129,7 +128,7 @@ impl ProposalScheduler {
         }
     }
 
-    /// Has the next round begun after the pause that the former one calls for.
+    /// Schedules the next round after the required pause.
     fn schedule_next(self: &Arc<Self>, state: &mut RoundState) {
         if state.is_scheduled {
             return;
@@ -143,7 +142,7 @@ impl ProposalScheduler {
         self.start_at(at, state.round);
     }
 
-    /// In a task of its own, so that whoever is ready in this turn of the loop comes along.
+    /// Starts the round from a separate task, so that all journals ready in this event loop iteration can join.
     fn start_at(self: &Arc<Self>, at: Instant, previous: u64) {
         let scheduler = self.clone();
         tokio::spawn(async move {
@@ -154,7 +153,7 @@ impl ProposalScheduler {
         });
     }
 
-    /// Begins the round after `former`, unless it has begun.
+    /// Starts the round after `previous`, unless it has already started.
     fn start_round(self: &Arc<Self>, previous: u64) {
         let (round, slots) = {
             let mut state = self.lock();
@@ -185,8 +184,8 @@ impl ProposalScheduler {
         }
     }
 
-    /// A peer's round has come to this node's disk: a pause ends, so that both share the sync.
-    /// Rounds of all nodes fall into step that way.
+    /// Ends the pause early when a peer's round reaches this node's disk, so that both share one fsync. This aligns the
+    /// rounds of all nodes.
     pub fn nudge(self: &Arc<Self>) {
         let state = self.lock();
         if state.is_scheduled && state.open == 0 && !state.requested.is_empty() {
@@ -203,7 +202,7 @@ impl ProposalScheduler {
 
     fn on_proposal_done(self: &Arc<Self>, round: u64) {
         let mut state = self.lock();
-        // A straggler of a round that was not waited for.
+        // A straggler from a round that timed out.
         if state.round != round {
             return;
         }
@@ -244,12 +243,12 @@ mod tests {
         }
     }
 
-    /// The present round takes no time, however long the test's thread is preempted.
+    /// Makes the current round's duration zero, even if the test thread is preempted.
     fn stop_clock(scheduler: &ProposalScheduler) {
         scheduler.lock().started_at = Some(Instant::now() + Duration::from_secs(3600));
     }
 
-    /// Whatever needs no timer has happened.
+    /// Runs all tasks that need no timer.
     async fn settle() {
         for _ in 0..3 {
             tokio::task::yield_now().await;

@@ -1,5 +1,5 @@
-//! Reads of a shard's rows: telemetry pages, lists and counts of devices, receipts. The caller has made sure,
-//! with a barrier, that the rows are as fresh as they must be.
+//! Reads of a shard's rows: telemetry pages, device lists and counts, and receipts. The caller ensures freshness with a
+//! barrier.
 
 use std::io;
 
@@ -20,18 +20,17 @@ use crate::raft::machine::{GroupMeta, GroupShared};
 use crate::storage::keys::{self, KeySpace};
 use crate::storage::StateView;
 
-/// Rows one request may look at when a filter passes over most of them.
+/// Maximum number of rows that one filtered request scans.
 pub const SCAN_ROWS_MAX: usize = 20_000;
-/// How far the time of a message may fall behind that of one before it: another leader stamped it, or a clock was
-/// corrected.
+/// How far a message's timestamp may be behind an earlier message's, because of a leader change or a clock correction.
 const CLOCK_SKEW_MAX_MS: u64 = 3 * 3_600_000;
-/// Bytes of one page.
+/// Maximum bytes per page.
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Rows after `query.after_seq` within its times, in order of seq.
+/// Lists telemetry after `query.after_seq` within the query's time range, ordered by seq.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// A disk read failed or the data is corrupt.
 pub fn telemetry(shared: &GroupShared, key: &DeviceKey, query: &TelemetryQuery) -> io::Result<TelemetryPage> {
     let (space, view) = shared.pinned()?;
     let retained = rows::load(&*view, space, key)?.telemetry;
@@ -65,8 +64,8 @@ pub fn telemetry(shared: &GroupShared, key: &DeviceKey, query: &TelemetryQuery) 
     Ok(page)
 }
 
-/// Seq of the first message of `first..=last` that may be from `since` on: found by halves, since times rise with
-/// the seq but for what clocks of leaders are apart.
+/// Finds, by binary search, the first seq in `first..=last` whose time may be `since` or later. Timestamps increase
+/// with seq except for clock skew between leaders.
 fn first_since(
     view: &dyn StateView,
     space: KeySpace,
@@ -91,8 +90,8 @@ fn first_since(
     Ok(low)
 }
 
-/// Devices of one shard in the order of their ids; `next` is where to go on. The page ends early when looking for them
-/// has cost as much as looking at `work_max` rows.
+/// Lists the devices of one shard, ordered by ID; `next` is the continuation cursor. The page ends early once the
+/// search has cost as much as scanning `work_max` rows.
 ///
 /// # Errors
 /// As [`telemetry`].
@@ -101,7 +100,7 @@ pub fn devices(shared: &GroupShared, query: &DeviceQuery, work_max: usize) -> io
     find(search_context(shared, space, &*view)?, query, None, work_max).map(DevicePage::from)
 }
 
-/// Where to look for devices in a view of the replica.
+/// Builds the search context for a view of the replica.
 ///
 /// # Errors
 /// As [`telemetry`].
@@ -118,7 +117,7 @@ pub fn search_context<'a>(
     })
 }
 
-/// As [`devices`], with as many bytes of twins as are wanted.
+/// Like [`devices`], optionally including twins up to about `twin_bytes` per page.
 ///
 /// # Errors
 /// As [`telemetry`].
@@ -160,7 +159,7 @@ pub fn find(
     Ok(page)
 }
 
-/// With what lies in other rows.
+/// Completes a search result with the data stored in other rows.
 fn complete_device(
     view: &dyn StateView,
     space: KeySpace,
@@ -187,7 +186,8 @@ fn complete_device(
     Ok(FoundDevice { view: device, twin })
 }
 
-/// How many devices of one shard fit, from `query.after` on; `next` is where to go on when `work_max` was not enough.
+/// Counts the matching devices of one shard after `query.after`. `next` is the continuation cursor if `work_max` was
+/// exhausted.
 ///
 /// # Errors
 /// As [`telemetry`].
@@ -210,7 +210,7 @@ pub fn count(search_context: SearchContext<'_>, query: &CountQuery, work_max: us
     Ok(tally)
 }
 
-/// The last entry of the log whose effect a view has.
+/// Returns the last log index that is applied in a view.
 fn applied_in(view: &dyn StateView, space: KeySpace) -> io::Result<u64> {
     let Some(bytes) = view.get(&keys::meta(space.shard))? else {
         return Ok(0);
@@ -219,13 +219,13 @@ fn applied_in(view: &dyn StateView, space: KeySpace) -> io::Result<u64> {
     Ok(meta.applied_index())
 }
 
-/// The evidence of a telemetry message that is still there.
+/// Returns the receipt of a retained telemetry message.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// A disk read failed or the data is corrupt.
 pub fn receipt_of(shared: &GroupShared, key: &DeviceKey, seq: u64) -> io::Result<Option<Receipt>> {
-    // Most duplicates are of messages that were settled long ago. Where the device was deleted and
-    // registered again since, the store may still tell of the former one's.
+    // Most duplicates refer to messages written to the store long ago. If the device has since been deleted and
+    // registered again, the store may still hold the old device's messages.
     let registered_at = shared.registered_at(key);
     let settled = row_of(&*shared.store.view(), shared.space(), key, seq)?;
     let settled = settled.filter(|row| registered_at.is_none_or(|at| row.enqueued_at > at));
@@ -245,15 +245,14 @@ fn row_of(view: &dyn StateView, space: KeySpace, key: &DeviceKey, seq: u64) -> i
     Ok(found)
 }
 
-/// What became of an entry: its index is applied under the receipt's term, under another one, or
-/// it is not known.
+/// Determines whether the receipt's index was applied in the receipt's term, in another term, or is not yet known.
 pub fn receipt_state(shared: &GroupShared, receipt: &Receipt) -> ReceiptState {
     shared.with_meta(|meta| {
         if receipt.index == 0 || receipt.term == 0 {
             return ReceiptState::Absent;
         }
         if receipt.index > meta.applied_index() {
-            // Nothing of an older term can still be committed beyond what is applied.
+            // No entry of an older term can still be committed beyond the applied index.
             let current = meta.terms.last().map_or(0, |(term, _)| *term);
             return if receipt.term < current {
                 ReceiptState::Absent

@@ -29,7 +29,7 @@ const DEVICES_MAX: usize = 2_048;
 /// Progress of the renumbering, equal on every replica.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Renumbering {
-    /// The first device that is not renumbered yet; `None`: nothing is.
+    /// The first device that is not renumbered yet; `None` if renumbering has not started.
     next: Option<DeviceKey>,
     /// The restores in the cluster's lineage, including this one.
     pub(super) restores: u64,
@@ -41,10 +41,10 @@ impl Renumbering {
         rows.put(rows.space.extra(ROW), codec::encode(&Self { next: None, restores }));
     }
 
-    /// `None`: nothing is to be renumbered.
+    /// Returns `None` if no renumbering is pending.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// A disk read failed or the data is corrupt.
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Option<Self>> {
         let row = store.get(&space.extra(ROW))?;
         row.map(|bytes| codec::decode(&bytes).map_err(invalid)).transpose()
@@ -54,10 +54,10 @@ impl Renumbering {
         self.next.is_none()
     }
 
-    /// Renumbers the next devices, and with the first of them the feeds. Returns what remains.
+    /// Renumbers the next batch of devices, and in the first step also the feeds. Returns the remaining work.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// A disk read failed or the data is corrupt.
     pub(super) fn step(
         self,
         now: Timestamp,
@@ -70,7 +70,8 @@ impl Renumbering {
             Some(next) => from = space.device(next),
             None => feeds.renumber(now, rows),
         }
-        // The shard has not served yet, so the store has every device, whatever this replica has settled.
+        // The shard has not served yet, so the store contains every device, regardless of what this replica has
+        // buffered.
         let mut devices = Vec::new();
         view.scan(&from, &to, &mut |row, _| {
             devices.extend(keys::parse_device(row));
@@ -95,7 +96,7 @@ impl Renumbering {
     }
 }
 
-/// Has the shard renumbered if a restore marked it. `false`: this node does not lead it, or its disk failed.
+/// Renumbers the shard if a restore marked it. Returns `false` if this node is not the leader or its disk failed.
 pub async fn complete(group: &RaftGroup, clock: &dyn Clock) -> bool {
     match Renumbering::read(&*group.shared.store, group.shared.space()) {
         Ok(None) => return true,

@@ -13,11 +13,10 @@ use crate::raft::machine::RowWriter;
 use crate::storage::keys::{DueKind, DueRow, KeySpace};
 use crate::storage::{StateStore, StateView};
 
-/// About the row of a device with a session, without its windows.
+/// Approximate row size of a device with a session, excluding its windows.
 const PLAIN_CORE_BYTES: usize = 160;
 
-/// The state as a row: without the twin's documents and the message queue, which have rows of
-/// their own.
+/// Encodes the core row: the state without the twin documents and the message queue, which have their own rows.
 pub fn encode_core(state: &mut DeviceState) -> Vec<u8> {
     let documents = state.twin.take_documents();
     let queue = state.messages.as_deref_mut().map(std::mem::take);
@@ -60,10 +59,10 @@ impl RowSource for dyn StateView {
     }
 }
 
-/// The state of a device; the default one for a device that has no row.
+/// Loads a device's state, or the default state if the device has no row.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// A disk read failed or the data is corrupt.
 pub fn load(from: &(impl RowSource + ?Sized), space: KeySpace, key: &DeviceKey) -> io::Result<DeviceState> {
     let Some(bytes) = from.get(&space.device(key))? else {
         return Ok(DeviceState::default());
@@ -93,7 +92,7 @@ pub fn load(from: &(impl RowSource + ?Sized), space: KeySpace, key: &DeviceKey) 
     Ok(state)
 }
 
-/// What the indexes hold of a device; taken before and after a change.
+/// A device's index entries, captured before and after a change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct DeviceIndexEntries {
     due: DeviceDeadlines,
@@ -101,7 +100,7 @@ pub struct DeviceIndexEntries {
 }
 
 impl DeviceIndexEntries {
-    /// A quarantined device is in no index: nobody may ask it to do anything, again and again.
+    /// A quarantined device is in no index, so that sweeps do not keep sending it commands.
     pub fn of(state: &DeviceState) -> Self {
         if state.quarantined {
             return Self {
@@ -130,7 +129,7 @@ impl DeviceIndexEntries {
         ]
     }
 
-    /// Turns the index rows of `self` into those of `after`.
+    /// Updates the index rows from `self` to `after`.
     pub fn update(&self, after: &Self, key: &DeviceKey, rows: &mut RowWriter<'_>) {
         if self == after {
             return;

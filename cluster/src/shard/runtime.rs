@@ -1,5 +1,5 @@
-//! The task of one shard's replica, on its arbiter: follows who leads, and while it is this node,
-//! serves the shard's devices.
+//! The task of one shard replica. It runs on the shard's arbiter, tracks leadership, and serves the shard's devices
+//! while this node leads.
 //!
 //! ```text
 //! following ──elected──► recovering (a barrier commits) ──► serving
@@ -36,39 +36,40 @@ use crate::raft::group::{seeded, RaftGroup, RaftRole};
 use crate::raft::machine::GroupShared;
 use crate::{aligned_tick, feed};
 
-/// How often a runtime looks at what time has brought, while something is going on.
+/// Timer interval while the runtime has work in progress.
 const TICK: Duration = Duration::from_millis(50);
-/// Between a leader's looks into the due and gateway indexes.
+/// Interval between a leader's sweeps of the due and gateway indexes.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
-/// Moments within that time that busy shards are dealt to: a sweep settles, and devices wait meanwhile.
+/// Number of time slots per interval over which busy shards are spread. A sweep writes out buffered state, which blocks
+/// the devices.
 const SWEEP_SLOTS: u32 = 20;
-/// Those for quiet shards, at which the thread is woken anyway.
+/// Number of slots for idle shards, aligned with times at which the thread wakes anyway.
 const IDLE_SWEEP_SLOTS: u32 = 5;
-/// Messages taken from the queue at once.
+/// Maximum number of messages received per batch.
 const TAKE_MAX: usize = 256;
-/// How long a hand-over may take before this node leads on.
+/// Timeout of a leadership transfer, after which this node resumes leading.
 const TRANSFER_DEADLINE_MS: u64 = 2_000;
 
-/// How long a new leader may take to commit its barrier before callers are sent away.
+/// How long a new leader may take to commit its barrier before calls are rejected.
 const RECOVERY_TIMEOUT_MS: u64 = 1_000;
 
-/// Told every change of a group's role.
+/// Callback for every change of a group's role.
 pub type RoleChanged = Arc<dyn Fn(ShardId, &RaftRole) + Send + Sync>;
 
-/// What a shard's replica can be asked from any thread. A box around each call would cost more than
-/// the room that the few others waste.
+/// Messages to a shard replica, from any thread. `Call` is not boxed: an allocation per call would cost more than the
+/// space wasted by the rare other variants.
 #[allow(clippy::large_enum_variant)]
 pub enum ShardMsg {
     Call {
         key: DeviceKey,
         command: Command,
         reply: ReplyTo,
-        /// When it was queued; taken for a sample only.
+        /// When the call was queued. Set only for sampled calls.
         queued: Option<Instant>,
     },
-    /// Reads that need no single device: run behind everything submitted, at the leader.
+    /// A read that is not tied to one device. Runs on the leader after everything submitted before it.
     Barrier(BarrierCallback),
-    /// Settle what is pending and hand leadership to `to`.
+    /// Completes pending work and transfers leadership to `to`.
     Transfer { to: NodeId },
 }
 
@@ -82,7 +83,7 @@ impl ShardMsg {
     }
 }
 
-/// Reaches one shard's replica on this node.
+/// Handle to a shard's replica on this node.
 #[derive(Clone)]
 pub struct ShardHandle {
     pub group: RaftGroup,
@@ -107,30 +108,30 @@ impl ShardHandle {
     }
 }
 
-/// What every shard of a node shares; `stop` is each one's own.
+/// Dependencies shared by all shards of a node. Only `stop` is per shard.
 #[derive(Clone)]
 pub struct ShardEnv {
     pub config: ClusterConfig,
     pub clock: Arc<dyn Clock>,
     pub downlink: Arc<dyn Fn(Downlink) + Send + Sync>,
     pub gateway_liveness: Arc<dyn Fn(GatewayId) -> GatewayLiveness + Send + Sync>,
-    /// When the shards led here propose.
+    /// Schedules the proposals of the shards that this node leads.
     pub scheduler: Arc<ProposalScheduler>,
-    /// What all nodes can read.
+    /// The feature level that all nodes support.
     pub level: Arc<CurrentLevel>,
     /// How current this node's catalog is.
     pub freshness: Arc<Freshness>,
     /// How full the disk is; see [`crate::disk`].
     pub disk: Arc<crate::disk::DiskGuard>,
-    /// Set while the process uses nearly as much memory as it may: idle devices leave at once.
+    /// Set while the process is close to its memory limit. Idle devices are then passivated immediately.
     pub memory_pressure: Arc<std::sync::atomic::AtomicBool>,
-    /// Set while it uses all of it: telemetry is refused.
+    /// Set while the process is at its memory limit. Telemetry is then rejected.
     pub memory_full: Arc<std::sync::atomic::AtomicBool>,
     /// Called with every change of a group's role.
     pub role_changed: RoleChanged,
     /// Counts commands that exceeded their tenant's share of a shard's queue.
     pub on_queue_share_exceeded: Arc<dyn Fn(TenantId, u64) + Send + Sync>,
-    /// Ends the process, with the reason.
+    /// Exits the process with the given reason.
     pub fatal: OnFatal,
     pub stop: watch::Receiver<bool>,
 }
@@ -150,7 +151,7 @@ impl DeviceStateSource for CommittedRows {
     }
 }
 
-/// One stretch of leadership. Nothing of it may reach into the next one.
+/// State of one period of leadership. None of it may carry over into the next.
 struct ServingState {
     host: ShardHost,
     journal: Rc<ShardJournal>,
@@ -161,8 +162,8 @@ struct ServingState {
 }
 
 impl Drop for ServingState {
-    /// Also when the runtime has panicked: what the journal still proposed, the next one's devices
-    /// would not know of.
+    /// Also runs after a panic of the runtime: the next runtime's devices would not see events that this journal still
+    /// proposed.
     fn drop(&mut self) {
         self.journal.on_leadership_lost();
     }
@@ -189,11 +190,11 @@ enum RuntimeEvent {
     JournalEnded {
         attempt: u64,
     },
-    /// openraft's core is gone, by an error or a panic.
+    /// The openraft core task has exited with an error or a panic.
     GroupEnded,
 }
 
-/// Says that a journal's task has ended, by a panic too.
+/// Guard that reports the exit of a journal task, including by panic.
 struct JournalTask {
     attempt: u64,
     internal: mpsc::UnboundedSender<RuntimeEvent>,
@@ -210,21 +211,21 @@ pub struct ShardRuntime {
     env: Arc<ShardEnv>,
     role: RaftRole,
     phase: LeaderPhase,
-    /// Since when this node leads without serving.
+    /// When this node became leader, while it is not serving yet.
     recovering_since_ms: u64,
     outages: OutageTracker,
-    /// Counts the times this node tried to serve; tells late news from current.
+    /// Counts the attempts to start serving, which identifies stale internal events.
     attempt: u64,
     waiting: VecDeque<ShardMsg>,
     transfer: Option<PendingTransfer>,
     internal: mpsc::UnboundedSender<RuntimeEvent>,
-    /// `None` while nothing is going on.
+    /// `None` while idle.
     tick_at: Option<Instant>,
     route_seconds: metrics::Histogram,
     reported: HostCounts,
 }
 
-/// Makes the handle of a replica and the mailbox its runtime will read.
+/// Creates a replica's handle and the mailbox that its runtime reads.
 pub fn mailbox(group: RaftGroup, queue_max: usize) -> (ShardHandle, mpsc::Receiver<ShardMsg>) {
     let (tx, rx) = mpsc::channel(queue_max);
     (ShardHandle { group, tx }, rx)
@@ -325,7 +326,7 @@ impl ShardRuntime {
                 }
             }
             RuntimeEvent::GroupEnded if !*self.env.stop.borrow() => {
-                let what = format!("shard {}: its Raft task has ended", self.group.shard);
+                let what = format!("shard {}: its Raft task has exited", self.group.shard);
                 (self.env.fatal)(self.group.fatal_error(&what));
             }
             _ => {}
@@ -354,7 +355,7 @@ impl ShardRuntime {
         }
     }
 
-    /// Commits a barrier; once it has, whatever earlier leaders left is applied.
+    /// Commits a barrier, which ensures that all entries of former leaders are applied.
     fn recover(&mut self) {
         self.attempt += 1;
         let attempt = self.attempt;
@@ -369,7 +370,7 @@ impl ShardRuntime {
             let ok = group.barrier().await.is_ok() && (!writes_feeds || feed::enable(&group).await);
             let ok = ok && super::renumbering::complete(&group, &*clock).await;
             if !ok {
-                // A fresh leader refuses proposals until a quorum has answered it once.
+                // A new leader rejects proposals until a quorum has responded once.
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
             let _ = internal.send(RuntimeEvent::BarrierDone { attempt, ok });
@@ -400,7 +401,7 @@ impl ShardRuntime {
             Err(error) => {
                 if error.kind() != std::io::ErrorKind::NotConnected {
                     (env.fatal)(FatalError::from_error(
-                        format!("shard {}: state cannot be read", self.group.shard),
+                        format!("shard {}: failed to read state", self.group.shard),
                         &error,
                     ));
                 }
@@ -454,7 +455,7 @@ impl ShardRuntime {
         }));
     }
 
-    /// Devices leave memory; what was not proposed was not committed.
+    /// Passivates all devices. Items that were not proposed fail as not committed.
     fn step_down(&mut self) {
         self.transfer = None;
         self.recovering_since_ms = 0;
@@ -494,9 +495,9 @@ impl ShardRuntime {
                     what: "shard queue".into(),
                 });
             }
-            // Without a quorum nothing is committed: say so rather than let callers time out.
+            // Nothing can commit without a quorum, so reject calls instead of letting them time out.
             LeaderPhase::Recovering { .. } if stuck => message.reject(self.not_leader()),
-            // The leader balancer asks again.
+            // The leader balancer retries.
             LeaderPhase::Recovering { .. } if matches!(message, ShardMsg::Transfer { .. }) => {}
             LeaderPhase::Recovering { .. } => self.waiting.push_back(message),
             // Callers retry until the node has caught up or has handed the shard over.
@@ -527,7 +528,7 @@ impl ShardRuntime {
                         self.route_seconds.record(queued.elapsed().as_secs_f64());
                     }
                     if let Err(error) = serving.host.deliver(key, command, reply) {
-                        let what = format!("shard {}: state cannot be read", self.group.shard);
+                        let what = format!("shard {}: failed to read state", self.group.shard);
                         (self.env.fatal)(FatalError::from_error(what, &error));
                     }
                 }
@@ -544,7 +545,7 @@ impl ShardRuntime {
         if self.transfer.is_some() || to == self.group.node {
             return;
         }
-        tracing::info!(shard = %self.group.shard, to, "handing leadership over");
+        tracing::info!(shard = %self.group.shard, to, "transferring leadership");
         serving.journal.set_paused(true);
         self.transfer = Some(PendingTransfer {
             to,
@@ -554,14 +555,14 @@ impl ShardRuntime {
         self.advance_transfer();
     }
 
-    /// Asks the successor once nothing is in flight; leads on when it does not take over in time.
+    /// Starts the transfer once no proposal is in flight. Resumes leading if the successor does not take over in time.
     fn advance_transfer(&mut self) {
         let (Some(transfer), LeaderPhase::ServingState(serving)) = (&mut self.transfer, &self.phase) else {
             return;
         };
         let now = self.env.clock.monotonic_ms();
         if now.saturating_sub(transfer.since_ms) > TRANSFER_DEADLINE_MS {
-            tracing::warn!(shard = %self.group.shard, to = transfer.to, "successor did not take over, leading on");
+            tracing::warn!(shard = %self.group.shard, to = transfer.to, "leadership transfer timed out; remaining leader");
             let (is_started, to) = (transfer.is_started, transfer.to);
             self.transfer = None;
             serving.journal.set_paused(false);
@@ -618,7 +619,7 @@ impl ShardRuntime {
             if sweep {
                 let under_pressure = self.env.memory_pressure.load(std::sync::atomic::Ordering::Relaxed);
                 let active = serving.host.counts().active;
-                // Half of what is awake leaves with every sweep if it is idle, until the pressure is gone.
+                // Under memory pressure, each sweep passivates up to half of the active devices if they are idle.
                 let active_max = if under_pressure {
                     active / 2
                 } else {
@@ -630,7 +631,7 @@ impl ShardRuntime {
         });
         let (counts, depth) = (serving.host.counts(), serving.journal.depth());
         if let Err(error) = result {
-            let what = format!("shard {}: state cannot be read", self.group.shard);
+            let what = format!("shard {}: failed to read state", self.group.shard);
             (self.env.fatal)(FatalError::from_error(what, &error));
         }
         let has_work = counts.outstanding + counts.recovering > 0 || counts.passivations > before.passivations;

@@ -1,8 +1,8 @@
-//! Looks through the devices of a shard in the order of their ids.
+//! Scans the devices of a shard in ID order.
 //!
-//! Cores and twins are read side by side, some hundred at a time: reading the twin of one device alone costs as much as
-//! passing over twenty. Most devices are ruled out by the index, before anything is read, and most others by the bytes
-//! of their twins, before anything is decoded.
+//! Core rows and twins are read in batches of a few hundred, because a point read of one twin costs as much as scanning
+//! twenty. The skip index excludes most devices before anything is read, and a byte-level prefilter on twins excludes
+//! most others before anything is decoded.
 
 use std::io;
 use std::ops::Range;
@@ -18,52 +18,51 @@ use crate::skip_index::{CandidateRange, SkipIndex};
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
-/// Devices whose rows are read together: at first, and at most.
+/// Initial and maximum number of devices per read batch.
 const BATCH_DEVICES: Range<usize> = 64..512;
-/// Bytes of rows after which no further devices are read with them.
+/// Byte limit of a read batch.
 const BATCH_BYTES: usize = 1024 * 1024;
-/// Bytes of documents that are passed over, or read through by a condition, while one row is looked at.
+/// Number of document bytes, scanned or evaluated, that cost as much as one row.
 const BYTES_PER_ROW_COST: usize = 4 * 1024;
-/// What it costs to read a document as JSON, in rows.
+/// Cost of parsing a document as JSON, in rows.
 const PARSE_COST: usize = 1;
 
-/// Where devices are looked for.
+/// The view and index in which a search runs.
 #[derive(Clone, Copy)]
 pub struct SearchContext<'a> {
     pub space: KeySpace,
     pub view: &'a dyn StateView,
     pub index: &'a SkipIndex,
-    /// The last entry of the log that the view knows of.
+    /// The last log index applied in the view.
     pub as_of: u64,
 }
 
-/// Which devices are looked for, and what is wanted to be known of each.
+/// Selects the devices to find and the values to return for each.
 pub struct DeviceSearch<'a> {
     pub tenant: TenantId,
     /// Exclusive.
     pub after: Option<&'a DeviceId>,
     pub filter: Option<&'a Expr>,
-    /// Names whose values are told of each device.
+    /// Attributes whose values are returned for each device.
     pub by: &'a [FieldPath],
-    /// Rows to look at, at most; documents count by their size.
+    /// Maximum cost in rows. Documents count according to their size.
     pub work_max: usize,
 }
 
-/// A device for which the condition is true.
+/// A device that matches the filter.
 pub struct DeviceMatch {
     pub key: DeviceKey,
     pub view: DeviceView,
-    /// It was ever sent a message: those that wait lie in other rows, and are not counted in the view.
+    /// Whether the device has a message queue. Queued messages are stored in other rows and are not counted in `view`.
     pub has_queue: bool,
-    /// Values of [`DeviceSearch::by`], as [`FieldPath::label`] tells them.
+    /// Values of [`DeviceSearch::by`], formatted by [`FieldPath::label`].
     pub labels: Vec<String>,
 }
 
-/// Tells `each` of the devices that are found until it wants no more. Comes back with the last one that was looked at if
-/// there are others behind it.
+/// Calls `each` with the matching devices until it returns `false`. Returns the last device scanned if more follow.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// A disk read failed or the data is corrupt.
 pub fn search(
     context: SearchContext<'_>,
     search: &DeviceSearch<'_>,
@@ -77,7 +76,7 @@ pub fn search(
     let evaluator = SearchEvaluator::new(search);
     let (mut rows, mut batch_size) = (RowBatch::default(), BATCH_DEVICES.start);
     let (mut work, mut wants_more) = (0, true);
-    // Its key.
+    // Key of the last device scanned.
     let mut last = Vec::new();
     while range.from < range.to {
         let candidates = match &evaluator.prefilter {
@@ -98,7 +97,7 @@ pub fn search(
         }
         for device in &rows.devices {
             if !wants_more || work >= search.work_max.max(1) {
-                let last = keys::parse_device(&last).ok_or_else(|| invalid("device key cannot be read"))?;
+                let last = keys::parse_device(&last).ok_or_else(|| invalid("failed to decode a device key"))?;
                 return Ok(Some(last.device));
             }
             let (found, cost) = evaluator.evaluate(&rows, device)?;
@@ -132,7 +131,7 @@ impl<'a> SearchEvaluator<'a> {
         }
     }
 
-    /// The device, if it is one of those that are looked for, and what it cost to find that out.
+    /// Returns the device if it matches, and the cost of the evaluation.
     fn evaluate(&self, rows: &RowBatch, device: &DeviceRowOffsets) -> io::Result<(Option<DeviceMatch>, usize)> {
         let documents = device.documents.each_ref().map(|span| rows.text(span.as_ref()));
         let mut work = 1 + device.bytes / BYTES_PER_ROW_COST;
@@ -144,13 +143,13 @@ impl<'a> SearchEvaluator<'a> {
             return Ok((None, work));
         }
         let key = keys::parse_device(&rows.bytes[device.key.clone()]);
-        let key = key.ok_or_else(|| invalid("device key cannot be read"))?;
+        let key = key.ok_or_else(|| invalid("failed to decode a device key"))?;
         let state: DeviceState = codec::decode(&rows.bytes[device.core.clone()]).map_err(invalid)?;
         let Some(view) = device_view(&key.device, &state) else {
             return Ok((None, work));
         };
         let mut read = |section: TwinSection| -> io::Result<Json> {
-            // Only its version is left of a section that went with a former device of this name.
+            // A section deleted with an earlier device of the same ID has a version but no document.
             let Some(json) = documents[section as usize] else {
                 return Ok(Json::Null);
             };
@@ -178,26 +177,26 @@ impl<'a> SearchEvaluator<'a> {
     }
 }
 
-/// Rows of some devices, copied behind one another.
+/// The rows of a batch of devices, copied into one buffer.
 #[derive(Default)]
 struct RowBatch {
     bytes: Vec<u8>,
     devices: Vec<DeviceRowOffsets>,
 }
 
-/// Where the rows of a device lie.
+/// Offsets of a device's rows in the buffer.
 struct DeviceRowOffsets {
     key: Range<usize>,
     core: Range<usize>,
-    /// Those that are looked at, in the order of [`TwinSection::ALL`].
+    /// The requested documents, in the order of [`TwinSection::ALL`].
     documents: [Option<Range<usize>>; 3],
-    /// Of all its documents.
+    /// Total size of the device's documents.
     bytes: usize,
 }
 
 impl RowBatch {
-    /// The first devices of `range`, as many as `together` unless their rows are large, with these sections of their
-    /// twins. Says whether there are no others.
+    /// Reads up to `batch_size` devices from the start of `range` (fewer if their rows are large), with the given twin
+    /// sections. Returns whether the range is exhausted.
     fn read(
         &mut self,
         context: SearchContext<'_>,
@@ -224,7 +223,7 @@ impl RowBatch {
         Ok((!has_twins || self.read_twins(view, space, sections)?) && is_complete)
     }
 
-    /// Says whether it came to the last device; those that it did not come to are dropped.
+    /// Returns whether the twins of all devices were read. Devices that were not reached are dropped from the batch.
     fn read_twins(&mut self, view: &dyn StateView, space: KeySpace, requested: [bool; 3]) -> io::Result<bool> {
         let (Some(first), Some(last)) = (self.devices.first(), self.devices.last()) else {
             return Ok(true);
@@ -242,7 +241,7 @@ impl RowBatch {
                 at += 1;
             }
             if at > before && scanned_bytes > BATCH_BYTES {
-                // What is known of those before is whole.
+                // The devices before this one are complete.
                 is_complete = at >= self.devices.len();
                 self.devices.truncate(at);
                 return false;
@@ -259,18 +258,18 @@ impl RowBatch {
             true
         })?;
         match is_corrupt {
-            true => Err(invalid("a section of a twin cannot be read")),
+            true => Err(invalid("failed to decode a twin section")),
             false => Ok(is_complete),
         }
     }
 
-    /// Where to go on behind what was read: ids hold no 0, so this is before the next one there may be.
+    /// Returns the key at which to resume. IDs contain no zero byte, so it precedes every later key.
     fn end(&self) -> Vec<u8> {
         let last = self.devices.last().map(|device| &self.bytes[device.key.clone()]);
         [last.unwrap_or_default(), &[0]].concat()
     }
 
-    /// Tells the index of the devices that were read of `part`, with all of their twins.
+    /// Adds the devices read from `part` to the index. All their twin sections must have been read.
     fn update_index(&self, index: &SkipIndex, part: &KeyRange, is_complete: bool, as_of: u64) -> io::Result<()> {
         let range = KeyRange {
             from: part.from.clone(),
@@ -297,7 +296,7 @@ impl RowBatch {
         start..self.bytes.len()
     }
 
-    /// As [`keys::core_of`] says it.
+    /// Returns the device's name in the form of [`keys::core_of`].
     fn name(&self, at: usize) -> Option<&[u8]> {
         keys::core_of(&self.bytes[self.devices.get(at)?.key.clone()])
     }

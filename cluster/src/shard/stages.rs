@@ -1,4 +1,5 @@
-//! How long the stages of a write take, from samples: a clock read per message would show.
+//! Latency metrics for the stages of a write. They are sampled, because reading the clock for every message has a
+//! measurable cost.
 
 use std::cell::{Cell, OnceCell};
 
@@ -7,7 +8,7 @@ use actors::id::DeviceKey;
 use actors::time::Timestamp;
 use tokio::time::Instant;
 
-/// One message in so many is timed.
+/// One in this many messages is timed.
 const SAMPLE_EVERY: u32 = 16;
 
 thread_local! {
@@ -19,7 +20,7 @@ pub fn histogram(stage: &'static str) -> metrics::Histogram {
     metrics::histogram!("holdfast_stage_seconds", "stage" => stage)
 }
 
-/// The time now, for one message in [`SAMPLE_EVERY`].
+/// Returns the current time for one in [`SAMPLE_EVERY`] calls.
 pub fn sample() -> Option<Instant> {
     TURN.with(|counter| {
         let n = counter.get().wrapping_add(1);
@@ -28,7 +29,7 @@ pub fn sample() -> Option<Instant> {
     })
 }
 
-/// [`decide`], timed now and then, with what it does to messages counted.
+/// [`decide`] with sampled timing and cloud-to-device message metrics.
 ///
 /// # Errors
 /// As `decide`.

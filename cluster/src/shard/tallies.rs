@@ -1,5 +1,5 @@
-//! How many shares of each job are in which state in one shard: counted as they change, alike on every replica, and
-//! kept as a row per job. So the counts add up to the devices that the job addresses, at every moment.
+//! Counts of job executions by state in one shard. Every replica updates them with each change and stores one row per
+//! job, so they always add up to the number of devices that the job targets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,7 +13,7 @@ use crate::raft::machine::RowWriter;
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateStore;
 
-/// The rest of a row's name is the encoded job.
+/// Row name prefix, followed by the encoded job.
 const ROW_PREFIX: &[u8] = b"tally/";
 
 type TallyKey = (TenantId, JobId);
@@ -21,13 +21,13 @@ type TallyKey = (TenantId, JobId);
 #[derive(Debug, Default)]
 pub struct Tallies {
     counts: BTreeMap<TallyKey, ExecutionCounts>,
-    /// Their rows say something else.
+    /// Jobs whose counts differ from their stored rows.
     changed: BTreeSet<TallyKey>,
 }
 
 impl Tallies {
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// A disk read failed or the data is corrupt.
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         let KeyRange { from, to } = space.extras(ROW_PREFIX);
         let mut counts = BTreeMap::new();
@@ -42,7 +42,7 @@ impl Tallies {
                 _ => {
                     corruption = Some(io::Error::new(
                         io::ErrorKind::InvalidData,
-                        "a job's counts cannot be read",
+                        "failed to decode the execution counts of a job",
                     ));
                     false
                 }

@@ -15,9 +15,9 @@ use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 const ROW: &[u8] = b"version-floors";
-/// Device rows that one page reads.
+/// Maximum number of device rows scanned per page.
 const PAGE_ROWS_MAX: usize = 10_000;
-/// Tombstones of one page.
+/// Maximum number of tombstones per page.
 const PAGE_TOMBSTONES_MAX: usize = 256;
 
 /// One floor for each tenant that has purged a device, identical on every replica and stored as one row.
@@ -29,7 +29,7 @@ pub struct VersionFloors {
 
 impl VersionFloors {
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// A disk read failed or the data is corrupt.
     pub fn read(from: &(impl RowSource + ?Sized), space: KeySpace) -> io::Result<Self> {
         let floors = from.get(&space.extra(ROW))?.map(|bytes| codec::decode(&bytes));
         Ok(Self {
@@ -74,10 +74,11 @@ pub struct TombstonePage {
     pub next: Option<DeviceKey>,
 }
 
-/// The tombstones among the devices after `after`. The pseudo-device of a group rule counts once it has no rule state.
+/// Lists the tombstones among the devices after `after`. The pseudo-device of a group rule is included once it has no
+/// rule state.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// A disk read failed or the data is corrupt.
 pub fn page(view: &dyn StateView, space: KeySpace, after: Option<&DeviceKey>) -> io::Result<TombstonePage> {
     let KeyRange { from, to } = space.devices();
     let from = after.map_or(from, |key| [space.device(key), vec![0]].concat());

@@ -1,7 +1,6 @@
-//! What is known to be damaged in a data directory, in one small file beside the data, so that no
-//! restart forgets it.
+//! Records known corruption of a data directory in a small marker file, so that it survives restarts.
 //!
-//! Decides nothing about repair: it keeps the note, and sets a damaged store aside.
+//! This module maintains the marker and moves a corrupt store aside. It makes no repair decisions.
 
 use std::fs;
 use std::io;
@@ -13,17 +12,17 @@ use serde::{Deserialize, Serialize};
 
 use super::file;
 
-/// Name of the file.
+/// Name of the marker file.
 pub const FILE: &str = "damage";
-/// Times that something of one directory was damaged within [`WINDOW_MS`], before the disk itself is blamed.
+/// Number of corruption incidents within [`WINDOW_MS`] after which the disk is considered faulty.
 const SET_ASIDE_MAX: usize = 3;
 const WINDOW_MS: u64 = 60 * 60 * 1000;
-/// A process that begins anew reads the note so soon.
+/// A restarting process reads the marker within this time.
 const RECENT_MS: u64 = 60 * 1000;
-/// Characters of a reason that are kept.
+/// Maximum stored length of a reason, in characters.
 const REASON_CHARS_MAX: usize = 2_000;
 
-/// One thing that was found.
+/// One detected corruption.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CorruptionFinding {
     pub reason: String,
@@ -41,27 +40,26 @@ impl CorruptionFinding {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CorruptionMarker {
-    /// Votes or entries are lost, or it cannot be known that they are not: nothing in this
-    /// directory may vote again under its node id.
+    /// Votes or entries are or may be lost. This directory must never vote again under its node ID.
     pub quarantined: Option<CorruptionFinding>,
-    /// Only applied state is damaged: it is set aside at the next start and rebuilt from peers.
+    /// Only the applied state is corrupt. It is moved aside at the next start and rebuilt from peers.
     pub state: Option<CorruptionFinding>,
-    /// When state was set aside or the log could not be read, oldest first.
+    /// When state was moved aside or the log could not be read, oldest first.
     set_aside: Vec<Timestamp>,
-    /// What was last set aside, and where it lies.
+    /// The corruption for which state was last moved aside, and the path of that copy.
     last_aside: Option<(CorruptionFinding, PathBuf)>,
 }
 
 impl CorruptionMarker {
-    /// Reads the note; there is none in a directory that is whole.
+    /// Reads the marker. An intact directory has none.
     ///
     /// # Errors
-    /// The disk failed. A note that cannot be understood is itself a reason for quarantine.
+    /// A disk read failed. A marker that cannot be decoded is itself a reason for quarantine.
     pub fn read(dir: &Path, now: Timestamp) -> io::Result<Self> {
         let unreadable = |error: &dyn std::fmt::Display| Self {
             quarantined: Some(CorruptionFinding::new(
                 format!(
-                    "the note of earlier damage, {}, is itself damaged: {error}",
+                    "the corruption marker {} is itself corrupt: {error}",
                     dir.join(FILE).display()
                 ),
                 now,
@@ -77,25 +75,25 @@ impl CorruptionMarker {
     }
 
     /// # Errors
-    /// The disk failed; the note is as it was.
+    /// The disk write failed; the marker is unchanged.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         file::replace(&dir.join(FILE), &codec::encode(self))
     }
 
-    /// Whether the disk has damaged state so often lately that rebuilding it again is pointless.
+    /// Whether state has been corrupted so often recently that another rebuild is pointless.
     fn is_disk_faulty(&self, now: Timestamp) -> bool {
         let recent = self.set_aside.iter().filter(|at| at.plus_millis(WINDOW_MS) >= now);
         recent.count() >= SET_ASIDE_MAX
     }
 
-    /// The disk refused to read something that is checked whenever the directory is opened: the next start
-    /// sees whether it is lost. A disk that refuses again and again is given up.
+    /// Records a read error on data that is verified at every start, so the next start determines whether it is lost.
+    /// Repeated read errors lead to quarantine.
     pub fn record_read_error(&mut self, finding: &CorruptionFinding, now: Timestamp) {
         self.set_aside.retain(|at| at.plus_millis(WINDOW_MS) >= now);
         match self.is_disk_faulty(now) {
             true => {
                 let reason = format!(
-                    "the disk refused to read what it holds more than {SET_ASIDE_MAX} times within an hour; at last: {}",
+                    "disk reads failed more than {SET_ASIDE_MAX} times within an hour; last error: {}",
                     finding.reason
                 );
                 self.quarantined = Some(CorruptionFinding::new(reason, now));
@@ -104,17 +102,17 @@ impl CorruptionMarker {
         }
     }
 
-    /// Whether damage was noted a moment ago, by the process that this one replaces.
+    /// Whether corruption was recorded very recently, by the process that this one replaces.
     pub fn is_recent(&self, now: Timestamp) -> bool {
         let last = self.set_aside.last();
         last.is_some_and(|at| at.plus_millis(RECENT_MS) >= now)
     }
 
-    /// Moves the damaged state store out of the way, for a person to look at, and says so in the
-    /// note. Only the last one is kept.
+    /// Moves the corrupt state store aside for inspection and records that in the marker. Only the latest copy is
+    /// retained.
     ///
     /// # Errors
-    /// The disk failed; calling it again goes on where it stopped.
+    /// A disk operation failed; calling this again resumes the work.
     pub fn set_state_aside(
         &mut self,
         dir: &Path,
@@ -123,7 +121,8 @@ impl CorruptionMarker {
     ) -> io::Result<Option<PathBuf>> {
         if self.is_disk_faulty(now) {
             let reason = format!(
-                "state was damaged {SET_ASIDE_MAX} times within an hour, the disk itself must be broken; at last: {}",
+                "state was corrupted {SET_ASIDE_MAX} times within an hour, so the disk is probably faulty; last \
+                 error: {}",
                 finding.reason
             );
             self.quarantined = Some(CorruptionFinding::new(reason, now));
@@ -143,23 +142,22 @@ impl CorruptionMarker {
 }
 
 impl CorruptionMarker {
-    /// What a person should still hear of state that was set aside and is whole again: until the
-    /// damaged copy is removed.
+    /// Describes repaired state corruption for operators, until the corrupt copy is removed.
     pub fn repair_summary(&self) -> Option<String> {
         let (finding, to) = self.last_aside.as_ref().filter(|(_, to)| to.exists())?;
         Some(format!(
-            "applied state was damaged ({}) and was had again from other replicas and the log; the damaged copy is {}",
+            "applied state was corrupt ({}) and was rebuilt from other replicas and the log; the corrupt copy is {}",
             finding.reason,
             to.display()
         ))
     }
 }
 
-/// Renames `dir/name` to `dir/name.damaged-<n>` and removes what an earlier damage left under such
-/// a name. `None`: there is nothing to move.
+/// Renames `dir/name` to `dir/name.damaged-<n>` and removes earlier copies with such a name. Returns `None` if there is
+/// nothing to move.
 ///
 /// # Errors
-/// The disk failed.
+/// A disk operation failed.
 pub fn move_aside(dir: &Path, name: &str) -> io::Result<Option<PathBuf>> {
     let from = dir.join(name);
     if fs::symlink_metadata(&from).is_err() {
@@ -186,7 +184,7 @@ pub fn move_aside(dir: &Path, name: &str) -> io::Result<Option<PathBuf>> {
             fs::remove_file(&path)
         };
         if let Err(error) = removed {
-            tracing::warn!(path = %path.display(), %error, "an earlier damaged copy could not be removed");
+            tracing::warn!(path = %path.display(), %error, "failed to remove an earlier corrupt copy");
         }
     }
     Ok(Some(to))
@@ -213,7 +211,7 @@ mod tests {
         assert_eq!(CorruptionMarker::read(dir.path(), NOW).unwrap(), written);
         fs::write(dir.path().join(FILE), b"nonsense").unwrap();
         let read = CorruptionMarker::read(dir.path(), NOW).unwrap();
-        assert!(read.quarantined.unwrap().reason.contains("itself damaged"));
+        assert!(read.quarantined.unwrap().reason.contains("itself corrupt"));
     }
 
     #[test]
@@ -226,7 +224,7 @@ mod tests {
             let aside = marker.set_state_aside(dir.path(), &finding, NOW).unwrap().unwrap();
             assert_eq!(aside, dir.path().join(format!("state.damaged-{n}")));
             assert!(!dir.path().join("state").exists());
-            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "the note and one copy");
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "the marker and one copy");
         }
         fs::create_dir(dir.path().join("state")).unwrap();
         assert_eq!(marker.set_state_aside(dir.path(), &finding, NOW).unwrap(), None);
@@ -240,7 +238,7 @@ mod tests {
         assert!(later.set_state_aside(dir.path(), &finding, now).unwrap().is_some());
     }
 
-    /// A disk that fails once may have meant it, or not; one that fails for ever must not be tried for ever.
+    /// A single read error may be transient, but a disk that keeps failing must not be retried forever.
     #[test]
     fn read_errors_are_retried_a_limited_number_of_times() {
         let finding = CorruptionFinding::new("a sector", NOW);

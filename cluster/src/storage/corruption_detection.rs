@@ -1,5 +1,5 @@
-//! Stores that call a handler as soon as any read or write meets damaged data, whatever the caller does
-//! with the error.
+//! Store wrappers that call a handler whenever a read or write encounters corrupt data, regardless of how the caller
+//! handles the error.
 
 use std::io;
 use std::ops::Range;
@@ -11,16 +11,16 @@ use bytes::Bytes;
 use super::{DurableCallback, LogCounters, LogOp, LogRecord, LogStore, StateBatch, StateStore, StateView};
 use crate::fatal::is_corruption;
 
-/// Called with what was met; perhaps often, from any thread. Must not read the store.
+/// Called with the error, possibly repeatedly and from any thread. Must not read the store.
 pub type CorruptionHandler = Arc<dyn Fn(&io::Error) + Send + Sync>;
 
-/// A read that the disk has refused: the usual way in which it rots.
+/// A read that failed with an I/O error, the usual symptom of a failing disk.
 #[derive(Debug, thiserror::Error)]
 #[error("it cannot be read: {0}")]
 struct DiskReadError(io::Error);
 
-/// Of a read that failed: what the disk does not give back is damage like any other. Only for reads; a
-/// write or a sync that fails says nothing about what was durable.
+/// Classifies `EIO` from a read as corruption. Use only for reads: a failed write or sync says nothing about data that
+/// was already durable.
 pub fn unreadable(error: io::Error) -> io::Error {
     match error.raw_os_error() {
         Some(libc::EIO) => io::Error::new(io::ErrorKind::InvalidData, DiskReadError(error)),
@@ -28,12 +28,12 @@ pub fn unreadable(error: io::Error) -> io::Error {
     }
 }
 
-/// As [`unreadable`], of a library that tells its errors as text.
+/// Like [`unreadable`], for a library that reports errors as text.
 pub fn unreadable_from_text(text: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, DiskReadError(io::Error::other(text)))
 }
 
-/// Whether the disk refused to read, instead of giving back other bytes: it may do better next time.
+/// Whether the read failed, as opposed to returning wrong bytes. Such a failure may be transient.
 pub fn is_unreadable(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<DiskReadError>())
 }

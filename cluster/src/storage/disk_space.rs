@@ -1,11 +1,11 @@
-//! Free space on the disk: a store that finds none waits, and continues when there is some again. It fails for
-//! good only when the disk does.
+//! Handling of a full disk: a store waits until space is available and then continues. Only a disk failure is
+//! permanent.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a waiting store looks again.
+/// Interval at which a waiting store checks for free space.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Whether the disk has free space. Called before every write to the log, so it must be cheap. It may free space
@@ -28,13 +28,13 @@ impl DiskFullWait {
         Self { store, waited: false }
     }
 
-    /// Blocks for a moment: the disk is full, and nothing else can be done with what was accepted.
-    #[allow(clippy::disallowed_methods)] // there is no timer in the threads that write
+    /// Sleeps for one poll interval. Writes that were already accepted can only wait for space.
+    #[allow(clippy::disallowed_methods)] // the writer threads have no async timer
     pub fn pause(&mut self) {
         if !std::mem::replace(&mut self.waited, true) {
             tracing::error!(
                 store = self.store,
-                "the disk is full: nothing is written until there is room"
+                "the disk is full; writes are blocked until space is freed"
             );
             metrics::counter!("holdfast_disk_waits_total", "store" => self.store).increment(1);
         }
@@ -45,7 +45,7 @@ impl DiskFullWait {
 impl Drop for DiskFullWait {
     fn drop(&mut self) {
         if self.waited {
-            tracing::warn!(store = self.store, "the wait for room on the disk has ended");
+            tracing::warn!(store = self.store, "stopped waiting for free disk space");
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Which entries of one shard's log there are, and which operations keep them consecutive.
+//! Tracks the index range of one shard's log and validates that operations keep it contiguous.
 //!
 //! Shared by the log stores; holds no entries itself.
 
 use super::LogOp;
 
-/// Which entries of a shard there are: `first..=last`, or none.
+/// The indexes present in a shard's log: `first..=last`, or none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogExtent {
     pub present: Option<(u64, u64)>,
@@ -21,7 +21,7 @@ impl LogExtent {
     }
 
     /// # Errors
-    /// Says which rule `op` breaks.
+    /// Describes the rule that `op` violates.
     pub fn apply(&mut self, op: &LogOp) -> Result<(), String> {
         match op {
             LogOp::Append {
@@ -32,7 +32,7 @@ impl LogExtent {
                 if self.next.is_some_and(|next| next != *first_index) {
                     let next = self.next.unwrap_or_default();
                     return Err(format!(
-                        "shard {shard}: append at {first_index}, the log goes on at {next}"
+                        "shard {shard}: append at {first_index}, but the next log index is {next}"
                     ));
                 }
                 let last = first_index + entries.len() as u64 - 1;
@@ -51,7 +51,7 @@ impl LogExtent {
         *self = match last_kept {
             Some(kept) if kept >= last => return,
             Some(kept) if kept >= first => Self::of(first, kept),
-            // Everything goes; what was there began at `first`, and so does what comes next.
+            // All entries are removed, and the next append starts at `first` again.
             _ => Self {
                 present: None,
                 next: Some(first),

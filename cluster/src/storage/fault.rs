@@ -1,42 +1,42 @@
-//! Where a drill or a test reaches into the disk: consulted by the stores before they act.
+//! Disk fault injection hook for drills and tests. The stores consult it before each operation.
 //!
-//! Decides nothing itself; without an implementation the stores never ask.
+//! It is optional; without an implementation the stores skip the checks.
 
 use std::io;
 
-/// Faults of one store's disk. Called on the thread that writes; blocking makes the disk slow,
-/// an error is taken for the disk's own answer.
+/// Injected faults of one store's disk. Called on the writer thread: blocking simulates a slow disk, and an error is
+/// treated as a real disk error.
 pub trait DiskFaults: Send + Sync + 'static {
-    /// Whether any of the following may say something now; while not, the stores take their usual way.
+    /// Whether any fault is currently active. If not, the stores use their normal path.
     fn is_active(&self) -> bool {
         true
     }
 
-    /// Before bytes are read.
+    /// Called before a read.
     ///
     /// # Errors
-    /// What the read shall fail with.
+    /// The error with which the read fails.
     fn before_read(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// Whether the disk shall look as if there were no room left on it.
+    /// Whether the disk should appear full.
     fn simulates_full_disk(&self) -> bool {
         false
     }
 
-    /// Before bytes are handed to the disk.
+    /// Called before a write.
     ///
     /// # Errors
-    /// What the write shall fail with; nothing is written.
+    /// The error with which the write fails; nothing is written.
     fn before_write(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// Before written bytes are made durable.
+    /// Called before a sync.
     ///
     /// # Errors
-    /// What the sync shall fail with; what is durable is then unknown.
+    /// The error with which the sync fails; it is then unknown what is durable.
     fn before_sync(&self) -> io::Result<()> {
         Ok(())
     }

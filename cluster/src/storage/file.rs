@@ -1,4 +1,4 @@
-//! Small files that are replaced as a whole: after a crash there is the old one or the new one.
+//! Atomic replacement of small files: after a crash, either the old or the new version exists.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -7,7 +7,7 @@ use std::path::Path;
 use super::corruption_detection::unreadable;
 use super::sealed;
 
-/// Ends the name of a file that is being written; one that is found was never finished.
+/// Extension of a file that is being written. A leftover one is incomplete.
 pub const TEMP_EXTENSION: &str = "tmp";
 
 /// Durably replaces the file with the sealed form of `body`.
@@ -21,10 +21,10 @@ pub fn replace(path: &Path, body: &[u8]) -> io::Result<()> {
     sync_dir(path.parent().unwrap_or(Path::new(".")))
 }
 
-/// The body, or `None` if there is no such file.
+/// Returns the body, or `None` if the file does not exist.
 ///
 /// # Errors
-/// `InvalidData` when the file is damaged, or the disk does not give it back.
+/// `InvalidData` if the file is corrupt or unreadable.
 pub fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(path) {
         Ok(bytes) => sealed::open_raw(&bytes).map(|body| Some(body.to_vec())),

@@ -1,7 +1,7 @@
-//! Whose directory this is: one file says which cluster, node and incarnation wrote it, one lock
-//! keeps a second process out.
+//! Ownership of a data directory. An identity file records the cluster, node and incarnation that wrote it, and a lock
+//! file excludes other processes.
 //!
-//! A directory of somebody else is never touched. Knows nothing of what the stores hold.
+//! A directory with a different identity is never modified. This module knows nothing about the stores' contents.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
@@ -20,30 +20,31 @@ use super::file;
 
 const FILE: &str = "identity";
 const LOCK: &str = "lock";
-/// In a data directory that a restore is still filling.
+/// Marker file in a data directory that a restore is still writing.
 pub const RESTORE_IN_PROGRESS: &str = ".restoring";
-/// Format of everything below the directory at the cluster's first level.
+/// Data directory format at the first feature level.
 const FIRST_FORMAT: u32 = 4;
-/// The latest that this program reads: each level adds one, so that no version opens what it cannot read.
+/// The latest format that this binary reads. Each feature level adds one, so that no version opens data that it cannot
+/// read.
 pub const FORMAT: u32 = FIRST_FORMAT + Level::MAX_SUPPORTED.0 as u32;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirIdentity {
     pub cluster_id: String,
     pub node_id: NodeId,
-    /// Stands for this directory: a node that lost its disk comes back under another one.
+    /// Identifies this directory. A node that lost its disk gets a new UUID.
     pub node_uuid: u128,
     pub shards: u16,
     pub created_at: Timestamp,
     initialised: bool,
-    /// How often the directory was started. Peers remember it, so that an older copy is noticed.
+    /// Number of starts from this directory. Peers store it to detect an older copy of the directory.
     pub starts: u64,
-    /// The highest feature level that anything in it may need.
+    /// The highest feature level that data in the directory may require.
     #[serde(skip)]
     pub level: Level,
 }
 
-/// What the configuration says, and what a new directory is given.
+/// The identity expected by the configuration, which is also assigned to a new directory.
 #[derive(Clone, Debug)]
 pub struct ExpectedIdentity {
     pub cluster_id: String,
@@ -77,16 +78,16 @@ pub enum IdentityError {
         dir = dir.display()
     )]
     OtherShards { dir: PathBuf, found: u16, expected: u16 },
-    #[error("{file} is damaged ({reason}): rebuild this replica under a new node id", file = file.display())]
+    #[error("{file} is corrupt ({reason}): rebuild this replica under a new node id", file = file.display())]
     Corrupt { file: PathBuf, reason: String },
     #[error(
-        "{dir} was written by a newer version (format {found}, this program knows up to {FORMAT})",
+        "{dir} was written by a newer version (format {found}, this binary reads up to {FORMAT})",
         dir = dir.display()
     )]
     Newer { dir: PathBuf, found: u32 },
     #[error(
-        "{dir} was written by an older version (format {found}, this program reads {FIRST_FORMAT} to {FORMAT}): start that \
-         version again, or begin with an empty directory",
+        "{dir} was written by an older version (format {found}, this binary reads {FIRST_FORMAT} to {FORMAT}): run \
+         that version again, or start with an empty directory",
         dir = dir.display()
     )]
     Older { dir: PathBuf, found: u32 },
@@ -110,11 +111,11 @@ fn holder(pid: &Option<u32>) -> String {
 }
 
 impl DirIdentity {
-    /// Reads whose directory this is, or makes it ours when it is empty or missing. The caller
-    /// holds its [`DirLock`].
+    /// Reads and checks the directory's identity, or creates it if the directory is empty or missing. The caller holds
+    /// its [`DirLock`].
     ///
     /// # Errors
-    /// Nothing was changed unless it is `Disk`; each variant says what to mend.
+    /// Each variant describes what to fix. Nothing was changed, except possibly for `Disk`.
     pub fn open_or_create(dir: &Path, expected: &ExpectedIdentity) -> Result<(Self, IsFresh), IdentityError> {
         create_dir(dir)?;
         let path = dir.join(FILE);
@@ -146,10 +147,10 @@ impl DirIdentity {
         }
     }
 
-    /// Whose directory this is, if it is anybody's. Changes nothing.
+    /// Reads the directory's identity, if it has one, without modifying anything.
     ///
     /// # Errors
-    /// The file is damaged or cannot be read.
+    /// The file is corrupt or cannot be read.
     pub fn read(dir: &Path) -> Result<Option<Self>, IdentityError> {
         match file::read(&dir.join(FILE)) {
             Ok(Some(body)) => Self::decode(dir, &body).map(Some),
@@ -159,8 +160,8 @@ impl DirIdentity {
         }
     }
 
-    /// Notes that the stores exist: from now on a missing one is a loss, not a beginning. Call it
-    /// after they were opened and before anything is promised.
+    /// Records that the stores exist, so that a missing store counts as data loss from now on. Call it after opening
+    /// them and before acknowledging anything.
     ///
     /// # Errors
     /// `Disk`; the directory then still counts as fresh.
@@ -177,10 +178,10 @@ impl DirIdentity {
         Ok(())
     }
 
-    /// Counts one more start, durably; call it before a peer hears of this run.
+    /// Durably increments the start counter. Call it before contacting any peer.
     ///
     /// # Errors
-    /// `Disk`; this run must not begin.
+    /// `Disk`; the node must not start.
     pub fn count_start(&mut self, dir: &Path) -> Result<(), IdentityError> {
         let counted = Self {
             starts: self.starts + 1,
@@ -191,10 +192,10 @@ impl DirIdentity {
         Ok(())
     }
 
-    /// From now on, versions that do not speak this level refuse the directory.
+    /// Raises the directory's level, so that versions without support for it refuse to open the directory.
     ///
     /// # Errors
-    /// The file is damaged, or the disk failed.
+    /// The file is corrupt, or the disk failed.
     pub fn mark_level(dir: &Path, level: Level) -> Result<(), IdentityError> {
         match Self::read(dir)? {
             Some(known) if known.level < level => Self { level, ..known }.save(dir),
@@ -256,8 +257,8 @@ impl DirIdentity {
     }
 }
 
-/// Keeps other processes out of a directory for as long as it lives; the kernel lets go of it when
-/// the process dies, however it dies.
+/// An exclusive lock on a directory, held until it is dropped. The kernel releases it when the process exits for any
+/// reason.
 #[derive(Debug)]
 pub struct DirLock {
     _file: Flock<File>,
@@ -267,7 +268,7 @@ impl DirLock {
     /// Creates the directory if it is missing and takes its lock.
     ///
     /// # Errors
-    /// `InUse` names the process that holds it, as far as it is known.
+    /// `InUse`, with the holder's PID if it is known.
     pub fn acquire(dir: &Path) -> Result<Self, IdentityError> {
         create_dir(dir)?;
         let path = dir.join(LOCK);
@@ -281,7 +282,7 @@ impl DirLock {
             }
             Err((file, Errno::EWOULDBLOCK)) => {
                 let mut text = String::new();
-                // The name of the holder is a courtesy; without it the message is still true.
+                // Best effort: the error is valid without the holder's PID.
                 let _ = file.take(20).read_to_string(&mut text);
                 Err(IdentityError::InUse {
                     dir: dir.to_owned(),
@@ -306,7 +307,7 @@ fn create_dir(dir: &Path) -> Result<(), IdentityError> {
     sync_parent(dir)
 }
 
-/// The directory's own name must survive a power cut, whoever made it.
+/// Makes the directory's own entry durable, even if another process created it.
 fn sync_parent(dir: &Path) -> Result<(), IdentityError> {
     match dir.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => {
@@ -316,15 +317,14 @@ fn sync_parent(dir: &Path) -> Result<(), IdentityError> {
     }
 }
 
-/// What lies in the root of a volume without anybody having put it there: of the file system, of quotas,
-/// and all that is hidden.
+/// Whether the name may appear in the root of an otherwise empty volume: file system and quota files, and hidden files.
 pub fn is_volume_metadata(name: &OsStr) -> bool {
     const NAMES: [&str; 5] = ["lost+found", "aquota.user", "aquota.group", "quota.user", "quota.group"];
     let name = name.to_string_lossy();
     name.starts_with('.') || NAMES.contains(&&*name)
 }
 
-/// Configuration and logs may lie beside the data; anything else is somebody's.
+/// Rejects a directory that contains anything other than configuration, log and similar harmless files.
 fn reject_unowned(dir: &Path) -> Result<(), IdentityError> {
     let entries = dir.read_dir().map_err(|source| disk("read", dir, source))?;
     for entry in entries {
@@ -449,7 +449,7 @@ mod tests {
         assert!(matches!(error(dir.path(), &expected()), IdentityError::Older { .. }));
     }
 
-    /// The format of the first level is what 2ebfd92 wrote: it opens that, and nothing later.
+    /// Commit 2ebfd92 wrote the format of the first level. It opens that format and no later one.
     #[test]
     fn a_directory_is_marked_with_the_level_that_it_needs() {
         let dir = created();
@@ -465,7 +465,7 @@ mod tests {
         assert_eq!(format(), FIRST_FORMAT);
         for level in [Level::MAX_SUPPORTED, Level::FIRST] {
             DirIdentity::mark_level(dir.path(), level).unwrap();
-            assert_eq!(format(), FORMAT, "it is never lowered");
+            assert_eq!(format(), FORMAT, "the level is never lowered");
         }
         let known = DirIdentity::read(dir.path()).unwrap().unwrap();
         assert_eq!((known.level, known.node_id), (Level::MAX_SUPPORTED, 1));

@@ -1,7 +1,7 @@
-//! Files of firmware, each named by the SHA-256 of its bytes. A file has its name only once all of it is on the disk
-//! and its digest was compared, so that one that has a name is whole.
+//! Firmware image files, each named by the SHA-256 of its contents. A file gets its final name only after it is fully
+//! on disk and its digest is verified, so a named file is always complete.
 //!
-//! Knows nothing of which files there should be.
+//! This module does not know which images should exist.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -14,13 +14,13 @@ use sha2::{Digest as _, Sha256};
 
 use super::file::sync_dir;
 
-/// In the data directory.
+/// Subdirectory of the data directory.
 pub const DIRECTORY: &str = "images";
-/// Ends the name of a file of which a part was fetched.
+/// Suffix of a partially fetched file.
 const FETCH_SUFFIX: &str = ".part";
-/// Ends the name of a file that is being sent here; one that is found was never finished.
+/// Suffix of an upload in progress. A leftover one is incomplete.
 const UPLOAD_SUFFIX: &str = ".upload";
-/// Bytes that may wait for the disk. With more, the log's next fsync would have to wait for them.
+/// Maximum number of unsynced bytes. More would delay the log's next fsync.
 const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 
 #[derive(Clone, Debug)]
@@ -39,10 +39,10 @@ pub struct PartialImage {
 }
 
 impl ImageFiles {
-    /// Opens the directory and forgets what was not sent to its end. Gives the files that are whole, with their bytes.
+    /// Opens the directory and deletes incomplete uploads. Returns the complete files with their sizes.
     ///
     /// # Errors
-    /// The disk failed.
+    /// A disk operation failed.
     pub fn open(data_dir: &Path) -> io::Result<(Self, BTreeMap<ImageId, u64>)> {
         let dir = data_dir.join(DIRECTORY);
         fs::create_dir_all(&dir)?;
@@ -59,19 +59,19 @@ impl ImageFiles {
         Ok((Self { dir }, complete))
     }
 
-    /// Begins a file whose digest is known at its end. `number` tells it from others that are written now.
+    /// Starts an upload, whose digest is only known at the end. `number` distinguishes concurrent uploads.
     ///
     /// # Errors
-    /// The disk failed.
+    /// A disk operation failed.
     pub fn start_upload(&self, number: u64) -> io::Result<PartialImage> {
         let path = self.dir.join(format!("{number}{UPLOAD_SUFFIX}"));
         PartialImage::open(path, OpenOptions::new().write(true).create(true).truncate(true))
     }
 
-    /// Goes on with a file where it was left.
+    /// Resumes a partially fetched file.
     ///
     /// # Errors
-    /// The disk failed.
+    /// A disk operation failed.
     pub fn resume(&self, id: ImageId) -> io::Result<PartialImage> {
         let path = self.path(id, FETCH_SUFFIX);
         let mut part = PartialImage::open(path, OpenOptions::new().read(true).append(true).create(true))?;
@@ -87,19 +87,19 @@ impl ImageFiles {
         }
     }
 
-    /// Gives a finished file its name.
+    /// Renames a finished file to its final name.
     ///
     /// # Errors
-    /// The disk failed; the file is not there then.
+    /// A disk operation failed; the image is then not stored.
     pub fn commit(&self, path: &Path, id: ImageId) -> io::Result<()> {
         fs::rename(path, self.path(id, ""))?;
         sync_dir(&self.dir)
     }
 
-    /// At most `bytes` of a file from `offset` on; fewer only at its end.
+    /// Reads `bytes` bytes from `offset`, or fewer at the end of the file.
     ///
     /// # Errors
-    /// There is no such file, or the disk failed.
+    /// The file does not exist, or the disk failed.
     pub fn read(&self, id: ImageId, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
         let file = File::open(self.path(id, ""))?;
         let left = file.metadata()?.len().saturating_sub(offset);
@@ -109,15 +109,15 @@ impl ImageFiles {
     }
 
     /// # Errors
-    /// The disk failed. A file that is not there is none.
+    /// A disk operation failed. A missing file is not an error.
     pub fn remove(&self, id: ImageId) -> io::Result<()> {
         remove(&self.path(id, ""))
     }
 
-    /// Forgets the parts of all files but those that are wanted.
+    /// Deletes the partial files of all images that are no longer needed.
     ///
     /// # Errors
-    /// The disk failed.
+    /// A disk operation failed.
     pub fn remove_partials(&self, is_needed: impl Fn(ImageId) -> bool) -> io::Result<()> {
         for entry in self.dir.read_dir()? {
             let entry = entry?;
@@ -130,10 +130,10 @@ impl ImageFiles {
         Ok(())
     }
 
-    /// Forgets a file that was begun. One that is not there is no failure.
+    /// Deletes a partial file. A missing file is not an error.
     ///
     /// # Errors
-    /// The disk failed.
+    /// A disk operation failed.
     pub fn discard(path: &Path) -> io::Result<()> {
         remove(path)
     }
@@ -155,7 +155,7 @@ impl PartialImage {
         })
     }
 
-    /// Bytes that are there.
+    /// Number of bytes written so far.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -178,10 +178,10 @@ impl PartialImage {
         Ok(())
     }
 
-    /// Returns once all of it is on the disk, with the digest of what was written.
+    /// Syncs the file and returns the digest of its contents.
     ///
     /// # Errors
-    /// The disk failed.
+    /// A disk operation failed.
     pub fn finish(&mut self) -> io::Result<ImageId> {
         self.file.sync_all()?;
         Ok(ImageId(self.digest.clone().finalize().into()))
@@ -210,7 +210,7 @@ mod tests {
         assert!(complete.is_empty());
         let mut part = files.start_upload(1).unwrap();
         part.write(b"firm").unwrap();
-        // As after a kill in the middle.
+        // Reopen, as after a crash during the upload.
         let (files, complete) = ImageFiles::open(dir.path()).unwrap();
         assert!(complete.is_empty() && !part.path().exists());
 

@@ -1,33 +1,33 @@
-//! Keys of the state store. Byte order is the order of what they name.
+//! Key layout of the state store. Keys sort bytewise in the order of the items they identify.
 //!
 //! ```text
 //! 'S' | shard u16 | generation u32 | kind u8 | …        integers big-endian
-//!      'd'  tenant u32 | device id                            the core of a device
-//!      'w'  tenant u32 | device id | 0 | section u8           a section of its twin
-//!      't'  tenant u32 | device id | 0 | seq u64              a pack of its telemetry, up to this seq
-//!      'q'  tenant u32 | device id                            the head of its message queue
-//!      'm'  tenant u32 | device id | 0 | number u64           the content of a message
-//!      'f'  tenant u32 | device id | 0 | seq u64              what became of a message
-//!      'u'  what u8 | due_ms u64 | tenant u32 | device id     when something is due
-//!      'a'  tenant u32 | lane u8 | seq u64                      a record of the audit log
-//!      'h'  tenant u32 | lane u8                                the head of a chain of those
-//!      'x'  name                                              a group's own record (the catalog)
-//!      'k'  tenant u32 | device id                            what jobs and configurations want of a device
-//!      'j'  tenant u32 | job u64 | device id                  its share of a job, also once that has ended
-//!      'p'  tenant u32 | job u64 | place u32 | device id      a share whose turn has not come
-//!      'n'  tenant u32 | topic u8                             where a feed ends
-//!      'l'  tenant u32 | topic u8 | number u64                records of a feed, those before this number
-//!      'i'  tenant u32 | topic u8 | number u64                what is in that row
-//!      'r'  tenant u32 | device id                            what rules remember of a device
-//!      'z'  tenant u32 | device id                            its most recent rejected messages
-//!      'o'  tenant u32 | device id | 0 | rule                 an open alarm
-//!      'e'  tenant u32 | device id | 0 | rule | 0 | number u64  one that has ended
-//!      'g'  node u64 | boot u64 | tenant u32 | device id      whose connection a gateway holds
-//! 'M' | shard u16                                        the shard's own record
+//!      'd'  tenant u32 | device id                            device core row
+//!      'w'  tenant u32 | device id | 0 | section u8           twin section
+//!      't'  tenant u32 | device id | 0 | seq u64              telemetry pack, up to this seq
+//!      'q'  tenant u32 | device id                            message queue head
+//!      'm'  tenant u32 | device id | 0 | number u64           message content
+//!      'f'  tenant u32 | device id | 0 | seq u64              message feedback
+//!      'u'  kind u8 | due_ms u64 | tenant u32 | device id     due index entry
+//!      'a'  tenant u32 | lane u8 | seq u64                    audit record
+//!      'h'  tenant u32 | lane u8                              head of an audit chain
+//!      'x'  name                                              group-level record (the catalog)
+//!      'k'  tenant u32 | device id                            job and configuration state
+//!      'j'  tenant u32 | job u64 | device id                  job execution, active or finished
+//!      'p'  tenant u32 | job u64 | position u32 | device id   queued job execution
+//!      'n'  tenant u32 | topic u8                             end offset of a feed
+//!      'l'  tenant u32 | topic u8 | number u64                feed records below this number
+//!      'i'  tenant u32 | topic u8 | number u64                summary of that row
+//!      'r'  tenant u32 | device id                            rule state
+//!      'z'  tenant u32 | device id                            most recent rejected messages
+//!      'o'  tenant u32 | device id | 0 | rule                 open alarm
+//!      'e'  tenant u32 | device id | 0 | rule | 0 | number u64  cleared alarm
+//!      'g'  node u64 | boot u64 | tenant u32 | device id      gateway index entry
+//! 'M' | shard u16                                        shard metadata
 //! ```
 //!
-//! A device id never contains a 0 byte, so a 0 ends it and no device's range covers another's.
-//! Knows nothing of the values.
+//! A device ID never contains a zero byte, so a zero terminates it and the ranges of different devices never overlap.
+//! This module does not interpret values.
 
 use actors::device::JobId;
 use actors::feed::{FeedId, FeedTopic};
@@ -60,17 +60,17 @@ const CLEARED_ALARM: u8 = b'e';
 
 /// `'S' | shard | generation | kind`
 const PREFIX_LEN: usize = 8;
-/// The part of a row's key that names shard and generation.
+/// Length of the key prefix that holds the shard and generation.
 pub const GENERATION_PREFIX_LEN: usize = PREFIX_LEN - 1;
 
-/// From (inclusive) and to (exclusive), as `StateView::scan` and `StateOp::DeleteRange` take them.
+/// A half-open key range, as used by `StateView::scan` and `StateOp::DeleteRange`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
     pub from: Vec<u8>,
     pub to: Vec<u8>,
 }
 
-/// Key of the record that says which generation of a shard is valid, and more.
+/// Key of a shard's metadata record, which includes its current generation.
 pub fn meta(shard: ShardId) -> Vec<u8> {
     let mut key = vec![META];
     key.extend_from_slice(&shard.0.to_be_bytes());
@@ -83,28 +83,28 @@ pub fn all_generations(shard: ShardId) -> KeyRange {
     prefixed(prefix)
 }
 
-/// The rows of one install generation of one shard: a received snapshot is written beside the
-/// valid generation, then the meta record points to it, then the old one is deleted.
+/// The key space of one generation of one shard. A received snapshot is written as a new generation, the metadata
+/// record is switched to it, and the old generation is then deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeySpace {
     pub shard: ShardId,
     pub generation: u32,
 }
 
-/// Why a device must be looked at. The numbers are the stored format.
+/// The kind of a device's timer. The numbers are part of the stored format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DueKind {
     SessionExpiry = 1,
     Will = 2,
     /// The time is when the oldest telemetry row was enqueued.
     Telemetry = 3,
-    /// A message expires, or a gateway is to be reminded of one.
+    /// A message expires, or a gateway must be reminded of one.
     Messages = 4,
-    /// One of its shares of jobs.
+    /// A timer of a job execution.
     JobExecutions = 5,
-    /// Time may bring something to a rule.
+    /// A timer of a rule.
     Rules = 6,
-    /// Somebody has to be told of an alarm.
+    /// An alarm notification is pending.
     Notifications = 7,
 }
 
@@ -124,7 +124,7 @@ impl DueKind {
     }
 }
 
-/// Something that becomes due for a device.
+/// An entry of the due index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DueRow {
     pub at: Timestamp,
@@ -167,7 +167,7 @@ impl KeySpace {
         key
     }
 
-    /// What jobs and configurations want of a device.
+    /// Key of a device's job and configuration state.
     pub fn job_state(self, device: &DeviceKey) -> Vec<u8> {
         self.of_device(JOB_STATE, device)
     }
@@ -178,7 +178,7 @@ impl KeySpace {
         key
     }
 
-    /// The shares of a job in the order of their devices, after `after` if given.
+    /// The executions of a job in device order, starting after `after` if given.
     pub fn job_executions(self, tenant: TenantId, job: JobId, after: Option<&DeviceId>) -> KeyRange {
         let mut range = prefixed(self.of_job(JOB_EXECUTION, tenant, job));
         if let Some(after) = after {
@@ -193,17 +193,17 @@ impl KeySpace {
         self.of_device(REJECTIONS, device)
     }
 
-    /// What rules remember of a device.
+    /// Key of a device's rule state.
     pub fn rules(self, device: &DeviceKey) -> Vec<u8> {
         self.of_device(RULES, device)
     }
 
-    /// What rules remember of all devices.
+    /// The rule state of all devices.
     pub fn all_rules(self) -> KeyRange {
         prefixed(self.prefix(RULES))
     }
 
-    /// The same of one tenant's.
+    /// The rule state of one tenant's devices.
     pub fn rules_of(self, tenant: TenantId) -> KeyRange {
         let mut prefix = self.prefix(RULES);
         prefix.extend_from_slice(&tenant.0.to_be_bytes());
@@ -215,7 +215,7 @@ impl KeySpace {
         self.of_rule(ALARM, device, rule)
     }
 
-    /// One that has ended.
+    /// Key of a cleared alarm.
     pub fn cleared_alarm(self, device: &DeviceKey, rule: &str, number: u64) -> Vec<u8> {
         let mut key = self.of_rule(CLEARED_ALARM, device, rule);
         key.push(0);
@@ -223,25 +223,25 @@ impl KeySpace {
         key
     }
 
-    /// Those of a device, open or ended.
+    /// The open or cleared alarms of one device.
     pub fn alarms_of_device(self, device: &DeviceKey, ended: bool) -> KeyRange {
         prefixed(self.of_rule(if ended { CLEARED_ALARM } else { ALARM }, device, ""))
     }
 
-    /// Open or ended ones of a tenant, in the order of their devices, after `after` if given.
+    /// The open or cleared alarms of a tenant in device order, starting after `after` if given.
     pub fn alarms_of(self, tenant: TenantId, after: Option<&DeviceId>, ended: bool) -> KeyRange {
         let mut prefix = self.prefix(if ended { CLEARED_ALARM } else { ALARM });
         prefix.extend_from_slice(&tenant.0.to_be_bytes());
         let mut range = prefixed(prefix);
         if let Some(after) = after {
             range.from.extend_from_slice(after.as_str().as_bytes());
-            // Behind all of that device's.
+            // Sorts after all keys of that device.
             range.from.push(1);
         }
         range
     }
 
-    /// A share that waits for its turn.
+    /// Key of a queued job execution.
     pub fn queued_execution(self, (job, position): (JobId, u32), device: &DeviceKey) -> Vec<u8> {
         let mut key = self.of_job(QUEUED_EXECUTION, device.tenant, job);
         key.extend_from_slice(&position.to_be_bytes());
@@ -249,7 +249,7 @@ impl KeySpace {
         key
     }
 
-    /// Those below a place, first things first.
+    /// The queued executions below a rollout position, lowest first.
     pub fn queued_executions_below(self, tenant: TenantId, job: JobId, position: u64) -> KeyRange {
         let mut range = prefixed(self.of_job(QUEUED_EXECUTION, tenant, job));
         if let Ok(position) = u32::try_from(position) {
@@ -258,7 +258,7 @@ impl KeySpace {
         range
     }
 
-    /// Where a feed ends.
+    /// Key of a feed's end offset.
     pub fn feed_head(self, feed: FeedId) -> Vec<u8> {
         self.of_feed(FEED_HEAD, feed)
     }
@@ -267,17 +267,17 @@ impl KeySpace {
         prefixed(self.prefix(FEED_HEAD))
     }
 
-    /// Records of a feed, the last of which has the number before `end`.
+    /// Key of the row of feed records that ends just before `end`.
     pub fn feed_records(self, feed: FeedId, end: u64) -> Vec<u8> {
         self.of_feed_at(FEED_RECORDS, feed, end)
     }
 
-    /// What is in that row.
+    /// Key of the summary of the row that ends just before `end`.
     pub fn feed_summary(self, feed: FeedId, end: u64) -> Vec<u8> {
         self.of_feed_at(FEED_SUMMARY, feed, end)
     }
 
-    /// The rows with the record `from` and later ones.
+    /// The rows that contain record `from` and later ones.
     pub fn feed_records_from(self, feed: FeedId, from: u64) -> KeyRange {
         KeyRange {
             from: self.feed_records(feed, from.saturating_add(1)),
@@ -285,7 +285,7 @@ impl KeySpace {
         }
     }
 
-    /// What is in each of those rows.
+    /// The summaries of all rows of a feed.
     pub fn feed_summaries(self, feed: FeedId) -> KeyRange {
         KeyRange {
             from: self.feed_summary(feed, 1),
@@ -293,12 +293,12 @@ impl KeySpace {
         }
     }
 
-    /// The first record that was not removed. No row of records ends before the first one.
+    /// Key of the oldest retained record number. It uses number 0, at which no row of records ends.
     pub fn feed_oldest(self, feed: FeedId) -> Vec<u8> {
         self.feed_summary(feed, 0)
     }
 
-    /// Records and notes of the rows that hold nothing from `before` on, the row that ends there included.
+    /// The records and summaries of all rows that lie entirely below `before`.
     pub fn feed_below(self, feed: FeedId, before: u64) -> [KeyRange; 2] {
         [FEED_RECORDS, FEED_SUMMARY].map(|kind| KeyRange {
             from: self.of_feed_at(kind, feed, 1),
@@ -306,19 +306,19 @@ impl KeySpace {
         })
     }
 
-    /// Records of the group itself whose names begin so.
+    /// Group-level records whose names start with `prefix`.
     pub fn extras(self, prefix: &[u8]) -> KeyRange {
         prefixed(self.extra(prefix))
     }
 
-    /// A record of the group itself.
+    /// Key of a group-level record.
     pub fn extra(self, name: &[u8]) -> Vec<u8> {
         let mut key = self.prefix(EXTRA);
         key.extend_from_slice(name);
         key
     }
 
-    /// A record of the audit log; `lane` tells the chains of one tenant apart.
+    /// Key of an audit record. `lane` distinguishes the chains of one tenant.
     pub fn audit(self, tenant: TenantId, lane: u8, seq: u64) -> Vec<u8> {
         let mut key = self.prefix(AUDIT);
         key.extend_from_slice(&tenant.0.to_be_bytes());
@@ -358,13 +358,13 @@ impl KeySpace {
         prefixed(self.before_kind())
     }
 
-    /// The cores of every device, in the order of tenant and id.
+    /// The core rows of all devices, ordered by tenant and ID.
     pub fn devices(self) -> KeyRange {
         prefixed(self.prefix(DEVICE))
     }
 
-    /// The cores of a tenant's devices whose ids begin with `id_prefix`, in the order of their
-    /// ids, after `after` if given. Empty (from at or past to) when `after` is beyond the prefix.
+    /// The core rows of a tenant's devices whose IDs start with `id_prefix`, in ID order, starting after `after` if
+    /// given. Empty (`from >= to`) if `after` is beyond the prefix.
     pub fn devices_of(self, tenant: TenantId, after: Option<&DeviceId>, id_prefix: &str) -> KeyRange {
         let mut tenants = self.prefix(DEVICE);
         tenants.extend_from_slice(&tenant.0.to_be_bytes());
@@ -384,7 +384,7 @@ impl KeySpace {
         prefixed(prefix)
     }
 
-    /// The twins of the devices from one to another, both of them included, as [`core_of`] names them.
+    /// The twins of the devices from `first` to `last` inclusive, both given in the form of [`core_of`].
     pub fn twins_between(self, first: &[u8], last: &[u8]) -> KeyRange {
         let at = |device: &[u8], end: u8| [&self.prefix(TWIN), device, &[end]].concat();
         KeyRange {
@@ -447,30 +447,30 @@ impl KeySpace {
         KeyRange { from, to }
     }
 
-    /// Everything of one kind, earliest first.
+    /// All due entries of one kind, earliest first.
     pub fn due_of(self, kind: DueKind) -> KeyRange {
         let mut prefix = self.prefix(DUE);
         prefix.push(kind as u8);
         prefixed(prefix)
     }
 
-    /// Everything due, earliest first.
+    /// The entire due index.
     pub fn due_all(self) -> KeyRange {
         prefixed(self.prefix(DUE))
     }
 
-    /// The devices whose connection this run of a gateway holds.
+    /// The devices connected to this boot of a gateway.
     pub fn gateway_of(self, gateway: GatewayId) -> KeyRange {
         prefixed(self.of_gateway(gateway))
     }
 
-    /// The devices connected through any run of any gateway.
+    /// The entire gateway index.
     pub fn gateways(self) -> KeyRange {
         prefixed(self.prefix(GATEWAY))
     }
 
     fn before_kind(self) -> Vec<u8> {
-        // Enough for most. Rows wait in memory until they are settled, and their keys with them.
+        // Fits most keys. Not larger, because keys stay in memory until their rows are written out.
         let mut key = Vec::with_capacity(64);
         key.push(SHARD);
         key.extend_from_slice(&self.shard.0.to_be_bytes());
@@ -532,8 +532,8 @@ impl KeySpace {
     }
 }
 
-/// The same row in another generation or shard; `None` if the key is not a shard's row. A snapshot
-/// travels as the rows of one generation and is installed as those of another.
+/// Rewrites a key for another generation or shard, as needed to install a snapshot. Returns `None` if it is not the key
+/// of a shard row.
 pub fn rebase(key: &[u8], to: KeySpace) -> Option<Vec<u8>> {
     let rest = (key.len() >= PREFIX_LEN && key[0] == SHARD).then(|| &key[PREFIX_LEN - 1..])?;
     let mut out = to.before_kind();
@@ -541,12 +541,12 @@ pub fn rebase(key: &[u8], to: KeySpace) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// What names the device in the key of its core, in the same order; `None` if the key names something else.
+/// Returns the order-preserving part of a core row's key that identifies the device. `None` for any other kind of key.
 pub fn core_of(key: &[u8]) -> Option<&[u8]> {
     after_kind(key, DEVICE)
 }
 
-/// The device of a section of a twin, as [`core_of`] names it, and the section; `None` if the key names something else.
+/// Returns the device (in the form of [`core_of`]) and section of a twin row. `None` for any other kind of key.
 pub fn parse_twin(key: &[u8]) -> Option<(&[u8], u8)> {
     match after_kind(key, TWIN)? {
         [device @ .., 0, section] => Some((device, *section)),
@@ -554,12 +554,12 @@ pub fn parse_twin(key: &[u8]) -> Option<(&[u8], u8)> {
     }
 }
 
-/// The device a core row belongs to; `None` if the key names something else.
+/// Returns the device of a core row. `None` for any other kind of key.
 pub fn parse_device(key: &[u8]) -> Option<DeviceKey> {
     take_device(core_of(key)?)
 }
 
-/// `None` if the key names something else.
+/// Parses a due index key. `None` for any other kind of key.
 pub fn parse_due(key: &[u8]) -> Option<DueRow> {
     let (kind, rest) = after_kind(key, DUE)?.split_first()?;
     let (at, rest) = take_u64(rest)?;
@@ -570,20 +570,20 @@ pub fn parse_due(key: &[u8]) -> Option<DueRow> {
     })
 }
 
-/// The device of a job's share; `None` if the key names something else.
+/// Returns the device of a job execution row. `None` for any other kind of key.
 pub fn parse_job_execution(key: &[u8]) -> Option<DeviceKey> {
     of_job_device(after_kind(key, JOB_EXECUTION)?, 0)
 }
 
-/// The device of what rules remember; `None` if the key names something else.
+/// Returns the device of a rule state row. `None` for any other kind of key.
 pub fn parse_rules(key: &[u8]) -> Option<DeviceKey> {
     take_device(after_kind(key, RULES)?)
 }
 
-/// Device and rule of an alarm, open or ended; `None` if the key names something else.
+/// Returns the device and rule of an open or cleared alarm. `None` for any other kind of key.
 pub fn parse_alarm(key: &[u8]) -> Option<(DeviceKey, String)> {
     let rest = after_kind(key, ALARM).or_else(|| after_kind(key, CLEARED_ALARM))?;
-    // No part but a number holds a 0.
+    // Only the numeric parts can contain a zero byte.
     let tenant = rest.get(..4)?;
     let mut parts = rest.get(4..)?.splitn(3, |byte| *byte == 0);
     let device = take_device(&[tenant, parts.next()?].concat())?;
@@ -591,7 +591,7 @@ pub fn parse_alarm(key: &[u8]) -> Option<(DeviceKey, String)> {
     Some((device, rule.to_owned()))
 }
 
-/// Place and device of a share that waits for its turn; `None` if the key names something else.
+/// Returns the rollout position and device of a queued execution. `None` for any other kind of key.
 pub fn parse_queued_execution(key: &[u8]) -> Option<(u32, DeviceKey)> {
     let rest = after_kind(key, QUEUED_EXECUTION)?;
     let position = rest.get(12..16)?.try_into().ok()?;
@@ -607,32 +607,32 @@ fn of_job_device(rest: &[u8], between: usize) -> Option<DeviceKey> {
     ))
 }
 
-/// What follows the name's beginning in a record of the group itself; `None` if the key names something else.
+/// Returns the name of a group-level record without `prefix`. `None` for any other kind of key.
 pub fn after_extra<'a>(key: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
     after_kind(key, EXTRA)?.strip_prefix(prefix)
 }
 
-/// `None` if the key names something else.
+/// Parses a gateway index key. `None` for any other kind of key.
 pub fn parse_gateway(key: &[u8]) -> Option<(GatewayId, DeviceKey)> {
     let (node, rest) = take_u64(after_kind(key, GATEWAY)?)?;
     let (boot, rest) = take_u64(rest)?;
     Some((GatewayId { node, boot }, take_device(rest)?))
 }
 
-/// The device of a telemetry row; `None` if the key names something else.
+/// Returns the device of a telemetry row. `None` for any other kind of key.
 pub fn parse_telemetry_device(key: &[u8]) -> Option<DeviceKey> {
     let rest = after_kind(key, TELEMETRY)?;
     take_device(rest.get(..rest.len().checked_sub(9)?)?)
 }
 
-/// Tenant and lane of a chain's head; `None` if the key names something else.
+/// Returns the tenant and lane of an audit chain head. `None` for any other kind of key.
 pub fn parse_audit_head(key: &[u8]) -> Option<(TenantId, u8)> {
     let (tenant, lane) = after_kind(key, AUDIT_HEAD)?.split_first_chunk()?;
     let [lane] = lane else { return None };
     Some((TenantId(u32::from_be_bytes(*tenant)), *lane))
 }
 
-/// `None` if the key names something else.
+/// Returns the feed of an end offset key. `None` for any other kind of key.
 pub fn parse_feed_head(key: &[u8]) -> Option<FeedId> {
     let (tenant, topic) = after_kind(key, FEED_HEAD)?.split_first_chunk()?;
     let [topic] = topic else { return None };
@@ -642,27 +642,27 @@ pub fn parse_feed_head(key: &[u8]) -> Option<FeedId> {
     })
 }
 
-/// The number after the last record of a row of records; `None` if the key names something else.
+/// Returns the exclusive end of a row of feed records. `None` for any other kind of key.
 pub fn parse_feed_records(key: &[u8]) -> Option<u64> {
     trailing_number(after_kind(key, FEED_RECORDS)?)
 }
 
-/// The number after the last record of the row that this one tells of; `None` if the key names something else.
+/// Returns the exclusive end of the row that a summary describes. `None` for any other kind of key.
 pub fn parse_feed_summary(key: &[u8]) -> Option<u64> {
     trailing_number(after_kind(key, FEED_SUMMARY)?)
 }
 
-/// Whether how rows of this kind are cut, and which are left, is each replica's own business.
+/// Whether the row is replica-local: its boundaries and retention may differ between replicas.
 pub fn is_replica_local(key: &[u8]) -> bool {
     matches!(key.get(PREFIX_LEN - 1), Some(&(FEED_RECORDS | FEED_SUMMARY)))
 }
 
-/// The seq of a telemetry row; `None` if the key names something else.
+/// Returns the seq of a telemetry row. `None` for any other kind of key.
 pub fn parse_telemetry_seq(key: &[u8]) -> Option<u64> {
     trailing_number(after_kind(key, TELEMETRY)?)
 }
 
-/// The seq of a feedback row; `None` if the key names something else.
+/// Returns the seq of a feedback row. `None` for any other kind of key.
 pub fn parse_feedback_seq(key: &[u8]) -> Option<u64> {
     trailing_number(after_kind(key, FEEDBACK)?)
 }
@@ -693,7 +693,7 @@ fn push_device(key: &mut Vec<u8>, device: &DeviceKey) {
     key.extend_from_slice(device.device.as_str().as_bytes());
 }
 
-/// All keys that begin with `prefix`, which holds a byte below 255.
+/// All keys that start with `prefix`, which must contain a byte below 255.
 fn prefixed(prefix: Vec<u8>) -> KeyRange {
     let mut to = prefix.clone();
     while to.last() == Some(&u8::MAX) {

@@ -1,11 +1,11 @@
-//! What the key layout promises.
+//! Property tests of the key layout.
 
 use proptest::prelude::*;
 
 use super::*;
 
 fn id() -> impl Strategy<Value = DeviceId> {
-    // Few letters, so that prefixes of one another are common.
+    // A small alphabet makes IDs that are prefixes of one another common.
     "[a%-]{1,4}".prop_map(|text| DeviceId::parse(&text).unwrap())
 }
 

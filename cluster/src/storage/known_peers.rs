@@ -1,7 +1,7 @@
-//! What a node must know before it has a catalog: who it will be, where the others are, and whether
-//! they have what it has.
+//! Bootstrap data that a node needs before it has a catalog: its future ID, its peers' addresses, and whether it is a
+//! shard's only voter.
 //!
-//! One file beside the stores, replaced as a whole. It is a copy: the catalog is right.
+//! Stored in one file next to the stores and replaced atomically. It is a cache; the catalog is authoritative.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,21 +18,21 @@ pub const FILE: &str = "nodes";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownPeers {
-    /// Of a directory that is to join: asked for again with the same, a node gets the same id.
+    /// The UUID of a joining directory. A repeated join request with the same UUID gets the same node ID.
     pub joining_as: Option<u128>,
-    /// The id and the number of shards it was told.
+    /// The node ID and shard count assigned at admission.
     pub admitted: Option<(NodeId, u16)>,
-    /// Where peers were when last heard of; empty: nothing is known yet.
+    /// Last known peer addresses. Empty if none are known yet.
     pub peers: BTreeMap<NodeId, NodeAddress>,
-    /// Some shard has its only voter here: what this disk loses, nobody else has.
+    /// This node is the only voter of some shard, so data lost on this disk cannot be recovered from peers.
     pub sole: bool,
 }
 
 impl KnownPeers {
-    /// An empty one if there is none.
+    /// Returns the default if the file does not exist.
     ///
     /// # Errors
-    /// `InvalidData` when the file is damaged.
+    /// `InvalidData` if the file is corrupt.
     pub fn read(dir: &Path) -> io::Result<Self> {
         match file::read(&dir.join(FILE))? {
             Some(body) => codec::decode(&body).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.to_string())),
@@ -46,7 +46,7 @@ impl KnownPeers {
     }
 
     /// # Errors
-    /// The disk refuses.
+    /// The disk write failed.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         file::replace(&dir.join(FILE), &codec::encode(self))
     }

@@ -1,7 +1,7 @@
-//! How many changes of the log are certainly on the disk, in a small file apart from the log: a log that has
-//! less when it is opened again has lost what it promised.
+//! Records, in a small file outside the log, how many log changes are known to be durable. A log that has fewer when it
+//! is reopened has lost acknowledged data.
 //!
-//! The log's own checksums cannot show that its end is missing.
+//! The log's own checksums cannot detect a missing tail.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -13,13 +13,13 @@ use super::{file, sealed};
 /// Name of the file.
 pub const FILE: &str = "written";
 
-/// Always as long as before, so that it can be written in place.
+/// Fixed length, so that the file can be overwritten in place.
 fn body(changes: u64) -> [u8; 8] {
     changes.to_le_bytes()
 }
 
 /// # Errors
-/// The disk failed. A damaged file is as good as none: it only ever added a check.
+/// A disk read failed. A corrupt file is treated as missing, because it only provides an extra check.
 pub fn read(dir: &Path) -> io::Result<u64> {
     match file::read(&dir.join(FILE)) {
         Ok(Some(body)) => Ok(body.try_into().map_or(0, u64::from_le_bytes)),
@@ -29,17 +29,16 @@ pub fn read(dir: &Path) -> io::Result<u64> {
     }
 }
 
-/// Notes how many changes certainly are on the disk by now, as [`super::LogStore::durable_changes`]
-/// counts them.
+/// Durably records the value of [`super::LogStore::durable_changes`].
 ///
 /// # Errors
-/// The disk failed; the former file is still there.
+/// The disk write failed; the previous file remains.
 pub fn record(dir: &Path, changes: u64) -> io::Result<()> {
     file::replace(&dir.join(FILE), &body(changes))
 }
 
-/// As [`record`], in a moment and without waiting for the disk: what a killed process leaves. After a
-/// power cut the file says this or what it said before, which is no less true.
+/// Like [`record`], but without a sync, which is enough to survive a process kill. After a power failure the file holds
+/// this or the previous value, and both are valid lower bounds.
 ///
 /// # Errors
 /// As [`record`].
@@ -47,7 +46,7 @@ pub fn record_unsynced(dir: &Path, changes: u64) -> io::Result<()> {
     if changes == read(dir)? {
         return Ok(());
     }
-    // In place: its few bytes lie in one sector.
+    // Overwriting in place is safe, because the few bytes fit in one sector.
     match OpenOptions::new().write(true).open(dir.join(FILE)) {
         Ok(file) => file.write_all_at(&sealed::seal_raw(&body(changes)), 0),
         Err(error) if error.kind() == io::ErrorKind::NotFound => record(dir, changes),
@@ -55,7 +54,7 @@ pub fn record_unsynced(dir: &Path, changes: u64) -> io::Result<()> {
     }
 }
 
-/// What a log that was just opened has lost, if anything.
+/// Describes the data loss of a newly opened log, if there is any.
 ///
 /// # Errors
 /// As [`read`].
@@ -63,8 +62,8 @@ pub fn detect_loss(dir: &Path, found: u64) -> io::Result<Option<String>> {
     let known = read(dir)?;
     Ok((found < known).then(|| {
         format!(
-            "the log ends after {found} changes, and {known} had certainly been written: its end was lost, or an \
-             older copy was put back"
+            "the log ends after {found} changes, but {known} were durably written: its end was lost, or it was \
+             replaced with an older copy"
         )
     }))
 }
@@ -76,7 +75,7 @@ mod tests {
     #[test]
     fn log_below_watermark_is_reported_as_lost() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(detect_loss(dir.path(), 0).unwrap(), None, "nothing was noted yet");
+        assert_eq!(detect_loss(dir.path(), 0).unwrap(), None, "nothing is recorded yet");
         record(dir.path(), 90).unwrap();
         for (found, is_lost) in [(90, false), (91, false), (89, true), (0, true)] {
             assert_eq!(detect_loss(dir.path(), found).unwrap().is_some(), is_lost, "{found}");

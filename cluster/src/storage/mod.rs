@@ -1,7 +1,7 @@
-//! One disk per node: a log store on plain files and a state store on RocksDB, each as a trait that
-//! memory implements as well. RocksDB is named only below here; openraft is not named here at all.
+//! Node storage: a log store on plain files and a state store on RocksDB, each behind a trait that also has an
+//! in-memory implementation. RocksDB is used only within this module, and openraft not at all.
 //!
-//! Beside them: who a directory belongs to, whom it has met, and how full its disk is.
+//! The module also manages the data directory's identity, its known peers and free disk space.
 
 mod extent;
 pub(crate) mod file;
@@ -30,14 +30,15 @@ use std::path::PathBuf;
 use actors::id::ShardId;
 use bytes::Bytes;
 
-/// Why a store does not open.
+/// The reason why a store failed to open.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageOpenError {
-    /// Bytes that were durable are damaged or missing: this replica must be rebuilt from its peers
-    /// under a new node id. Opening again will not help.
-    #[error("data in {dir} is damaged: {reason}", dir = dir.display())]
+    /// Durable data is corrupt or missing. The replica must be rebuilt from its peers under a new node ID; reopening
+    /// does not help.
+    #[error("data in {dir} is corrupt: {reason}", dir = dir.display())]
     Corrupt { dir: PathBuf, reason: String },
-    /// No permission, a full disk, a directory in use by another process. Mend it and start again.
+    /// For example missing permissions, a full disk, or a directory in use by another process. Fix the cause and
+    /// restart.
     #[error("cannot open {dir}: {source}", dir = dir.display())]
     Disk {
         dir: PathBuf,
@@ -46,10 +47,10 @@ pub enum StorageOpenError {
     },
 }
 
-/// One change of the log store. Changes of all shards form one queue; its order is kept.
+/// One operation on the log store. The operations of all shards form one ordered queue.
 #[derive(Clone, Debug)]
 pub enum LogOp {
-    /// Entries `first_index..`, consecutive. Overwrites nothing: the tail was truncated before.
+    /// Appends consecutive entries from `first_index` on. Never overwrites: a conflicting tail must be truncated first.
     Append {
         shard: ShardId,
         first_index: u64,
@@ -57,16 +58,15 @@ pub enum LogOp {
     },
     /// Removes every entry after `last_kept` (`None`: all).
     Truncate { shard: ShardId, last_kept: Option<u64> },
-    /// Removes every entry up to and including `up_to`, and keeps `record` as
-    /// [`LogRecord::Purged`] in the same write.
+    /// Removes every entry up to and including `up_to`, and atomically stores `record` as [`LogRecord::Purged`].
     Purge { shard: ShardId, up_to: u64, record: Bytes },
     Put {
         shard: ShardId,
         record: LogRecord,
         value: Bytes,
     },
-    /// This node has given its replica back: every entry goes, and every record but the vote.
-    /// `record` is kept as [`LogRecord::Retired`] in the same write. The log may begin anew anywhere.
+    /// Retires this node's replica: removes all entries and all records except the vote, and atomically stores `record`
+    /// as [`LogRecord::Retired`]. The log may then restart at any index.
     Retire { shard: ShardId, record: Bytes },
 }
 
@@ -90,8 +90,8 @@ impl LogOp {
         }
     }
 
-    /// Whether losing it would break a promise. A lost [`LogRecord::Committed`] only costs a
-    /// restarted replica the time until its leader says how far the log is committed.
+    /// Whether losing this operation would violate a guarantee. A lost [`LogRecord::Committed`] only makes a restarted
+    /// replica wait for the leader's commit index.
     pub fn needs_sync(&self) -> bool {
         match self {
             LogOp::Append { entries, .. } => !entries.is_empty(),
@@ -101,47 +101,47 @@ impl LogOp {
     }
 }
 
-/// Small records beside the entries of a shard.
+/// Small per-shard records stored alongside the entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LogRecord {
     Vote,
     Committed,
     Purged,
-    /// That this node once gave its replica back, and where its log had ended.
+    /// Records that this node retired its replica, and where its log ended.
     Retired,
 }
 
-/// Called exactly once, on an unspecified thread, in the order of submission (after `close`, at
-/// once with an error). May read and submit, must not block.
+/// Completion callback. Called exactly once, on an unspecified thread, in submission order (after `close`, immediately
+/// with an error). It may read and submit, but must not block.
 pub type DurableCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Synchronous in effect, asynchronous in use: votes and entries of all shards share one ordered
-/// writer and one fsync per flush (group commit, no timer).
+/// A durable log with an asynchronous interface. The votes and entries of all shards share one ordered writer and one
+/// fsync per flush (group commit, no timer).
 pub trait LogStore: Send + Sync + 'static {
-    /// Queues `op`; `done` runs once it and everything before it is on disk. The first failed
-    /// write or sync fails this and every later operation for good (the process then ends), and so
-    /// does an append that would overwrite an entry or leave a hole.
+    /// Queues `op`; `done` runs once it and all earlier operations are on disk. The first failed write or sync
+    /// permanently fails this and every later operation, and the process then exits. So does an append that would
+    /// overwrite an entry or leave a gap.
     ///
-    /// A [`LogRecord::Committed`] is a hint: alone it is written but not worth a sync, so its
-    /// `done` promises less, and after a power cut an older one may be read.
+    /// A [`LogRecord::Committed`] is only a hint. On its own it is written without a sync, so after a power failure an
+    /// older value may be read.
     ///
-    /// Callers bound what they have in flight; a full queue makes them wait here.
+    /// Callers limit their operations in flight; a full queue blocks this call.
     fn submit(&self, op: LogOp, done: DurableCallback);
 
-    /// As [`Self::submit`], by somebody who has more of it coming: it is written with what is
-    /// submitted next, or after [`Self::wake`], which the caller sees to.
+    /// Like [`Self::submit`], but does not wake the writer. The operation is written with the next submission or after
+    /// [`Self::wake`], which the caller must ensure.
     fn queue(&self, op: LogOp, done: DurableCallback) {
         self.submit(op, done);
     }
 
-    /// Has what was queued written.
+    /// Wakes the writer to write the queued operations.
     fn wake(&self) {}
 
-    /// Entries of `range` that are there (purged ones are left out), without holes, at least one
-    /// if any, then up to about `bytes_max` bytes. Sees everything submitted before.
+    /// Returns the unpurged entries of `range`, without gaps: at least one if any exists, then up to about `bytes_max`
+    /// bytes. Sees everything submitted before.
     ///
     /// # Errors
-    /// `InvalidData` for a hole or a checksum that does not match.
+    /// `InvalidData` for a gap or a checksum mismatch.
     fn entries(&self, shard: ShardId, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<(u64, Bytes)>>;
 
     /// Index of the last entry, if any.
@@ -154,19 +154,19 @@ pub trait LogStore: Send + Sync + 'static {
     /// As [`Self::entries`].
     fn record(&self, shard: ShardId, record: LogRecord) -> io::Result<Option<Bytes>>;
 
-    /// Reads the files behind what is held in memory, as a start would.
+    /// Verifies the files on disk, bypassing in-memory data, as at startup.
     ///
     /// # Errors
-    /// `InvalidData` when something that was durable cannot be read there.
+    /// `InvalidData` if durable data cannot be read.
     fn check_files(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// How many changes certainly are on the disk. It only grows, also from run to run; less than
-    /// it once was means that something was lost.
+    /// Number of changes known to be on disk. It only increases, also across restarts, so a lower value indicates data
+    /// loss.
     fn durable_changes(&self) -> u64;
 
-    /// How long the disk has been working on the oldest write that is not complete; zero if there is none.
+    /// Age of the oldest incomplete write, or zero if there is none.
     fn unsynced_age(&self) -> std::time::Duration {
         std::time::Duration::ZERO
     }
@@ -174,7 +174,7 @@ pub trait LogStore: Send + Sync + 'static {
     /// Counters since the start.
     fn counters(&self) -> LogCounters;
 
-    /// What the implementation says of itself, for a person: names and values.
+    /// Implementation-specific diagnostics as human-readable names and values.
     fn properties(&self) -> Vec<(&'static str, String)> {
         Vec::new()
     }
@@ -188,7 +188,7 @@ pub struct LogCounters {
     pub fsyncs: u64,
     /// Operations that were submitted.
     pub submitted: u64,
-    /// Those of them that are done.
+    /// Operations that have completed.
     pub ops: u64,
     pub bytes: u64,
     /// Sum of the time spent in write and sync, in microseconds.
@@ -217,25 +217,24 @@ pub enum StateOp {
     },
 }
 
-/// Ordered key-value state without a write-ahead log: a write is visible at once, durable only
-/// after a flush that began later. After a crash the store holds the effect of some prefix of the
-/// batches, whole batches only.
+/// Ordered key-value state without a write-ahead log. A write is visible immediately, but durable only after a flush
+/// that started later. After a crash the store contains some prefix of the batches, each applied completely.
 pub trait StateStore: Send + Sync + 'static {
     /// # Errors
     /// The disk is full or failed; the batch was not written.
     fn write(&self, batch: StateBatch) -> io::Result<()>;
 
     /// # Errors
-    /// `InvalidData` when the bytes are damaged.
+    /// `InvalidData` if the data is corrupt.
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
-    /// A consistent view of this moment, cheap to take and to hold for minutes.
+    /// Returns a consistent point-in-time view, which is cheap to create and to hold for minutes.
     fn view(&self) -> Box<dyn StateView>;
 
-    /// As [`Self::view`], but of what lies on the disk, past everything that is cached; dear to take.
+    /// Like [`Self::view`], but reads from disk and bypasses all caches. Expensive to create.
     ///
     /// # Errors
-    /// `InvalidData` when the bytes are damaged.
+    /// `InvalidData` if the data is corrupt.
     fn on_disk(&self) -> io::Result<Box<dyn StateView>> {
         Ok(self.view())
     }
@@ -257,12 +256,12 @@ pub trait StateStore: Send + Sync + 'static {
 
 pub trait StateView: Send + 'static {
     /// # Errors
-    /// `InvalidData` when the bytes are damaged.
+    /// `InvalidData` if the data is corrupt.
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
     /// Calls `each` with the pairs of `from..to` in key order until it returns `false`.
     ///
     /// # Errors
-    /// `InvalidData` when the bytes are damaged.
+    /// `InvalidData` if the data is corrupt.
     fn scan(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()>;
 }

@@ -1,6 +1,6 @@
-//! How full the disk is, and a file that holds back room for the moment when it is.
+//! Disk usage levels, and a ballast file that reserves space for when the disk is full.
 //!
-//! Decides the level, refuses nothing itself.
+//! This module only determines the level; callers reject writes.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -13,22 +13,22 @@ use nix::sys::statvfs::statvfs;
 use super::file;
 
 const FILE: &str = "reserve";
-/// Size of the placeholder; on a small disk a fortieth of it.
+/// Size of the reserve file. On a small disk it is 1/40 of the disk size.
 const RESERVE_BYTES: u64 = 64 << 20;
 
-/// Bytes an ordinary process may still write on the disk of `dir`.
+/// Bytes available to an unprivileged process on the disk of `dir`.
 ///
 /// # Errors
-/// The disk cannot be asked; treat it as full.
+/// `statvfs` failed; treat the disk as full.
 pub fn disk_free(dir: &Path) -> io::Result<u64> {
     let disk = statvfs(dir)?;
     Ok(disk.blocks_available().saturating_mul(disk.fragment_size()))
 }
 
-/// Bytes of the whole disk of `dir`.
+/// Total size of the disk of `dir` in bytes.
 ///
 /// # Errors
-/// The disk cannot be asked.
+/// `statvfs` failed.
 pub fn disk_size(dir: &Path) -> io::Result<u64> {
     let disk = statvfs(dir)?;
     Ok(disk.blocks().saturating_mul(disk.fragment_size()))
@@ -37,15 +37,15 @@ pub fn disk_size(dir: &Path) -> io::Result<u64> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskLevel {
     Ample,
-    /// New telemetry is refused.
+    /// New telemetry is rejected.
     Low,
-    /// Only what frees room, and what keeps the cluster together, is accepted.
+    /// Only operations that free space or keep the cluster running are accepted.
     Critical,
-    /// Nothing is written any more.
+    /// No writes are accepted.
     Full,
 }
 
-/// Free bytes below which a level begins. `critical` is at most `low`.
+/// Free-space thresholds of the levels, in bytes. `critical` is at most `low`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskWatermarks {
     /// Default 512 MiB.
@@ -67,7 +67,7 @@ impl Default for DiskWatermarks {
 }
 
 impl DiskWatermarks {
-    /// The defaults, on a small disk a tenth, a fortieth and a hundred-and-sixtieth of it.
+    /// The defaults, capped at 1/10, 1/40 and 1/160 of the disk size.
     pub fn for_disk_of(bytes: u64) -> Self {
         let defaults = Self::default();
         Self {
@@ -77,13 +77,13 @@ impl DiskWatermarks {
         }
     }
 
-    /// Bytes to hold back.
+    /// Size of the reserve file in bytes.
     pub fn reserve(&self) -> u64 {
         RESERVE_BYTES.min(self.critical)
     }
 
-    /// The level after `free` bytes were seen at level `now`. A level is left only with an eighth
-    /// more than where it began, so that it does not flap.
+    /// Returns the next level, given the current level `now` and `free` bytes. Leaving a level requires 1/8 more than
+    /// its threshold, which prevents flapping.
     pub fn level(&self, now: DiskLevel, free: u64) -> DiskLevel {
         let below = |mark: u64, level| {
             let slack = if now >= level { mark / 8 } else { 0 };
@@ -101,7 +101,7 @@ impl DiskWatermarks {
     }
 }
 
-/// A file of real blocks. Given up when the disk is full, it is the room to compact and to stop in.
+/// A file with allocated blocks. Deleting it on a full disk frees enough space to compact and to shut down.
 #[derive(Debug)]
 pub struct DiskReserve {
     path: PathBuf,
@@ -109,7 +109,7 @@ pub struct DiskReserve {
 }
 
 impl DiskReserve {
-    /// A file in `dir`, which [`Self::allocate`] makes of `bytes` (0: none).
+    /// Describes a reserve of `bytes` (0 for none) in `dir`. [`Self::allocate`] creates it.
     pub fn new(dir: &Path, bytes: u64) -> Self {
         Self {
             path: dir.join(FILE),
@@ -117,7 +117,7 @@ impl DiskReserve {
         }
     }
 
-    /// Gives the room to whoever needs it now.
+    /// Deletes the file to free its space.
     ///
     /// # Errors
     /// The file could not be removed.
@@ -128,10 +128,10 @@ impl DiskReserve {
         }
     }
 
-    /// Allocates the room, or adjusts what an earlier run left.
+    /// Allocates the file, or resizes the one from an earlier run.
     ///
     /// # Errors
-    /// The disk has no room for it; nothing is left behind.
+    /// There is not enough free space; no file is left behind.
     pub fn allocate(&self) -> io::Result<()> {
         if self.bytes == 0 {
             return self.release();
@@ -140,7 +140,7 @@ impl DiskReserve {
         let file = open.write(true).create(true).truncate(false).open(&self.path)?;
         let len = libc::off_t::try_from(self.bytes).map_err(io::Error::other)?;
         let allocate = || {
-            // Asked first: an allocation that fails half-way has filled the disk for a moment.
+            // Check first, because an allocation that fails partway briefly fills the disk.
             let allocated = file.metadata()?.blocks().saturating_mul(512);
             if disk_free(self.dir())? < self.bytes.saturating_sub(allocated) {
                 return Err(io::ErrorKind::StorageFull.into());

@@ -26,7 +26,7 @@ impl RestoreMarker {
         match DirIdentity::read(dir) {
             Ok(None) => Self::Unfinished,
             Ok(Some(identity)) if identity.starts == 0 => Self::Unfinished,
-            // A restore writes the identity atomically, so a damaged one is not its work.
+            // A restore writes the identity atomically, so a corrupt one does not come from a restore.
             Ok(Some(_)) | Err(_) => Self::Stale,
         }
     }

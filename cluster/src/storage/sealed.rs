@@ -1,7 +1,8 @@
-//! A checksum and a format version around every value on disk, above the storage engine's own.
+//! Adds a checksum and a format version to every value on disk ("sealing"), in addition to the storage engine's own
+//! checks.
 //!
-//! Layout as `actors::wire::codec`: `version u8 | crc32c u32 LE (over version and body) | body`.
-//! Knows nothing of what the body means.
+//! The layout is that of `actors::wire::codec`: `version u8 | crc32c u32 LE (over version and body) | body`. The body
+//! is opaque.
 
 use std::io;
 
@@ -30,7 +31,7 @@ pub fn seal_raw(body: &[u8]) -> Vec<u8> {
 /// Returns the body of a sealed value.
 ///
 /// # Errors
-/// `InvalidData`: the bytes were damaged or are foreign and must not be served.
+/// `InvalidData` if the bytes are corrupt or not a sealed value. They must not be served.
 pub fn open_raw(bytes: &[u8]) -> io::Result<&[u8]> {
     codec::verify(bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }

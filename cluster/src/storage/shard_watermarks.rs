@@ -1,7 +1,6 @@
-//! How far the log of each shard certainly reached, in a small file apart from the log.
+//! Records, in a small file outside the log, the position that each shard's log is known to have reached.
 //!
-//! [`super::log_watermark`] counts changes, and sees when the last ones are missing. It cannot see when
-//! earlier ones are.
+//! [`super::log_watermark`] counts changes and detects a missing tail, but cannot detect the loss of earlier changes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,23 +17,23 @@ pub const FILE: &str = "reached";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardWatermark {
-    /// The latest term this replica promised anything in.
+    /// The term of this replica's latest vote.
     pub term: u64,
     /// Term and index of its last entry, purged or not.
     pub last_term: u64,
     pub last: u64,
-    /// Up to here it knew its entries to be committed.
+    /// The commit index known to this replica.
     pub committed: u64,
 }
 
 impl ShardWatermark {
-    /// Whether a log that had reached `known` cannot be what is left now.
+    /// Whether this state has lost data compared with the earlier watermark `known`.
     fn has_regressed_from(&self, known: &Self) -> bool {
         let lost_vote = self.term < known.term;
-        // What is committed is never removed, only purged.
+        // Committed entries are never truncated, only purged.
         let committed = self.last < known.committed;
-        // An entry of that very term is removed under a later one only. Of an earlier leader's entries
-        // the leader of the term may have cut some since.
+        // Entries of the current term can only be truncated in a later term. Entries of an earlier leader may have been
+        // truncated by the current one.
         let own = self.term == known.term
             && known.last_term == known.term
             && (self.last_term, self.last) < (known.last_term, known.last);
@@ -45,7 +44,7 @@ impl ShardWatermark {
 pub type ShardWatermarks = BTreeMap<ShardId, ShardWatermark>;
 
 /// # Errors
-/// The disk failed. A damaged file is as good as none: it only ever added a check.
+/// A disk read failed. A corrupt file is treated as missing, because it only provides an extra check.
 pub fn read(dir: &Path) -> io::Result<ShardWatermarks> {
     match file::read(&dir.join(FILE)) {
         Ok(Some(body)) => Ok(codec::decode(&body).unwrap_or_default()),
@@ -55,10 +54,10 @@ pub fn read(dir: &Path) -> io::Result<ShardWatermarks> {
     }
 }
 
-/// Notes what certainly is on the disk by now; what else the file says stays.
+/// Records durable watermarks, retaining those of other shards.
 ///
 /// # Errors
-/// The disk failed; the former file is still there.
+/// The disk write failed; the previous file remains.
 pub fn record(dir: &Path, watermarks: &ShardWatermarks) -> io::Result<()> {
     if watermarks.is_empty() {
         return Ok(());
@@ -68,7 +67,7 @@ pub fn record(dir: &Path, watermarks: &ShardWatermarks) -> io::Result<()> {
     file::replace(&dir.join(FILE), &codec::encode(&all))
 }
 
-/// The first group that is behind what was noted, and by what.
+/// Describes the first group whose log is behind its recorded watermark.
 ///
 /// # Errors
 /// As [`read`], or the log cannot be read.
@@ -77,8 +76,9 @@ pub fn detect_loss(dir: &Path, now: impl Fn(ShardId) -> io::Result<ShardWatermar
         let found = now(shard)?;
         if found.has_regressed_from(&known) {
             return Ok(Some(format!(
-                "the log of shard {shard} ends at entry {} of term {}, promised in term {}; it had reached entry {} of \
-                 term {}, promised in term {}: a part of it was lost, or an older copy was put back",
+                "the log of shard {shard} ends at entry {} of term {} with a vote in term {}, but it had reached \
+                 entry {} of term {} with a vote in term {}: a part of it was lost, or it was replaced with an older \
+                 copy",
                 found.last, found.last_term, found.term, known.last, known.last_term, known.term
             )));
         }

@@ -1,4 +1,4 @@
-//! Devices that decide commands against their own latest state, as a leader's actors do.
+//! Simulated devices that decide commands against their latest state, as a leader's actors do.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ pub struct TestFleet {
 }
 
 impl TestFleet {
-    /// What the command does; `None` when it is refused or changes nothing.
+    /// Returns the command's batch item, or `None` if it is rejected or changes nothing.
     pub fn decide(&mut self, key: &DeviceKey, command: &Command) -> Option<ShardBatchItem> {
         let state = self.states.entry(key.clone()).or_default();
         let events = decide(key, state, command, &self.policy, self.now).ok()?;
@@ -58,7 +58,7 @@ impl TestFleet {
         })
     }
 
-    /// One telemetry row of a device that is registered by its first.
+    /// Returns a payload with one telemetry message, registering the device first if needed.
     pub fn report(&mut self, name: &str, body: Vec<u8>) -> Bytes {
         self.now = self.now.plus_millis(1);
         let key = device(name);

@@ -1,5 +1,5 @@
-//! What the tests inside this crate share: devices that decide, stores that remember every write,
-//! and replicas of one group on loopback sockets. Knows no process and no real disk.
+//! Shared test support for this crate: simulated devices, stores that record every write, and replicas of one group on
+//! loopback sockets. It uses no separate processes and no real disk.
 
 pub mod fleet;
 pub mod replicas;
@@ -30,7 +30,7 @@ pub fn normal(term: u64, index: u64, payload: bytes::Bytes) -> RaftEntry {
     }
 }
 
-/// What the rows of one generation say, by keys within it.
+/// Returns the rows of one generation, keyed without the generation prefix.
 pub fn rows_of(store: &dyn StateStore, generation: u32) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let space = KeySpace {
         shard: SHARD,
@@ -45,13 +45,13 @@ pub fn rows_of(store: &dyn StateStore, generation: u32) -> BTreeMap<Vec<u8>, Vec
     rows
 }
 
-/// The state of a device as the store has it once everything applied is there.
+/// Returns a device's stored state after all applied changes are written out.
 pub fn stored(shared: &GroupShared, key: &DeviceKey) -> DeviceState {
     shared.write_back().unwrap();
     rows::load(&*shared.store, shared.space(), key).unwrap()
 }
 
-/// Stands for a set of rows; equal for equal rows.
+/// Hashes a set of rows. Equal rows give equal hashes.
 pub fn fingerprint(rows: &BTreeMap<Vec<u8>, Vec<u8>>) -> u128 {
     let mut hasher = xxhash_rust::xxh3::Xxh3::new();
     for (key, value) in rows {

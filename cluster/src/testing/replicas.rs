@@ -1,5 +1,5 @@
-//! Replicas of one group in one thread: stores in memory, transports on loopback sockets, and a
-//! net that can be cut around a node.
+//! Replicas of one group on a single thread, with in-memory stores, transports on loopback sockets and simulated
+//! network partitions.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,15 +23,15 @@ use crate::storage::disk_space::unmonitored;
 use crate::transport::tests::harness::{bind_loopback, config, eventually, MemoryPeerLedger};
 use crate::transport::{PeerEvent, PeerResponder, TcpConnector, TrafficClass, Transport, TransportHandler};
 
-/// What it does not carry.
+/// A simulated network that can be partitioned.
 #[derive(Default)]
 pub struct TestNetwork(Mutex<NetworkPartitions>);
 
 #[derive(Default)]
 struct NetworkPartitions {
-    /// They hear nobody and are heard by nobody.
+    /// Nodes that are isolated from all others.
     nodes: BTreeSet<NodeId>,
-    /// These two do not hear each other.
+    /// Pairs of nodes that cannot reach each other.
     pairs: BTreeSet<[NodeId; 2]>,
 }
 
@@ -143,11 +143,11 @@ pub struct TestReplica {
     pub log: Arc<RecordingLog>,
     pub state: Arc<RecordingState>,
     pub group: RaftGroup,
-    /// Snapshots that arrived in whole.
+    /// Number of complete snapshots received.
     pub snapshots: Arc<AtomicU64>,
-    /// Messages of the group that arrived.
+    /// Number of Raft messages received for the group.
     pub requests_received: Arc<AtomicU64>,
-    /// Whether its node takes its thread for running.
+    /// Whether the node reports the replica's thread as running.
     pub is_running: Arc<AtomicBool>,
     pub faults: Arc<Faults>,
     transport: Transport,
@@ -167,7 +167,7 @@ impl TestReplica {
         rows_of(&*self.state, self.group.shared.space().generation)
     }
 
-    /// As the node's flusher does: note, flush, then let the log go.
+    /// Flushes as the node's flusher does: captures the applied state, flushes, then purges the log.
     pub async fn flush(&self) {
         let shared = &self.group.shared;
         let note = shared.checkpoint().unwrap();
@@ -189,12 +189,12 @@ pub struct TestReplicaSet {
 }
 
 impl TestReplicaSet {
-    /// One or more voters, connected and with a leader.
+    /// Starts `count` connected voters and waits for a leader.
     pub async fn start(count: u64) -> Self {
         Self::start_voting(count, count).await
     }
 
-    /// The first `voting` of `count` replicas are voters; the others are empty and nobody's.
+    /// Starts `count` replicas, of which the first `voting` are voters. The others are empty and not members.
     pub async fn start_voting(count: u64, voting: u64) -> Self {
         let net = Arc::<TestNetwork>::default();
         let background = Arc::new(BackgroundWorker::start("test background").unwrap());
@@ -266,7 +266,7 @@ impl TestReplicaSet {
         replicas
     }
 
-    /// Opens a replica of that node anew, on what its stores hold. Peers do not reach it.
+    /// Reopens a replica from its stores. Peers cannot reach the reopened group.
     pub async fn reopen(&self, replica: &TestReplica) -> RaftGroup {
         let background = Arc::new(BackgroundWorker::start("test background").unwrap());
         let shared = Arc::new(GroupShared::open(SHARD, replica.state.clone(), background.clone(), background).unwrap());
@@ -283,7 +283,7 @@ impl TestReplicaSet {
             .unwrap()
     }
 
-    /// The one that leads among those that are not cut off, once it has committed a barrier.
+    /// Returns the leader among the replicas that are not isolated, once it has committed a barrier.
     pub async fn leader(&self) -> &TestReplica {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
         loop {
@@ -293,7 +293,7 @@ impl TestReplicaSet {
                     return replica;
                 }
             }
-            assert!(tokio::time::Instant::now() < deadline, "nobody leads");
+            assert!(tokio::time::Instant::now() < deadline, "no leader was elected in time");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -313,7 +313,7 @@ impl TestReplicaSet {
         .await;
     }
 
-    /// Waits until every replica that is not cut off has applied `index`.
+    /// Waits until every replica that is not isolated has applied `index`.
     pub async fn applied(&self, index: u64) {
         let is_reachable = |replica: &&TestReplica| self.net.is_connected(replica.id, replica.id);
         eventually("every replica applies", || {
@@ -326,7 +326,7 @@ impl TestReplicaSet {
     }
 }
 
-/// As a node does.
+/// Sends node heartbeats periodically, as a node does.
 async fn heartbeat_loop(transport: Transport, group: RaftGroup, is_running: Arc<AtomicBool>) {
     loop {
         tokio::time::sleep(HeartbeatTiming::from_config(&cluster_config(group.node)).node_interval()).await;
@@ -334,7 +334,7 @@ async fn heartbeat_loop(transport: Transport, group: RaftGroup, is_running: Arc<
     }
 }
 
-/// Proposes and returns where the outcome will arrive.
+/// Proposes a payload and returns the receiver of its outcome.
 pub async fn propose(group: &RaftGroup, payload: Bytes) -> tokio::sync::oneshot::Receiver<ProposeResult> {
     let (tx, rx) = tokio::sync::oneshot::channel();
     group

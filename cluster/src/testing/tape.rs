@@ -1,5 +1,4 @@
-//! Stores in memory that remember every write, in order, so that a test can look at every crash
-//! there might have been.
+//! In-memory stores that record every write in order, so that a test can examine every possible crash point.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -41,7 +40,7 @@ impl WriteRecorder {
 pub struct RecordingState {
     pub inner: MemoryState,
     pub recorder: Arc<WriteRecorder>,
-    /// Held by a test, a flush waits.
+    /// A test holds this lock to block flushes.
     pub flush_gate: Mutex<()>,
 }
 
@@ -122,18 +121,18 @@ impl LogStore for RecordingLog {
     }
 }
 
-/// A node as it stands after losing its power.
+/// A node's stores after a power failure.
 pub struct CrashImage {
     pub state: Arc<MemoryState>,
     pub log: Arc<MemoryLog>,
-    /// Marks before the crash.
+    /// Number of events recorded before the crash.
     pub at: usize,
-    /// Of the state batches written by then, how many the disk had.
+    /// Number of state batches that had reached the disk.
     pub batches: usize,
 }
 
-/// Every crash of a recorded run: after each mark, with as little and as much of the state on disk
-/// as the flushes allow. `wanted` picks the moments to look at.
+/// Yields every crash state of a recorded run: after each event, with the minimum and maximum state that could be on
+/// disk. `is_selected` filters the crash points.
 pub fn crash_images<'a>(
     events: &'a [StoreEvent],
     is_selected: impl Fn(usize) -> bool + 'a,

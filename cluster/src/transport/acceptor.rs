@@ -1,4 +1,4 @@
-//! Takes connections, lets members in, and hands what they send to the handler.
+//! Accepts connections, authenticates peers and dispatches their messages to the handler.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +26,7 @@ use super::pending_handshakes::{HandshakeSlot, PendingHandshakes};
 use super::{TrafficClass, TransportShared, UnknownPeer};
 use crate::faults::{DisconnectKind, LinkDirection, PeerLinkFaults};
 
-/// After a failed `accept` (out of descriptors, mostly): trying at once would only spin.
+/// Delay after a failed `accept` (usually out of file descriptors), to avoid a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) fn start(shared: Arc<TransportShared>, listener: Box<dyn PeerListener>) {
@@ -46,7 +46,7 @@ struct PeerAcceptor {
     active: Arc<ActiveConnections>,
 }
 
-/// The one connection of each peer and class that is served.
+/// The current incoming connection of each peer and class.
 #[derive(Default)]
 struct ActiveConnections {
     connections: Mutex<BTreeMap<(NodeId, TrafficClass), (u64, CancellationToken)>>,
@@ -54,7 +54,7 @@ struct ActiveConnections {
 }
 
 impl ActiveConnections {
-    /// Closes the older connection, if there is one. Returns this one's number.
+    /// Registers a connection and closes the one it replaces. Returns the new connection's number.
     fn replace(&self, peer: NodeId, class: TrafficClass, closer: CancellationToken) -> u64 {
         let number = self.last.fetch_add(1, Relaxed);
         let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
@@ -75,7 +75,7 @@ impl ActiveConnections {
     }
 }
 
-/// Ends what a connection holds, however the connection ends.
+/// Releases a connection's resources, however the connection ends.
 struct AcceptedConnectionGuard {
     active: Arc<ActiveConnections>,
     key: (NodeId, TrafficClass, u64),
@@ -104,7 +104,7 @@ impl PeerAcceptor {
 
     async fn accept_failed(&self, error: &io::Error) {
         if let Some(held_back) = self.shared.log_limiter.try_log("accept") {
-            warn!(%error, held_back, "cannot accept connections of peers");
+            warn!(%error, held_back, "failed to accept a peer connection");
         }
         tokio::time::sleep(ACCEPT_PAUSE).await;
     }
@@ -136,7 +136,8 @@ impl PeerAcceptor {
         };
         count(&shared.counters.connections);
         peer.last_contact(shared.config.clock.monotonic_ms());
-        // It dialed us, so it can be dialed; and if it is another run, what leads to the old one is dead.
+        // The peer dialed this node, so it can be dialed back. If this is a new boot, connections to the old one are
+        // dead.
         peer.mark_alive(established.boot);
         let closer = peer.closed.child_token();
         let number = self.active.replace(established.peer, established.class, closer.clone());
@@ -152,8 +153,8 @@ impl PeerAcceptor {
 }
 
 impl TransportShared {
-    /// Whether this caller, who has proven itself, is a peer. One that is not may know what this node
-    /// has forgotten.
+    /// Whether an authenticated caller is a known peer. Unknown callers are reported to the handler, because they may
+    /// have state that this node has lost.
     fn admits(&self, caller: &PeerHello) -> bool {
         let known = self.is_peer(caller.node);
         if !known {

@@ -1,4 +1,4 @@
-//! What a transport is told at start, and the bounds that nobody configures.
+//! Transport configuration and fixed limits.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,54 +11,54 @@ use actors::time::Clock;
 use crate::address::NodeAddress;
 use crate::faults::Faults;
 
-/// A handshake that takes longer is refused; also bounds how long a stranger holds a connection.
+/// Handshake timeout. Also limits how long an unauthenticated caller can hold a connection.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Connections that may be in their handshake at once; for one more, the oldest is closed.
+/// Maximum number of concurrent handshakes. Beyond that, the oldest is closed.
 pub const HANDSHAKES_MAX: usize = 256;
-/// Requests of one connection that may wait for their answer. At most 2^16: an index in the correlation.
+/// Maximum number of pending requests per connection. At most 2^16, because the correlation ID contains the slot index.
 pub const PENDING_MAX: usize = 65_536;
-/// Requests of one incoming connection that the handler may leave unanswered; then nothing more is read.
+/// Maximum number of unanswered requests per incoming connection. Reading pauses at this limit.
 pub const UNANSWERED_MAX: usize = 65_536;
-/// Bytes of their bodies; likewise.
+/// Maximum total body size of those requests.
 pub const UNANSWERED_BYTES_MAX: usize = 64 << 20;
-/// A frame is closed once it holds this much, so that a reader can begin before all is there.
+/// A frame is closed at this size, so that the receiver can start processing before all data has arrived.
 pub const FRAME_BYTES_SOFT: usize = 256 << 10;
-/// Deadlines are swept no more often than this.
+/// Minimum interval between deadline sweeps.
 pub const SWEEP_EVERY: Duration = Duration::from_millis(10);
 /// On the Control class, a ping is sent after this long without sending anything.
 pub const PING_AFTER_MS: u64 = 500;
 /// On a busy Control connection, the time between two pings that measure the round trip.
 pub const MEASURE_EVERY_MS: u64 = 1_000;
-/// A longer round trip is taken for this one: it bounds every timeout that adapts.
+/// Cap on the measured round-trip time, which limits all adaptive timeouts.
 pub const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
-/// On the Control class, a relay is looked for after this long without hearing anything.
+/// On the Control class, a relay is sought after this long without receiving anything.
 pub const SUSPECT_AFTER_MS: u64 = 1_500;
-/// On the Control class, a peer is lost after this long without hearing anything.
+/// On the Control class, a peer counts as lost after this long without receiving anything.
 pub const SILENCE_MS_MAX: u64 = 3_000;
-/// How often the times above are looked at.
+/// Interval at which the timeouts above are checked.
 pub const KEEP_ALIVE_TICK: Duration = Duration::from_millis(200);
-/// How long what has arrived is given to be read, before a silence counts.
+/// Grace period for reading data that has already arrived before a timeout takes effect.
 pub const SILENCE_RECHECK_DELAY: Duration = Duration::from_millis(100);
-/// First and longest pause between two attempts to connect.
+/// Initial and maximum delay between connection attempts.
 pub const BACKOFF_FIRST: Duration = Duration::from_millis(20);
 pub const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// Sent data that the peer's kernel does not take for this long closes the connection.
+/// The connection is closed if sent data remains unacknowledged for this long.
 pub const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Yields 16 fresh bytes, from a source the node seeds. Must never yield the same bytes twice.
+/// Returns 16 fresh bytes from a source that the node seeds. Must never repeat a value.
 pub type NonceSource = Arc<dyn Fn() -> [u8; 16] + Send + Sync>;
 
 #[derive(Clone)]
 pub struct TransportConfig {
     pub cluster_id: String,
     pub node_id: NodeId,
-    /// Stands for this run of this node's process.
+    /// Boot ID of this process.
     pub boot: u64,
-    /// Stands for this node's directory: a peer known under another one is refused.
+    /// UUID of this node's data directory. A peer known under another UUID is rejected.
     pub node_uuid: u128,
-    /// How often that directory was started, this time included.
+    /// Number of starts from that directory, including this one.
     pub starts: u64,
-    /// This node's data cannot be trusted: it takes no part in any group and says so.
+    /// This node's data cannot be trusted. It takes part in no Raft group and announces that to peers.
     pub quarantined: bool,
     pub secret: ClusterSecret,
     pub listen: SocketAddr,
@@ -70,11 +70,11 @@ pub struct TransportConfig {
     pub frame_bytes_max: usize,
     pub connect_timeout: Duration,
     pub clock: Arc<dyn Clock>,
-    /// What a drill does to the links.
+    /// Link faults injected by drills.
     pub faults: Arc<Faults>,
-    /// The cluster's: who does not speak it is no peer.
+    /// The cluster's feature level. Nodes that do not support it are rejected.
     pub level: Arc<CurrentLevel>,
-    /// Nonces of handshakes, and the jitter of reconnecting.
+    /// Source of handshake nonces and reconnect jitter.
     pub nonces: NonceSource,
 }
 
@@ -83,7 +83,7 @@ impl TransportConfig {
     pub const FRAME_BYTES_MAX: usize = 16 << 20;
     pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-    /// Refuses what no connection could work with.
+    /// Validates the configuration.
     ///
     /// # Errors
     /// `InvalidInput`, naming the field.
@@ -105,7 +105,7 @@ impl TransportConfig {
     }
 }
 
-/// Bytes that must not be printed.
+/// The shared cluster secret, redacted in debug output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterSecret(pub Vec<u8>);
 

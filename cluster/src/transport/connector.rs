@@ -1,6 +1,6 @@
-//! Where byte streams come from: TCP in production, whatever a test or a simulation likes.
+//! The source of byte streams: TCP in production, and other implementations in tests and simulations.
 //!
-//! Beside `tls`, the only file of the transport that names sockets.
+//! This and `tls` are the only transport modules that use sockets.
 
 use std::future::Future;
 use std::io;
@@ -22,19 +22,19 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> ByteStream for S {}
 
 pub trait PeerConnector: Send + Sync + 'static {
-    /// Opens a stream to a peer. `ConnectionRefused` is understood as: no process listens there.
+    /// Opens a stream to a peer. `ConnectionRefused` is interpreted as no process listening there.
     fn dial(&self, peer: NodeId, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>>;
 
-    /// The IP addresses of a host with a name.
+    /// Resolves a host name to IP addresses.
     fn lookup(&self, host: &str) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
-        let reason = format!("there are no names here, and no {host}");
+        let reason = format!("cannot resolve {host}: this connector does not support host names");
         async move { Err(io::Error::new(io::ErrorKind::Unsupported, reason)) }.boxed()
     }
 
-    /// Begins to listen; from now on nobody is refused.
+    /// Starts listening. Connections are no longer refused once this returns.
     ///
     /// # Errors
-    /// The address is in use or not ours.
+    /// The address is in use or is not a local address.
     fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn PeerListener>>;
 }
 
@@ -42,24 +42,24 @@ pub trait PeerListener: Send {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<AcceptedStream>>;
 }
 
-/// A caller's stream.
+/// An accepted stream.
 pub struct AcceptedStream {
     pub stream: Box<dyn ByteStream>,
-    /// Whom the caller's certificate names, set before the first byte comes out of the stream;
-    /// `None`: this kind of stream proves nothing.
+    /// The identity in the caller's certificate, set before the first byte is read. `None` if this kind of stream has
+    /// no certificates.
     pub certified: Option<Arc<OnceLock<CertifiedIdentity>>>,
 }
 
-/// What a certificate says about a caller.
+/// The caller's identity according to its certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CertifiedIdentity {
     Node(NodeId),
-    /// It showed none, and need not.
+    /// The caller presented no certificate, and none is required.
     Anyone,
 }
 
 impl AcceptedStream {
-    /// Whether the caller may say that it is `node`.
+    /// Whether the caller may claim to be `node`.
     pub fn may_claim(certified: Option<&OnceLock<CertifiedIdentity>>, node: NodeId) -> bool {
         let allows =
             |certified| matches!(certified, CertifiedIdentity::Anyone) || certified == CertifiedIdentity::Node(node);
@@ -67,13 +67,13 @@ impl AcceptedStream {
     }
 }
 
-/// TCP without delay, giving up on data that is not taken for [`TCP_USER_TIMEOUT`].
+/// TCP with `TCP_NODELAY` and a user timeout of [`TCP_USER_TIMEOUT`].
 #[derive(Default)]
 pub struct TcpConnector {
-    /// Bound beforehand by whoever had to know the port; used by the first `listen`.
+    /// A listener bound in advance by a caller that needed the port. Used by the first `listen`.
     bound: Mutex<Option<StdListener>>,
-    /// Where calls come from. Nodes that share a host and have a loopback address each are known by
-    /// it, so that a firewall can tell them apart; elsewhere the system chooses.
+    /// Source address of outgoing connections. Nodes on one host with separate loopback addresses use their own, so
+    /// that a firewall can distinguish them. Otherwise the OS chooses.
     source_ip: OnceLock<IpAddr>,
 }
 
@@ -102,7 +102,7 @@ impl TcpConnector {
         configure_socket(stream)
     }
 
-    /// The listener that was bound beforehand, or one at `address`.
+    /// Returns the listener bound in advance, or binds `address`.
     pub(super) fn bind(&self, address: SocketAddr) -> io::Result<TcpListener> {
         let bound = self
             .bound
@@ -129,14 +129,14 @@ impl PeerConnector for TcpConnector {
         async move { Ok(Box::new(connecting.await?) as Box<dyn ByteStream>) }.boxed()
     }
 
-    /// On a thread of its own: the system's resolver may keep it for many seconds, and a node that
-    /// stops must not wait for it.
+    /// Resolves on a separate thread, because the system resolver may block for many seconds and must not delay
+    /// shutdown.
     fn lookup(&self, host: &str) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
         let (sender, found) = oneshot::channel();
         let host = host.to_owned();
         let resolve = move || {
             let found = (host.as_str(), 0).to_socket_addrs();
-            // Whoever asked may be gone.
+            // The caller may have stopped waiting.
             let _ = sender.send(found.map(|found| found.map(|at| at.ip()).collect()));
         };
         let started = std::thread::Builder::new().name("holdfast-names".into()).spawn(resolve);
@@ -181,7 +181,7 @@ fn configure_socket(stream: TcpStream) -> io::Result<TcpStream> {
     let socket = socket2::SockRef::from(&stream);
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
-    // Finds peers that vanished while nothing was being sent to them.
+    // Detects peers that disappear while the connection is idle.
     let keep_alive = socket2::TcpKeepalive::new()
         .with_time(TCP_USER_TIMEOUT)
         .with_interval(Duration::from_secs(1));

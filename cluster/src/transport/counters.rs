@@ -1,4 +1,4 @@
-//! What happened, in numbers, and a log that a hostile peer cannot flood.
+//! Transport counters, and log rate limiting so that a hostile peer cannot flood the log.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,15 +9,15 @@ use super::handshake::HandshakeRejection;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Counts since start, each only growing.
+        /// Monotonic counters since startup.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct TransportCounters {
             $($(#[$doc])* pub $name: u64,)*
-            /// Handshakes refused by this node, by reason, in the order of [`HandshakeRejection::ALL`].
+            /// Handshakes rejected by this node, by reason, in the order of [`HandshakeRejection::ALL`].
             pub refused: [u64; HandshakeRejection::COUNT],
-            /// Handshakes of this node that a peer refused, likewise.
+            /// Handshakes of this node that a peer rejected, in the same order.
             pub refused_by_peer: [u64; HandshakeRejection::COUNT],
-            /// Of these, by peers that had proven themselves before: what they say counts.
+            /// The subset of those rejections that came from authenticated peers and can be trusted.
             pub rejections: [u64; HandshakeRejection::COUNT],
         }
 
@@ -49,9 +49,9 @@ counters! {
     disconnections,
     /// Handshakes that did not finish in time.
     handshakes_timed_out,
-    /// Handshakes that ended with the stream.
+    /// Handshakes interrupted by the stream closing.
     handshakes_broken,
-    /// Connections closed in their handshake: too many were, and they had waited longest.
+    /// Oldest pending handshakes that were closed because the limit was reached.
     handshakes_crowded_out,
     /// Frames whose checksum failed: altered, replayed, reordered or of another connection.
     frames_bad_checksum,
@@ -59,26 +59,26 @@ counters! {
     frames_oversized,
     /// Streams that ended inside a frame.
     frames_truncated,
-    /// Frames with a good checksum whose messages make no sense.
+    /// Frames with a valid checksum but malformed messages.
     frames_malformed,
     frames_sent,
     frames_received,
     bytes_sent,
     bytes_received,
     messages_received,
-    /// Bodies refused at sending because no frame could hold them.
+    /// Outgoing bodies rejected because they exceed the frame size.
     bodies_oversized,
-    /// Messages refused because the queue, or the table of pending requests, was full.
+    /// Messages rejected because the queue or the pending request table was full.
     queue_refusals,
     /// Requests whose deadline passed.
     deadlines_passed,
-    /// Answers to no pending request: late, or never asked for.
+    /// Responses without a pending request: late or unsolicited.
     answers_unknown,
-    /// Requests the handler dropped without an answer, or whose answer found no room.
+    /// Requests that the handler dropped, or whose response did not fit in the queue.
     answers_missing,
-    /// Times an incoming connection was not read because too much of it was unanswered.
+    /// Times that reading from a connection paused because of too many unanswered requests.
     reads_paused,
-    /// Control connections closed because nothing was heard.
+    /// Control connections closed because nothing was received in time.
     silences,
 }
 
@@ -104,10 +104,10 @@ pub(super) fn add(counter: &AtomicU64, n: usize) {
     counter.fetch_add(n as u64, Relaxed);
 }
 
-/// Lets one line per topic and second through, and says how many it held back.
+/// Allows one log line per topic and second, and counts the suppressed ones.
 pub(super) struct TopicLogLimiter {
     clock: Arc<dyn Clock>,
-    /// Topics are few and fixed: (topic, last let through, held back since).
+    /// A small fixed set of (topic, time last logged, lines suppressed since).
     topics: Mutex<Vec<(&'static str, u64, u64)>>,
 }
 
@@ -119,7 +119,7 @@ impl TopicLogLimiter {
         }
     }
 
-    /// `Some(held back)` when a line of this topic may be written now.
+    /// Returns the number of suppressed lines if this topic may be logged now.
     pub fn try_log(&self, topic: &'static str) -> Option<u64> {
         let now = self.clock.monotonic_ms();
         let mut topics = self.topics.lock().unwrap_or_else(PoisonError::into_inner);

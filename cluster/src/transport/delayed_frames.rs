@@ -1,6 +1,6 @@
-//! Frames that a fault holds back on their way out, in the order they were sealed.
+//! Outgoing frames delayed by an injected fault, in the order in which they were sealed.
 //!
-//! Empty without a fault. Bounded by the outbox they come from: it counts them until they are written.
+//! Empty without a fault. The outbox limits its size, because it counts frames until they are written.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,7 +14,7 @@ use crate::faults::{FrameEffects, PeerLinkFaults};
 #[derive(Default)]
 pub struct DelayedFrames {
     frames: VecDeque<(Instant, FrameEffects, OutgoingFrame)>,
-    /// When the newest of them is due.
+    /// When the newest frame is due.
     last: Option<Instant>,
 }
 
@@ -26,14 +26,13 @@ impl DelayedFrames {
     pub fn push(&mut self, chunk: OutgoingFrame, effects: FrameEffects) {
         let now = Instant::now();
         let free = self.last.filter(|_| !self.is_empty()).map_or(now, |last| last.max(now));
-        // A stream keeps its order: what comes after a late frame is as late.
+        // Streams preserve order, so a frame is never due before its predecessor.
         let due = (now + effects.delay).max(free) + effects.transmit_time;
         self.last = Some(due);
         self.frames.push_back((due, effects, chunk));
     }
 
-    /// The oldest frame, once its time has come or nothing holds it back any more; waits for ever
-    /// when there is none.
+    /// Returns the oldest frame once it is due or the fault has ended. Never completes if the queue is empty.
     pub async fn next(&mut self, wire: &PeerLinkFaults) -> (FrameEffects, OutgoingFrame) {
         match self.frames.front() {
             Some((due, ..)) => tokio::select! {
@@ -42,7 +41,10 @@ impl DelayedFrames {
             },
             None => std::future::pending().await,
         }
-        let (_, effects, chunk) = self.frames.pop_front().expect("there was one before the wait");
+        let (_, effects, chunk) = self
+            .frames
+            .pop_front()
+            .expect("the queue was not empty before the wait");
         (effects, chunk)
     }
 
@@ -52,10 +54,10 @@ impl DelayedFrames {
     }
 }
 
-/// Writes a sealed frame the way a fault wants it.
+/// Writes a sealed frame with the fault's effects applied.
 ///
 /// # Errors
-/// The stream failed, or the fault cuts it off in the middle of the frame.
+/// The stream failed, or the fault resets it in the middle of the frame.
 pub async fn write_with_faults(
     stream: &mut (impl AsyncWrite + Unpin),
     frame: &mut [u8],

@@ -1,7 +1,7 @@
-//! Keeps one (peer, class) connected: dials, runs the connection, dials again.
+//! Maintains the outgoing connection of one (peer, class): dials, runs the connection and redials.
 //!
-//! On the Control class it also finds out what the end of a connection means for the peer's
-//! process, and tells the handler.
+//! On the Control class it also determines whether a disconnect means that the peer's process has exited, and notifies
+//! the handler.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -30,9 +30,9 @@ use super::peer_liveness::PeerLiveness;
 use super::{resolver, tls, PeerEvent, TrafficClass, TransportShared};
 use crate::faults::{ConnectOutcome, DisconnectKind, LinkDirection, PeerLinkFaults};
 
-/// How long an attempt may take that decides whether a peer is lost or gone.
+/// Timeout of a connection attempt that decides whether a peer is unreachable or has exited.
 const URGENT_TIMEOUT: Duration = Duration::from_millis(250);
-/// Pause between two such attempts, times the attempts made.
+/// Delay between such attempts, multiplied by the number of attempts.
 const URGENT_PAUSE: Duration = Duration::from_millis(5);
 /// A connection that ended sooner counts as a failed attempt.
 const SHORT_LIFE_MS: u64 = 1_000;
@@ -54,21 +54,22 @@ struct Dialer {
     shared: Arc<TransportShared>,
     peer: Arc<PeerState>,
     class: TrafficClass,
-    /// Kept on the Control class only.
+    /// Maintained on the Control class only.
     liveness: PeerLiveness,
-    /// Attempts since a connection last held.
+    /// Attempts since the last stable connection.
     failures: u32,
-    /// The cluster has gone on to a level that this node has not heard of yet: the peer wants the latest version.
+    /// The peer requires the latest protocol version, because the cluster has moved to a level that this node does not
+    /// know about yet.
     is_behind: AtomicBool,
 }
 
-/// Why there is no connection.
+/// The reason why a connection attempt failed.
 enum DialFailure {
-    /// Nobody listens.
+    /// No process is listening.
     Refused,
-    /// No stream, or nothing comes over it, or it is not the peer we want.
+    /// The connection timed out, nothing was received, or the wrong node responded.
     Unreachable,
-    /// A stream was opened and broke off.
+    /// A stream was opened and then broke.
     Unclear,
 }
 
@@ -112,10 +113,10 @@ impl Dialer {
             Ok(Err(error)) => {
                 if error.kind() == io::ErrorKind::NotFound {
                     if let Some(held_back) = shared.log_limiter.try_log("name") {
-                        warn!(peer = self.peer.id, %error, held_back, "no connection to peer");
+                        warn!(peer = self.peer.id, %error, held_back, "failed to connect to peer");
                     }
                 }
-                debug!(peer = self.peer.id, class = ?self.class, %error, "peer not reached");
+                debug!(peer = self.peer.id, class = ?self.class, %error, "failed to reach peer");
                 return Err(match error.kind() {
                     io::ErrorKind::ConnectionRefused => DialFailure::Refused,
                     io::ErrorKind::ConnectionReset => DialFailure::Unclear,
@@ -174,12 +175,12 @@ impl Dialer {
         let running = {
             let shared = shared.clone();
             async move {
-                // Dropped last, however this ends: its requests are then over.
+                // Dropped last on every exit path, which fails the connection's pending requests.
                 let _opened = opened;
                 connection(&shared, &peer, stream, established, closer).await
             }
         };
-        // A task of its own: a panic in a handler must not end the dialing.
+        // A separate task, so that a panic in a handler does not stop the dialer.
         let ended = tokio::spawn(running).await.unwrap_or(PeerDisconnectCause::Broken);
         count(&shared.counters.disconnections);
         debug!(peer = self.peer.id, class = ?self.class, "disconnected");
@@ -238,7 +239,7 @@ impl Dialer {
         self.shared.report_direct(&self.peer, event);
     }
 
-    /// Waits before the next attempt, or until something shows that it is worth trying now.
+    /// Waits for the backoff, or until there is evidence that the peer is reachable.
     async fn pause(&self) {
         let pause = match self.liveness {
             PeerLiveness::Broken { unclear, .. } => URGENT_PAUSE * unclear,
@@ -251,7 +252,7 @@ impl Dialer {
     }
 }
 
-/// Doubles from the first to the longest, less up to half of it.
+/// Exponential backoff, reduced by up to 50% jitter.
 fn backoff(failures: u32, random: [u8; 16]) -> Duration {
     let full = BACKOFF_FIRST
         .saturating_mul(1 << failures.saturating_sub(1).min(10))
@@ -285,7 +286,7 @@ async fn connection(
             let now_ms = clock.monotonic_ms();
             peer.set_suspect(now_ms.saturating_sub(received_ms.load(Relaxed)) > SUSPECT_AFTER_MS);
             if pings.start(now_ms, link.idle_ms() >= PING_AFTER_MS) {
-                // A full queue is being written: the peer hears from us anyway.
+                // If the queue is full, the peer is receiving data anyway.
                 let _ = link.notify(0, MessageRole::Ping, &[]);
             }
         })
@@ -314,7 +315,7 @@ async fn connection(
     }
 }
 
-/// Times the pings of one connection. A pong does not name its ping, so one is outstanding at most.
+/// Times the pings of one connection. Pongs carry no ID, so at most one ping is outstanding.
 #[derive(Default)]
 struct PingTimer {
     sent_ms: AtomicU64,
@@ -322,7 +323,7 @@ struct PingTimer {
 }
 
 impl PingTimer {
-    /// Whether a ping is to be sent now. `is_idle`: nothing else was sent lately.
+    /// Whether to send a ping now. `is_idle` means that nothing else was sent recently.
     fn start(&self, now_ms: u64, is_idle: bool) -> bool {
         let elapsed_ms = now_ms.saturating_sub(self.sent_ms.load(Relaxed));
         let is_due = match self.is_outstanding.load(Relaxed) {
@@ -373,7 +374,7 @@ async fn read(
     Ok(())
 }
 
-/// Returns when nothing was heard for too long; calls `tick` every now and then until it does.
+/// Completes when nothing has been received for too long. Calls `tick` periodically until then.
 pub(super) async fn wait_for_silence(clock: &dyn Clock, received_ms: &AtomicU64, tick: impl Fn() + Send) {
     let mut suspected = false;
     loop {
@@ -383,7 +384,7 @@ pub(super) async fn wait_for_silence(clock: &dyn Clock, received_ms: &AtomicU64,
         }
         tick();
         let silent = clock.monotonic_ms().saturating_sub(received_ms.load(Relaxed)) > SILENCE_MS_MAX;
-        // Twice: when this process stood still, what has arrived meanwhile is read first.
+        // Check twice: if this process was paused, data that arrived meanwhile must be read first.
         if silent && suspected {
             return;
         }
@@ -391,12 +392,12 @@ pub(super) async fn wait_for_silence(clock: &dyn Clock, received_ms: &AtomicU64,
     }
 }
 
-/// Why reading a connection ended, other than by its end.
+/// The reason why reading a connection failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
     #[error(transparent)]
     Frame(#[from] FrameReadError),
-    #[error("frame holds what this side is never sent")]
+    #[error("frame contains a malformed or unexpected message")]
     Malformed,
 }
 
@@ -406,7 +407,7 @@ impl From<MalformedFrame> for ConnectionError {
     }
 }
 
-/// Why TLS ended it: with our refusal, or theirs.
+/// Returns the rejection, by either side, that ended a TLS handshake.
 fn tls_refusal(error: &HandshakeError) -> Option<HandshakeRejection> {
     match error {
         HandshakeError::Io(error) => tls::refusal(error),
@@ -415,7 +416,7 @@ fn tls_refusal(error: &HandshakeError) -> Option<HandshakeRejection> {
 }
 
 impl TransportShared {
-    /// Keeps the two halves of a connection open, unread and unwritten, until no fault wants it.
+    /// Holds both halves of a connection open and unused until the fault ends.
     pub(super) fn keep_half_open(&self, wire: PeerLinkFaults, halves: impl Send + 'static) {
         let closed = self.shutdown.clone();
         self.runtime.spawn(async move {
@@ -435,10 +436,10 @@ impl TransportShared {
         );
     }
 
-    /// Counts why a connection failed, and says so.
+    /// Counts and logs a read failure.
     pub(super) fn reading_failed(&self, error: &ConnectionError, peer: u64) {
         let (counter, topic) = match error {
-            // Ends of processes look like this; the peer events tell of them.
+            // This is normal when a process exits, which peer events already report.
             ConnectionError::Frame(FrameReadError::Io(error)) => return debug!(peer, %error, "connection lost"),
             ConnectionError::Frame(FrameReadError::Checksum) => (&self.counters.frames_bad_checksum, "frame checksum"),
             ConnectionError::Frame(FrameReadError::Oversized(_)) => {
@@ -455,7 +456,7 @@ impl TransportShared {
         }
     }
 
-    /// Counts why there is no connection, and says so. `peer`: the one dialed; `None`: a caller.
+    /// Counts and logs a handshake failure. `peer` is the dialed node, or `None` for an incoming connection.
     pub(super) fn handshake_failed(&self, error: &HandshakeError, peer: Option<u64>) {
         let topic = match error {
             HandshakeError::Refused(reason) => {
@@ -478,14 +479,14 @@ impl TransportShared {
             HandshakeError::Io(broken) => {
                 let Some(reason) = tls_refusal(error) else {
                     count(&self.counters.handshakes_broken);
-                    return debug!(peer, error = %broken, "handshake broke off");
+                    return debug!(peer, error = %broken, "handshake interrupted");
                 };
                 count(&self.counters.refused[reason.index()]);
                 reason.name()
             }
         };
         if let Some(held_back) = self.log_limiter.try_log(topic) {
-            warn!(peer, %error, held_back, "no connection to peer");
+            warn!(peer, %error, held_back, "failed to connect to peer");
         }
     }
 }

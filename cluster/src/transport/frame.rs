@@ -1,9 +1,8 @@
-//! Frames: `len u32 | crc32c u32 | payload`, little-endian, on an authenticated stream.
+//! Frames on an authenticated stream: `len u32 | crc32c u32 | payload`, little-endian.
 //!
-//! The checksum covers the connection's key, the direction, the frame's number and the payload: a
-//! frame that was altered, cut, repeated, reordered or recorded on another connection fails. It
-//! finds damage and replay; it does not stop somebody who can compute with the traffic they see
-//! (that is TLS, below this). What the payload means is not known here.
+//! The checksum covers the connection key, the direction, the frame number and the payload, so altered, truncated,
+//! repeated, reordered or replayed frames fail. It detects corruption and replay, but does not stop an attacker who can
+//! observe the traffic; the TLS layer below does that. The payload is opaque.
 
 use std::io;
 
@@ -11,12 +10,12 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 pub const FRAME_HEADER_LEN: usize = 8;
-/// Room a read asks for at least.
+/// Minimum size of a new read buffer.
 const READ_BYTES: usize = 64 << 10;
-/// … and what is left of it when it asks again.
+/// A new buffer is reserved when less than this much capacity remains.
 const READ_BYTES_MIN: usize = 16 << 10;
 
-/// Which way a frame goes.
+/// The direction of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameDirection {
     FromDialer,
@@ -48,7 +47,7 @@ impl FrameChecker {
         crc32c::crc32c_append(crc32c::crc32c(&seed), payload)
     }
 
-    /// Fills in the header of `frame`, whose payload begins after [`FRAME_HEADER_LEN`] bytes of room.
+    /// Fills in the header of `frame`, whose first [`FRAME_HEADER_LEN`] bytes are reserved for it.
     pub fn seal(&mut self, frame: &mut [u8]) {
         let (header, payload) = frame.split_at_mut(FRAME_HEADER_LEN);
         let len = u32::try_from(payload.len()).expect("frames are bounded far below 4 GiB");
@@ -72,7 +71,7 @@ pub enum FrameReadError {
     Io(#[from] io::Error),
 }
 
-/// Reads frames off a stream, many per read where many have come.
+/// Reads frames from a stream, several per read if available.
 pub struct FrameReader<R> {
     stream: R,
     checker: FrameChecker,
@@ -90,17 +89,17 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// The next frame's payload; `None` when the stream ended between two frames.
+    /// Returns the next frame's payload, or `None` if the stream ended at a frame boundary.
     ///
     /// # Errors
-    /// The connection is of no more use and must be closed.
+    /// The connection is unusable and must be closed.
     pub async fn next(&mut self) -> Result<Option<Bytes>, FrameReadError> {
         loop {
             let missing = match self.take_frame()? {
                 Ok(payload) => return Ok(Some(payload)),
                 Err(missing) => missing,
             };
-            // Payloads are still in use when the next ones come: each reservation is a new buffer.
+            // Earlier payloads are still in use, so each reservation allocates a new buffer.
             if self.buffer.capacity() - self.buffer.len() < missing.max(READ_BYTES_MIN) {
                 self.buffer.reserve(missing.max(READ_BYTES));
             }
@@ -114,7 +113,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// A frame that is wholly in the buffer, or how many bytes it still lacks.
+    /// Returns a fully buffered frame, or the number of missing bytes.
     fn take_frame(&mut self) -> Result<Result<Bytes, usize>, FrameReadError> {
         let Some(header) = self.buffer.first_chunk::<FRAME_HEADER_LEN>() else {
             return Ok(Err(FRAME_HEADER_LEN - self.buffer.len()));
@@ -124,7 +123,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             u32::from_le_bytes([a, b, c, d]) as usize,
             u32::from_le_bytes([w, x, y, z]),
         );
-        // Before any room is made for it.
+        // Check the length before allocating.
         if len > self.payload_bytes_max {
             return Err(FrameReadError::Oversized(len));
         }

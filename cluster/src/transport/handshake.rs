@@ -1,11 +1,10 @@
-//! Who is at the other end: both sides prove that they know the cluster's secret, now.
+//! Mutual authentication of peers: both sides prove that they know the cluster secret.
 //!
-//! dialer → `PeerHello`; acceptor → `PeerHello`, `Proof`; dialer → `Proof`; acceptor → `Welcome`. A dialer
-//! that does not want whom it reached sends a proof of its refusal instead. A proof
-//! is an HMAC over the role and both hellos, which hold the nonces, the cluster, both nodes, their
-//! uuids, starts, boots and catalogs' epochs, the class; the version, which the dialer chooses, is in its label. Recorded proofs
-//! are worthless: the other side's nonce is new.
-//! Knows nothing of frames or of what is spoken afterwards.
+//! The sequence is dialer → `PeerHello`; acceptor → `PeerHello`, `Proof`; dialer → `Proof`; acceptor → `Welcome`. A
+//! dialer that rejects the acceptor sends an authenticated rejection instead of its proof. A proof is an HMAC over the
+//! role and both hellos, which contain the nonces, cluster ID, node IDs, UUIDs, start counts, boot IDs, catalog epochs
+//! and class. The protocol version, chosen by the dialer, is part of the HMAC label. Fresh nonces prevent replay. This
+//! module does not deal with frames.
 
 use std::io;
 
@@ -18,33 +17,33 @@ use super::hello::{self, version_at, HandshakeTag, PeerHello, FIRST_VERSION};
 use super::{NodeRun, PeerAdmission, PeerLedger, TrafficClass, TransportConfig};
 use crate::faults::ConnectOutcome;
 
-/// Why a connection was refused; told to the other side, so never a secret.
+/// The reason why a connection was rejected. It is sent to the other side, so it must not contain secrets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[repr(u8)]
 pub enum HandshakeRejection {
-    #[error("not a peer of this protocol")]
+    #[error("not a Holdfast peer connection")]
     Magic = 1,
-    #[error("protocol version is not spoken here")]
+    #[error("unsupported protocol version")]
     Version = 2,
-    #[error("another cluster")]
+    #[error("node belongs to another cluster")]
     Cluster = 3,
     #[error("proof does not match the cluster's secret, or was replayed")]
     Secret = 4,
     #[error("node is not a member")]
     UnknownNode = 5,
-    #[error("node has this node's own id")]
+    #[error("peer uses this node's own id")]
     OwnId = 6,
-    #[error("node id was seen with another directory")]
+    #[error("node id is registered with another data directory")]
     Ledger = 7,
     #[error("malformed handshake")]
     Malformed = 8,
-    #[error("another node than the one dialed")]
+    #[error("a different node responded at the dialed address")]
     WrongNode = 9,
-    #[error("an older copy of the node's directory, or a copy of it, was started")]
+    #[error("the node was started from an older copy or a duplicate of its data directory")]
     OlderCopy = 10,
-    #[error("a quarantined node takes no part in any group")]
+    #[error("a quarantined node cannot take part in any Raft group")]
     Quarantined = 11,
-    #[error("the certificate is not one of this cluster's for that node")]
+    #[error("the certificate is not valid for that node in this cluster")]
     Certificate = 12,
 }
 
@@ -98,16 +97,16 @@ pub enum HandshakeError {
     Refused(#[from] HandshakeRejection),
     #[error("refused by the peer: {0}")]
     RefusedByPeer(HandshakeRejection),
-    /// Not by whoever happened to answer: the peer had proven itself before.
-    #[error("disowned by the peer: {0}")]
+    /// Rejected by an authenticated peer, so the reason can be trusted.
+    #[error("refused by the authenticated peer: {0}")]
     RefusedByAuthenticatedPeer(HandshakeRejection),
-    #[error("handshake broke off: {0}")]
+    #[error("handshake interrupted: {0}")]
     Io(#[from] io::Error),
-    #[error("handshake did not finish in time")]
+    #[error("handshake timed out")]
     TimedOut,
 }
 
-/// Both ends know each other, and share a key for the frames of this connection.
+/// An authenticated connection, with the shared key for its frames.
 #[derive(Debug)]
 pub struct EstablishedConnection {
     pub peer: NodeId,
@@ -122,10 +121,10 @@ enum HandshakeSide {
     Acceptor = 2,
 }
 
-/// The dialer's part, in this version of the protocol; `epoch` is that of the catalog which this node has.
+/// Runs the dialer's side of the handshake in the given protocol version. `epoch` is this node's catalog epoch.
 ///
 /// # Errors
-/// After a refusal the stream is to be dropped; the other side has been told why.
+/// The stream must be dropped. On a rejection, the reason has been sent to the other side.
 pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     config: &TransportConfig,
@@ -156,7 +155,7 @@ pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
             &hello::receive(stream, HandshakeTag::Proof).await?,
         )?;
         if let Err(reason) = admit(ledger, &hello) {
-            // The other side lost its directory, it may be; it must be able to believe that.
+            // The other side may have lost its data directory. Authenticate the rejection so that it can be trusted.
             rejection_proof = Some(transcript.prove_refusal(reason));
             return Err(reason.into());
         }
@@ -179,10 +178,9 @@ pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
     })
 }
 
-/// The acceptor's part; `certified` says whether the caller's certificate, if there must be one,
-/// is that node's; `member`, asked once the caller has proven itself, says who may come in. Who is no
-/// member is heard out all the same: a node that has forgotten its cluster is told so by those it does
-/// not know any more.
+/// Runs the acceptor's side of the handshake. `certified` checks that the caller's certificate, if required, belongs to
+/// the claimed node. `member` decides whether an authenticated caller is admitted. Non-members also complete
+/// authentication, so that a node that has lost its cluster state learns this from peers it no longer knows.
 ///
 /// # Errors
 /// As [`dial`].
@@ -207,7 +205,7 @@ pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         match config.faults.link_faults(hello.node).connect_outcome() {
             ConnectOutcome::Open => {}
             ConnectOutcome::Refused => return Err(HandshakeError::Io(std::io::ErrorKind::ConnectionReset.into())),
-            // Not a word comes back; the caller's patience ends it.
+            // Never respond, so that the caller times out.
             ConnectOutcome::Blackholed => std::future::pending().await,
         }
         let local_hello = local_hello_bytes(config, hello.class, epoch);
@@ -278,7 +276,8 @@ fn check(config: &TransportConfig, remote_hello: &PeerHello) -> Result<(), Hands
     Ok(())
 }
 
-/// A quarantined node's directory proves nothing, and nothing is believed because of it.
+/// Checks the peer against the ledger. A quarantined node's directory is not trusted, so it is neither checked nor
+/// recorded.
 fn admit(ledger: &dyn PeerLedger, hello: &PeerHello) -> Result<(), HandshakeRejection> {
     if hello.quarantined {
         return Ok(());
@@ -295,7 +294,7 @@ fn admit(ledger: &dyn PeerLedger, hello: &PeerHello) -> Result<(), HandshakeReje
     }
 }
 
-/// Tells the other side of a refusal of ours, as far as it still listens.
+/// If the result is a local rejection, sends its reason to the other side (best effort).
 async fn send_rejection<T>(
     result: Result<T, HandshakeError>,
     stream: &mut (impl AsyncWrite + Unpin),
@@ -304,7 +303,7 @@ async fn send_rejection<T>(
     if let Err(HandshakeError::Refused(reason)) = &result {
         let mut out = Vec::new();
         let refusal = [&[*reason as u8], proof.unwrap_or_default()].concat();
-        // In words that every version knows.
+        // Use the first protocol version, which every release understands.
         hello::put(&mut out, FIRST_VERSION, HandshakeTag::Refused, &refusal);
         if hello::send(stream, &out).await.is_ok() {
             stream.shutdown().await.ok();
@@ -313,7 +312,7 @@ async fn send_rejection<T>(
     result
 }
 
-/// All that both sides have said, in full.
+/// The complete hellos of both sides, which the proofs cover.
 struct HandshakeTranscript<'a> {
     version: u16,
     secret: &'a [u8],
@@ -342,8 +341,8 @@ impl HandshakeTranscript<'_> {
         self.mac(&[b'R', reason as u8]).finalize().into_bytes().to_vec()
     }
 
-    /// What the dialer's refusal means. One that is proven is by a node of this cluster, which is
-    /// then known to exist.
+    /// Interprets the dialer's rejection. An authenticated one comes from a cluster member, which is then recorded in
+    /// the ledger.
     fn refused(&self, refusal: &[u8], dialer: &PeerHello, ledger: &dyn PeerLedger) -> HandshakeError {
         let reason = hello::refusal_of(refusal);
         let proof = refusal.get(1..).unwrap_or_default();

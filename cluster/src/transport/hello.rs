@@ -1,6 +1,6 @@
-//! The bytes of a handshake: `magic 8 | version u16 | tag u8 | len u16 | body`, little-endian.
+//! Wire format of handshake messages: `magic 8 | version u16 | tag u8 | len u16 | body`, little-endian.
 //!
-//! Parsing only. Who may come in is decided in `handshake`.
+//! Encoding and parsing only; `handshake` decides on admission.
 
 use std::io;
 
@@ -11,11 +11,12 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use super::handshake::{HandshakeError, HandshakeRejection};
 use super::TrafficClass;
 
-/// Not a prefix of anything another protocol says; the line end shows text-mode mangling.
+/// Not a prefix of any other protocol. The line ending reveals text-mode conversion.
 pub const MAGIC: [u8; 8] = *b"HFPEER\r\n";
-/// Spoken at the cluster's first level; each level adds one, so that whoever cannot read what members write is kept out.
+/// Protocol version at the first feature level. Each level adds one, which excludes nodes that cannot read what members
+/// write.
 pub const FIRST_VERSION: u16 = 4;
-/// The latest that this program speaks.
+/// The latest protocol version that this binary supports.
 pub const PROTOCOL_VERSION: u16 = version_at(Level::MAX_SUPPORTED);
 /// Longest body of a handshake message.
 pub const HANDSHAKE_BYTES_MAX: usize = 1024;
@@ -42,18 +43,18 @@ impl HandshakeTag {
     }
 }
 
-/// What a side says of itself before it proves it.
+/// The identity that a node claims before it authenticates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerHello {
     pub cluster_id: String,
     pub node: NodeId,
     pub uuid: u128,
     pub boot: u64,
-    /// Which start of its directory this run is, from 1: an older copy put back is behind.
+    /// Start count of the data directory, from 1. An older copy has a lower count.
     pub starts: u64,
-    /// Of the catalog that it has; 0: none.
+    /// The node's catalog epoch, or 0 if it has no catalog.
     pub epoch: u64,
-    /// It takes no part in any group; see [`super::TrafficClass::Device`].
+    /// The node takes part in no Raft group; see [`super::TrafficClass::Device`].
     pub quarantined: bool,
     pub class: TrafficClass,
     pub nonce: [u8; 16],
@@ -132,15 +133,15 @@ pub async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::R
     stream.flush().await
 }
 
-/// Reads one handshake message, of the tag that is due.
+/// Reads one handshake message with the expected tag.
 ///
 /// # Errors
-/// `RefusedByPeer` when the other side sends its refusal instead; else what is wrong with the bytes.
+/// `RefusedByPeer` if the other side sent a rejection instead; otherwise the parse error.
 pub async fn receive(stream: &mut (impl AsyncRead + Unpin), expected: HandshakeTag) -> Result<Vec<u8>, HandshakeError> {
     receive_version(stream, expected).await.map(|(_, body)| body)
 }
 
-/// The same, with the version that it was said in.
+/// Like [`receive`], and also returns the message's protocol version.
 ///
 /// # Errors
 /// As [`receive`].
@@ -155,22 +156,22 @@ pub async fn receive_version(
     }
 }
 
-/// What a refusal's first byte says.
+/// Decodes the reason from the first byte of a rejection.
 pub fn refusal_of(body: &[u8]) -> HandshakeRejection {
     body.first()
         .and_then(|byte| HandshakeRejection::from_byte(*byte))
         .unwrap_or(HandshakeRejection::Malformed)
 }
 
-/// Reads one handshake message of any tag, and the version that it was said in.
+/// Reads one handshake message with any tag, and its protocol version.
 ///
 /// # Errors
-/// What is wrong with the bytes.
+/// The message is invalid or the read failed.
 pub async fn receive_any(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> Result<(u16, HandshakeTag, Vec<u8>), HandshakeError> {
     let mut prelude = [0; PRELUDE_LEN];
-    // The magic first: a stranger's short greeting must be refused, not waited on.
+    // Check the magic first, so that another protocol's short greeting is rejected without waiting for more bytes.
     stream.read_exact(&mut prelude[..MAGIC.len()]).await?;
     if prelude[..MAGIC.len()] != MAGIC {
         return Err(HandshakeRejection::Magic.into());

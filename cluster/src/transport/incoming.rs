@@ -1,5 +1,4 @@
-//! The answering side of one accepted connection: how many requests are unanswered, and the
-//! answers on their way back.
+//! The responding side of an accepted connection: tracks unanswered requests and queues the responses.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -25,7 +24,7 @@ struct IncomingState {
     outbox: FrameOutbox,
     unanswered: usize,
     unanswered_bytes: usize,
-    /// The reader waits for `room`.
+    /// The reader is waiting for capacity.
     paused: bool,
 }
 
@@ -34,7 +33,7 @@ impl IncomingState {
         self.unanswered < UNANSWERED_MAX && self.unanswered_bytes < UNANSWERED_BYTES_MAX && !self.outbox.is_full()
     }
 
-    /// `true` when a waiting reader may go on.
+    /// Returns `true` if a paused reader may resume.
     fn should_resume(&mut self) -> bool {
         self.paused && self.has_capacity() && std::mem::take(&mut self.paused)
     }
@@ -62,7 +61,7 @@ impl IncomingConnection {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns when one more request may be handed to the handler.
+    /// Waits until another request may be passed to the handler.
     pub async fn wait_for_capacity(&self) {
         loop {
             {
@@ -77,7 +76,7 @@ impl IncomingConnection {
         }
     }
 
-    /// Counts a request in, and makes the means to answer it.
+    /// Registers a request and returns its response handle.
     pub fn register_request(self: &Arc<Self>, header: PeerMessageHeader, body_len: usize) -> PeerResponder {
         let mut state = self.lock();
         state.unanswered += 1;
@@ -99,7 +98,7 @@ impl IncomingConnection {
             role: MessageRole::Pong,
             correlation: 0,
         };
-        // A full queue is being written: that is sign of life enough.
+        // If the queue is full, the data being written already shows liveness.
         let wake = state.outbox.fits(0) && state.outbox.push(header, &[], 0);
         drop(state);
         if wake {
@@ -128,8 +127,8 @@ impl IncomingConnection {
                 role,
                 correlation: reply.correlation,
             };
-            // A missing answer is always said, even when the queue is full: there are at most
-            // as many of these few bytes as there were unanswered requests.
+            // "No response" is sent even when the queue is full. These messages are small, and limited by the number of
+            // unanswered requests.
             wake = state.outbox.push(header, body.as_deref().unwrap_or_default(), 0);
         }
         drop(state);
@@ -141,7 +140,7 @@ impl IncomingConnection {
         }
     }
 
-    /// Answers that come later have nowhere to go.
+    /// Closes the connection state. Later responses are discarded.
     pub fn close(&self) {
         let mut state = self.lock();
         state.open = false;
@@ -179,7 +178,7 @@ impl FrameSource for IncomingConnection {
     }
 }
 
-/// How a request is answered: once, from any thread. Dropped, the peer learns that there is no answer.
+/// Sends the response to a request, once, from any thread. Dropping it tells the peer that there is no response.
 pub struct PeerResponder(Option<PeerResponseTarget>);
 
 enum PeerResponseTarget {
@@ -195,12 +194,13 @@ struct PendingResponse {
 }
 
 impl PeerResponder {
-    /// For requests that came over no connection: `answered` is called once, with `None` when the answer is dropped.
+    /// For requests that did not arrive over a connection. The callback is called once, with `None` if the handle is
+    /// dropped.
     pub fn from_callback(callback: impl FnOnce(Option<Bytes>) + Send + 'static) -> Self {
         Self(Some(PeerResponseTarget::Callback(Box::new(callback))))
     }
 
-    /// Sends the answer. One larger than a frame, or that finds the queue to the peer full, becomes "no answer".
+    /// Sends the response. If it exceeds the frame size or the peer's queue is full, "no response" is sent instead.
     pub fn send(mut self, body: Bytes) {
         self.finish(Some(body));
     }

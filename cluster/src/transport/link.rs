@@ -1,7 +1,7 @@
-//! The sending side of one (peer, class): requests and notices in, answers to whoever asked.
+//! The sending side of one (peer, class): queues requests and one-way messages, and delivers responses to the callers.
 //!
-//! Outlives its connections; between two of them everything is `NotSent`. May be called from any
-//! thread; callbacks run outside the lock.
+//! A link outlives its connections; while it is disconnected, every send fails with `NotSent`. It may be called from
+//! any thread, and callbacks run outside the lock.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -25,14 +25,14 @@ pub struct PeerLink {
     counters: Arc<Counters>,
     state: Mutex<PeerLinkState>,
     wake: Notify,
-    /// Told when a deadline comes before the one the sweeper waits for.
+    /// Notified when a request's deadline is earlier than the next scheduled sweep.
     earlier_deadline: Notify,
-    /// Told when connecting is worth a try at once.
+    /// Notified to trigger an immediate connection attempt.
     pub retry: Notify,
 }
 
 struct PeerLinkState {
-    /// Closes the present connection, and the boot of the process it leads to; `None` between connections.
+    /// The current connection's cancellation token and the peer's boot ID. `None` while disconnected.
     connection: Option<(CancellationToken, u64)>,
     outbox: FrameOutbox,
     pending: PendingRequestTable,
@@ -68,7 +68,7 @@ impl PeerLink {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends a request; `done` learns the outcome, at once if it cannot be sent.
+    /// Sends a request. `done` receives the outcome, immediately if it cannot be sent.
     pub fn request(&self, kind: u8, body: &[u8], deadline: Duration, done: ResponseCallback) {
         if let Err(done) = self.try_request(kind, body, deadline, done) {
             done(Err(SendError::NotSent(self.peer)));
@@ -120,10 +120,10 @@ impl PeerLink {
         Ok(())
     }
 
-    /// Sends what needs no answer.
+    /// Sends a one-way message.
     ///
     /// # Errors
-    /// `NotSent`: there is no connection, no room, or the body is larger than a frame.
+    /// `NotSent` if there is no connection, the queue is full, or the body exceeds the frame size.
     pub fn notify(&self, kind: u8, role: MessageRole, body: &[u8]) -> Result<(), SendError> {
         let refused = Err(SendError::NotSent(self.peer));
         if !self.fits_frame(body) {
@@ -162,7 +162,7 @@ impl PeerLink {
         fits
     }
 
-    /// An answer has come. `None`: the peer says that there will be none.
+    /// Completes a request with its response. `None` means that the peer will not respond.
     pub fn on_response(&self, correlation: u64, body: Option<Bytes>) {
         let done = self.lock().pending.take(correlation);
         match done {
@@ -171,7 +171,7 @@ impl PeerLink {
         }
     }
 
-    /// A connection carries this link from now on, until the guard is dropped.
+    /// Attaches a connection to this link until the guard is dropped.
     pub fn open(self: &Arc<Self>, closer: CancellationToken, boot: u64) -> LinkConnectionGuard {
         let mut state = self.lock();
         state.sent_at_ms = self.clock.monotonic_ms();
@@ -180,7 +180,7 @@ impl PeerLink {
         LinkConnectionGuard(self.clone())
     }
 
-    /// Closes the present connection, unless it leads to the process `alive`, and has connecting tried at once.
+    /// Closes the current connection unless it leads to boot `alive`, and triggers an immediate reconnect.
     pub fn reconnect(&self, alive: Option<u64>) {
         let state = self.lock();
         match &state.connection {
@@ -197,7 +197,7 @@ impl PeerLink {
         self.clock.monotonic_ms().saturating_sub(self.lock().sent_at_ms)
     }
 
-    /// Ends requests as their deadlines pass. A deadline may come true up to `SWEEP_EVERY` late.
+    /// Fails requests whose deadlines have passed, up to `SWEEP_EVERY` late.
     pub async fn sweep(&self) {
         loop {
             let now = self.clock.monotonic_ms();
@@ -210,7 +210,7 @@ impl PeerLink {
             };
             add(&self.counters.deadlines_passed, expired.len());
             for done in expired {
-                // What was still queued may yet be written: nobody can say that it was not sent.
+                // A request that is still queued may yet be written, so it cannot be reported as not sent.
                 done(Err(SendError::NoResponse(self.peer)));
             }
             let wait = async {
@@ -255,7 +255,7 @@ impl FrameSource for PeerLink {
             state.outbox.written(written);
         }
         let chunk = state.outbox.pop()?;
-        // Before the write begins: part of a failed write may have left.
+        // Update before writing, because a failed write may have been partly sent.
         state.written_through = chunk.last_request;
         state.sent_at_ms = self.clock.monotonic_ms();
         Some(chunk)
@@ -270,7 +270,7 @@ impl FrameSource for PeerLink {
     }
 }
 
-/// Ends every request of the connection when the connection ends, however it ends.
+/// Fails all pending requests when the connection ends for any reason.
 pub struct LinkConnectionGuard(Arc<PeerLink>);
 
 impl Drop for LinkConnectionGuard {

@@ -1,19 +1,19 @@
 //! Messages inside a frame: `kind u8 | flags u8 | correlation u64 | len u32 | body`, little-endian.
 //!
-//! A frame holds one or more, back to back; nothing of another shape.
+//! A frame consists of one or more consecutive messages and nothing else.
 
 use bytes::Bytes;
 
 pub const MESSAGE_HEADER_LEN: usize = 14;
 
-/// What a message is for.
+/// The role of a message in the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum MessageRole {
     Request = 0,
     OneWay = 1,
     Response = 2,
-    /// The handler will not answer this request.
+    /// The handler will not respond to this request.
     NoResponse = 3,
     Ping = 4,
     Pong = 5,
@@ -37,11 +37,11 @@ impl MessageRole {
 pub struct PeerMessageHeader {
     pub kind: u8,
     pub role: MessageRole,
-    /// 0 for what needs no answer.
+    /// 0 for one-way messages.
     pub correlation: u64,
 }
 
-/// A frame whose checksum is right and whose content is not: the peer runs another program.
+/// A frame with a valid checksum but invalid contents, which indicates an incompatible peer.
 #[derive(Debug, PartialEq, Eq)]
 pub struct MalformedFrame;
 
@@ -116,7 +116,7 @@ mod tests {
 
         #[test]
         fn parser_handles_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-            // An error ends the connection, so nobody iterates past one.
+            // An error closes the connection, so iteration never continues past one.
             let total: usize = FrameMessages(bytes.clone().into()).map_while(Result::ok).map(|(_, b)| b.len() + MESSAGE_HEADER_LEN).sum();
             prop_assert!(total <= bytes.len());
         }

@@ -1,12 +1,11 @@
-//! Node-to-node frames: checksummed, multiplexed, authenticated, bounded.
+//! Node-to-node transport with checksummed, multiplexed, authenticated and size-limited frames.
 //!
-//! Knows nothing of Raft or devices: it moves opaque bodies between nodes, in classes that do not
-//! wait for one another. Runs on any byte stream; TCP is one of them.
+//! It carries opaque bodies between nodes, in traffic classes that do not block one another, and knows nothing about
+//! Raft or devices. It runs on any byte stream, such as TCP.
 //!
-//! Each node dials each peer once per [`TrafficClass`]; the dialer sends requests and notices, the
-//! acceptor answers on the same connection. Within a class, messages to a peer arrive in the order
-//! they were sent, or their connection is lost. A change between the direct link and a [relay] route counts as a new
-//! connection.
+//! Each node dials each peer once per [`TrafficClass`]. The dialer sends requests and one-way messages, and the
+//! acceptor responds on the same connection. Within a class, messages to a peer arrive in order unless the connection
+//! is lost. Switching between the direct link and a [relay] route counts as a new connection.
 
 mod acceptor;
 mod config;
@@ -55,12 +54,12 @@ use peer::PeerState;
 
 use crate::address::NodeAddress;
 
-/// A connection of its own for each, so that a snapshot never delays a heartbeat.
+/// A traffic class. Each has its own connection, so a snapshot never delays a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TrafficClass {
     /// Raft appends.
     Append,
-    /// Heartbeats, votes, leadership transfers; its loss is evidence that a process died.
+    /// Heartbeats, votes and leadership transfers. Losing this connection is evidence that the peer's process exited.
     Control,
     Snapshot,
     /// Forwarded commands and downlinks.
@@ -84,95 +83,95 @@ impl TrafficClass {
     }
 }
 
-/// Why a request got no answer.
+/// The reason why a request got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// It never left this node: the peer is not connected, its queue is full, or the body is
-    /// larger than [`Transport::body_bytes_max`].
+    /// The request was not sent: the peer is not connected, its queue is full, or the body exceeds
+    /// [`Transport::body_bytes_max`].
     #[error("node {0} is not reachable")]
     NotSent(NodeId),
-    /// It left, and no answer came: the peer may have acted on it.
-    #[error("no answer from node {0}")]
+    /// The request was sent but no response arrived. The peer may have processed it.
+    #[error("no response from node {0}")]
     NoResponse(NodeId),
 }
 
-/// Serves what peers send. Called on the arbiter (or runtime) the transport runs on.
+/// Handles messages from peers. Called on the arbiter (or runtime) on which the transport runs.
 pub trait TransportHandler: Send + Sync + 'static {
-    /// Answers a request by calling `answer` once, now or later, from any thread; dropping it
-    /// unanswered tells the peer that there will be none. Must not block.
+    /// Handles a request. Respond through `answer` once, now or later, from any thread; dropping it tells the peer that
+    /// there will be no response. Must not block.
     ///
-    /// `body` is a slice of what was read at once (some 64 KiB): copy what is kept for long.
+    /// `body` is a slice of a read buffer of about 64 KiB, so copy any part that is retained for long.
     fn request(&self, from: NodeId, class: TrafficClass, kind: u8, body: Bytes, answer: PeerResponder);
 
-    /// A message without an answer. Must not block.
+    /// Handles a one-way message. Must not block.
     fn on_message(&self, from: NodeId, class: TrafficClass, kind: u8, body: Bytes);
 
-    /// What is known of a peer's process has changed. Must not block.
+    /// Handles a change of a peer's liveness. Must not block.
     fn peer(&self, peer: NodeId, event: PeerEvent);
 
-    /// Of the catalog that this node has, which every handshake tells; 0: it has none.
+    /// The epoch of this node's catalog, sent in every handshake. 0 if it has no catalog.
     fn epoch(&self) -> u64 {
         0
     }
 
-    /// Somebody who is no peer has proven that it belongs to the cluster. Must not block.
+    /// Called when a node that is not a known peer has authenticated as a cluster member. Must not block.
     fn on_unknown_peer(&self, _peer: UnknownPeer) {}
 }
 
-/// A node of this cluster that this one does not know.
+/// An authenticated node of this cluster that is not a known peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnknownPeer {
     pub node: NodeId,
-    /// Stands for its directory.
+    /// UUID of its data directory.
     pub uuid: u128,
-    /// Of the catalog that it has; 0: it has none.
+    /// Epoch of its catalog, or 0 if it has none.
     pub epoch: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerEvent {
-    /// The handshake succeeded; `boot` tells runs of the same node apart.
+    /// The handshake succeeded. `boot` distinguishes runs of the same node.
     Connected { boot: u64 },
-    /// The connection was closed and connecting again is refused, or another boot answers: the
-    /// process that was connected last is gone.
+    /// The previously connected process has exited: the connection closed and reconnecting is refused, or another boot
+    /// responded.
     ProcessGone,
-    /// The connection was lost or is silent; the peer may be alive.
+    /// The connection was lost or timed out. The peer may still be running.
     Lost,
 }
 
-/// One run of a node's process, as it says itself.
+/// One run of a node's process, as reported by that node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeRun {
-    /// Stands for its directory.
+    /// UUID of its data directory.
     pub uuid: u128,
-    /// How often the directory was started, this time included.
+    /// Number of starts from that directory, including this one.
     pub starts: u64,
-    /// Stands for this run.
+    /// Boot ID of this run.
     pub boot: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerAdmission {
-    /// New, or the same directory in the same or a later run.
+    /// A new node, or the known directory in the same or a later run.
     Admitted,
     OtherDirectory,
-    /// The directory, as it was before a run that was seen: what it promised since is forgotten.
+    /// A copy of the directory from before a known run. It lacks the votes and acknowledgements made since.
     OlderCopy,
 }
 
-/// Remembers, durably, in which directory and run each node id was seen.
+/// Durably records the directory and run in which each node ID was last seen.
 pub trait PeerLedger: Send + Sync + 'static {
-    /// Asked once per connection and per probe of a relay route, only about peers that have proven themselves.
+    /// Called once per connection and per relay probe, only for authenticated peers.
     fn admit(&self, node: NodeId, run: NodeRun) -> PeerAdmission;
 }
 
-/// Requests and notices to peers. Cheap to clone; may be used from any thread.
+/// Sends requests and one-way messages to peers. Cheap to clone and usable from any thread.
 #[derive(Clone)]
 pub struct Transport {
     shared: Arc<TransportShared>,
 }
 
-/// What a quarantined node dials: it asks and is asked, and that is all.
+/// Returns the classes to dial. A quarantined node only uses the Device class, for node requests.
 fn classes(quarantined: bool) -> &'static [TrafficClass] {
     if quarantined {
         &[TrafficClass::Device]
@@ -181,7 +180,7 @@ fn classes(quarantined: bool) -> &'static [TrafficClass] {
     }
 }
 
-/// What every task of the transport sees.
+/// State shared by all tasks of the transport.
 struct TransportShared {
     config: TransportConfig,
     connector: Arc<dyn PeerConnector>,
@@ -192,7 +191,7 @@ struct TransportShared {
     log_limiter: TopicLogLimiter,
     names: Arc<resolver::HostResolver>,
     shutdown: CancellationToken,
-    /// Where every task of the transport runs.
+    /// The runtime on which all transport tasks run.
     runtime: tokio::runtime::Handle,
 }
 
@@ -220,17 +219,17 @@ impl TransportShared {
 
     fn report(&self, peer: NodeId, event: PeerEvent) {
         if catch_unwind(AssertUnwindSafe(|| self.handler.peer(peer, event))).is_err() {
-            tracing::error!(peer, ?event, "handler panicked over a peer event");
+            tracing::error!(peer, ?event, "handler panicked on a peer event");
         }
     }
 }
 
 impl Transport {
-    /// Listens, and begins to connect to every peer. All tasks run on the present tokio runtime
-    /// until [`shutdown`](Self::shutdown); dropping the handle does not stop them.
+    /// Starts listening and connecting to all peers. The tasks run on the current tokio runtime until
+    /// [`shutdown`](Self::shutdown); dropping the handle does not stop them.
     ///
     /// # Errors
-    /// A bad configuration (naming the field), or an address that cannot be listened on.
+    /// The configuration is invalid (the error names the field), or listening on the address failed.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -264,9 +263,8 @@ impl Transport {
         Ok(transport)
     }
 
-    /// From now on exactly these are peers: others are dialed no more, their connections end and
-    /// they are refused. This node itself, if named, is skipped. Returns who is no longer a peer;
-    /// the handler is not told of those.
+    /// Replaces the set of peers, ignoring this node itself. Removed peers are disconnected, no longer dialed, and
+    /// rejected. Returns the removed peers; the handler is not notified about them.
     pub fn set_peers(&self, desired: &[(NodeId, NodeAddress)]) -> Vec<NodeId> {
         let shared = &self.shared;
         let mut desired: BTreeMap<NodeId, NodeAddress> = desired.iter().cloned().collect();
@@ -307,11 +305,11 @@ impl Transport {
         peers.keys().copied().collect()
     }
 
-    /// Sends a request now (not when first polled) and yields its answer.
+    /// Sends a request immediately (not on first poll) and returns a future of its response.
     ///
     /// # Errors
-    /// `NotSent` at once; `NoResponse` when the deadline passes, the connection is lost, or the peer
-    /// says that it will not answer.
+    /// `NotSent` immediately. `NoResponse` if the deadline passes, the connection is lost, or the peer declines to
+    /// respond.
     pub fn request(
         &self,
         to: NodeId,
@@ -322,15 +320,15 @@ impl Transport {
     ) -> impl Future<Output = Result<Bytes, SendError>> + Send + 'static {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let done = Box::new(move |outcome| {
-            // Whoever asked may have stopped waiting.
+            // The caller may have stopped waiting.
             let _ = sender.send(outcome);
         });
         self.request_with(to, class, kind, body, deadline, done);
         async move { receiver.await.unwrap_or(Err(SendError::NoResponse(to))) }
     }
 
-    /// As [`request`](Self::request), without a future: `done` is called exactly once, before this
-    /// returns if nothing can be sent, else on the transport's thread. It must not block.
+    /// Like [`request`](Self::request), with a callback. `done` is called exactly once: before this returns if the
+    /// request cannot be sent, otherwise on the transport's thread. It must not block.
     pub fn request_with(
         &self,
         to: NodeId,
@@ -351,10 +349,10 @@ impl Transport {
         }
     }
 
-    /// Sends a message without an answer; it may still be lost with the connection.
+    /// Sends a one-way message, which may be lost if the connection fails.
     ///
     /// # Errors
-    /// `NotSent`: it was not even queued.
+    /// `NotSent` if it could not be queued.
     pub fn notify(&self, to: NodeId, class: TrafficClass, kind: u8, body: Bytes) -> Result<(), SendError> {
         let peer = self.shared.peer(to).ok_or(SendError::NotSent(to))?;
         match peer.route() {
@@ -363,7 +361,7 @@ impl Transport {
         }
     }
 
-    /// Which run of `peer` is connected on the Control class now, directly or through a relay.
+    /// The boot ID of `peer` if it is connected on the Control class, directly or through a relay.
     pub fn boot_of(&self, peer: NodeId) -> Option<u64> {
         self.shared.peer(peer)?.reachable_boot()
     }
@@ -386,8 +384,8 @@ impl Transport {
         reachable.map(|peer| peer.round_trip()).max().unwrap_or_default()
     }
 
-    /// When anything was last received from `peer`, on the clock's monotonic milliseconds; `None`:
-    /// never since start.
+    /// When data was last received from `peer`, in monotonic milliseconds. `None` if nothing was received since
+    /// startup.
     pub fn last_received_ms(&self, peer: NodeId) -> Option<u64> {
         self.shared.peer(peer)?.last_received_ms()
     }

@@ -1,7 +1,7 @@
-//! What waits to be written on one connection, already in frames; and the loop that writes it.
+//! The queue of outgoing frames of one connection, and the loop that writes them.
 //!
-//! Messages are encoded once, into the frame they travel in. While a write is under way the next
-//! frame fills up, so load makes frames larger and writes fewer, without a timer.
+//! Messages are encoded once, directly into their frame. The next frame fills up while a write is in progress, so load
+//! produces larger frames and fewer writes without a timer.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,14 +18,14 @@ use crate::faults::{FrameEffects, LinkDirection, PeerLinkFaults};
 
 pub struct OutgoingFrame {
     pub frame: Vec<u8>,
-    /// The newest request in it, by its number.
+    /// Number of the newest request in this frame.
     pub last_request: u64,
 }
 
-/// Bounded by bytes. Not locked here.
+/// A frame queue with a byte limit. The caller provides locking.
 pub struct FrameOutbox {
     chunks: VecDeque<OutgoingFrame>,
-    /// Of all chunks, and of the one being written.
+    /// Size of all queued frames plus the one being written.
     bytes: usize,
     bytes_max: usize,
     payload_bytes_max: usize,
@@ -51,7 +51,7 @@ impl FrameOutbox {
         self.bytes >= self.bytes_max
     }
 
-    /// Appends a message; `true` when the writer has to be woken for it. The caller has checked that it fits.
+    /// Appends a message and returns whether the writer must be woken. The caller has checked that it fits.
     pub fn push(&mut self, header: PeerMessageHeader, body: &[u8], last_request: u64) -> bool {
         let size = MESSAGE_HEADER_LEN + body.len();
         let limit = FRAME_HEADER_LEN + self.payload_bytes_max.min(FRAME_BYTES_SOFT);
@@ -61,7 +61,7 @@ impl FrameOutbox {
             frame.resize(FRAME_HEADER_LEN, 0);
             self.chunks.push_back(OutgoingFrame { frame, last_request });
         }
-        let chunk = self.chunks.back_mut().expect("one was pushed if there was none");
+        let chunk = self.chunks.back_mut().expect("the queue is not empty");
         put(&mut chunk.frame, header, body);
         chunk.last_request = last_request;
         self.bytes += size;
@@ -72,7 +72,7 @@ impl FrameOutbox {
         self.chunks.pop_front()
     }
 
-    /// Gives back a chunk that was written.
+    /// Releases a written frame and recycles its buffer.
     pub fn written(&mut self, mut chunk: OutgoingFrame) {
         self.bytes = self.bytes.saturating_sub(chunk.frame.len() - FRAME_HEADER_LEN);
         if chunk.frame.capacity() <= 2 * FRAME_BYTES_SOFT && self.spare.capacity() < chunk.frame.capacity() {
@@ -88,17 +88,17 @@ impl FrameOutbox {
     }
 }
 
-/// Where a writer gets its frames from.
+/// Supplies frames to a writer.
 pub trait FrameSource {
-    /// Takes back the chunk that was written and hands out the next.
+    /// Releases the written frame and returns the next one.
     fn exchange(&self, written: Option<OutgoingFrame>) -> Option<OutgoingFrame>;
-    /// Takes back a chunk without handing one out.
+    /// Releases a written frame without returning another.
     fn release(&self, written: OutgoingFrame);
-    /// Told when a chunk waits after there was none.
+    /// Notified when the queue becomes non-empty.
     fn wake(&self) -> &Notify;
 }
 
-/// Writes until the stream fails; returns why.
+/// Writes frames until the stream fails, and returns the error.
 pub async fn write_all(
     stream: &mut (impl AsyncWrite + Unpin),
     mut checker: FrameChecker,
@@ -113,7 +113,7 @@ pub async fn write_all(
             delayed.next(wire).await
         } else if let Some(mut chunk) = source.exchange(written.take()) {
             if wire.drops(LinkDirection::Out) {
-                // Never sealed: the other side misses no number, only what was said.
+                // Dropped before sealing, so the receiver sees no gap in frame numbers.
                 written = Some(chunk);
                 continue;
             }
@@ -136,7 +136,7 @@ pub async fn write_all(
         }
         count(&counters.frames_sent);
         add(&counters.bytes_sent, chunk.frame.len());
-        // The earlier chunk was given back when this one was taken, unless both had been delayed.
+        // The earlier frame was released when this one was taken, unless both were delayed.
         if let Some(earlier) = written.replace(chunk) {
             source.release(earlier);
         }

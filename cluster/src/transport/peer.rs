@@ -1,5 +1,5 @@
-//! What is kept per peer: a link for each class, when it was last heard, which run of it is connected, the
-//! round-trip time, and the relay route.
+//! Per-peer state: a link for each class, the time of last contact, the connected boot ID, the round-trip time and the
+//! relay route.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,7 +18,7 @@ use crate::address::NodeAddress;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RelayRoute {
     pub via: NodeId,
-    /// Of the peer's process.
+    /// Boot ID of the peer's process.
     pub boot: u64,
 }
 
@@ -35,9 +35,9 @@ pub struct PeerState {
     pub degraded: Notify,
     route: Mutex<Option<RelayRoute>>,
     round_trip_ms: AtomicU64,
-    /// One more than the clock's milliseconds; 0 for never.
+    /// Time of last contact in monotonic milliseconds plus one, or 0 for never.
     last_contact: AtomicU64,
-    /// Ends every connection with this peer: the transport stops, or the peer is no member any more.
+    /// Cancelled to close all connections to this peer, when the transport stops or the peer is removed.
     pub closed: CancellationToken,
 }
 
@@ -118,7 +118,8 @@ impl PeerState {
         Duration::from_millis(self.round_trip_ms.load(Relaxed))
     }
 
-    /// The estimate rises at once and falls by half per sample at most: a timeout that is too short costs more.
+    /// The estimate rises immediately but falls by at most half per sample, because a timeout that is too short is more
+    /// costly.
     pub fn record_round_trip(&self, sample: Duration) {
         let estimate = sample.min(ROUND_TRIP_MAX).max(self.round_trip() / 2);
         self.round_trip_ms
@@ -133,15 +134,14 @@ impl PeerState {
         self.last_contact.load(Relaxed).checked_sub(1)
     }
 
-    /// The run `boot` of this peer is alive: connections to any other lead nowhere, and those that
-    /// are waiting to be tried again need not wait.
+    /// Records that boot `boot` is alive: closes connections to other boots and retries disconnected links immediately.
     pub fn mark_alive(&self, boot: u64) {
         for link in &self.links {
             link.reconnect(Some(boot));
         }
     }
 
-    /// Nothing comes back from this peer: no connection to it is worth keeping.
+    /// Closes all connections to this peer because it is not responding.
     pub fn mark_dead(&self) {
         for link in &self.links {
             link.reconnect(None);

@@ -1,27 +1,27 @@
-//! Whether the process of a peer lives, and the events for the handler when that changes.
+//! State machine for the liveness of a peer's process, which produces the events for the handler.
 //!
-//! Pure: evidence in, events out.
+//! It is pure: connection evidence in, events out.
 
 use super::PeerEvent;
 
-/// Attempts that may break off in the middle before a broken connection counts as lost: a process
-/// that is being killed may still take a connection and drop it.
+/// Number of interrupted handshakes tolerated before a broken connection counts as lost. A process that is being killed
+/// may still accept a connection and then drop it.
 const INTERRUPTED_HANDSHAKES_MAX: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PeerLiveness {
-    /// Never connected, or known to be gone.
+    /// Never connected, or known to have exited.
     #[default]
     Unknown,
     Connected {
         boot: u64,
     },
-    /// The connection just ended; whether the process lives is being found out.
+    /// The connection just ended, and it is not yet known whether the process is alive.
     Broken {
         boot: u64,
         unclear: u32,
     },
-    /// The handler got `Lost`.
+    /// `Lost` has been reported to the handler.
     Lost {
         boot: u64,
     },
@@ -42,14 +42,14 @@ impl PeerLiveness {
         events
     }
 
-    /// The connection ended by itself: worth finding out why.
+    /// The connection ended unexpectedly, and the cause must be determined.
     pub fn disconnected(&mut self) {
         if let Self::Connected { boot } = *self {
             *self = Self::Broken { boot, unclear: 0 };
         }
     }
 
-    /// Nothing is heard, or nothing gets through.
+    /// The connection timed out, or the peer cannot be reached.
     pub fn unreachable(&mut self) -> Option<PeerEvent> {
         match *self {
             Self::Connected { boot } | Self::Broken { boot, .. } => {
@@ -60,12 +60,12 @@ impl PeerLiveness {
         }
     }
 
-    /// Nobody listens where the peer did.
+    /// The connection was refused at the peer's address.
     pub fn refused(&mut self) -> Option<PeerEvent> {
         (std::mem::take(self) != Self::Unknown).then_some(PeerEvent::ProcessGone)
     }
 
-    /// A stream was opened and broke off before the handshake was done.
+    /// A stream was opened but broke before the handshake completed.
     pub fn unclear(&mut self) -> Option<PeerEvent> {
         match self {
             Self::Broken { unclear, .. } if *unclear < INTERRUPTED_HANDSHAKES_MAX => {
@@ -76,7 +76,7 @@ impl PeerLiveness {
         }
     }
 
-    /// Whether the next attempt decides something and should not wait.
+    /// Whether the next attempt determines the peer's state and should not be delayed.
     pub fn is_urgent(&self) -> bool {
         matches!(self, Self::Broken { .. })
     }
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn refused_connection_reports_exit_once() {
         let mut liveness = PeerLiveness::default();
-        assert_eq!(liveness.refused(), None, "a peer that was never there is not gone");
+        assert_eq!(liveness.refused(), None, "a peer that never connected has not exited");
         liveness.connected(1);
         liveness.disconnected();
         assert_eq!(liveness.refused(), Some(PeerEvent::ProcessGone));

@@ -1,7 +1,7 @@
-//! Requests of one connection that wait for their answer, findable by correlation and by deadline.
+//! The pending requests of one connection, indexed by correlation ID and by deadline.
 //!
-//! A correlation is `number << 16 | slot`: the slot finds the entry at once, the ever growing
-//! number tells it from those that used the slot before. No clock and no lock here.
+//! A correlation ID is `number << 16 | slot`. The slot gives constant-time lookup, and the increasing number
+//! distinguishes a request from earlier users of the slot. This module uses no clock and no lock.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::config::PENDING_MAX;
 use super::SendError;
 
-/// Told the outcome of a request, once.
+/// Called once with the outcome of a request.
 pub type ResponseCallback = Box<dyn FnOnce(Result<Bytes, SendError>) + Send>;
 
 const SLOT_BITS: u32 = 16;
@@ -29,7 +29,7 @@ pub struct PendingRequestTable {
     last_number: u64,
 }
 
-/// The number of a request within its connection's life, from 1.
+/// The request's sequence number on its connection, from 1.
 pub fn number_of(correlation: u64) -> u64 {
     correlation >> SLOT_BITS
 }
@@ -44,7 +44,7 @@ impl PendingRequestTable {
         self.last_number
     }
 
-    /// Returns the request's correlation. The caller has checked that there is room.
+    /// Returns the request's correlation ID. The caller has checked that the table is not full.
     pub fn insert(&mut self, deadline_ms: u64, done: ResponseCallback) -> u64 {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
@@ -61,7 +61,7 @@ impl PendingRequestTable {
         correlation
     }
 
-    /// The request that is answered by this; `None` when it is over, or never was.
+    /// Removes the request with this correlation ID. Returns `None` if it has already completed or never existed.
     pub fn take(&mut self, correlation: u64) -> Option<ResponseCallback> {
         let slot = (correlation & ((1 << SLOT_BITS) - 1)) as usize;
         let slot_entry = self.slots.get_mut(slot)?;
@@ -74,12 +74,12 @@ impl PendingRequestTable {
         Some(entry.done)
     }
 
-    /// When the next request expires, if any waits.
+    /// The earliest deadline, if any request is pending.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         self.by_deadline.first().map(|(deadline_ms, _)| *deadline_ms)
     }
 
-    /// Takes out all whose deadline is not after `now_ms`.
+    /// Removes all requests whose deadline is at or before `now_ms`.
     pub fn expire(&mut self, now_ms: u64) -> Vec<ResponseCallback> {
         let mut expired = Vec::new();
         while let Some(&(deadline_ms, correlation)) = self.by_deadline.first() {
@@ -91,7 +91,7 @@ impl PendingRequestTable {
         expired
     }
 
-    /// Takes out all, oldest first, with their numbers.
+    /// Removes all requests and returns them with their numbers, oldest first.
     pub fn drain(&mut self) -> Vec<(u64, ResponseCallback)> {
         self.free.clear();
         self.by_deadline.clear();
@@ -130,7 +130,7 @@ mod tests {
         assert_ne!(first, second);
         assert!(
             pending.take(first).is_none(),
-            "a late answer must not complete a newer request"
+            "a late response must not complete a newer request"
         );
         assert!(pending.take(second).is_some());
         assert!(pending.take(u64::MAX).is_none());

@@ -1,7 +1,7 @@
-//! Connections that have not completed their handshake, in a bounded number.
+//! Limits the number of connections that have not completed their handshake.
 //!
-//! One more closes the connection that has waited longest. A member completes its handshake within moments; silent
-//! connections would otherwise keep members out for as long as they are opened again.
+//! At the limit, a new connection evicts the oldest one. Members complete the handshake quickly, so idle connections
+//! cannot lock them out.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -26,23 +26,23 @@ use crate::aligned_tick;
 const KIND_FORWARD: u8 = 250;
 /// From the relay to the target; the envelope names the sender.
 const KIND_RELAYED: u8 = 251;
-/// Inside an envelope: the sender's [`NodeRun`], answered with the target's.
+/// Inside an envelope: the sender's [`NodeRun`]. The response is the target's.
 const KIND_PROBE: u8 = 252;
 
-/// First byte of a relay's answer: the target's answer follows.
+/// First byte of a relay's response when the target's response follows.
 const RESPONDED: u8 = 0;
-/// The relay's whole answer when the request did not leave it.
+/// The relay's entire response when it could not forward the request.
 const NOT_SENT: u8 = 1;
 
-/// Between two probes, of a route in use or in search of one.
+/// Interval between probes, both to check a route and to search for one.
 const PROBE_INTERVAL: Duration = Duration::from_millis(400);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(SILENCE_MS_MAX);
 /// Relays that one round of the search tries.
 const CANDIDATES_MAX: usize = 4;
 /// How long the direct link may still come up before a route is used: a starting peer connects to its peers one by one.
 const DIRECT_GRACE: Duration = Duration::from_millis(300);
-/// How long the direct link must be up before it replaces the route. A link that accepts connections and then drops
-/// everything is found out sooner.
+/// How long the direct link must be up before it replaces the route. A link that accepts connections but drops all
+/// traffic is detected within this time.
 const DIRECT_STABLE_MS: u64 = SILENCE_MS_MAX + 1_000;
 
 /// `node u64 | kind u8 | timeout_ms u32 | body`, little-endian.
@@ -106,7 +106,7 @@ impl TransportShared {
         link.request(KIND_FORWARD, &envelope.encode(), timeout, Box::new(unwrap));
     }
 
-    /// Sends a notice to `to` through the relay `via`.
+    /// Sends a one-way message to `to` through the relay `via`.
     pub(super) fn notify_via(
         &self,
         (via, to): (NodeId, NodeId),
@@ -126,7 +126,7 @@ impl TransportShared {
         sent.map_err(|_| SendError::NotSent(to))
     }
 
-    /// Forwards a received request, or passes it to the handler. A malformed one gets no answer.
+    /// Forwards a received request, or passes it to the handler. A malformed one gets no response.
     pub(super) fn dispatch_request(
         &self,
         from: NodeId,
@@ -161,7 +161,7 @@ impl TransportShared {
         }
     }
 
-    /// Forwards a received notice, or passes it to the handler.
+    /// Forwards a received one-way message, or passes it to the handler.
     pub(super) fn dispatch_one_way(&self, from: NodeId, class: TrafficClass, kind: u8, body: Bytes) {
         if kind != KIND_FORWARD && kind != KIND_RELAYED {
             return self.handler.on_message(from, class, kind, body);
@@ -174,7 +174,7 @@ impl TransportShared {
             return self.handler.on_message(peer.id, class, envelope.kind, envelope.body);
         }
         let relayed = RelayEnvelope { node: from, ..envelope };
-        // Any notice may be lost with a connection.
+        // One-way messages are best effort.
         let _ = peer
             .link(class)
             .notify(KIND_RELAYED, MessageRole::OneWay, &relayed.encode());
@@ -198,7 +198,7 @@ impl TransportShared {
         (self.ledger.admit(node, run) == PeerAdmission::Admitted).then_some(run.boot)
     }
 
-    /// Passes on what the direct link reports, except what changes nothing while a route reaches the same process.
+    /// Reports an event of the direct link, unless it is irrelevant because a route reaches the same process.
     pub(super) fn report_direct(&self, peer: &PeerState, event: PeerEvent) {
         if let Some(route) = peer.route() {
             match event {

@@ -1,5 +1,5 @@
-//! Which IP addresses are behind the name of a peer's host: looked up for each dial, because a host
-//! may come back elsewhere, and remembered for when nobody can be asked.
+//! Resolves peer host names. Every dial triggers a lookup, because a host's address may change. The last result is
+//! cached as a fallback for when the resolver is unavailable.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,8 +14,8 @@ use futures::{FutureExt, StreamExt};
 use super::connector::{ByteStream, PeerConnector};
 use crate::address::NodeAddress;
 
-/// How long an answer is awaited where a former one is known: a slow server of names must not make a
-/// dead process look like a lost one.
+/// Lookup timeout when a cached result exists. A slow DNS server must not make an exited process look merely
+/// unreachable.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 
 type HostLookupResult = Result<Vec<IpAddr>, Arc<io::Error>>;
@@ -29,13 +29,13 @@ pub struct HostResolver {
 #[derive(Default)]
 struct HostEntry {
     last: Option<Vec<IpAddr>>,
-    /// One at a time: it may take many seconds, and dialing does not wait for its end.
+    /// The lookup in progress. There is at most one, because it may take many seconds and outlive a dial.
     pending_lookup: Option<SharedLookup>,
 }
 
 impl HostResolver {
     /// # Errors
-    /// `NotFound`: the name has no address, and never had one since start.
+    /// `NotFound` if the name has not resolved since startup.
     pub async fn resolve(
         self: &Arc<Self>,
         connector: &Arc<dyn PeerConnector>,
@@ -48,14 +48,14 @@ impl HostResolver {
         let (last, pending_lookup) = self.start_lookup(connector, host);
         let found = match last {
             None => pending_lookup.await,
-            // Better an old address than none: whoever answers there has to prove who it is.
+            // A stale address is safe to try, because the handshake authenticates the peer.
             Some(last) => match tokio::time::timeout(LOOKUP_TIMEOUT, pending_lookup).await {
                 Ok(Ok(found)) => Ok(found),
                 Ok(Err(_)) | Err(_) => Ok(last),
             },
         };
         let found = found.map_err(|error| {
-            let reason = format!("{host} is not known as a name: {error}");
+            let reason = format!("failed to resolve host name {host}: {error}");
             io::Error::new(io::ErrorKind::NotFound, reason)
         })?;
         Ok(found.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
@@ -82,7 +82,7 @@ impl HostResolver {
         };
         let pending_lookup = pending_lookup.boxed().shared();
         entry.pending_lookup = Some(pending_lookup.clone());
-        // Whoever dials may give up before it ends.
+        // Spawn the lookup so that it completes even if the dialer gives up.
         tokio::spawn(pending_lookup.clone());
         (entry.last.clone(), pending_lookup)
     }
@@ -92,8 +92,8 @@ impl HostResolver {
     }
 }
 
-/// The first stream that one of `addresses` gives. That all refuse is told as a refusal; one that
-/// does not answer may be the right one.
+/// Dials all `addresses` and returns the first stream. Reports a refusal only if all of them refuse, because one that
+/// does not respond may be the right one.
 pub async fn dial_any(
     connector: &Arc<dyn PeerConnector>,
     peer: u64,

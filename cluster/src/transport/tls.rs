@@ -1,10 +1,9 @@
-//! TLS between nodes: each shows a certificate of the cluster's own CA that names it.
+//! Mutual TLS between nodes. Each node presents a certificate from the cluster's CA that names it.
 //!
-//! The name is a URI, `holdfast://cluster/ID/node/N`, beside whatever else the certificate is for.
-//! Whom a certificate names is compared with whom was dialed, and with whom the caller then says it
-//! is; whether that node is a member is asked where the secret is proven. A device's certificate
-//! names nobody, and another cluster's names another cluster. The handshake takes place when a
-//! stream is first used, so that it is bounded with what follows.
+//! The name is the URI SAN `holdfast://cluster/ID/node/N`; the certificate may have other names too. It is compared
+//! with the dialed node, and with the ID that a caller claims. Membership is checked later, in the shared-secret
+//! handshake. Device certificates and those of other clusters do not name a node of this cluster. The TLS handshake
+//! runs on first use of a stream, so the peer handshake's timeout covers it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,23 +30,23 @@ use tokio_rustls::{TlsAcceptor, TlsConnector as Rustls, TlsStream};
 use super::connector::{AcceptedStream, ByteStream, CertifiedIdentity, PeerConnector, PeerListener, TcpConnector};
 use super::{HandshakeRejection, TrafficClass};
 
-/// What a node shows, and whose certificates it believes.
+/// A node's certificate and key, and the roots that it trusts.
 #[derive(Clone)]
 pub struct PeerIdentity {
     pub key: Arc<CertifiedKey>,
     pub roots: Vec<CertificateDer<'static>>,
 }
 
-/// What becomes of a node that does not speak TLS.
+/// How nodes without TLS are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerMode {
     Require,
-    /// While a cluster that runs without TLS is switched over: plain callers are heard, and who does
-    /// not understand TLS is dialed without.
+    /// For enabling TLS on a running cluster: plaintext callers are accepted, and peers without TLS support are dialed
+    /// in plaintext.
     Accept,
 }
 
-/// Why TLS ended a handshake; `None`: the stream broke.
+/// Maps a TLS handshake error to a rejection. Returns `None` if the stream broke.
 pub(super) fn refusal(error: &io::Error) -> Option<HandshakeRejection> {
     if error.kind() != io::ErrorKind::InvalidData {
         return None;
@@ -59,7 +58,7 @@ pub(super) fn refusal(error: &io::Error) -> Option<HandshakeRejection> {
     })
 }
 
-/// As in `holdfast cert issue --node`.
+/// The URI that `holdfast cert issue --node` puts into a certificate.
 pub fn node_uri(cluster_id: &str, node: NodeId) -> String {
     format!("{}{node}", prefix(cluster_id))
 }
@@ -68,7 +67,7 @@ fn prefix(cluster_id: &str) -> String {
     format!("holdfast://cluster/{cluster_id}/node/")
 }
 
-/// Which node of the cluster a certificate names.
+/// Returns the node of this cluster that a certificate names.
 pub fn node_of(certificate: &CertificateDer<'_>, cluster_id: &str) -> Option<NodeId> {
     let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
     let prefix = prefix(cluster_id);
@@ -76,7 +75,7 @@ pub fn node_of(certificate: &CertificateDer<'_>, cluster_id: &str) -> Option<Nod
     named.find_map(|number| number.parse().ok())
 }
 
-/// The identity in force; connections that are open keep the one they began with.
+/// The current TLS identity. Open connections keep the one they started with.
 pub struct PeerTls {
     cluster_id: String,
     mode: PeerMode,
@@ -106,7 +105,7 @@ impl PeerTls {
         Self::new_unchecked(cluster_id, identity, mode)
     }
 
-    /// Whomever the identity names.
+    /// Like [`Self::new`], without checking which node the identity names.
     pub(crate) fn new_unchecked(cluster_id: &str, identity: PeerIdentity, mode: PeerMode) -> io::Result<Self> {
         Ok(Self {
             cluster_id: cluster_id.to_owned(),
@@ -115,10 +114,10 @@ impl PeerTls {
         })
     }
 
-    /// For every connection from now on.
+    /// Replaces the identity for all new connections.
     ///
     /// # Errors
-    /// As [`Self::new`]; the former identity stays.
+    /// As [`Self::new`]; the previous identity remains in use.
     pub fn replace(&self, me: NodeId, identity: PeerIdentity) -> io::Result<()> {
         check_identity(&self.cluster_id, me, &identity)?;
         let material = material(identity)?;
@@ -130,7 +129,7 @@ impl PeerTls {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// How `peer`, and nobody else, is dialed.
+    /// Returns a client configuration that accepts only `peer`.
     fn client(&self, peer: NodeId) -> Result<ClientConfig, rustls::Error> {
         let PeerTlsMaterial { key, roots, .. } = self.current();
         let provider = provider();
@@ -146,7 +145,7 @@ impl PeerTls {
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(resolver);
-        // Resumed, nobody would look at dates and roots again.
+        // A resumed session would skip the validity and root checks.
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
         Ok(config)
@@ -177,7 +176,7 @@ fn material(identity: PeerIdentity) -> io::Result<PeerTlsMaterial> {
     for root in identity.roots {
         roots
             .add(root)
-            .map_err(|error| invalid_input(format!("a root cannot be used: {error}")))?;
+            .map_err(|error| invalid_input(format!("invalid root certificate: {error}")))?;
     }
     let roots = Arc::new(roots);
     let provider = provider();
@@ -198,7 +197,7 @@ fn material(identity: PeerIdentity) -> io::Result<PeerTlsMaterial> {
     })
 }
 
-/// Believes one node only.
+/// Accepts the certificate of one node only.
 #[derive(Debug)]
 struct SinglePeerVerifier {
     provider: Arc<CryptoProvider>,
@@ -250,7 +249,7 @@ impl ServerCertVerifier for SinglePeerVerifier {
     }
 }
 
-/// TCP with TLS in it, both ways.
+/// TLS over TCP, for outgoing and incoming connections.
 pub struct TlsConnector {
     tcp: TcpConnector,
     tls: Arc<PeerTls>,
@@ -267,8 +266,8 @@ impl TlsConnector {
     }
 }
 
-/// How often each node is to be dialed without TLS before it is asked with TLS again; it may have
-/// learned it meanwhile. Stays empty unless plain nodes are accepted.
+/// Remaining plaintext dials per node before TLS is tried again, as the node may have enabled it since. Empty unless
+/// plaintext nodes are accepted.
 #[derive(Default)]
 struct PlaintextFallback(Mutex<BTreeMap<NodeId, usize>>);
 
@@ -277,7 +276,7 @@ impl PlaintextFallback {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Each class tries once more.
+    /// Allows one plaintext dial per class.
     fn enable(&self, peer: NodeId) {
         self.remaining().insert(peer, TrafficClass::ALL.len());
     }
@@ -365,13 +364,13 @@ impl PeerListener for TlsPeerListener {
     }
 }
 
-/// rustls asks for 4 KiB at a time, and under load a frame between nodes is many times that.
+/// rustls reads 4 KiB at a time, but frames under load are many times larger.
 fn buffered(stream: TcpStream) -> BufReader<TcpStream> {
     const READ_BYTES: usize = 64 * 1024;
     BufReader::with_capacity(READ_BYTES, stream)
 }
 
-/// First byte of a TLS handshake; our own begins with `transport::hello::MAGIC`.
+/// First byte of a TLS handshake. The plaintext handshake starts with `transport::hello::MAGIC`.
 const TLS_HANDSHAKE: u8 = 22;
 
 async fn starts_with_tls(stream: &TcpStream) -> io::Result<bool> {
@@ -379,13 +378,13 @@ async fn starts_with_tls(stream: &TcpStream) -> io::Result<bool> {
     Ok(stream.peek(&mut first).await? == 1 && first[0] == TLS_HANDSHAKE)
 }
 
-/// Tells whom the caller's certificate names, once that is known.
+/// Publishes the identity in the caller's certificate once the handshake has completed.
 struct IdentityPublisher {
     cluster_id: String,
     certified: Arc<OnceLock<CertifiedIdentity>>,
 }
 
-/// A stream whose handshake takes place when it is first read or written.
+/// A stream that runs its handshake on the first read or write.
 struct LazyTlsStream {
     state: LazyStreamState,
     publisher: Option<IdentityPublisher>,
@@ -441,7 +440,7 @@ impl IdentityPublisher {
                 CertifiedIdentity::Node(node.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, reason))?)
             }
         };
-        // Nobody else holds it.
+        // Cannot fail, because this is the only writer.
         let _ = self.certified.set(certified);
         Ok(())
     }

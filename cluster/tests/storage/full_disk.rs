@@ -1,6 +1,6 @@
-//! Stores on a disk without room: they wait, nothing is torn, and go on when there is some.
+//! Tests that stores wait on a full disk without tearing writes, and resume when space is freed.
 //!
-//! On a small file system in memory, which takes the right to mount one.
+//! They use a small tmpfs, which requires permission to mount.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ impl TmpfsDisk {
             .status();
         assert!(
             mounted.is_ok_and(|status| status.success()),
-            "the right to mount a file system in memory: run the tests as root"
+            "failed to mount a tmpfs: run the tests as root"
         );
         Self(dir)
     }
@@ -57,7 +57,7 @@ impl Drop for TmpfsDisk {
     }
 }
 
-/// More than a segment, so that the next one meets the full disk.
+/// More than one segment, so that creating the next one hits the full disk.
 const ENTRIES: u64 = 90;
 
 fn megabyte(index: u64) -> String {
@@ -105,7 +105,7 @@ fn a_log_on_a_full_disk_waits_and_loses_nothing() {
     }
 }
 
-/// Room for some entries and not for a whole segment is used: votes and purges go there too.
+/// Free space smaller than a segment is still used, because votes and purges need it too.
 #[test]
 fn log_uses_remaining_space() {
     let disk = TmpfsDisk::of(60);
@@ -123,7 +123,9 @@ fn log_uses_remaining_space() {
     }
     for index in 1..=40 {
         let outcome = rx.recv_timeout(std::time::Duration::from_secs(60));
-        outcome.unwrap_or_else(|_| panic!("entry {index} waits")).unwrap();
+        outcome
+            .unwrap_or_else(|_| panic!("entry {index} was not written in time"))
+            .unwrap();
     }
 }
 

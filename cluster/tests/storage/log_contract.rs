@@ -1,4 +1,4 @@
-//! The promises of `LogStore`, run against RocksDB and memory alike.
+//! The contract tests of `LogStore`, run against the segment log and the in-memory log.
 
 use std::io;
 use std::sync::mpsc;
@@ -55,7 +55,7 @@ pub fn write(log: &dyn LogStore, op: LogOp) -> io::Result<()> {
     rx.recv().expect("a completion is called exactly once")
 }
 
-/// `1=a 2=b`
+/// Renders the log as `1=a 2=b`.
 pub fn read(log: &dyn LogStore, shard: ShardId) -> String {
     show(log.entries(shard, 0..u64::MAX, usize::MAX).unwrap())
 }
@@ -68,8 +68,8 @@ fn show(entries: Vec<(u64, Bytes)>) -> String {
     texts.join(" ")
 }
 
-/// Every row: operations on shard A, then what the whole log reads, its last index, and what has
-/// been recorded as purged. Read once while the operations are queued and once when they are durable.
+/// Each row has the operations, then shard A's expected contents, last index and purge record. The log is read once
+/// while the operations are queued and once when they are durable.
 pub fn entries_follow_the_operations(open: &dyn Fn() -> Box<dyn LogStore>) {
     type Row = (Vec<LogOp>, &'static str, Option<u64>, Option<&'static str>);
     let rows: Vec<Row> = vec![
@@ -201,7 +201,7 @@ pub fn reads_stay_within_the_range_and_the_bytes(open: &dyn Fn() -> Box<dyn LogS
     assert_eq!(read(1..4, usize::MAX), "3=cccc");
 }
 
-/// A hole would lose entries, an overwrite would change the past: both end the store.
+/// A gap would lose entries and an overwrite would change history, so both fail the store permanently.
 pub fn non_contiguous_append_fails_permanently(open: &dyn Fn() -> Box<dyn LogStore>) {
     for out_of_place in [append(A, 2, &["x"]), append(A, 4, &["x"]), append(A, 1, &["x"])] {
         let log = open();
@@ -240,7 +240,7 @@ pub fn close_completes_what_is_queued_and_refuses_the_rest(open: &dyn Fn() -> Bo
     write(&*log, append(A, 101, &["x"])).unwrap_err();
 }
 
-/// Neither may wait for the thread that runs completions.
+/// Neither call may wait for the thread that runs completions.
 pub fn a_completion_may_read_and_submit(open: &dyn Fn() -> Box<dyn LogStore>) {
     let log: std::sync::Arc<dyn LogStore> = open().into();
     let (tx, rx) = mpsc::channel();
@@ -261,7 +261,7 @@ pub fn a_completion_may_read_and_submit(open: &dyn Fn() -> Box<dyn LogStore>) {
     assert_eq!(rx.recv().unwrap(), "Ok(())");
 }
 
-/// What was voted outlives everything else that a replica gives back.
+/// Retiring a replica removes everything except its vote.
 pub fn retiring_keeps_vote_and_records_log_end(open: &dyn Fn() -> Box<dyn LogStore>) {
     let log = open();
     let records = |log: &dyn LogStore| {
@@ -285,7 +285,7 @@ pub fn retiring_keeps_vote_and_records_log_end(open: &dyn Fn() -> Box<dyn LogSto
         None,
         Some(Bytes::from_static(b"ended")),
     ];
-    assert_eq!(records(&*log), expected, "while it is on its way");
+    assert_eq!(records(&*log), expected, "while queued");
     write(&*log, put(B, LogRecord::Vote, "for 1")).unwrap();
     assert_eq!(records(&*log), expected, "on disk");
     assert_eq!(read(&*log, A), "");

@@ -1,7 +1,7 @@
-//! What the stores promise, asked of every implementation.
+//! Contract tests of the stores, run against every implementation.
 #![allow(clippy::unwrap_used)]
 
-/// Makes a test of each promise of a contract, for one way to open a store in a new directory.
+/// Generates one test per contract function, given a way to open a store in a new directory.
 macro_rules! contract {
     ($contract:ident, $open:expr, [$($promise:ident),* $(,)?]) => {$(
         #[test]

@@ -1,4 +1,4 @@
-//! The stores in memory: the same contracts, and what a simulated power cut leaves.
+//! Tests of the in-memory stores: the shared contracts, and the state after a simulated power failure.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
@@ -18,8 +18,7 @@ mod state {
     state_contract_tests!(|_: &std::path::Path| MemoryState::new());
 }
 
-/// At every point between operations, a crash leaves exactly what was synced, or a prefix of the
-/// rest that the disk happened to keep.
+/// A crash between any two operations leaves everything that was synced, plus possibly a prefix of the rest.
 #[test]
 fn crash_leaves_prefix_with_all_completed_operations() {
     let ops = [
@@ -80,7 +79,7 @@ fn a_failed_sync_fails_everything_after_it_until_the_restart() {
     write(&log, append(A, 2, &["b"])).unwrap();
 }
 
-/// Durable is not the same as answered: a crash in between keeps the entry, and nobody was told.
+/// A crash between sync and completion keeps the entry although the caller was never notified.
 #[test]
 fn held_completions_run_only_when_released() {
     let log = MemoryLog::new();
@@ -99,7 +98,10 @@ fn held_completions_run_only_when_released() {
     log.release_completions();
     assert_eq!(completed.load(Ordering::Relaxed), 3);
     log.hold_completions();
-    log.submit(append(A, 4, &["a"]), Box::new(|_| panic!("its process is dead")));
+    log.submit(
+        append(A, 4, &["a"]),
+        Box::new(|_| panic!("completion ran after the crash")),
+    );
     log.crash();
     assert_eq!(log.last_index(A).unwrap(), Some(4));
 }

@@ -1,4 +1,4 @@
-//! What only the RocksDB state can be asked: crashes and damage.
+//! Crash and corruption tests specific to the RocksDB state store.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -15,8 +15,8 @@ fn open(dir: &Path) -> RocksState {
 
 state_contract_tests!(open);
 
-/// Small memtables are flushed whenever they are full; whatever a crash finds on disk is a prefix:
-/// the applied index in it fits the rows in it.
+/// Small memtables flush whenever they fill. The state after any crash is a prefix, so its applied index matches its
+/// rows.
 #[test]
 fn crash_leaves_prefix_of_complete_batches() {
     let root = tempfile::tempdir().unwrap();
@@ -38,8 +38,8 @@ fn crash_leaves_prefix_of_complete_batches() {
         );
         if batch % 200 == 0 {
             let copy = root.path().join(batch.to_string());
-            // Stands for the power cut. Flushing first would hide what it shall show; but files
-            // must not come and go under the copy, so the store is closed, which flushes nothing.
+            // Simulates a power failure without flushing. Files must not change during the copy, so the last round
+            // closes the store instead, which does not flush.
             if batch == 600 {
                 break;
             }
@@ -57,12 +57,12 @@ fn crash_leaves_prefix_of_complete_batches() {
     assert!(seen.is_sorted(), "{seen:?}");
 }
 
-/// Copies a directory in use; says whether no file was removed meanwhile.
+/// Copies a directory that is in use. Returns whether no file was removed during the copy.
 fn copy_stable(from: &Path, to: &Path) -> bool {
     std::panic::catch_unwind(|| copy_dir(from, to)).is_ok() && files(from, "sst") == files(to, "sst")
 }
 
-/// Opens what a crash left, checks that it is a prefix, and returns its applied index.
+/// Opens a crashed store, checks that it holds a prefix, and returns its applied index.
 fn applied(dir: &Path) -> u32 {
     let state = open(dir);
     let applied = state
@@ -77,7 +77,7 @@ fn applied(dir: &Path) -> u32 {
             true
         })
         .unwrap();
-    assert_eq!(rows, applied, "as many rows as the applied index says");
+    assert_eq!(rows, applied, "the row count must equal the applied index");
     applied
 }
 

@@ -1,4 +1,4 @@
-//! What only the log on disk can be asked: group commit, crashes, damage, segments.
+//! Tests specific to the segment log: group commit, crashes, corruption and segment recycling.
 
 use std::io;
 use std::path::Path;
@@ -20,7 +20,7 @@ fn open(dir: &Path) -> SegmentLog {
 
 log_contract_tests!(open);
 
-/// A disk whose next sync waits, or fails.
+/// A disk whose next sync can be blocked or made to fail.
 #[derive(Default)]
 struct FaultyLogDisk {
     gate: Mutex<Option<(Arc<Barrier>, Arc<Barrier>)>>,
@@ -62,7 +62,7 @@ fn open_faulty(dir: &Path, disk: &Arc<FaultyLogDisk>) -> (SegmentLog, Arc<Atomic
     (SegmentLog::open(dir, options, on_fatal).unwrap(), fatal)
 }
 
-/// While one sync is slow, everybody else's operations gather behind it and share the next one.
+/// Operations queue up behind a slow sync and share the next one.
 #[test]
 fn operations_that_wait_for_a_slow_sync_share_the_next_one() {
     let dir = tempfile::tempdir().unwrap();
@@ -163,7 +163,7 @@ fn acknowledged_operations_are_there_after_a_crash() {
     write(&log, truncate(B, Some(1))).unwrap();
     write(&log, append(B, 2, &["x"])).unwrap();
     write(&log, put(B, LogRecord::Vote, "v")).unwrap();
-    // Nothing is in flight: the copy is what a killed process leaves.
+    // Nothing is in flight, so the copy equals the files of a killed process.
     copy_dir(&root.path().join("live"), &root.path().join("copy"));
     for dir in ["copy", "live"] {
         if dir == "live" {
@@ -226,7 +226,7 @@ fn mid_wal_corruption_is_rejected() {
     let killed_dir = killed_copy(root.path());
     let wal = files(&killed_dir, "log").pop().unwrap();
     let len = std::fs::metadata(&wal).unwrap().len() as usize;
-    // Somewhere in what the write of each page but the last says.
+    // One offset within the write of each page except the last.
     for offset in (1..len / 4096 - 1).map(|page| page * 4096 + page) {
         let copy = root.path().join(format!("at-{offset}"));
         copy_dir(&killed_dir, &copy);
@@ -290,7 +290,7 @@ fn a_last_write_that_lost_pages_is_dropped() {
     assert_eq!(read(&open(&copy), A), "1=a 2=b");
 }
 
-/// A log that was closed in good order, after three runs. Returns how many changes it had.
+/// Writes a log in three runs with clean shutdowns. Returns its number of changes.
 fn write_closed_log(dir: &Path) -> u64 {
     for run in 0..3 {
         let log = open(dir);
@@ -311,8 +311,7 @@ fn write_closed_log(dir: &Path) -> u64 {
     unreachable!("the last run returns");
 }
 
-/// Whichever file is cut, and wherever: the log is refused, or it has fewer changes than it is known
-/// to have had, or nothing of it was lost.
+/// For any truncation of any file, the log is either rejected or reports fewer changes than it had.
 #[test]
 fn truncation_of_closed_log_is_detected() {
     let root = tempfile::tempdir().unwrap();
@@ -323,7 +322,7 @@ fn truncation_of_closed_log_is_detected() {
     assert_eq!(
         open(&intact).durable_changes(),
         changes_before,
-        "counted the same from run to run"
+        "the count is stable across restarts"
     );
     for (n, file) in files(&live, "log").iter().enumerate() {
         let name = file.file_name().unwrap();
@@ -337,18 +336,18 @@ fn truncation_of_closed_log_is_detected() {
             copy_dir(&live, &copy);
             let opened = std::fs::OpenOptions::new().write(true).open(copy.join(name)).unwrap();
             opened.set_len(cut).unwrap();
-            let what = format!("{name:?} cut to {cut} of {len}");
+            let what = format!("{name:?} truncated to {cut} of {len}");
             match SegmentLog::open(&copy, LogOptions::default(), Box::new(|_| {})) {
                 Err(StorageOpenError::Corrupt { .. }) => {}
                 Err(other) => panic!("{what}: {other}"),
-                Ok(log) => assert!(log.durable_changes() < changes_before, "{what} was not noticed"),
+                Ok(log) => assert!(log.durable_changes() < changes_before, "{what} was not detected"),
             }
             std::fs::remove_dir_all(&copy).unwrap();
         }
     }
 }
 
-/// After a power cut only what was synced is there, and only that was ever counted.
+/// Only synced changes survive a power failure, and only those are counted as durable.
 #[test]
 fn durable_count_survives_crash() {
     let root = tempfile::tempdir().unwrap();
@@ -365,7 +364,7 @@ fn durable_count_survives_crash() {
     }
 }
 
-/// A panic ends the process through `fatal`; until then nobody waits for an answer in vain.
+/// A panic exits the process through `fatal`, and no caller is left waiting.
 #[test]
 fn completion_panic_is_fatal_and_unblocks_callers() {
     let dir = tempfile::tempdir().unwrap();
@@ -374,9 +373,9 @@ fn completion_panic_is_fatal_and_unblocks_callers() {
     log.submit(
         append(A, 1, &["a"]),
         Box::new(move |_| {
-            // Until the next operation is queued.
+            // Blocks until the next operation is queued.
             rx.recv().unwrap_err();
-            panic!("the panic of this test");
+            panic!("intentional test panic");
         }),
     );
     let (answer, answered) = mpsc::channel();
@@ -391,7 +390,7 @@ fn completion_panic_is_fatal_and_unblocks_callers() {
     write(&log, append(A, 3, &["c"])).unwrap_err();
 }
 
-/// As much as several segments hold, of a busy shard and a quiet one.
+/// Appends and purges `megabytes` of entries on shard A, to roll over segments.
 fn roll_over(log: &SegmentLog, from: u64, megabytes: u64) {
     let entry = "x".repeat(1 << 20);
     for index in from..from + megabytes {
@@ -407,7 +406,7 @@ fn bytes_in(dir: &Path) -> u64 {
         .sum()
 }
 
-/// However much passes through, the files stay few, and a quiet shard keeps what it has.
+/// The number of files stays small regardless of throughput, and an idle shard keeps its entries.
 #[test]
 fn old_segments_are_recycled_without_losing_live_data() {
     let root = tempfile::tempdir().unwrap();
@@ -437,7 +436,7 @@ fn old_segments_are_recycled_without_losing_live_data() {
     }
 }
 
-/// A checksum of its own for what is damaged, and no start would notice it any more.
+/// Relocating corrupt data would give it a new checksum and hide it from recovery.
 #[test]
 fn corrupt_entry_is_not_relocated() {
     let dir = tempfile::tempdir().unwrap();
@@ -452,12 +451,12 @@ fn corrupt_entry_is_not_relocated() {
         let outcome = write(&log, append(A, index, &[&entry]));
         outcome.and_then(|()| write(&log, purge(A, index - 1))).is_err()
     });
-    assert!(failed, "nobody looked at what was moved");
+    assert!(failed, "relocated entries were not verified");
     drop(log);
     assert!(is_rejected(dir.path()));
 }
 
-/// The oldest file may be written over while it is read.
+/// The oldest file may be recycled while it is being checked.
 #[test]
 fn file_check_passes_during_recycling() {
     let dir = tempfile::tempdir().unwrap();
@@ -470,14 +469,14 @@ fn file_check_passes_during_recycling() {
     });
 }
 
-/// Bytes that this thread had the disk read.
+/// Bytes that this thread has read from disk.
 fn read_from_disk() -> u64 {
     let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
     let line = io.lines().find_map(|line| line.strip_prefix("read_bytes: "));
     line.unwrap().parse().unwrap()
 }
 
-/// What was just written lies in memory, and would be found sound there whatever the disk has made of it.
+/// Recently written data is in the page cache, where it would look intact regardless of the disk's contents.
 #[test]
 fn file_check_bypasses_page_cache() {
     const MIB: usize = 4;
@@ -491,12 +490,12 @@ fn file_check_bypasses_page_cache() {
     let read = read_from_disk() - before;
     let is_in_memory = nix::sys::statfs::statfs(dir.path()).unwrap().filesystem_type() == nix::sys::statfs::TMPFS_MAGIC;
     if is_in_memory {
-        return eprintln!("not seen: these files have no disk that could be asked");
+        return eprintln!("skipped: the files are on a tmpfs");
     }
     assert!(read >= (MIB << 20) as u64, "{read} bytes were read from the disk");
 }
 
-/// A disk that does not give back what it holds has lost it; one that takes nothing more has not.
+/// A failed read means that data is lost; a failed write does not.
 #[test]
 fn read_error_is_corruption_and_write_error_is_not() {
     struct EioInjector(&'static str, AtomicUsize);
@@ -546,8 +545,7 @@ fn read_error_is_corruption_and_write_error_is_not() {
     }
 }
 
-/// Whichever file is missing, also the first: some write behind it says what was there, unless
-/// nothing in it counted any more.
+/// A later write reveals any missing file, including the first, unless it held no live data.
 #[test]
 fn missing_segment_with_live_data_is_rejected() {
     let root = tempfile::tempdir().unwrap();
@@ -574,7 +572,7 @@ fn missing_segment_with_live_data_is_rejected() {
     assert!(detected > 0, "{segments:?}");
 }
 
-/// A whole file deleted at once makes syncs wait.
+/// Deleting a whole file in one step would delay syncs.
 #[test]
 fn obsolete_segments_are_moved_for_deletion() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! The promises of `StateStore`, run against RocksDB and memory alike.
+//! The contract tests of `StateStore`, run against RocksDB and the in-memory store.
 
 use cluster::storage::{StateBatch, StateOp, StateStore, StateView};
 
@@ -26,7 +26,7 @@ pub fn write(state: &dyn StateStore, ops: Vec<StateOp>) {
     state.write(StateBatch { ops }).unwrap();
 }
 
-/// `a=1 b=2`
+/// Renders the rows as `a=1 b=2`.
 pub fn read(view: &dyn StateView) -> String {
     scan(view, "", "\u{7f}", usize::MAX)
 }

@@ -1,4 +1,4 @@
-//! Paging over shards: every device once, in order, whatever the pages are cut into.
+//! Tests that pagination across shards returns every device once and in order, for any page size.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ fn per_shard_limit_exceeds_even_share() {
     }
 }
 
-/// A shard's page as `reads::find` makes it; `seen_max` stands for its bound on rows looked at.
+/// Models a shard's page from `reads::find`. `scanned_max` is its limit on scanned rows.
 fn page(ids: &[(String, bool)], after: Option<&DeviceId>, limit: usize, scanned_max: usize) -> FoundPage {
     let mut page = FoundPage::default();
     let mut rest = ids
@@ -80,7 +80,7 @@ proptest! {
             prop_assert!(is_filtered || merged.next.is_none() || !merged.devices.is_empty());
             listed.extend(merged.devices.into_iter().map(|device| device.view.id.as_str().to_owned()));
             requests += 1;
-            prop_assert!(requests <= devices.len() * 2 + 2, "paging does not come to an end");
+            prop_assert!(requests <= devices.len() * 2 + 2, "pagination does not terminate");
             match merged.next {
                 Some(next) => after = Some(next),
                 None => break,

@@ -1,4 +1,4 @@
-//! Waves that open, jobs that stop and end, as counts of shares call for it.
+//! Tests that waves open and jobs stop or finish according to their execution counts.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ fn job() -> JobRecord {
     }
 }
 
-/// Its first wave is open.
+/// A job whose first wave is open.
 pub fn running_job() -> JobRecord {
     JobRecord {
         stage: JobStage::Running,
@@ -98,7 +98,7 @@ fn waves_open_in_sequence() {
         step(&job, &[(ExecutionReason::Queued, 490), (ExecutionReason::Verified, 10)]),
         JobStep::Open(50)
     );
-    // One that was done and is not any more, as after a rollback.
+    // A successful execution regresses, as after a rollback.
     assert_eq!(
         step(
             &job,
@@ -172,7 +172,11 @@ fn failure_threshold_stops_job() {
         step(&job, &[(ExecutionReason::Verified, 50)]),
         JobStep::SetStage(JobStage::Ended)
     );
-    assert_eq!(step(&job, &[]), JobStep::SetStage(JobStage::Ended), "a job for nobody");
+    assert_eq!(
+        step(&job, &[]),
+        JobStep::SetStage(JobStage::Ended),
+        "a job without devices"
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! The application of a group: takes payloads and returns row changes. Others decide when rows are written.
+//! The interface between a Raft group and its application, which turns payloads into row changes. The state machine
+//! decides when rows are written.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,61 +21,60 @@ use crate::storage::{StateBatch, StateOp, StateView};
 pub const PAYLOAD_APP: u8 = 0;
 pub const PAYLOAD_BARRIER: u8 = 1;
 pub const PAYLOAD_DIGEST: u8 = 2;
-/// Followed by the job whose shares go. From [`actors::level::Level::JOBS`] on.
+/// Followed by the job whose executions are deleted. Requires [`actors::level::Level::JOBS`].
 pub const PAYLOAD_DELETE_JOB: u8 = 3;
-/// Followed by what changes the shard's feeds. From [`actors::level::Level::FEEDS`] on.
+/// Followed by a feed change. Requires [`actors::level::Level::FEEDS`].
 pub const PAYLOAD_FEED: u8 = 4;
-/// Followed by the catalog version that the shard decides with. From [`actors::level::Level::CATALOG_FENCE`] on.
+/// Followed by the catalog version that the shard uses for decisions. Requires [`actors::level::Level::CATALOG_FENCE`].
 pub const PAYLOAD_CATALOG_VERSION: u8 = 7;
-/// The row that keeps the last such version.
+/// The row that stores the latest such version.
 pub const CATALOG_VERSION_ROW: &[u8] = b"catalog-version";
-/// Followed by the time of a restored shard's first start. From [`actors::level::Level::RESTORE_PAUSE`] on.
+/// Followed by the time of a restored shard's first start. Requires [`actors::level::Level::RESTORE_PAUSE`].
 pub const PAYLOAD_RENUMBER: u8 = 9;
 
-/// Where a feed ends, as far as it is applied.
+/// The applied end of a feed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeedEnd {
-    /// The number after its newest record.
+    /// The offset after its newest record.
     pub end: u64,
-    /// What the next record gets; more only after a restore.
+    /// The next record's offset. Greater than `end` only after a restore.
     pub next: u64,
-    /// Everything before this number is in the store.
+    /// All records before this offset are in the store.
     pub stored: u64,
-    /// Records from the one asked for on, as far as they are in memory.
+    /// In-memory records, starting at the requested offset.
     pub buffered: Option<FeedRun>,
 }
 
-/// What a group's payloads do. Total and deterministic: an error means that the disk failed.
+/// Applies a group's payloads. Must be total and deterministic: an error means that the disk failed.
 pub trait GroupApplication: Send + Sync + 'static {
-    /// Adds the effect of `payload` (without its first byte) to `rows`, or holds it back until
-    /// [`Self::drain`].
+    /// Adds the effect of `payload` (without its first byte) to `rows`, or buffers it until [`Self::drain`].
     fn apply(&mut self, at: RaftPosition, payload: &Bytes, rows: &mut RowWriter<'_>) -> io::Result<ApplyResult>;
 
-    /// A chunk of entries has been applied.
+    /// Called after each chunk of entries.
     fn chunk_applied(&mut self) {}
 
-    /// About how many bytes are held back.
+    /// Approximate number of buffered bytes.
     fn buffered_bytes(&self) -> usize {
         0
     }
 
-    /// Adds everything held back to `rows`, which are written next.
+    /// Adds all buffered changes to `rows`, which are written next.
     fn drain(&mut self, _rows: &mut RowWriter<'_>) {}
 
-    /// Called now and then: what was not used since the last time need not be kept in memory.
+    /// Evicts cached data that has not been used since the previous call.
     fn evict_unused(&mut self) {}
 
-    /// The applied state of a device, if it is at hand. What is held back is.
+    /// The applied state of a device, if it is in memory. Devices with buffered changes always are.
     fn device(&self, _key: &DeviceKey) -> Option<DeviceState> {
         None
     }
 
-    /// When that one was registered.
+    /// The registration time of a device that is in memory.
     fn registered_at(&self, _key: &DeviceKey) -> Option<Timestamp> {
         None
     }
 
-    /// Registered devices of each tenant.
+    /// The number of registered devices per tenant.
     fn device_counts(&self) -> BTreeMap<TenantId, u64> {
         BTreeMap::new()
     }
@@ -89,20 +89,20 @@ pub trait GroupApplication: Send + Sync + 'static {
         0
     }
 
-    /// Shares of a job in this group.
+    /// A job's execution counts in this group.
     fn job_counts(&self, _tenant: TenantId, _job: JobId) -> ExecutionCounts {
         ExecutionCounts::default()
     }
 
-    /// Jobs that have shares in this group.
+    /// The jobs that have executions in this group.
     fn jobs_with_executions(&self) -> Vec<(TenantId, JobId)> {
         Vec::new()
     }
 
-    /// Removes what is left of a job.
+    /// Deletes a job's remaining data.
     fn delete_job(&mut self, _job: (TenantId, JobId), _rows: &mut RowWriter<'_>) {}
 
-    /// Changes feeds, or how far somebody has read them; says whether it did.
+    /// Applies a change to feeds or consumer offsets and returns whether it was accepted.
     fn change_feeds(&mut self, _payload: &[u8], _rows: &mut RowWriter<'_>) -> io::Result<bool> {
         Ok(false)
     }
@@ -112,10 +112,10 @@ pub trait GroupApplication: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Moves the next devices of a restored shard to unused numbers; says whether more remain.
+    /// Moves the next devices of a restored shard to unused numbers and returns whether more remain.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     fn renumber(&mut self, _now: Timestamp, _rows: &mut RowWriter<'_>) -> io::Result<bool> {
         Ok(false)
     }
@@ -125,7 +125,7 @@ pub trait GroupApplication: Send + Sync + 'static {
         false
     }
 
-    /// Where a feed ends, with up to `bytes_max` bytes of records from `from` on, if they are in memory.
+    /// A feed's end offsets, with up to `bytes_max` bytes of in-memory records starting at `from`.
     fn feed_end(&self, _feed: FeedId, _from: u64, _bytes_max: usize) -> FeedEnd {
         FeedEnd::default()
     }
@@ -135,12 +135,12 @@ pub trait GroupApplication: Send + Sync + 'static {
         false
     }
 
-    /// How far the consumer groups of a tenant have come.
+    /// The committed offsets of a tenant's consumer groups.
     fn feed_groups(&self, _tenant: TenantId) -> Vec<(FeedGroupKey, FeedGroup)> {
         Vec::new()
     }
 
-    /// How far one of them has.
+    /// The committed offsets of one consumer group.
     fn feed_group(&self, _key: &FeedGroupKey) -> Option<FeedGroup> {
         None
     }
@@ -155,24 +155,24 @@ pub trait GroupApplication: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// How the rows of a generation are told to a digest.
+    /// The function that feeds a generation's rows to a digest.
     fn canonical_scan(&self) -> CanonicalScan {
         row_by_row
     }
 
-    /// The state was replaced by a snapshot; forget what was cached or held back of `generation`'s
-    /// predecessor.
+    /// Called after a snapshot replaced the state. Must discard all cached and buffered data of the previous
+    /// generation.
     ///
     /// # Errors
-    /// The new state cannot be read.
+    /// Fails if the new state cannot be read.
     fn on_snapshot_installed(&mut self, generation: u32) -> io::Result<()>;
 }
 
-/// Tells what the rows of a generation say, in an order and a form that do not depend on how one
-/// replica happened to lay them out. Keys are whole.
+/// Visits a generation's rows, with full keys, in a canonical order and form that is independent of the replica's
+/// physical layout.
 pub type CanonicalScan = fn(&dyn StateView, KeySpace, &mut dyn FnMut(&[u8], &[u8])) -> io::Result<()>;
 
-/// Every row as it lies.
+/// Visits every row as stored.
 fn row_by_row(view: &dyn StateView, space: KeySpace, visit: &mut dyn FnMut(&[u8], &[u8])) -> io::Result<()> {
     let KeyRange { from, to } = space.all();
     view.scan(&from, &to, &mut |key, value| {
@@ -183,12 +183,12 @@ fn row_by_row(view: &dyn StateView, space: KeySpace, visit: &mut dyn FnMut(&[u8]
 
 /// Collects the row changes of one group's current generation.
 pub struct RowWriter<'a> {
-    /// Where the keys of its rows begin.
+    /// The key prefix of the generation.
     pub space: KeySpace,
     pub(super) buffered: &'a mut BufferedOps,
 }
 
-/// Row changes that are not in the store yet, in order.
+/// Ordered row changes that have not been written to the store.
 #[derive(Default)]
 pub(super) struct BufferedOps {
     pub(super) batch: StateBatch,
@@ -203,10 +203,10 @@ impl BufferedOps {
 }
 
 impl RowWriter<'_> {
-    /// What `write` changes, as one batch.
+    /// Collects the changes made by `write` into one batch.
     ///
     /// # Errors
-    /// Those of `write`.
+    /// Returns the error of `write`.
     pub fn collect(
         space: KeySpace,
         write: impl FnOnce(&mut RowWriter<'_>) -> io::Result<()>,

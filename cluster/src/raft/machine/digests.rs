@@ -1,4 +1,4 @@
-//! Digests of a replica's rows, computed in the background: equal on replicas that hold the same.
+//! Computes digests of a replica's rows in the background. Replicas with the same state have the same digest.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use super::shared::GroupShared;
 use crate::storage::keys::{self, KeySpace};
 use crate::storage::StateView;
 
-/// Digests remembered per group.
+/// Number of digests retained per group.
 const DIGESTS_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,18 +19,14 @@ pub enum DigestStatus {
 
 impl GroupShared {
     pub fn digest_at(&self, index: u64) -> Option<DigestStatus> {
-        self.digests
-            .lock()
-            .expect("no holder of this lock panics")
-            .get(&index)
-            .cloned()
+        self.digests.lock().expect("lock is not poisoned").get(&index).cloned()
     }
 
-    /// Hashes every row in the store, in the background, and remembers it under `index`.
+    /// Hashes all rows in the background and stores the result under `index`.
     pub(super) fn start_digest(&self, index: u64, generation: u32, scan: CanonicalScan) {
         let digests = self.digests.clone();
         {
-            let mut known = digests.lock().expect("no holder of this lock panics");
+            let mut known = digests.lock().expect("lock is not poisoned");
             known.insert(index, DigestStatus::Pending);
             while known.len() > DIGESTS_MAX {
                 known.pop_first();
@@ -45,16 +41,13 @@ impl GroupShared {
         let is_queued = self.hashing.run(move || {
             let result = hash_rows(&*view, space, scan);
             let digest = result.map_or_else(|e| DigestStatus::Failed(e.to_string()), DigestStatus::Done);
-            if let Some(slot) = digests.lock().expect("no holder of this lock panics").get_mut(&index) {
+            if let Some(slot) = digests.lock().expect("lock is not poisoned").get_mut(&index) {
                 *slot = digest;
             }
         });
         if !is_queued {
-            let busy = DigestStatus::Failed("too many digests are being computed; ask again later".into());
-            failed
-                .lock()
-                .expect("no holder of this lock panics")
-                .insert(index, busy);
+            let busy = DigestStatus::Failed("too many digests are being computed; retry later".into());
+            failed.lock().expect("lock is not poisoned").insert(index, busy);
         }
     }
 }
@@ -62,7 +55,7 @@ impl GroupShared {
 /// xxh3-128 over every row's key (without shard and generation) and value, in key order.
 ///
 /// # Errors
-/// The disk failed or holds damaged bytes.
+/// Fails on a disk error or corrupt data.
 pub fn hash_rows(view: &dyn StateView, space: KeySpace, scan: CanonicalScan) -> io::Result<String> {
     let mut hasher = xxhash_rust::xxh3::Xxh3::new();
     let prefix = keys::GENERATION_PREFIX_LEN;

@@ -1,10 +1,10 @@
-//! A group's own record: what counts, and up to where it is applied.
+//! A group's metadata record: its active generation and applied index.
 
 use serde::{Deserialize, Serialize};
 
 use crate::raft::types::{term_of, LogId, StoredMembership};
 
-/// Changes of term remembered per group; receipts from before the oldest are `unknown`.
+/// Number of term changes retained per group. Older receipts are reported as `unknown`.
 const TERMS_MAX: usize = 4096;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -13,7 +13,7 @@ pub struct RaftPosition {
     pub index: u64,
 }
 
-/// The record that says which generation of a group's rows counts, and up to where it is applied.
+/// Records which generation of a group's rows is active and up to which entry it is applied.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct GroupMeta {
     pub generation: u32,
@@ -24,7 +24,7 @@ pub struct GroupMeta {
 }
 
 impl GroupMeta {
-    /// Whether `newer` differs in its applied index at most.
+    /// Whether `newer` differs only in its applied index.
     pub(super) fn only_advanced(&self, newer: &Self) -> bool {
         self.generation == newer.generation
             && self.terms.len() == newer.terms.len()
@@ -47,7 +47,7 @@ impl GroupMeta {
         self.applied.map_or(0, |id| id.index)
     }
 
-    /// The term of the applied entry at `index`, as far back as terms are remembered.
+    /// The term of the applied entry at `index`, if it is still retained.
     pub fn term_at(&self, index: u64) -> Option<u64> {
         if index > self.applied_index() {
             return None;

@@ -1,14 +1,14 @@
-//! Items of applied entries that changed nothing, remembered in memory and only for a while.
+//! A bounded in-memory record of items in applied entries that had no effect.
 
 use std::collections::BTreeMap;
 
 use super::shared::GroupShared;
 use crate::raft::types::ApplyResult;
 
-/// Entries with mismatched items remembered per group; each is a rarity.
+/// Number of entries with mismatched items retained per group. Such entries are rare.
 const MISMATCHED_MAX: usize = 1024;
 
-/// Which items of which entries changed nothing, by index: for those who read the log afterwards.
+/// The items without effect, by log index, for later readers of the log.
 #[derive(Default)]
 pub(super) struct MismatchedItems(BTreeMap<u64, Vec<u32>>);
 
@@ -23,15 +23,15 @@ impl MismatchedItems {
 }
 
 impl GroupShared {
-    /// Positions of the items of an applied entry that changed nothing.
+    /// The indexes of the items of an applied entry that had no effect.
     pub fn mismatched_at(&self, index: u64) -> Vec<u32> {
-        let mismatched = self.mismatched.lock().expect("no holder of this lock panics");
+        let mismatched = self.mismatched.lock().expect("lock is not poisoned");
         mismatched.0.get(&index).cloned().unwrap_or_default()
     }
 
     pub(super) fn record_mismatched(&self, index: u64, applied: &ApplyResult) {
         if !(applied.mismatched.is_empty() && applied.quarantined.is_empty()) {
-            let mut mismatched = self.mismatched.lock().expect("no holder of this lock panics");
+            let mut mismatched = self.mismatched.lock().expect("lock is not poisoned");
             mismatched.record(index, applied);
         }
     }

@@ -1,8 +1,8 @@
-//! A group's replicated state: what openraft applies, kept in the node's state store.
+//! A group's replicated state machine, stored in the node's state store.
 //!
-//! Effects of applied entries are held back in memory and *settled* now and then (docs/adr/0028):
-//! one atomic write that carries the applied index with it. Whoever reads rows settles first. What
-//! an application payload means is the business of [`GroupApplication`]; barriers and digest markers are ours.
+//! The effects of applied entries are buffered in memory and periodically *written back* in one atomic write together
+//! with the applied index (docs/adr/0028). Readers of rows must write back first. [`GroupApplication`] interprets
+//! application payloads; this module handles barriers and digest markers.
 
 mod application;
 mod digests;

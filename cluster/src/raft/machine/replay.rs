@@ -1,4 +1,4 @@
-//! Applies a log without Raft: for a group that is restored from a backup.
+//! Applies log entries without Raft, to restore a group from a backup.
 
 use std::io;
 
@@ -11,10 +11,10 @@ use crate::raft::log::log_id;
 use crate::raft::types::{EntryPayload, RaftPayload};
 
 impl GroupMachine {
-    /// Applies the next entry; `None` is one of openraft's own, whose memberships are of no use here.
+    /// Applies the next entry. `None` denotes an internal openraft entry, whose membership is irrelevant to a restore.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn replay(&mut self, at: RaftPosition, payload: Option<Bytes>) -> io::Result<()> {
         let payload = payload.map_or(EntryPayload::Blank, |bytes| EntryPayload::Normal(RaftPayload(bytes)));
         let mut core = lock(&self.core);

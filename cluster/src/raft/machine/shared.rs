@@ -1,4 +1,4 @@
-//! What the rest of the node may know of a replica, and do to it while its state machine runs.
+//! Access to a replica's state for the rest of the node while its state machine is running.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,33 +25,33 @@ use crate::skip_index::SkipIndex;
 use crate::storage::keys::{self, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateStore, StateView};
 
-/// What the rest of the node may know of a replica; updated after each chunk of entries.
+/// The shared view of a replica, updated after each chunk of entries.
 pub struct GroupShared {
     pub shard: ShardId,
     pub store: Arc<dyn StateStore>,
     pub background: Arc<BackgroundWorker>,
-    /// Hashes shards; apart, so that it delays no flush.
+    /// Computes digests on a separate thread, so that they do not delay flushes.
     pub hashing: Arc<BackgroundWorker>,
     meta: Mutex<GroupMeta>,
-    /// The running state machine; gone once the group has stopped.
+    /// The running state machine. Dangling once the group has stopped.
     pub(super) core: Mutex<Weak<Mutex<MachineCore>>>,
     durable: Mutex<Option<(LogId, StoredMembership)>>,
     pub(super) digests: Arc<Mutex<BTreeMap<u64, DigestStatus>>>,
     sessions: AtomicU64,
     pub(super) mismatched: Mutex<MismatchedItems>,
-    /// The replica is being given back: nothing more is written.
+    /// Set when the replica is being removed. Blocks further writes.
     closed: RwLock<bool>,
-    /// Woken when feeds have grown.
+    /// Notified when feed records are appended.
     pub feed_appended: Notify,
-    /// Of the devices in `store`.
+    /// Skip index over the devices in `store`.
     pub index: Arc<SkipIndex>,
 }
 
 impl GroupShared {
-    /// Reads the group's record and removes what a crash left of other generations.
+    /// Reads the group's metadata and deletes other generations left by a crash.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn open(
         shard: ShardId,
         store: Arc<dyn StateStore>,
@@ -109,15 +109,15 @@ impl GroupShared {
     }
 
     pub fn meta(&self) -> GroupMeta {
-        self.meta.lock().expect("no holder of this lock panics").clone()
+        self.meta.lock().expect("lock is not poisoned").clone()
     }
 
-    /// Tells the snapshots that this replica sends apart.
+    /// A unique id for the next snapshot that this replica sends.
     pub fn next_session(&self) -> u64 {
         self.sessions.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Where the keys of the rows that count begin.
+    /// The key prefix of the active generation.
     pub fn space(&self) -> KeySpace {
         KeySpace {
             shard: self.shard,
@@ -125,42 +125,42 @@ impl GroupShared {
         }
     }
 
-    /// Writes rows of this group, and only as long as it is not closed.
+    /// Writes rows of this group.
     ///
     /// # Errors
-    /// The disk failed, or the replica was given back.
+    /// Fails on a disk error or if the replica has been closed.
     pub fn write(&self, batch: StateBatch) -> io::Result<()> {
-        // Held while writing: once `close` has returned, nothing is on its way any more.
+        // Held during the write, so that no write is in flight once `close` returns.
         let closed = self.closed.read().unwrap_or_else(PoisonError::into_inner);
         if *closed {
-            return Err(io::Error::other("this replica was given back"));
+            return Err(io::Error::other("this replica was removed"));
         }
         self.store.write(batch)
     }
 
-    /// From now on nothing is written, whatever is still running.
+    /// Rejects all further writes, including those of running tasks.
     pub fn close(&self) {
         *self.closed.write().unwrap_or_else(PoisonError::into_inner) = true;
     }
 
-    /// Whether rows may be gone, or may not have been written any more.
+    /// Whether the replica has stopped or closed, so that rows may be missing.
     fn is_stopped(&self) -> bool {
-        let core = self.core.lock().expect("no holder of this lock panics");
+        let core = self.core.lock().expect("lock is not poisoned");
         let ended = core.strong_count() == 0 && !core.ptr_eq(&Weak::new());
         ended || *self.closed.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A view of everything applied, and where the rows that count begin in it.
+    /// Returns a view of all applied state and the key prefix of its active generation.
     ///
     /// # Errors
-    /// The disk is full or failed; `NotConnected` when the replica has ended meanwhile.
+    /// Fails if the disk is full or has failed; `NotConnected` if the replica has stopped.
     pub fn pinned(&self) -> io::Result<(KeySpace, Box<dyn StateView>)> {
         loop {
             let before = self.space();
             self.write_back()?;
             let view = self.store.view();
             if self.is_stopped() {
-                return Err(io::Error::new(io::ErrorKind::NotConnected, "this replica has ended"));
+                return Err(io::Error::new(io::ErrorKind::NotConnected, "this replica has stopped"));
             }
             // A snapshot may have been installed in between.
             if self.space() == before {
@@ -170,13 +170,13 @@ impl GroupShared {
     }
 
     fn core(&self) -> Option<Arc<Mutex<MachineCore>>> {
-        self.core.lock().expect("no holder of this lock panics").upgrade()
+        self.core.lock().expect("lock is not poisoned").upgrade()
     }
 
-    /// Writes what is held back, so that the store says everything that is applied.
+    /// Writes buffered changes, so that the store reflects all applied entries.
     ///
     /// # Errors
-    /// The disk is full or failed; nothing was written.
+    /// Fails if the disk is full or has failed. Nothing is written then.
     pub fn write_back(&self) -> io::Result<()> {
         match self.core() {
             Some(core) => lock(&core).write_back(self),
@@ -184,7 +184,7 @@ impl GroupShared {
         }
     }
 
-    /// The applied state of a device, if it need not be read from the store.
+    /// The applied state of a device, if it is in memory.
     pub fn device(&self, key: &DeviceKey) -> Option<DeviceState> {
         lock(&*self.core()?).app.device(key)
     }
@@ -194,7 +194,7 @@ impl GroupShared {
         lock(&*self.core()?).app.registered_at(key)
     }
 
-    /// Registered devices of each tenant, as far as they are applied.
+    /// The applied number of registered devices per tenant.
     pub fn device_counts(&self) -> BTreeMap<TenantId, u64> {
         self.core()
             .map(|core| lock(&core).app.device_counts())
@@ -211,14 +211,14 @@ impl GroupShared {
         self.core().map_or(0, |core| lock(&core).app.tombstones_written())
     }
 
-    /// Shares of a job, as far as they are applied.
+    /// The applied execution counts of a job.
     pub fn job_counts(&self, tenant: TenantId, job: JobId) -> ExecutionCounts {
         self.core()
             .map(|core| lock(&core).app.job_counts(tenant, job))
             .unwrap_or_default()
     }
 
-    /// Jobs that have shares here.
+    /// The jobs that have executions in this group.
     pub fn jobs_with_executions(&self) -> Vec<(TenantId, JobId)> {
         self.core()
             .map(|core| lock(&core).app.jobs_with_executions())
@@ -277,17 +277,17 @@ impl GroupShared {
         }
     }
 
-    /// About how many bytes are held back.
+    /// Approximate number of buffered bytes.
     pub fn buffered_bytes(&self) -> usize {
         self.core().map_or(0, |core| lock(&core).buffered_bytes())
     }
 
     pub fn with_meta<T>(&self, read: impl FnOnce(&GroupMeta) -> T) -> T {
-        read(&self.meta.lock().expect("no holder of this lock panics"))
+        read(&self.meta.lock().expect("lock is not poisoned"))
     }
 
     pub(super) fn publish(&self, meta: &GroupMeta) {
-        let mut known = self.meta.lock().expect("no holder of this lock panics");
+        let mut known = self.meta.lock().expect("lock is not poisoned");
         if known.only_advanced(meta) {
             known.applied = meta.applied;
         } else {
@@ -295,10 +295,10 @@ impl GroupShared {
         }
     }
 
-    /// Settles, and says what a flush that starts now will make durable.
+    /// Writes back buffered changes and returns the position that a flush starting now will make durable.
     ///
     /// # Errors
-    /// The disk is full or failed.
+    /// Fails if the disk is full or has failed.
     pub fn checkpoint(&self) -> io::Result<Option<(LogId, StoredMembership)>> {
         let position = |meta: &GroupMeta| meta.applied.map(|id| (id, meta.membership.clone()));
         let Some(core) = self.core() else {
@@ -309,9 +309,10 @@ impl GroupShared {
         Ok(position(&core.meta))
     }
 
-    /// A flush that started after `note` was taken has ended. Returns whether anything is new.
+    /// Records that a flush started after `checkpoint` was taken has finished. Returns whether the durable index
+    /// advanced.
     pub fn set_durable(&self, checkpoint: Option<(LogId, StoredMembership)>) -> bool {
-        let mut durable = self.durable.lock().expect("no holder of this lock panics");
+        let mut durable = self.durable.lock().expect("lock is not poisoned");
         let newer = checkpoint.as_ref().map(|n| n.0) > durable.as_ref().map(|d| d.0);
         if newer {
             *durable = checkpoint;
@@ -320,7 +321,7 @@ impl GroupShared {
     }
 
     pub(super) fn durable(&self) -> Option<(LogId, StoredMembership)> {
-        self.durable.lock().expect("no holder of this lock panics").clone()
+        self.durable.lock().expect("lock is not poisoned").clone()
     }
 }
 

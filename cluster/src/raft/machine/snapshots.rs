@@ -1,4 +1,4 @@
-//! A replica's state as a whole: taken from what is applied, or put in its place before Raft runs.
+//! Takes snapshots of a replica's applied state, and installs one before its Raft group starts.
 
 use std::io;
 
@@ -12,7 +12,7 @@ use crate::raft::types::{SnapshotMeta, TypeConfig};
 use crate::storage::keys::{self, KeyRange};
 use crate::storage::{StateBatch, StateOp, StateView};
 
-/// What `view` holds of a group whose record then was `meta`.
+/// Builds a snapshot from a view and the group's metadata in that view.
 pub(super) fn snapshot_from_view(
     view: Box<dyn StateView>,
     meta: GroupMeta,
@@ -31,20 +31,19 @@ pub(super) fn snapshot_from_view(
 }
 
 impl GroupShared {
-    /// A snapshot of this moment, without asking the state machine: the group's record is read from
-    /// the same view as its rows.
+    /// Takes a snapshot without involving the state machine. Metadata and rows come from the same view.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn snapshot(&self) -> io::Result<Option<SnapshotOf<TypeConfig, RaftSnapshotPayload>>> {
         let (meta, view) = self.consistent_view()?;
         Ok(meta.applied.is_some().then(|| snapshot_from_view(view, meta)))
     }
 
-    /// The group's record, and a view of the rows that it tells of.
+    /// Returns the group's metadata and a matching view of its rows.
     ///
     /// # Errors
-    /// The disk failed or holds damaged bytes.
+    /// Fails on a disk error or corrupt data.
     pub fn consistent_view(&self) -> io::Result<(GroupMeta, Box<dyn StateView>)> {
         self.write_back()?;
         let view = self.store.view();
@@ -53,11 +52,11 @@ impl GroupShared {
         Ok((meta.unwrap_or_default(), view))
     }
 
-    /// Makes rows received under a new generation the ones that count, durably. For a replica
-    /// whose Raft does not run yet; a running one installs.
+    /// Durably activates rows received under a new generation. Only for a replica whose Raft group is not running; a
+    /// running one installs the snapshot instead.
     ///
     /// # Errors
-    /// The disk failed; after a crash there is the old state or the new one.
+    /// Fails on a disk error. A crash leaves either the old or the new state.
     pub async fn adopt(&self, meta: GroupMeta) -> io::Result<()> {
         let old = self.space();
         if meta.generation <= old.generation {

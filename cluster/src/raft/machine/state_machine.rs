@@ -19,11 +19,11 @@ use crate::raft::types::{EntryPayload, LogId, SnapshotMeta, StoredMembership, Ty
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateBatch, StateOp};
 
-/// Entries applied before others get their turn.
+/// Maximum entries applied before yielding.
 const CHUNK_ENTRIES_MAX: usize = 256;
-/// Bytes of payload applied before others get their turn; at least one entry.
+/// Maximum payload bytes applied before yielding. A chunk has at least one entry.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
-/// Bytes held back per group before they are settled.
+/// Buffered bytes per group that trigger a write-back.
 pub(super) const BUFFERED_BYTES_MAX: usize = 1024 * 1024;
 
 /// The state machine of every group.
@@ -44,7 +44,7 @@ impl GroupMachine {
             buffered: BufferedOps::default(),
             app,
         }));
-        *shared.core.lock().expect("no holder of this lock panics") = Arc::downgrade(&core);
+        *shared.core.lock().expect("lock is not poisoned") = Arc::downgrade(&core);
         Self {
             shared,
             core,
@@ -52,7 +52,7 @@ impl GroupMachine {
         }
     }
 
-    /// Applies `entries`, then answers.
+    /// Applies `entries`, then sends the responses.
     fn apply_chunk(&mut self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         if entries.is_empty() {
             return Ok(());
@@ -68,7 +68,7 @@ impl GroupMachine {
                     responses.push((responder, applied));
                 }
                 if digest {
-                    // The marker's digest is of exactly the state at its index.
+                    // The digest must cover exactly the state at the marker's index.
                     core.write_back(&self.shared)?;
                     let (generation, scan) = (core.meta.generation, core.app.canonical_scan());
                     self.shared.start_digest(entry.log_id.index, generation, scan);
@@ -121,7 +121,7 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
                 if bytes >= CHUNK_BYTES_MAX {
                     self.apply_chunk(std::mem::take(&mut chunk))?;
                     bytes = 0;
-                    // Others share the arbiter: heartbeats above all.
+                    // Yield to other tasks on the arbiter, especially heartbeats.
                     tokio::task::yield_now().await;
                 }
             }
@@ -138,8 +138,8 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
         MetadataSnapshotBuilder(self.shared.clone())
     }
 
-    /// Flips to the generation the rows were received under, makes that durable, and only then
-    /// lets go of the old one. A crash in between leaves either the old state or the new.
+    /// Switches to the received generation, flushes, and only then deletes the old one. A crash leaves either the old
+    /// or the new state.
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: RaftSnapshotPayload) -> io::Result<()> {
         let RaftSnapshotPayload::Received { generation, terms } = data else {
             return Err(io::Error::other("only a received snapshot can be installed"));
@@ -158,7 +158,7 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
         })
     }
 
-    /// A consistent view with *its* index, which may be past the last snapshot that was "built".
+    /// A consistent view with its own index, which may be later than the last built snapshot.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<TypeConfig, RaftSnapshotPayload>>> {
         let mut core = lock(&self.core);
         if core.meta.applied.is_none() {
@@ -170,7 +170,7 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
 }
 
 impl GroupMachine {
-    /// Lets the rows of `generation` count; returns the generation that counted before.
+    /// Activates `generation` and returns the previous one.
     fn replace(&self, meta: &SnapshotMeta, generation: u32, terms: Vec<(u64, u64)>) -> io::Result<u32> {
         let mut core = lock(&self.core);
         let old = core.meta.generation;
@@ -185,7 +185,7 @@ impl GroupMachine {
             membership: meta.last_membership.clone(),
             terms,
         };
-        // What was held back of the old generation is of no more use.
+        // Discard the buffered changes of the old generation.
         core.buffered = BufferedOps::default();
         core.write_failed = true;
         self.shared.write(StateBatch {
@@ -209,8 +209,8 @@ fn payload_len(payload: &EntryPayload) -> usize {
     }
 }
 
-/// Building a snapshot copies nothing: it states the index up to which the state is on disk, so
-/// that openraft may purge the log below.
+/// A snapshot builder that copies nothing. It only reports the durable index, so that openraft can purge the log below
+/// it.
 pub struct MetadataSnapshotBuilder(Arc<GroupShared>);
 
 impl RaftSnapshotBuilder<TypeConfig> for MetadataSnapshotBuilder {

@@ -1,5 +1,4 @@
-//! Entries are applied in memory, and what they changed is settled: written at once, with the
-//! applied index.
+//! Applies entries in memory and writes their changes back atomically with the applied index.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard};
@@ -16,12 +15,12 @@ use super::shared::GroupShared;
 use crate::raft::types::{term_of, ApplyResult, EntryPayload, LogId, StoredMembership};
 use crate::storage::keys::{self, KeySpace};
 
-/// What has been applied, whether it is in the store yet or not.
+/// The applied state, including changes that are not in the store yet.
 pub(super) struct MachineCore {
     pub(super) meta: GroupMeta,
-    /// The applied index that the store holds.
+    /// The applied index in the store.
     pub(super) written: Option<LogId>,
-    /// A write of rows has failed: only the log has them, and it is read at the next start.
+    /// A write failed, so its changes exist only in the log until they are replayed at the next start.
     pub(super) write_failed: bool,
     pub(super) buffered: BufferedOps,
     pub(super) app: Box<dyn GroupApplication>,
@@ -39,7 +38,7 @@ impl MachineCore {
         self.buffered.bytes + self.app.buffered_bytes()
     }
 
-    /// One entry; says whether it asks for a digest.
+    /// Applies one entry. Also returns whether it requests a digest.
     pub(super) fn apply(
         &mut self,
         shard: ShardId,
@@ -88,7 +87,7 @@ impl MachineCore {
                     };
                     match codec::decode(&payload.0[1..]) {
                         Ok(job) => self.app.delete_job(job, &mut rows),
-                        Err(error) => tracing::error!(%shard, %error, "a job to be forgotten cannot be read"),
+                        Err(error) => tracing::error!(%shard, %error, "failed to decode the job to delete"),
                     }
                 }
                 Some(&PAYLOAD_FEED) => {
@@ -107,10 +106,10 @@ impl MachineCore {
         Ok((applied, digest))
     }
 
-    /// Everything held back and the applied index, in one write.
+    /// Writes all buffered changes and the applied index in one batch.
     pub(super) fn write_back(&mut self, shared: &GroupShared) -> io::Result<()> {
         if self.write_failed {
-            return Err(io::Error::other("applied rows could not be written before"));
+            return Err(io::Error::other("an earlier write of applied state failed"));
         }
         if self.written == self.meta.applied {
             return Ok(());
@@ -131,5 +130,5 @@ impl MachineCore {
 }
 
 pub(super) fn lock(core: &Mutex<MachineCore>) -> MutexGuard<'_, MachineCore> {
-    core.lock().expect("no holder of this lock panics")
+    core.lock().expect("lock is not poisoned")
 }

@@ -1,5 +1,5 @@
-//! A replica that loses its power at any moment of its life: what is applied agrees with the rows,
-//! and the log still holds what the rows lack.
+//! Simulates power loss at every point: the applied index must match the rows, and the log must contain every entry
+//! that the rows lack.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -22,7 +22,7 @@ use crate::testing::tape::{appended, crash_images, StoreEvent};
 use crate::testing::{fingerprint, normal, rows_of, run, SHARD};
 use crate::transport::tests::harness::eventually;
 
-/// openraft keeps 500 entries below a snapshot; more than that makes it purge.
+/// openraft retains 500 entries below a snapshot, so this many force a purge.
 const ENTRIES_TO_FORCE_PURGE: u64 = 700;
 
 fn open(state: Arc<dyn StateStore>, background: &Arc<BackgroundWorker>) -> (Arc<GroupShared>, GroupMachine) {
@@ -36,7 +36,7 @@ async fn apply(machine: &mut GroupMachine, entries: Vec<RaftEntry>) {
     machine.apply(futures::stream::iter(entries)).await.unwrap();
 }
 
-/// The rows after each index, as a replica that never failed has them.
+/// The fingerprint of the rows after each index on a replica that never fails.
 async fn history(log: &BTreeMap<u64, Bytes>, background: &Arc<BackgroundWorker>) -> BTreeMap<u64, u128> {
     let state = Arc::new(MemoryState::new());
     let (shared, mut machine) = open(state.clone(), background);
@@ -55,7 +55,7 @@ async fn write(replica: &TestReplica, fleet: &mut TestFleet, entries: u64, body:
         let payload = fleet.report(&format!("d{}", i % 5), vec![i as u8; body]);
         outcomes.push(propose(&replica.group, payload).await);
         if i % 16 == 0 {
-            // Without this all of it becomes one write.
+            // Otherwise all entries would be combined into one write.
             replica.group.barrier().await.unwrap();
             replica.group.shared.write_back().unwrap();
         }
@@ -80,31 +80,34 @@ async fn check_every_crash(
         assert_eq!(
             Some(&rows(meta.generation)),
             history.get(&meta.applied_index()),
-            "rows of another index, {at}"
+            "rows do not match the applied index, {at}"
         );
 
         let mut log = GroupLog::open(SHARD, crash.log.clone()).unwrap();
         let purged = log.get_log_state().await.unwrap().last_purged_log_id;
-        assert!(purged <= meta.applied, "the log lacks what the state lacks too, {at}");
+        assert!(
+            purged <= meta.applied,
+            "entries were purged before the state was durable, {at}"
+        );
         let next = meta.applied.map_or(0, |id| id.index + 1);
         let remaining = log.try_get_log_entries(next..).await.unwrap();
         let indexes: Vec<u64> = remaining.iter().map(|entry| entry.log_id.index).collect();
         let expected: Vec<u64> = (next..next + remaining.len() as u64).collect();
-        assert_eq!(indexes, expected, "a hole between state and log, {at}");
+        assert_eq!(indexes, expected, "gap between state and log, {at}");
         let last = indexes.last().copied().unwrap_or(meta.applied_index());
         apply(&mut machine, remaining).await;
         shared.write_back().unwrap();
         assert_eq!(
             Some(&rows(meta.generation)),
             history.get(&last),
-            "replay leads elsewhere, {at}"
+            "replay produced different rows, {at}"
         );
         checked += 1;
     }
     checked
 }
 
-/// Of a replica that has seen all there is.
+/// Checks every crash point of a replica that has the complete log.
 async fn check_every_crash_of(one: &TestReplica, should_check: impl Fn(usize) -> bool) -> usize {
     one.group.barrier().await.unwrap();
     let marks = one.log.recorder.events();
@@ -120,7 +123,7 @@ fn purges(marks: &[StoreEvent]) -> usize {
         .count()
 }
 
-/// The durable-index rule, on a replica that writes, flushes and purges.
+/// Checks the durable-index rule on a replica that writes, flushes and purges.
 #[test]
 fn purged_entries_were_durable_and_replay_matches() {
     run(async {
@@ -131,7 +134,7 @@ fn purged_entries_were_durable_and_replay_matches() {
             write(one, &mut fleet, ENTRIES_TO_FORCE_PURGE / 2, 10).await;
             one.flush().await;
         }
-        // Enough is written between a flush and what it lets go to tell the one's index from the other's.
+        // Write enough between the flush and the purge to distinguish their indexes.
         write(one, &mut fleet, 20, 10).await;
         let checkpoint = one.group.shared.checkpoint().unwrap();
         one.state.flush().unwrap();
@@ -144,7 +147,7 @@ fn purged_entries_were_durable_and_replay_matches() {
     });
 }
 
-/// Entries that are few but large are let go for their size, and by the same rule.
+/// A few large entries are purged by size, under the same rule.
 #[test]
 fn a_log_of_large_entries_is_purged_by_its_bytes() {
     run(async {
@@ -160,8 +163,7 @@ fn a_log_of_large_entries_is_purged_by_its_bytes() {
     });
 }
 
-/// A follower that missed more than the log keeps gets a snapshot; at every moment of that it may
-/// lose its power.
+/// A follower that is behind the retained log receives a snapshot and may lose power at any point.
 #[test]
 fn follower_survives_crash_during_snapshot_catch_up() {
     run(async {
@@ -179,13 +181,13 @@ fn follower_survives_crash_during_snapshot_catch_up() {
 
         let before = lagging.log.recorder.len();
         replicas.net.heal();
-        // Writes go on meanwhile.
+        // Writes continue in the meantime.
         write(replicas.leader().await, &mut fleet, 50, 10).await;
         let marker = replicas.leader().await.group.digest_marker().await.unwrap().at.index;
         replicas.applied(marker).await;
         assert!(
             lagging.snapshots.load(Ordering::Relaxed) > 0,
-            "it caught up by log, nothing was tested"
+            "the follower caught up from the log, so no snapshot was tested"
         );
         assert_eq!(fingerprint(&lagging.rows()), fingerprint(&leader.rows()));
 
@@ -197,7 +199,7 @@ fn follower_survives_crash_during_snapshot_catch_up() {
     });
 }
 
-/// note → flush → set_durable: what is written in between does not count.
+/// Entries written between `checkpoint` and `set_durable` do not count as durable.
 #[test]
 fn writes_during_flush_are_not_durable() {
     run(async {
@@ -221,14 +223,13 @@ fn writes_during_flush_are_not_durable() {
         assert_eq!(
             built.meta.last_log_id.map(|id| id.index),
             Some(at),
-            "purging is bounded by what was noted"
+            "purging is limited to the checkpoint"
         );
-        assert!(!shared.set_durable(None), "durability never goes back");
+        assert!(!shared.set_durable(None), "the durable index never decreases");
     });
 }
 
-/// Rows that could not be written are in the log alone. Later ones, and an applied index above them,
-/// would hide that for good.
+/// After a failed write, the changes exist only in the log. Writing a later applied index would lose them permanently.
 #[test]
 fn no_writes_after_failed_write() {
     run(async {

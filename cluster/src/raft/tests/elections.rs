@@ -30,7 +30,7 @@ fn lagging_successor_does_not_increment_term() {
         let asked = || current.requests_received.load(std::sync::atomic::Ordering::Relaxed);
         let before = asked();
         lagging.group.abandon_leader(dead.id, true).await;
-        eventually("the lagging voter has asked", || asked() > before).await;
+        eventually("the lagging voter has sent a request", || asked() > before).await;
         assert_eq!(lagging.group.role().term, term);
 
         crate::node::failover::elect(&current.group, dead.id, 1, Duration::ZERO).await;
@@ -57,7 +57,10 @@ fn distant_replicas_commit_read_quiesce_and_elect() {
         .await;
         let first = replicas.leader().await;
         first.group.read_index().await.unwrap();
-        eventually("the group rests", || replicas.all.iter().all(|r| r.group.is_quiesced())).await;
+        eventually("the group is quiescent", || {
+            replicas.all.iter().all(|r| r.group.is_quiesced())
+        })
+        .await;
         replicas.net.isolate(first.id);
         let second = replicas.leader().await;
         assert_ne!(second.id, first.id);
@@ -65,7 +68,7 @@ fn distant_replicas_commit_read_quiesce_and_elect() {
     });
 }
 
-/// One voter has crashed, and the leader reaches one of the other three, which refuses all candidates.
+/// One voter has crashed. The leader reaches only one of the other three, which therefore rejects all candidates.
 #[test]
 fn a_leader_of_five_that_reaches_one_follower_steps_down() {
     run(async {
@@ -76,7 +79,7 @@ fn a_leader_of_five_that_reaches_one_follower_steps_down() {
         replicas.net.partition(old.id, others[2].id);
         replicas.net.isolate(others[3].id);
         let mut silent = None;
-        eventually("the leader notices", || {
+        eventually("the leader detects the lost quorum", || {
             silent = old.group.blocks_election(Duration::from_millis(500));
             silent.is_some() || !old.group.role().leading
         })

@@ -1,4 +1,5 @@
-//! Three replicas of one group: what is acknowledged stays, what is not never looks like it.
+//! Tests of a replicated Raft group: acknowledged writes survive, and uncommitted writes are never reported as
+//! successful.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -84,7 +85,7 @@ fn acknowledged_writes_survive_leader_loss() {
         }
         let next = replicas.leader().await;
         assert_ne!(next.id, leader.id);
-        assert!(last_seq(next, "lamp") >= acknowledged, "acknowledged and lost");
+        assert!(last_seq(next, "lamp") >= acknowledged, "an acknowledged write was lost");
     });
 }
 
@@ -118,7 +119,7 @@ fn deposed_leader_proposals_never_succeed() {
         for outcome in lost {
             assert!(
                 outcome.await.unwrap().is_err(),
-                "success for what a new leader overwrote"
+                "success reported for an entry that a new leader overwrote"
             );
         }
         assert_same_rows(&replicas).await;
@@ -154,7 +155,7 @@ fn barrier_is_leader_only_and_applies_earlier_entries() {
         let at = leader.group.barrier().await.unwrap().at;
         assert_eq!(last_seq(leader, "lamp"), 100);
         for mut outcome in outcomes {
-            let position = outcome.try_recv().expect("settled before the barrier").unwrap().at;
+            let position = outcome.try_recv().expect("completed before the barrier").unwrap().at;
             assert!(position < at);
         }
         let follower = replicas.followers(leader).next().unwrap();
@@ -182,7 +183,7 @@ fn leadership_transfers_to_target() {
         let to: NodeId = replicas.followers(leader).last().unwrap().id;
         leader.group.start_transfer(to).await;
         let led = |role: RaftRole| role.leader == Some(to);
-        eventually("everybody follows the successor", || {
+        eventually("all replicas follow the successor", || {
             replicas.all.iter().all(|replica| led(replica.group.role()))
         })
         .await;
@@ -197,7 +198,7 @@ fn leadership_transfers_to_target() {
     });
 }
 
-/// On evidence that the leader is dead, its voters need not wait for timers.
+/// Voters that have evidence of a leader failure do not wait for the election timeout.
 #[test]
 fn voter_takes_over_immediately_on_leader_failure() {
     run(async {
@@ -209,7 +210,7 @@ fn voter_takes_over_immediately_on_leader_failure() {
         alive[0].group.abandon_leader(dead.id, true).await;
         let next = replicas.leader().await;
         assert_ne!(next.id, dead.id);
-        // Evidence about somebody who does not lead changes nothing.
+        // Evidence about a node that is not the leader has no effect.
         let term = next.group.role().term;
         next.group.abandon_leader(dead.id, true).await;
         next.group.barrier().await.unwrap();
@@ -240,16 +241,12 @@ fn a_snapshot_installed_over_the_transport_gives_the_same_rows() {
         assert!(offline.snapshots.load(Ordering::Relaxed) > 0);
         assert_eq!(fingerprint(&offline.rows()), fingerprint(&leader.rows()));
         let terms = |replica: &TestReplica| replica.group.shared.meta().terms;
-        assert_eq!(
-            terms(offline),
-            terms(leader),
-            "receipts can be judged by the new replica too"
-        );
+        assert_eq!(terms(offline), terms(leader), "the new replica can verify receipts too");
     });
 }
 
-/// Of four voters, one leads and is heard by a second only: the other two need that one's vote, and
-/// it is loyal for as long as it hears its leader.
+/// The leader of four voters reaches only one follower. The other two need that follower's vote, but it rejects
+/// candidates while it receives heartbeats.
 #[test]
 fn leader_without_quorum_steps_down() {
     run(async {
@@ -257,7 +254,7 @@ fn leader_without_quorum_steps_down() {
         let old = replicas.leader().await;
         let age = std::time::Duration::from_millis(500);
         let others: Vec<_> = replicas.followers(old).collect();
-        eventually("all are heard", || {
+        eventually("all followers respond", || {
             others.iter().all(|r| old.group.has_contact_with(r.id, age))
         })
         .await;
@@ -265,7 +262,7 @@ fn leader_without_quorum_steps_down() {
         replicas.net.partition(old.id, others[1].id);
         replicas.net.partition(old.id, others[2].id);
         let mut silent = None;
-        eventually("it notices", || {
+        eventually("the leader detects the lost quorum", || {
             silent = old.group.blocks_election(age);
             silent.is_some() || !old.group.role().leading
         })
@@ -274,13 +271,13 @@ fn leader_without_quorum_steps_down() {
             old.group.step_down(silent).await;
         }
         let leads = |r: &&TestReplica| r.group.role().leading && r.group.blocks_election(age).is_none();
-        eventually("somebody leads who hears a majority", || others.iter().any(leads)).await;
+        eventually("a leader with a quorum exists", || others.iter().any(leads)).await;
         assert!(!old.group.role().leading);
     });
 }
 
-/// A state that was asked for by a replica without one may arrive when its group runs again: under the
-/// vote of whoever led when it was asked for, that replica itself perhaps.
+/// A snapshot requested by a replica without state may arrive after its group has restarted. It then carries the vote
+/// of the leader at the time of the request, which may be that replica itself.
 #[test]
 fn running_replica_accepts_snapshots_only_from_leader() {
     run(async {

@@ -1,4 +1,4 @@
-//! The log of a group: what openraft may rely on, and what a crash leaves.
+//! Tests of a group's Raft log: the guarantees that openraft relies on, and the state after a crash.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,7 +61,7 @@ fn step() -> impl Strategy<Value = LogTestStep> {
     ]
 }
 
-/// What the log should hold.
+/// The expected contents of the log.
 #[derive(Default)]
 struct Model {
     entries: BTreeMap<u64, RaftEntry>,
@@ -147,8 +147,8 @@ async fn run_steps(steps: Vec<LogTestStep>) -> Result<(), TestCaseError> {
                     .collect();
                 let cached = log.try_get_log_entries(from..from + count).await.unwrap();
                 let disk = open(&store).try_get_log_entries(from..from + count).await.unwrap();
-                prop_assert_eq!(&cached, &expected, "as it is in memory");
-                prop_assert_eq!(&disk, &expected, "as it is on disk");
+                prop_assert_eq!(&cached, &expected, "read from memory");
+                prop_assert_eq!(&disk, &expected, "read from disk");
             }
         }
     }
@@ -165,7 +165,7 @@ proptest! {
     }
 }
 
-/// More than the tail in memory keeps, and entries too large to keep many of.
+/// Covers more entries than the in-memory tail holds, and entries so large that it holds only a few.
 #[test]
 fn entries_older_than_the_tail_are_read_from_disk() {
     run(async {
@@ -183,7 +183,7 @@ fn entries_older_than_the_tail_are_read_from_disk() {
                 assert_eq!(
                     some.first().map(|e| e.log_id.index),
                     Some(from),
-                    "at least one, from the first"
+                    "returns at least the first entry"
                 );
             }
         }
@@ -198,13 +198,13 @@ fn newest_entries_are_selected_by_size() {
         for i in 0..10 {
             append(&mut log, vec![entry(1, i, 1_000)]).await;
         }
-        assert_eq!(log.newest_within(20_000), None, "all of them are within");
+        assert_eq!(log.newest_within(20_000), None, "all entries fit");
         assert_eq!(log.newest_within(3_500), Some(7));
-        assert_eq!(log.newest_within(10), Some(10), "not even the last");
+        assert_eq!(log.newest_within(10), Some(10), "not even the last entry fits");
     });
 }
 
-/// A rebuild that was broken off leaves a state that is ahead of entries which nobody committed.
+/// An interrupted rebuild leaves an applied state that is ahead of uncommitted log entries.
 #[test]
 fn only_entries_conflicting_with_applied_state_are_truncated() {
     run(async {
@@ -227,7 +227,6 @@ fn only_entries_conflicting_with_applied_state_are_truncated() {
     });
 }
 
-/// A vote is on disk before it is answered.
 #[test]
 fn vote_is_granted_only_when_durable() {
     run(async {
@@ -246,7 +245,7 @@ fn vote_is_granted_only_when_durable() {
         assert_eq!(
             log.read_vote().await.unwrap(),
             None,
-            "nobody sees a vote that may be lost"
+            "a vote must not be visible before it is durable"
         );
         store.sync();
         task.await.unwrap();
@@ -255,7 +254,7 @@ fn vote_is_granted_only_when_durable() {
     });
 }
 
-/// Whatever prefix of the writes a crash keeps, no entry is there without the vote before it.
+/// For any prefix of the writes that survives a crash, no entry is stored without the vote that preceded it.
 #[test]
 fn the_order_of_votes_and_entries_survives_a_crash() {
     run(async {
@@ -285,7 +284,7 @@ fn the_order_of_votes_and_entries_survives_a_crash() {
     });
 }
 
-/// A failed write is told to openraft, not swallowed.
+/// A failed write is reported to openraft.
 #[test]
 fn a_failed_append_is_reported() {
     run(async {

@@ -1,4 +1,4 @@
-//! Replicas come and go while the group writes; a replica that was given back keeps its promises.
+//! Tests of membership changes under writes, and of the voting guarantees of a retired replica.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ async fn write(replica: &TestReplica, fleet: &mut TestFleet, count: u8) {
     }
 }
 
-/// What its leader says, once it is committed.
+/// Returns the leader's view of the membership once it is committed.
 async fn committed_membership(leader: &TestReplica) -> GroupMembership {
     eventually("the membership is committed", || {
         leader.group.membership().is_some_and(|membership| membership.committed)
@@ -53,7 +53,7 @@ fn learner_catches_up_and_replaces_voter() {
         write(leader, &mut fleet, 50).await;
         let out = replicas.followers(leader).find(|r| r.id <= 3).unwrap().id;
         step(leader, MembershipStep::AddLearner(4)).await;
-        eventually("it has caught up", || {
+        eventually("the learner has caught up", || {
             leader
                 .group
                 .membership()
@@ -68,12 +68,16 @@ fn learner_catches_up_and_replaces_voter() {
         write(leader, &mut fleet, 10).await;
         let index = leader.group.applied_index();
         let new = &replicas.all[3];
-        eventually("the new one applies", || new.group.applied_index() >= index).await;
+        eventually("the new replica applies the writes", || {
+            new.group.applied_index() >= index
+        })
+        .await;
         assert_eq!(fingerprint(&new.rows()), fingerprint(&leader.rows()));
     });
 }
 
-/// Beyond what others need, a copy can be sent anew, and a full disk cannot be helped.
+/// When disk space is low, the log is not retained for a learner: a snapshot can be sent again, but a full disk is not
+/// recoverable.
 #[test]
 fn log_is_retained_for_learner_only_with_free_disk() {
     run(async {
@@ -85,7 +89,7 @@ fn log_is_retained_for_learner_only_with_free_disk() {
             write(leader, &mut fleet, 200).await;
         }
         step(leader, MembershipStep::AddLearner(2)).await;
-        eventually("it is known to be behind", || {
+        eventually("the learner is known to lag", || {
             leader.group.must_retain_log(DiskLevel::Ample)
         })
         .await;
@@ -118,11 +122,15 @@ fn step_based_on_stale_membership_is_rejected() {
                 leader: Some(leader.id)
             })
         );
-        assert_eq!(follower.group.membership(), None, "only a leader tells");
+        assert_eq!(
+            follower.group.membership(),
+            None,
+            "only a leader reports the membership"
+        );
     });
 }
 
-/// A voter that is wiped and asked again would help a candidate without committed entries.
+/// Otherwise a wiped voter could help elect a candidate that lacks committed entries.
 #[test]
 fn retired_replica_rejects_candidates_with_shorter_log() {
     run(async {
@@ -146,10 +154,14 @@ fn retired_replica_rejects_candidates_with_shorter_log() {
             .unwrap();
         assert!(!retire::has_data(&*log, &*removed.state, SHARD).unwrap());
         assert!(rows_of(&*removed.state, removed.group.shared.space().generation).is_empty());
-        assert_eq!(log.record(SHARD, LogRecord::Vote).unwrap(), vote, "the vote stays");
+        assert_eq!(
+            log.record(SHARD, LogRecord::Vote).unwrap(),
+            vote,
+            "the vote is retained"
+        );
         let retired = retire::retired(&*log, SHARD).unwrap().unwrap();
         assert!(retired.floor >= Some(log_id(term, index)));
-        // Held again, it is asked by candidates with more and with less.
+        // After it is reopened, the replica receives vote requests with shorter and longer logs.
         let reopened = replicas.reopen(removed).await;
         let vote_request = |last: u64| {
             let request = VoteRequest::<TypeConfig>::new(RaftVote::new(term + 9, 9), Some(log_id(term, last)));
@@ -164,13 +176,16 @@ fn retired_replica_rejects_candidates_with_shorter_log() {
             .serve(9, rpc::KIND_VOTE, vote_request(index + 5))
             .await
             .is_some());
-        assert!(reopened.is_initialized().await, "it never writes a first membership");
+        assert!(
+            reopened.is_initialized().await,
+            "the replica never writes an initial membership"
+        );
         reopened.shutdown().await;
     });
 }
 
-/// The first membership was itself alone. Read anew, the log comes to that before it comes to what
-/// followed; whoever stood for election there would need nobody's vote.
+/// The first membership contained only this replica. When the log is replicated again, that membership arrives before
+/// the later ones, and under it the replica could win an election without any other vote.
 #[test]
 fn recovering_replica_does_not_lead_under_obsolete_membership() {
     run(async {
@@ -193,7 +208,7 @@ fn recovering_replica_does_not_lead_under_obsolete_membership() {
             .await
             .unwrap();
         let reopened = replicas.reopen(first).await;
-        // As far as a copy has come in a first moment: the first membership, and a little more.
+        // The start of the catch-up: the first membership and a few more entries.
         let (term, leader) = (reopened.role().term + 1, 2);
         let append = |count: usize| {
             let entries = entries[..count]
@@ -209,25 +224,25 @@ fn recovering_replica_does_not_lead_under_obsolete_membership() {
             rpc::encode_append(SHARD, &request).slice(2..)
         };
         assert!(reopened.serve(2, rpc::KIND_APPEND, append(10)).await.is_some());
-        // What the beat of a node does; longer than any election takes.
+        // Simulates the node's periodic tick for longer than any election takes.
         for _ in 0..40 {
             reopened.allow_election(true);
             assert!(
                 !reopened.role().leading,
-                "it leads a group that has long had another membership"
+                "the replica leads under an obsolete membership"
             );
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
-        assert_eq!(reopened.role().term, term, "it did not even try");
+        assert_eq!(reopened.role().term, term, "the replica must not campaign");
         let transfer = TransferLeaderRequest::<TypeConfig>::new(RaftVote::new_committed(term, leader), 1, None);
         let transfer = Bytes::from(codec::encode(&transfer));
         assert_eq!(reopened.serve(2, rpc::KIND_TRANSFER, transfer).await, None);
-        // With all of it, it is a voter like any other: it stands, and needs the other's vote.
+        // With the complete log it is a normal voter: it campaigns and needs the other replica's vote.
         assert!(reopened
             .serve(2, rpc::KIND_APPEND, append(entries.len()))
             .await
             .is_some());
-        eventually("it stands once it has what it had", || {
+        eventually("the replica campaigns once it has caught up", || {
             reopened.allow_election(true);
             reopened.role().leader != Some(leader)
         })
@@ -247,7 +262,7 @@ fn interrupted_retirement_completes_on_retry() {
         removed.group.shutdown().await;
         removed.group.shared.close();
         let log: Arc<dyn LogStore> = removed.log.clone();
-        let fails = || async { Err(std::io::Error::other("the power fails")) };
+        let fails = || async { Err(std::io::Error::other("simulated power failure")) };
         assert!(retire::delete_replica(SHARD, log.clone(), &*removed.state, fails)
             .await
             .is_err());

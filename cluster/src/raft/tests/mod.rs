@@ -1,4 +1,4 @@
-//! Promises of one Raft group: its log, its state, its snapshots, its replicas together.
+//! Tests of a Raft group's guarantees: log, state, snapshots and replication.
 
 mod crashes;
 mod elections;

@@ -1,4 +1,4 @@
-//! A group at rest says nothing, and misses nothing that it would have noticed awake.
+//! Tests that a quiescent group sends no messages, yet detects every failure that an active group would.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,11 +24,11 @@ fn roles(replicas: &TestReplicaSet) -> Vec<RaftRole> {
     replicas.all.iter().map(|r| r.group.role()).collect()
 }
 
-/// The leader, once all have rested for so long that every timer of openraft is overdue.
+/// Returns the leader once all replicas have been quiescent for so long that every openraft timer is overdue.
 async fn quiescent_leader(replicas: &TestReplicaSet) -> &TestReplica {
     let leader = replicas.leader().await;
     let overdue = 3 * cluster_config(1).election_max;
-    eventually("the group rests", || {
+    eventually("the group is quiescent", || {
         let acked = leader.group.raft.metrics().borrow_watched().last_quorum_acked;
         replicas.all.iter().all(|r| r.group.is_quiesced()) && acked.is_some_and(|at| at.elapsed() > overdue)
     })
@@ -58,9 +58,15 @@ fn lost_quiescent_leader_is_replaced_and_rejoins() {
         let replicas = TestReplicaSet::start(3).await;
         let old = quiescent_leader(&replicas).await;
         replicas.net.isolate(old.id);
-        assert!(old.group.read_index().await.is_err(), "a vouch is no read index");
-        // Nobody asks the others for anything.
-        eventually("another leads", || replicas.followers(old).any(|r| r.group.leads())).await;
+        assert!(
+            old.group.read_index().await.is_err(),
+            "a node heartbeat must not serve as a read index"
+        );
+        // No client request wakes the followers.
+        eventually("another replica leads", || {
+            replicas.followers(old).any(|r| r.group.leads())
+        })
+        .await;
         replicas.net.heal();
         let new = quiescent_leader(&replicas).await;
         assert_eq!(old.group.role().leader, Some(new.id));
@@ -74,13 +80,13 @@ fn partitioned_follower_does_not_depose_leader() {
         let leader = quiescent_leader(&replicas).await;
         let before = roles(&replicas);
         let [partitioned, connected] = replicas.followers(leader).collect::<Vec<_>>()[..] else {
-            panic!("two follow")
+            panic!("expected two followers")
         };
-        // The leader's own heartbeats would keep the other one loyal.
+        // The leader's own heartbeats would keep the other follower from granting votes.
         leader.group.raft.runtime_config().heartbeat(false);
         let requests_before = connected.requests_received.load(Ordering::Relaxed);
         replicas.net.partition(leader.id, partitioned.id);
-        eventually("it stands again and again", || {
+        eventually("the partitioned follower campaigns repeatedly", || {
             connected.requests_received.load(Ordering::Relaxed) >= requests_before + 3
         })
         .await;
@@ -88,21 +94,22 @@ fn partitioned_follower_does_not_depose_leader() {
     });
 }
 
-/// The one that was cut off first stands in vain, for its log is shorter; the other one must not go on resting.
+/// The follower that is partitioned first cannot win, because its log is shorter. The other follower must leave
+/// quiescence.
 #[test]
 fn consecutive_partitions_leave_a_leader() {
     run(async {
         let replicas = TestReplicaSet::start(3).await;
         let old = quiescent_leader(&replicas).await;
         let [behind, ahead] = replicas.followers(old).collect::<Vec<_>>()[..] else {
-            panic!("two follow")
+            panic!("expected two followers")
         };
         replicas.net.partition(old.id, behind.id);
         let done = propose(&old.group, TestFleet::default().report("lamp", vec![1])).await;
         let index = done.await.unwrap().unwrap().at.index;
-        eventually("the other rests", || ahead.group.is_quiesced()).await;
+        eventually("the other follower is quiescent", || ahead.group.is_quiesced()).await;
         replicas.net.isolate(old.id);
-        eventually("it leads", || ahead.group.leads()).await;
+        eventually("the up-to-date follower leads", || ahead.group.leads()).await;
         replicas.applied(index).await;
     });
 }
@@ -122,7 +129,7 @@ fn follower_catches_up_and_group_quiesces_again() {
     });
 }
 
-/// Its node lives and answers, so that nothing but the missing vouch tells the others.
+/// The leader's node still responds, so the followers can only detect the stall from the missing liveness confirmation.
 #[test]
 fn leader_with_stalled_thread_is_replaced() {
     run(async {
@@ -130,7 +137,10 @@ fn leader_with_stalled_thread_is_replaced() {
         let old = quiescent_leader(&replicas).await;
         old.group.raft.runtime_config().heartbeat(false);
         old.is_running.store(false, Ordering::Relaxed);
-        eventually("another leads", || replicas.followers(old).any(|r| r.group.leads())).await;
+        eventually("another replica leads", || {
+            replicas.followers(old).any(|r| r.group.leads())
+        })
+        .await;
     });
 }
 
@@ -141,7 +151,10 @@ fn leader_without_progress_is_replaced() {
         let old = quiescent_leader(&replicas).await;
         old.group.raft.runtime_config().heartbeat(false);
         let _never_answered = old.group.quiescence.track_operation();
-        eventually("another leads", || replicas.followers(old).any(|r| r.group.leads())).await;
+        eventually("another replica leads", || {
+            replicas.followers(old).any(|r| r.group.leads())
+        })
+        .await;
     });
 }
 

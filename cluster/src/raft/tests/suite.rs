@@ -1,8 +1,7 @@
-//! openraft's own suite for storages, over ours.
+//! Runs openraft's storage test suite against the Holdfast log and state machine.
 //!
-//! Two differences are by design, and bridged here: our snapshots describe what a flush made
-//! durable, so each is preceded by a flush; and rows travel between machines through the
-//! transport's sender and receiver, so installing copies them as those do.
+//! An adapter bridges two intended differences. Snapshots describe the flushed state, so the adapter flushes before
+//! each one. Rows normally travel through the transport, so the adapter copies them when it installs a snapshot.
 
 use std::io;
 use std::sync::Arc;

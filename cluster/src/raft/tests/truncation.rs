@@ -1,5 +1,5 @@
-//! Files of a log that lost their end while nothing ran: noticed, wherever they are cut, or nothing
-//! was lost.
+//! Tests that log files truncated while the node was stopped are either detected or lose no data, at any truncation
+//! point.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::storage::segments::{LogOptions, SegmentLog};
 use crate::storage::{log_watermark, shard_watermarks, LogOp, LogRecord, LogStore, StorageOpenError};
 
 const SHARDS: u16 = 3;
-/// Nothing is written to it after the first run.
+/// A shard that receives no writes after the first run.
 const IDLE_SHARD: ShardId = ShardId(2);
 
 fn open(dir: &Path) -> Result<SegmentLog, StorageOpenError> {
@@ -56,7 +56,7 @@ fn put(log: &SegmentLog, shard: ShardId, record: LogRecord, value: Vec<u8>) {
     );
 }
 
-/// What a node does when it stops.
+/// Closes the log and records the watermarks, as a node does at shutdown.
 fn stop(dir: &Path, log: &SegmentLog) {
     log.close();
     log_watermark::record(dir, log.durable_changes()).unwrap();
@@ -64,7 +64,7 @@ fn stop(dir: &Path, log: &SegmentLog) {
     shard_watermarks::record(dir, &watermarks(log, &shards).unwrap()).unwrap();
 }
 
-/// Three runs, each in a term of its own.
+/// Writes a log in three runs with clean shutdowns, one term per run.
 fn write_stopped_log(dir: &Path) {
     fs::create_dir_all(dir).unwrap();
     for run in 0..3 {
@@ -128,7 +128,7 @@ fn truncation_of_stopped_log_is_detected() {
     for file in fs::read_dir(live.join("log")).unwrap() {
         let file = file.unwrap();
         if file.file_type().unwrap().is_dir() {
-            continue; // spent files, which nobody reads
+            continue; // Obsolete files, which are never read.
         }
         let (name, len) = (file.file_name(), file.metadata().unwrap().len());
         let name = name.to_string_lossy().into_owned();
@@ -142,12 +142,12 @@ fn truncation_of_stopped_log_is_detected() {
             cut.set_len(truncated_len).unwrap();
             match open(&dir) {
                 Err(StorageOpenError::Corrupt { .. }) => detected += 1,
-                Err(other) => panic!("{name} cut to {truncated_len} of {len}: {other}"),
+                Err(other) => panic!("{name} truncated to {truncated_len} of {len}: {other}"),
                 Ok(log) if missing_log_data(&dir, SHARDS, &log).unwrap().is_some() => detected += 1,
                 Ok(log) => assert_eq!(
                     dump_log(&log),
                     all,
-                    "{name} cut to {truncated_len} of {len} was not noticed"
+                    "truncation of {name} to {truncated_len} of {len} was not detected"
                 ),
             }
             fs::remove_dir_all(&dir).unwrap();

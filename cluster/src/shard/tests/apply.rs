@@ -1,4 +1,4 @@
-//! The same log gives the same rows on every replica, however it is cut into writes.
+//! Tests that the same log produces the same rows on every replica, however it is split into writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ async fn replica(entries: &[RaftEntry], chunk_sizes: &[usize]) -> (Arc<GroupShar
     (shared, state)
 }
 
-/// The index rows that the devices' states call for.
+/// Returns the index rows expected for the devices' states.
 fn expected_index(fleet: &TestFleet, shared: &GroupShared) -> Vec<(Vec<u8>, Vec<u8>)> {
     let space = shared.space();
     let mut expected = BTreeMap::new();
@@ -98,7 +98,7 @@ fn index(shared: &GroupShared) -> Vec<(Vec<u8>, Vec<u8>)> {
     rows
 }
 
-/// What the rows of a job's shares add up to.
+/// Counts a job's execution rows by state.
 fn counted(shared: &GroupShared, job: JobId) -> ExecutionCounts {
     let mut counts = ExecutionCounts::default();
     let all = (TenantId::DEFAULT, job, None);
@@ -162,7 +162,7 @@ proptest! {
         })?;
     }
 
-    /// Total: whatever bytes the log holds, every replica does the same with them.
+    /// Apply is total: every replica handles arbitrary log bytes identically.
     #[test]
     fn invalid_batches_are_skipped_deterministically(bytes in proptest::collection::vec(any::<u8>(), 0..60), good in any::<bool>()) {
         run(async {
@@ -209,7 +209,7 @@ fn mismatched_item_is_reported_and_has_no_effect() {
         assert_eq!(
             committed(one, &[early, good]).await,
             vec![0],
-            "the others of its batch fit"
+            "the other items of the batch apply"
         );
         let version = |key| stored(&one.group.shared, key).version;
         assert_eq!((version(&a), version(&b)), (2, 1));
@@ -247,13 +247,13 @@ fn invalid_event_quarantines_device_on_every_replica() {
     let entries: Vec<RaftEntry> = (1..).zip(batches).map(|(i, payload)| normal(1, i, payload)).collect();
     run(async {
         let (shared, first) = replica(&entries, &[1]).await;
-        // Cut after the quarantine, with nothing cached, as after a restart.
+        // Split after the quarantine with an empty cache, as after a restart.
         let (_, second) = replica(&entries, &[2, 5]).await;
         assert_eq!(rows_of(&*first, 0), rows_of(&*second, 0));
         let load = |key| stored(&shared, key);
         assert!(load(&bad).quarantined);
         assert_eq!(load(&bad).telemetry.last_seq, 0);
         assert!(!load(&good).quarantined);
-        assert_eq!(load(&good).telemetry.last_seq, 1, "the shard goes on");
+        assert_eq!(load(&good).telemetry.last_seq, 1, "the shard keeps applying");
     });
 }

@@ -1,4 +1,4 @@
-//! Every item is answered once, in order, and never with a success that is not on the disks.
+//! Tests that every item gets exactly one response, in order, and that success implies durability.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -18,7 +18,7 @@ use crate::testing::replicas::TestReplicaSet;
 use crate::testing::{run, stored};
 use crate::transport::tests::harness::eventually;
 
-/// Also called while a failed test unwinds: then nobody reads it any more.
+/// Ignores a poisoned lock, because this is also called while a failed test unwinds.
 fn record<T>(list: &Mutex<Vec<(usize, T)>>, number: usize, result: T) {
     if let Ok(mut list) = list.lock() {
         list.push((number, result));
@@ -31,7 +31,7 @@ struct JournalHarness {
     journal: Rc<ShardJournal>,
     running: JoinHandle<()>,
     stop: watch::Sender<bool>,
-    /// (number of the submission, its answer), in the order of answering.
+    /// (submission number, result), in response order.
     answers: NumberedResults<CallResult>,
     barriers: NumberedResults<Result<(), CallError>>,
     downlinks: Rc<RefCell<Vec<Downlink>>>,
@@ -62,7 +62,7 @@ impl JournalHarness {
         }
     }
 
-    /// Submits what was decided; `None` is a read.
+    /// Submits an item, or a read for `None`.
     fn submit(&mut self, item: Option<ShardBatchItem>) -> Ticket {
         let number = self.submitted;
         self.submitted += 1;
@@ -102,7 +102,7 @@ impl JournalHarness {
         .await;
     }
 
-    /// The answers in the order of submission; fails when one came twice or not at all.
+    /// Returns the results in submission order. Panics if one is duplicated or missing.
     fn results_in_order(&self) -> Vec<CallResult> {
         let mut answers = self.answers.lock().unwrap().clone();
         answers.sort_by_key(|(number, _)| *number);
@@ -217,7 +217,7 @@ fn reads_fail_after_a_mismatch() {
         let (mut fleet, lamp, clock) = (TestFleet::default(), device("lamp"), device("clock"));
         harness.submit(fleet.decide(&lamp, &register()));
         harness.all_answered().await;
-        // Held, so that all of it becomes one proposal.
+        // Pause the journal so that all items form one proposal.
         harness.journal.set_paused(true);
         let mut wrong = fleet.decide(&lamp, &telemetry(vec![1])).unwrap();
         wrong.prev_version += 10;
@@ -229,16 +229,23 @@ fn reads_fail_after_a_mismatch() {
         harness.all_answered().await;
         let (running, answers) = (&harness.running, harness.results_in_order());
         assert!(answers[0].is_ok());
-        assert!(not_leader(&answers[1]), "a no-op for good: {:?}", answers[1]);
-        assert!(answers[2].is_ok(), "another device's events committed and fit");
-        assert!(not_leader(&answers[3]), "it may have read what never happened");
+        assert!(
+            not_leader(&answers[1]),
+            "a mismatched item never commits: {:?}",
+            answers[1]
+        );
+        assert!(answers[2].is_ok(), "another device's events were committed and applied");
+        assert!(
+            not_leader(&answers[3]),
+            "the read may have observed events that were never applied"
+        );
         assert!(harness.barriers.lock().unwrap()[0].1.is_err());
         eventually("the journal ends", || running.is_finished()).await;
         harness.submit(None);
         harness.submit(fleet.decide(&clock, &telemetry(vec![1])));
         assert!(
             harness.results_in_order()[4..].iter().all(not_leader),
-            "and takes nothing more"
+            "a failed journal accepts nothing more"
         );
     });
 }
@@ -264,7 +271,7 @@ fn follower_rejects_with_leader_hint() {
         }
         assert!(
             harness.downlinks.borrow().is_empty(),
-            "nothing is sent for what did not commit"
+            "no downlink is sent for uncommitted items"
         );
     });
 }
@@ -304,7 +311,7 @@ fn deposed_leader_journal_never_reports_success() {
     });
 }
 
-/// Random submissions, holds, slow disks, mismatches, then a random end.
+/// Random submissions, pauses, slow disks and mismatches, followed by a random kind of shutdown.
 #[test]
 fn every_item_gets_exactly_one_response() {
     for seed in 0..60u64 {
@@ -362,7 +369,7 @@ fn every_item_gets_exactly_one_response() {
             assert_eq!(
                 harness.downlinks.borrow().len(),
                 successes,
-                "downlinks are sent for what committed only"
+                "downlinks are sent only for committed items"
             );
             if seed % 4 == 3 && wrong == 0 {
                 assert_eq!(successes, harness.submitted, "seed {seed}: {answers:?}");

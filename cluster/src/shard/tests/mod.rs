@@ -1,8 +1,8 @@
-//! Promises of a shard: how its log becomes rows, how its journal answers, what its reads say.
+//! Tests of a shard's state machine, journal and reads.
 
 mod apply;
 mod fence;
-/// The random commands that the device rules are tested with.
+/// The random command generators of the device actor tests.
 #[path = "../../../../actors/tests/common/mod.rs"]
 mod generators;
 mod journal;

@@ -1,4 +1,5 @@
-//! What a receipt says of a write, for every place its index and term may have, and which one a message has.
+//! Tests of shard reads: receipt states for every index and term, message receipts, device searches and telemetry
+//! queries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,12 +66,12 @@ fn receipt_state_is_correct_for_every_term_and_index() {
             ((5, 3), Absent),
             ((5, 4), Committed),
             ((5, 6), Committed),
-            // Beyond what is applied only the present term, or a later one, may still commit.
+            // Beyond the applied index, only the current or a later term can still commit.
             ((2, 7), Absent),
             ((4, 7), Absent),
             ((5, 7), Unknown),
             ((6, 7), Unknown),
-            // No entry ever had these.
+            // No entry has term 0 or index 0.
             ((0, 3), Absent),
             ((2, 0), Absent),
         ];
@@ -80,7 +81,7 @@ fn receipt_state_is_correct_for_every_term_and_index() {
     });
 }
 
-/// Just after it was registered again, the store may still hold what the former device sent.
+/// Right after a device is registered again, the store may still hold the deleted device's messages.
 #[test]
 fn receipt_is_not_taken_from_deleted_device() {
     run(async {
@@ -94,7 +95,7 @@ fn receipt_is_not_taken_from_deleted_device() {
         let again = [delete, register()].map(|command| fleet.decide(&lamp, &command).unwrap());
         let entries = vec![((1, 2), payload(&again)), ((1, 3), fleet.report("lamp", vec![2]))];
         apply(&mut machine, entries).await;
-        for _ in ["held back", "in the store"] {
+        for _ in ["buffered", "in the store"] {
             let receipt = receipt_of(&shared, &lamp, 1).unwrap().unwrap();
             assert_eq!((receipt.index, receipt.seq), (3, 1));
         }
@@ -122,7 +123,7 @@ fn tags(json: String) -> Command {
     }
 }
 
-/// It has a version of its tags, and no tags.
+/// Such a device has a tags version but no tags document.
 #[test]
 fn search_handles_reregistered_device() {
     run(async {
@@ -144,7 +145,7 @@ fn search_handles_reregistered_device() {
     });
 }
 
-/// More devices than are read together, some of them with large tags, and some with none.
+/// Creates more devices than one read batch holds, some with large tags and some with none.
 async fn lamps(machine: &mut GroupMachine) -> TestFleet {
     let mut fleet = TestFleet::default();
     for number in 0..900_u64 {
@@ -161,7 +162,7 @@ async fn lamps(machine: &mut GroupMachine) -> TestFleet {
     fleet
 }
 
-/// Rows are read together, and most are ruled out by their bytes: that must find what looking at each alone does.
+/// Batched reads with the byte-level prefilter must find the same devices as evaluating each one separately.
 #[test]
 fn search_matches_per_device_evaluation() {
     run(async {
@@ -239,14 +240,14 @@ fn search_matches_per_device_evaluation() {
     });
 }
 
-/// So that what shards tell can be added up.
+/// This allows the counts of shards to be added up.
 #[test]
 fn every_reported_group_has_its_full_count() {
     let label = |number: u64| vec![format!("{number:05}")];
     let mut all = DeviceCount::default();
     for shard in 0..3 {
         let mut part = DeviceCount::default();
-        // Each has others, and not in their order.
+        // Each shard has different groups, added out of order.
         for number in (0..3_000).rev().filter(|number| number % 3 != shard) {
             part.add(label(number), 2);
         }
@@ -258,7 +259,7 @@ fn every_reported_group_has_its_full_count() {
     assert_eq!(all.groups, expected);
 }
 
-/// However few devices it finds, a page ends, says where to go on, and comes further than the one before.
+/// However few devices match, each page ends, returns a cursor and makes progress.
 #[test]
 fn search_respects_work_limit() {
     run(async {
@@ -296,7 +297,7 @@ fn search_respects_work_limit() {
     });
 }
 
-/// A list that was about to be read when the replica was given back must not lack its devices.
+/// A list read that races with the replica's retirement must fail instead of omitting devices.
 #[test]
 fn closed_replica_fails_list_reads() {
     run(async {
@@ -310,7 +311,7 @@ fn closed_replica_fails_list_reads() {
     });
 }
 
-/// Whoever asks for a time gets what was stored then, also where a second leader's clock is a little behind.
+/// Time range queries stay correct when a second leader's clock is slightly behind.
 #[test]
 fn time_range_query_tolerates_clock_skew() {
     run(async {

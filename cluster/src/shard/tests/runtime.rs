@@ -1,4 +1,4 @@
-//! What a shard's task does when a part of it fails.
+//! Tests of the shard runtime's recovery from internal failures.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,11 +34,14 @@ fn env(group: &RaftGroup, dir: &std::path::Path) -> (Arc<ShardEnv>, watch::Sende
     (Arc::new(env), stop)
 }
 
-/// Reads behind everything submitted, once the shard lets it.
+/// Waits until the shard completes a barrier.
 async fn wait_until_serving(shard: &ShardHandle) {
     let deadline = tokio::time::Instant::now() + LONG;
     loop {
-        assert!(tokio::time::Instant::now() < deadline, "the shard answers nobody");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "the shard did not respond in time"
+        );
         let (tx, rx) = oneshot::channel();
         shard.send(ShardMsg::Barrier(Box::new(move |result| drop(tx.send(result)))));
         if let Ok(Ok(Ok(()))) = tokio::time::timeout(Duration::from_secs(1), rx).await {
@@ -48,7 +51,7 @@ async fn wait_until_serving(shard: &ShardHandle) {
     }
 }
 
-/// Answers are given in the journal's own task: one that panics must not silence every device.
+/// Reply callbacks run in the journal's task, so a panic in one must not stop the shard from serving.
 #[test]
 fn a_shard_whose_journal_panics_serves_again() {
     run(async {
@@ -59,7 +62,7 @@ fn a_shard_whose_journal_panics_serves_again() {
         let (shard, mut rx) = mailbox(group.clone(), 64);
         let running = tokio::task::spawn_local(seeded(1, async move { ShardRuntime::run(group, env, &mut rx).await }));
         wait_until_serving(&shard).await;
-        shard.send(ShardMsg::Barrier(Box::new(|_| panic!("the panic of this test"))));
+        shard.send(ShardMsg::Barrier(Box::new(|_| panic!("intentional test panic"))));
         wait_until_serving(&shard).await;
         stop.send(true).unwrap();
         running.await.unwrap();

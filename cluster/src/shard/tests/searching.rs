@@ -1,5 +1,5 @@
-//! Searches pass over devices that the index rules out: it must never rule out one that fits, whatever has changed since
-//! it was filled, and however old the reader's view is.
+//! Tests that the skip index never excludes a matching device, regardless of later changes and of the age of the
+//! reader's view.
 
 use actors::device::{device_view, Command, DeviceState, SectionWrite, TwinSection, WriteMode, WriteOrigin};
 use actors::expr::{Expr, ExprDialect};
@@ -31,9 +31,9 @@ const QUERIES: [&str; 12] = [
 
 #[derive(Clone, Debug)]
 enum SearchTestStep {
-    /// Somebody looks at all devices, and takes a while.
+    /// Pins a view, as a long-running scan does.
     Pin,
-    /// Of one of the last views.
+    /// Runs a query on one of the most recent views.
     Query(&'static str, usize),
     Execute(usize, Command),
 }
@@ -62,7 +62,7 @@ fn step() -> impl Strategy<Value = SearchTestStep> {
     ]
 }
 
-/// Found by asking each.
+/// Evaluates the filter on each device separately.
 fn expected(states: &[(DeviceKey, DeviceState)], filter: &Expr) -> Vec<String> {
     let is_match = |(key, state): &&(DeviceKey, DeviceState)| {
         let Some(view) = device_view(&key.device, state) else {

@@ -1,4 +1,4 @@
-//! A shard in which nothing changes looks ahead instead of reading every second, and misses nothing by it.
+//! Tests that an idle shard uses its lookahead instead of scanning every second, and misses no timer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +43,10 @@ impl SweepFixture {
     }
 
     fn commit(&mut self, name: &str, command: &Command) {
-        let item = self.fleet.decide(&device(name), command).expect("it changes something");
+        let item = self
+            .fleet
+            .decide(&device(name), command)
+            .expect("the command produces events");
         self.index += 1;
         let (term, index) = (1, self.index);
         let at = RaftPosition { term, index };
@@ -67,14 +70,14 @@ impl SweepFixture {
         self.commit(name, &Command::OpenSession(Box::new(open)));
     }
 
-    /// A session that expires so long from now.
+    /// Creates a disconnected session that expires after `expiry_secs`.
     fn leave_session(&mut self, name: &str, expiry_secs: u32) {
         self.connect(name, 1, expiry_secs);
         let (generation, cause) = (1, CloseCause::Abrupt);
         self.commit(name, &Command::CloseSession { generation, cause });
     }
 
-    /// Those whose time has come, so many seconds after the start.
+    /// Returns the devices that are due `second` seconds after the start.
     fn due(&self, sweeps: &mut DueSweeper, second: u64) -> Vec<String> {
         let time = SweepTime {
             now: START.plus_millis(second * 1_000),
@@ -83,7 +86,7 @@ impl SweepFixture {
         names(sweeps.sweep(&self.shared, time, TELEMETRY_AGE).unwrap())
     }
 
-    /// Sweeps each second, from the one given, until something is found; says when, and whether it had been calm.
+    /// Sweeps every second until something is due. Returns the time, the devices and whether the shard was idle.
     fn first_due(&self, sweeps: &mut DueSweeper, from: u64) -> (u64, Vec<String>, bool) {
         let found = (from..1_000).find_map(|second| {
             let (was_idle, due) = (sweeps.is_idle(), self.due(sweeps, second));
@@ -92,7 +95,7 @@ impl SweepFixture {
         found.expect("something is due")
     }
 
-    /// Those that are found offline, if node 2 is as `second` says and all others live.
+    /// Returns the devices marked offline when node 2 has liveness `second` and all others are alive.
     fn lost(&self, presence: &mut GatewayLossDetector, now_ms: u64, second: GatewayLiveness) -> Vec<String> {
         let liveness = |gateway: GatewayId| {
             if gateway.node == 2 {
@@ -111,7 +114,7 @@ fn names(commands: Vec<(DeviceKey, Command)>) -> Vec<String> {
 
 #[test]
 fn idle_shard_finds_due_timers_on_time() {
-    // Within the look ahead, at its end, and far beyond.
+    // Within the lookahead, at its end, and far beyond.
     for expiry_secs in [7, 61, 62, 150] {
         let mut shard = SweepFixture::new();
         shard.leave_session("lamp", expiry_secs);
@@ -132,7 +135,11 @@ fn applied_entry_invalidates_lookahead() {
     assert!((0..3).all(|second| shard.due(&mut sweeps, second).is_empty()) && sweeps.is_idle());
     shard.leave_session("early", 10);
     assert_eq!(shard.first_due(&mut sweeps, 3), (10, vec!["early".into()], true));
-    assert_eq!(shard.due(&mut sweeps, 11), ["early"], "again, until it has ended");
+    assert_eq!(
+        shard.due(&mut sweeps, 11),
+        ["early"],
+        "due again until the session has expired"
+    );
 }
 
 #[test]
@@ -142,7 +149,7 @@ fn lost_gateway_is_detected_in_idle_shard() {
     assert!(shard.lost(&mut presence, 0, GatewayLiveness::Exited).is_empty());
     shard.connect("there", 2, 0);
     assert_eq!(shard.lost(&mut presence, 0, GatewayLiveness::Exited), ["there"]);
-    // A sign of life in between, and the grace period begins anew.
+    // Contact in between restarts the grace period.
     for (now_ms, liveness, is_lost) in [
         (1_000, GatewayLiveness::Unreachable, false),
         (2_000, GatewayLiveness::Alive, false),

@@ -1,4 +1,4 @@
-//! After the purge a shard has no row of a deleted device, whatever the device had.
+//! Tests that purging a deleted device removes all of its rows.
 
 use std::sync::Arc;
 

@@ -21,12 +21,12 @@ pub struct MemoryLog {
 
 #[derive(Default)]
 struct MemoryLogInner {
-    /// What a reader sees.
+    /// The contents visible to readers.
     written: MemoryShardLogs,
-    /// What a crash leaves.
+    /// The contents that survive a crash.
     synced: MemoryShardLogs,
     unsynced: Vec<LogOp>,
-    /// Of operations that were written and wait for a sync.
+    /// Callbacks of written operations that await a sync.
     waiting: Vec<DurableCallback>,
     ready: VecDeque<(DurableCallback, Result<(), String>)>,
     completing: bool,
@@ -36,7 +36,7 @@ struct MemoryLogInner {
     failed: Option<String>,
     closed: bool,
     counters: LogCounters,
-    /// Operations that were synced, in all runs.
+    /// Number of synced operations, across restarts.
     durable: u64,
 }
 
@@ -64,13 +64,13 @@ impl MemoryLog {
         self.complete();
     }
 
-    /// The power fails: what was not synced is gone and its completions are never called. The same
-    /// store stands for the restarted process.
+    /// Simulates a power failure: unsynced operations are lost and their completions are never called. The same store
+    /// then represents the restarted process.
     pub fn crash(&self) {
         self.crash_keeping(0);
     }
 
-    /// As [`Self::crash`], but the disk happens to have kept the first `ops` unsynced operations.
+    /// Like [`Self::crash`], but the first `ops` unsynced operations survive.
     pub fn crash_keeping(&self, ops: usize) {
         let mut inner = self.lock();
         let mut synced = std::mem::take(&mut inner.synced);
@@ -98,13 +98,12 @@ impl MemoryLog {
         self.lock().fail_next_write = true;
     }
 
-    /// The next sync fails, and with it every later operation; a crash then shows what the disk
-    /// kept.
+    /// Makes the next sync fail, and with it every later operation. A crash then reveals the durable contents.
     pub fn fail_next_sync(&self) {
         self.lock().fail_next_sync = true;
     }
 
-    /// Completions are kept back, whatever becomes durable, until [`Self::release_completions`].
+    /// Withholds all completions until [`Self::release_completions`].
     pub fn hold_completions(&self) {
         self.lock().holding = true;
     }
@@ -114,7 +113,7 @@ impl MemoryLog {
         self.complete();
     }
 
-    /// Flips a bit of an entry, on disk too; says whether it is there.
+    /// Flips a bit of an entry, also in the synced copy. Returns whether the entry exists.
     pub fn corrupt(&self, shard: ShardId, index: u64) -> bool {
         let mut inner = self.lock();
         let on_disk = inner.synced.corrupt(shard, index);
@@ -122,7 +121,7 @@ impl MemoryLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, MemoryLogInner> {
-        self.inner.lock().expect("nothing panics while it holds the log")
+        self.inner.lock().expect("lock is not poisoned")
     }
 
     fn complete(&self) {

@@ -1,5 +1,5 @@
-//! The stores in memory, for tests and simulated clusters: they know what was written and what was
-//! synced, and lose the difference in a crash. No threads; everything happens inside a call.
+//! In-memory stores for tests and simulated clusters. They distinguish written from synced data and lose the difference
+//! in a simulated crash. They use no threads; all work happens within calls.
 
 mod log;
 mod shards;

@@ -16,14 +16,14 @@ pub struct MemoryShardLogs(BTreeMap<ShardId, MemoryShardEntries>);
 #[derive(Clone, Default)]
 struct MemoryShardEntries {
     extent: LogExtent,
-    /// Sealed, as on a disk.
+    /// Stored with checksums, as on disk.
     entries: BTreeMap<u64, Vec<u8>>,
     records: BTreeMap<LogRecord, Vec<u8>>,
 }
 
 impl MemoryShardLogs {
     /// # Errors
-    /// The append would overwrite or leave a hole; nothing was changed.
+    /// The append would overwrite an entry or leave a gap; nothing was changed.
     pub fn apply(&mut self, op: &LogOp) -> Result<(), String> {
         let shard = self.0.entry(op.shard()).or_default();
         shard.extent.apply(op)?;
@@ -85,7 +85,7 @@ impl MemoryShardLogs {
             .transpose()
     }
 
-    /// Flips a bit of an entry; says whether it is there.
+    /// Flips a bit of an entry. Returns whether the entry exists.
     pub fn corrupt(&mut self, shard: ShardId, index: u64) -> bool {
         let entry = self.0.get_mut(&shard).and_then(|shard| shard.entries.get_mut(&index));
         entry

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::storage::{sealed, StateBatch, StateOp, StateStore, StateView};
 
-/// Values are sealed, as on a disk.
+/// Values are stored with checksums, as on disk.
 type MemoryRows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 #[derive(Default)]
@@ -17,9 +17,9 @@ pub struct MemoryState {
 
 #[derive(Default)]
 struct MemoryStateInner {
-    /// What a reader sees; shared with the views that were taken of it.
+    /// The contents visible to readers, shared with existing views.
     written: Arc<MemoryRows>,
-    /// What a crash leaves.
+    /// The contents that survive a crash.
     flushed: MemoryRows,
     unflushed: Vec<StateBatch>,
     fail_next_write: bool,
@@ -31,8 +31,7 @@ impl MemoryState {
         Self::default()
     }
 
-    /// The power fails: what was not flushed is gone. The same store stands for the restarted
-    /// process.
+    /// Simulates a power failure: unflushed data is lost. The same store then represents the restarted process.
     pub fn crash(&self) {
         let mut inner = self.lock();
         *inner = MemoryStateInner {
@@ -42,17 +41,17 @@ impl MemoryState {
         };
     }
 
-    /// Makes the first `batches` unflushed batches durable, as a flush of its own accord does.
+    /// Makes the first `batches` unflushed batches durable, as a background flush does.
     pub fn flush_some(&self, batches: usize) {
         self.lock().flush(batches);
     }
 
-    /// Batches a crash would take back.
+    /// Number of batches that a crash would lose.
     pub fn unflushed_batches(&self) -> usize {
         self.lock().unflushed.len()
     }
 
-    /// The next write fails and leaves nothing.
+    /// Makes the next write fail without any effect.
     pub fn fail_next_write(&self) {
         self.lock().fail_next_write = true;
     }
@@ -62,7 +61,7 @@ impl MemoryState {
         self.lock().fail_next_sync = true;
     }
 
-    /// Flips a bit of a row's value, on disk too; says whether it is there.
+    /// Flips a bit of a row's value, also in the flushed copy. Returns whether the row exists.
     pub fn corrupt(&self, key: &[u8]) -> bool {
         let mut inner = self.lock();
         let on_disk = flip(inner.flushed.get_mut(key));
@@ -70,7 +69,7 @@ impl MemoryState {
     }
 
     fn lock(&self) -> MutexGuard<'_, MemoryStateInner> {
-        self.inner.lock().expect("nothing panics while it holds the state")
+        self.inner.lock().expect("lock is not poisoned")
     }
 }
 

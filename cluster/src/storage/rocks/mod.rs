@@ -20,16 +20,16 @@ use crate::fatal::is_corruption;
 
 pub use state::{RocksState, StateOptions};
 
-/// Files one instance keeps open. A node may hold 20,000 descriptors, mostly for devices.
+/// Maximum number of open files per instance. A node may hold 20,000 descriptors, mostly for devices.
 const OPEN_FILES_MAX: i32 = 512;
-/// Threads that flush and compact: one each, shared by the stores of a process.
+/// One flush thread and one compaction thread, shared by all stores of the process.
 const BACKGROUND_JOBS: i32 = 2;
-/// How much those yield to the threads that serve devices, who would wait a tenth of a second for a
-/// flush on a machine with few cores. Not so much that a busy machine never flushes.
+/// Nice value of the background threads. On a machine with few cores, a flush would otherwise delay devices by 100 ms.
+/// It is low enough that a busy machine still flushes.
 const BACKGROUND_NICE: i32 = 10;
 
-/// Flushes and compactions write no faster than this, so that syncs of the log get their turn.
-/// RocksDB goes down to a twentieth by itself when there is little to write.
+/// Rate limit for flushes and compactions, so that log syncs are not starved. RocksDB lowers it automatically, down to
+/// 1/20, when there is little to write.
 const TABLE_BYTES_PER_SECOND: i64 = 1 << 30;
 
 /// Uncompressed blocks in memory.
@@ -46,11 +46,11 @@ impl BlockCache {
     }
 }
 
-/// Options for a store in `dir`, whatever it holds.
+/// Returns the base options for a store in `dir`.
 fn base_options(cache: &BlockCache, dir: &Path) -> Options {
     start_background();
-    // From the text first: options made of text forget the cache they were given before. A flush at
-    // shutdown would only hide whether the log can replay what was not flushed.
+    // Parse the option string first, because that discards a previously set cache. A flush at shutdown would only hide
+    // failures to replay unflushed state from the log.
     let mut options = Options::default()
         .get_options_from_string("avoid_flush_during_shutdown=true")
         .expect("the option text is a constant");
@@ -59,8 +59,8 @@ fn base_options(cache: &BlockCache, dir: &Path) -> Options {
     options.set_max_open_files(open_files());
     options.set_max_background_jobs(BACKGROUND_JOBS);
     options.set_bytes_per_sync(1 << 20);
-    // Tables past the page cache: without a copy, and without dirty pages that the file system
-    // writes before it lets a sync of the log return.
+    // Write tables with direct I/O. This avoids a copy, and avoids dirty pages that the file system would write before
+    // a log sync returns.
     options.set_use_direct_io_for_flush_and_compaction(supports_direct_io(dir));
     options.set_level_compaction_dynamic_level_bytes(true);
     options.set_skip_stats_update_on_db_open(true);
@@ -79,20 +79,20 @@ fn base_options(cache: &BlockCache, dir: &Path) -> Options {
     options
 }
 
-/// Fewer where the process may not open many.
+/// Returns the open file limit, which is lower if the process has a low descriptor limit.
 fn open_files() -> i32 {
     let (allowed, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or_default();
     i32::try_from(allowed / 8).unwrap_or(i32::MAX).clamp(16, OPEN_FILES_MAX)
 }
 
-/// Starts the threads that flush and compact, once per process. RocksDB offers no name for their
-/// politeness between none and the utmost, but threads inherit it from who starts them.
+/// Starts the flush and compaction threads, once per process. RocksDB only offers normal or lowest priority, so they
+/// are started from a thread with the intended nice value, which they inherit.
 fn start_background() {
     static STARTED: Once = Once::new();
     STARTED.call_once(|| {
         let starter = std::thread::spawn(|| {
             if let Err(error) = rustix::process::nice(BACKGROUND_NICE) {
-                tracing::warn!(%error, "flushes and compactions run at the priority of everything else");
+                tracing::warn!(%error, "failed to lower the priority of flush and compaction threads");
             }
             let mut env = Env::new()?;
             env.set_high_priority_background_threads(BACKGROUND_JOBS / 2);
@@ -100,13 +100,13 @@ fn start_background() {
             Ok::<_, rocksdb::Error>(())
         });
         if !matches!(starter.join(), Ok(Ok(()))) {
-            tracing::warn!("flushes and compactions start when they are first needed");
+            tracing::warn!("failed to start flush and compaction threads; they will start on demand");
         }
     });
 }
 
-/// Whether files in `dir`, which need not exist yet, can be written past the page cache. Tried with
-/// a file without a name; where that is not known, nothing is lost but speed.
+/// Whether `dir`, which need not exist yet, supports direct I/O. Probes with an unnamed temporary file; a false
+/// negative only costs performance.
 fn supports_direct_io(dir: &Path) -> bool {
     let ancestor = dir.ancestors().find(|ancestor| ancestor.is_dir());
     ancestor.is_some_and(|ancestor| {
@@ -118,7 +118,7 @@ fn supports_direct_io(dir: &Path) -> bool {
     })
 }
 
-/// An instance whose `CURRENT` is gone would be created anew, over what it had promised.
+/// Rejects an instance without `CURRENT`, which RocksDB would recreate over the existing data.
 fn reject_missing_current(dir: &Path, must_exist: bool) -> Result<(), StorageOpenError> {
     let lacks_current = !dir.join("CURRENT").exists();
     let holds_files = dir.read_dir().is_ok_and(|mut files| files.next().is_some());
@@ -131,7 +131,7 @@ fn reject_missing_current(dir: &Path, must_exist: bool) -> Result<(), StorageOpe
     Ok(())
 }
 
-/// Whether a first open ended so early that nothing can have been promised.
+/// Whether the first open was interrupted before any data could be stored.
 fn has_no_data_files(dir: &Path) -> bool {
     let Ok(files) = dir.read_dir() else { return false };
     files.flatten().all(|file| {
@@ -148,7 +148,7 @@ fn open_error(dir: &Path, error: &rocksdb::Error) -> StorageOpenError {
             dir,
             reason: error.to_string(),
         },
-        // A file that the manifest names, or one that the disk does not give back.
+        // A file listed in the manifest is missing, or the disk cannot read it.
         ErrorKind::IOError if is_corruption(&io_error(error)) => StorageOpenError::Corrupt {
             dir,
             reason: error.to_string(),
@@ -167,8 +167,8 @@ fn before_read(faults: &Option<Arc<dyn DiskFaults>>) -> io::Result<()> {
         .map_err(unreadable)
 }
 
-/// Whether the disk did not give back what was asked of it, as in "IO error: While pread offset 0 len 4096:
-/// /data/state/000012.sst: Input/output error". Compactions and flushes tell of it at the next write.
+/// Whether the error is a failed disk read, as in "IO error: While pread offset 0 len 4096: /data/state/000012.sst:
+/// Input/output error". Compactions and flushes report these at the next write.
 fn is_read_failure(text: &str) -> bool {
     let operation = text.strip_prefix("IO error: ").and_then(|rest| rest.split(": ").next());
     text.contains("Input/output error") && operation.is_some_and(|operation| operation.contains("read"))
@@ -191,7 +191,7 @@ fn io_error(error: &rocksdb::Error) -> io::Error {
 mod tests {
     use super::*;
 
-    /// Bytes that cannot be read are damaged; those that cannot be written are not there yet.
+    /// A failed read counts as corruption; a failed write does not.
     #[test]
     fn read_failure_is_distinguished_from_write_failure() {
         let of = |operation: &str| format!("IO error: {operation}: /threads/state/000012.sst: Input/output error");

@@ -1,7 +1,6 @@
-//! What lies in the files of a store, past everything that is held in memory: for reading all of it
-//! once, to find rot.
+//! A view of the store's files that bypasses all in-memory data. The scrubber uses it to detect corruption.
 //!
-//! Works on hard links, so that the store may go on and delete what it likes.
+//! It reads hard links, so the store can continue to run and delete files.
 
 use std::fs;
 use std::io;
@@ -16,7 +15,7 @@ use super::{before_read, io_error};
 use crate::storage::fault::DiskFaults;
 use crate::storage::StateView;
 
-/// Blocks kept while reading; each is read once.
+/// Block cache size. Each block is read only once.
 pub const CACHE_BYTES: usize = 1 << 20;
 const READ_AHEAD_BYTES: usize = 1 << 20;
 
@@ -27,12 +26,12 @@ pub struct CheckpointView {
     dir: PathBuf,
 }
 
-/// Where the links of the store in `dir` are, while there are any.
+/// Returns the checkpoint directory for the store in `dir`.
 pub fn checkpoint_dir(dir: &Path) -> PathBuf {
     dir.with_extension("scrub")
 }
 
-/// Removes what a process left that ended while it read.
+/// Removes a checkpoint left by a process that exited during a scrub.
 pub fn clear(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(checkpoint_dir(dir)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -42,7 +41,7 @@ pub fn clear(dir: &Path) -> io::Result<()> {
 
 impl CheckpointView {
     /// # Errors
-    /// A file cannot be linked or opened; `InvalidData` when it is damaged.
+    /// A file cannot be linked or opened; `InvalidData` if it is corrupt.
     pub fn open(live: &DB, dir: &Path, options: &Options, faults: Option<Arc<dyn DiskFaults>>) -> io::Result<Self> {
         clear(dir)?;
         let checkpoint_path = checkpoint_dir(dir);
@@ -59,7 +58,7 @@ impl CheckpointView {
     }
 
     fn db(&self) -> &DB {
-        self.db.as_ref().expect("only dropping takes it")
+        self.db.as_ref().expect("the database is taken only on drop")
     }
 }
 
@@ -67,7 +66,7 @@ impl Drop for CheckpointView {
     fn drop(&mut self) {
         drop(self.db.take());
         if let Err(error) = clear(&self.dir) {
-            tracing::warn!(%error, "what was read through could not be let go of");
+            tracing::warn!(%error, "failed to remove the scrub checkpoint");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! What RocksDB says of itself, for whoever has to find out why a disk is slow or full.
+//! RocksDB properties for diagnosing a slow or full disk.
 
 use rocksdb::DB;
 
-/// Read as they are: names are RocksDB's own.
+/// RocksDB's own property names, reported unchanged.
 const NAMES: &[&str] = &[
     "rocksdb.estimate-num-keys",
     "rocksdb.total-sst-files-size",
@@ -22,7 +22,7 @@ const NAMES: &[&str] = &[
     "rocksdb.levelstats",
 ];
 
-/// Those that this version of RocksDB knows.
+/// Returns the properties that this version of RocksDB supports.
 pub fn of(db: &DB) -> Vec<(&'static str, String)> {
     let read = |name: &&'static str| Some((*name, db.property_value(*name).ok()??));
     NAMES.iter().filter_map(read).collect()

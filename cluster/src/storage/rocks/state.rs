@@ -1,9 +1,8 @@
 //! The state store on RocksDB, without a write-ahead log.
 //!
-//! Everything is in one column family on purpose: its memtables are flushed, and entered into the
-//! manifest, in the order in which they were filled, and a batch is never split between two of
-//! them. So what a crash leaves is the effect of a prefix of the batches. With several families
-//! that would need atomic flushes.
+//! All data is deliberately in one column family. Its memtables are flushed and recorded in the manifest in the order
+//! in which they were filled, and a batch never spans two of them, so a crash leaves a prefix of the batches. Several
+//! column families would require atomic flushes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,8 +25,7 @@ use crate::storage::{sealed, StateBatch, StateOp, StateStore, StateView, Storage
 #[derive(Clone)]
 pub struct StateOptions {
     pub cache: BlockCache,
-    /// The directory was used before: an empty one is refused, what was purged from the log is
-    /// nowhere else.
+    /// The directory was used before, so an empty one is rejected: entries purged from the log exist nowhere else.
     pub must_exist: bool,
     /// Bytes of one memtable; up to four are held. Default 64 MiB, 1 MiB..=1 GiB.
     pub memtable_bytes: usize,
@@ -55,11 +53,10 @@ pub struct RocksState {
 }
 
 impl RocksState {
-    /// Opens the state in `dir` (created if missing).
+    /// Opens the state in `dir`, creating it if missing.
     ///
     /// # Errors
-    /// `Corrupt` when files are damaged or missing, as far as opening looks at them; the rest is
-    /// found when it is read.
+    /// `Corrupt` if the files checked at open are corrupt or missing. Other corruption is detected on read.
     pub fn open(dir: &Path, options: StateOptions) -> Result<Self, StorageOpenError> {
         reject_missing_current(dir, options.must_exist)?;
         on_disk::clear(dir).map_err(|source| StorageOpenError::Disk {
@@ -86,7 +83,7 @@ impl StateStore for RocksState {
         let mut waiting = disk_space::DiskFullWait::new("state");
         loop {
             match self.db.write_opt(rows(&batch), &options).map_err(|e| io_error(&e)) {
-                // A flush found none: writes are stopped until RocksDB has made up for it.
+                // A flush ran out of space. RocksDB rejects writes until it has recovered.
                 Err(error) if disk_space::is_full(&error) => waiting.pause(),
                 outcome => return outcome,
             }
@@ -111,7 +108,7 @@ impl StateStore for RocksState {
     fn on_disk(&self) -> io::Result<Box<dyn StateView>> {
         let options = StateOptions::new(BlockCache::new(on_disk::CACHE_BYTES));
         let mut rocks = rocks_options(&options, &self.dir);
-        // Past the system's memory as well.
+        // Bypass the page cache as well.
         rocks.set_use_direct_reads(supports_direct_io(&self.dir));
         let faults = self.faults.clone();
         Ok(Box::new(CheckpointView::open(&self.db, &self.dir, &rocks, faults)?))
@@ -167,7 +164,7 @@ impl StateView for RocksStateView {
     }
 }
 
-/// Shows rows where they lie: copying them costs more than finding them.
+/// Passes rows to `each` without copying, which would cost more than the iteration itself.
 pub(super) fn scan(
     mut rows: DBRawIteratorWithThreadMode<'_, DB>,
     from: &[u8],
@@ -195,7 +192,7 @@ fn rows(batch: &StateBatch) -> WriteBatch {
                 rows.put(key, &sealed_value);
             }
             StateOp::Delete { key } => rows.delete(key),
-            // RocksDB takes a range that ends before it begins for damage; it means nothing.
+            // RocksDB treats an inverted range as corruption, so it is skipped.
             StateOp::DeleteRange { from, to } if from < to => rows.delete_range(from, to),
             StateOp::DeleteRange { .. } => {}
         }
@@ -203,7 +200,7 @@ fn rows(batch: &StateBatch) -> WriteBatch {
     rows
 }
 
-/// About what an operation takes in a batch; growing one costs copies.
+/// Estimates an operation's size in a write batch, for preallocation.
 fn estimated_size(op: &StateOp) -> usize {
     const FRAMING: usize = 32;
     FRAMING
@@ -224,7 +221,7 @@ pub(super) fn verify_value(
 }
 
 pub(super) fn corrupt_row(key: &[u8], reason: &io::Error) -> io::Error {
-    let text = format!("the row {} is damaged: {reason}", key.escape_ascii());
+    let text = format!("the row {} is corrupt: {reason}", key.escape_ascii());
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 

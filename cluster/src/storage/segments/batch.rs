@@ -1,13 +1,13 @@
-//! The bytes of one write: a header that says where they lie and how far the log was durable before,
-//! then every change, in order. Little-endian:
+//! On-disk format of one log write: a header with its own position and the previously durable position, followed by the
+//! changes in order. Little-endian:
 //!
 //! ```text
 //! crc32c u32 | length u32 | position u64 | synced u64 | changes before u64 | changes…
 //! ```
 //!
-//! Filled up to whole pages: to write over a part of an old one, its rest would have to be read first.
-//! Devices choose bytes that lie here, so the checksum is salted with what only this log knows;
-//! nobody can send what would be taken for a write.
+//! Writes are padded to whole pages, because overwriting part of a page would require reading it first. Devices control
+//! some of the stored bytes, so the checksum is salted with a per-log secret; a payload cannot be crafted to pass as a
+//! write.
 
 use std::ops::Range;
 
@@ -18,7 +18,7 @@ use crate::storage::{sealed, LogOp, LogRecord};
 
 pub const PAGE: usize = 4096;
 const HEADER_LEN: usize = 32;
-/// Bytes of a change beside its entries, and of an entry beside its content, at most.
+/// Maximum overhead in bytes of a change and, below, of an entry.
 const CHANGE_OVERHEAD_MAX: usize = 64;
 const ENTRY_OVERHEAD: usize = 4 + sealed::OVERHEAD;
 
@@ -29,7 +29,7 @@ const PUT: u8 = 4;
 const RETIRED: u8 = 5;
 const ENTRY_RANGE: u8 = 6;
 
-/// A place in the log. Later writes have greater ones.
+/// A position in the log. Later writes have higher positions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentPosition {
     pub segment: u32,
@@ -49,17 +49,17 @@ impl SegmentPosition {
     }
 }
 
-/// Where a sealed entry lies.
+/// The location of a sealed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryLocation {
     pub at: SegmentPosition,
     pub len: u32,
 }
 
-/// What a write changes, as far as the index has to know.
+/// One change in a write, in the form that the index needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SegmentChange {
-    /// Entries from `first_index` on, each at its place: new ones, or such as were moved there.
+    /// Entries from `first_index` on with their locations, either new or relocated.
     Entries {
         shard: ShardId,
         first_index: u64,
@@ -83,23 +83,23 @@ pub enum SegmentChange {
         shard: ShardId,
         record: Bytes,
     },
-    /// Which entries there are, wherever they lie.
+    /// Declares the range of entries that exist, wherever they are stored.
     EntryRange {
         shard: ShardId,
         entries: Range<u64>,
     },
 }
 
-/// A point in the log. Every write carries one: how far the log before it was durable.
+/// A point in the log. Every write records one: the point up to which the log was durable before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogMark {
-    /// All before this is meant; the next write goes here.
+    /// Exclusive end, where the next write goes.
     pub up_to: SegmentPosition,
-    /// Changes in the whole life of the log.
+    /// Total number of changes since the log was created.
     pub changes: u64,
 }
 
-/// How much room `op` takes, at most.
+/// Upper bound of the encoded size of `op`.
 pub fn encoded_size_max(op: &LogOp) -> usize {
     let entries = match op {
         LogOp::Append { entries, .. } => entries.len(),
@@ -108,10 +108,10 @@ pub fn encoded_size_max(op: &LogOp) -> usize {
     CHANGE_OVERHEAD_MAX + entries * ENTRY_OVERHEAD + op.payload_bytes()
 }
 
-/// Room that every write takes beside its operations, at most.
+/// Maximum overhead of a write, excluding its operations.
 pub const BATCH_OVERHEAD_MAX: usize = HEADER_LEN + PAGE;
 
-/// A write in the making.
+/// Builder of one write.
 pub struct SegmentBatch {
     bytes: Vec<u8>,
     at: SegmentPosition,
@@ -119,7 +119,7 @@ pub struct SegmentBatch {
 }
 
 impl SegmentBatch {
-    /// For the place `at`, in a buffer whose content is not needed.
+    /// Starts a write at position `at`, reusing the allocation of `buffer`.
     pub fn new(mut buffer: Vec<u8>, at: SegmentPosition) -> Self {
         buffer.clear();
         buffer.resize(HEADER_LEN, 0);
@@ -196,7 +196,7 @@ impl SegmentBatch {
         });
     }
 
-    /// An entry that lies elsewhere, as it lies there; from now on it is here.
+    /// Relocates an already sealed entry into this write.
     pub fn push_relocated(&mut self, shard: ShardId, index: u64, sealed: &[u8]) {
         self.open_entries(shard, index, 1);
         self.bytes.extend_from_slice(&(sealed.len() as u32).to_le_bytes());
@@ -216,7 +216,7 @@ impl SegmentBatch {
         self.changes.push(SegmentChange::EntryRange { shard, entries });
     }
 
-    /// The bytes to write, and what they change.
+    /// Returns the bytes to write and the changes they contain.
     pub fn finish(mut self, mark: LogMark, salt: u32) -> (Vec<u8>, Vec<SegmentChange>) {
         let len = (self.bytes.len() - HEADER_LEN) as u32;
         self.bytes[4..8].copy_from_slice(&len.to_le_bytes());
@@ -250,11 +250,11 @@ impl SegmentBatch {
 pub struct DecodedWrite {
     pub mark: LogMark,
     pub changes: Vec<SegmentChange>,
-    /// Where the next one begins.
+    /// Offset of the next write.
     pub end: u32,
 }
 
-/// The write at `at` in the bytes of its segment, if a whole one lies there.
+/// Decodes the write at `at` in a segment, if a complete and valid one is there.
 pub fn read(segment: &[u8], at: SegmentPosition, salt: u32) -> Option<DecodedWrite> {
     let bytes = segment.get(at.offset as usize..)?;
     let number = |from: usize| Some(u64::from_le_bytes(*bytes.get(from..)?.first_chunk()?));
@@ -284,7 +284,7 @@ pub fn read(segment: &[u8], at: SegmentPosition, salt: u32) -> Option<DecodedWri
     })
 }
 
-/// `whole` is where `rest` ends, counted from `at`.
+/// `total_len` is the end of `rest`, relative to `at`.
 fn read_change(rest: &mut &[u8], at: SegmentPosition, total_len: usize) -> Option<SegmentChange> {
     let kind = rest.try_get_u8().ok()?;
     let shard = ShardId(rest.try_get_u16_le().ok()?);
@@ -386,7 +386,7 @@ mod tests {
         ([vec![0; AT.offset as usize], bytes].concat(), changes)
     }
 
-    /// Every kind of change, read back as it was written, with entries where it says they are.
+    /// Covers every kind of change, and checks the reported entry locations.
     #[test]
     fn write_round_trips() {
         let shard = ShardId(300);
@@ -436,15 +436,15 @@ mod tests {
         assert_eq!(found.collect::<Vec<_>>(), [&b"one"[..], b"", b"five"]);
     }
 
-    /// Whatever bit flips, wherever it lies, and whoever made it: it is no write.
+    /// Rejects a write with any flipped bit, at the wrong position, or with another salt.
     #[test]
     fn incomplete_misplaced_or_foreign_write_is_rejected() {
         let (bytes, _) = segment(3, |batch| {
             batch.put(ShardId(1), LogRecord::Vote, &Bytes::from_static(b"v"))
         });
         assert!(read(&bytes, AT, 3).is_some());
-        assert!(read(&bytes, AT, 4).is_none(), "another log's");
-        assert!(read(&bytes[..bytes.len() - 1], AT, 3).is_none(), "cut short");
+        assert!(read(&bytes, AT, 4).is_none(), "salt of another log");
+        assert!(read(&bytes[..bytes.len() - 1], AT, 3).is_none(), "truncated");
         let elsewhere = SegmentPosition { segment: 8, ..AT };
         assert!(read(&bytes, elsewhere, 3).is_none(), "left by an older use of the file");
         let used = HEADER_LEN + 3 + 1 + 4 + 1;

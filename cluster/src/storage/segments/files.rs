@@ -1,4 +1,4 @@
-//! The files of a log: `NNNNNNNN.log`, numbered without a gap, written one after the other.
+//! The segment files of a log: `NNNNNNNN.log`, numbered consecutively and written in order.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{fallocate, FallocateFlags};
 
-/// Where a file ends and the next one begins; only a single write that is larger goes beyond.
+/// Segment size. Only a single write that is larger can exceed it.
 pub const SEGMENT_BYTES: usize = 32 << 20;
 
 pub fn path(dir: &Path, segment: u32) -> PathBuf {
@@ -26,10 +26,10 @@ pub fn segments(dir: &Path) -> io::Result<Vec<u32>> {
     Ok(found)
 }
 
-/// A file for `segment`, with its room on the disk if there is so much.
+/// Creates the file for `segment`, preallocating its space if the disk has enough.
 pub fn create(dir: &Path, segment: u32) -> io::Result<File> {
     let file = open(dir, segment)?;
-    // Its length stays: what is behind the end of the file was never written.
+    // Keep the file length, so that everything beyond it is known to be unwritten.
     match fallocate(
         &file,
         FallocateFlags::FALLOC_FL_KEEP_SIZE,
@@ -38,8 +38,8 @@ pub fn create(dir: &Path, segment: u32) -> io::Result<File> {
     ) {
         Ok(()) | Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => Ok(file),
         Err(Errno::ENOSPC) => {
-            // An allocation that fails half-way has filled the disk. What is free may be enough for
-            // votes, and for the purges that make room.
+            // A partly failed allocation has filled the disk. Release it: the free space may suffice for votes and for
+            // the purges that free more.
             fs::remove_file(path(dir, segment))?;
             open(dir, segment)
         }

@@ -1,4 +1,4 @@
-//! Where each entry lies, and the newest of every record: what the writes of a log add up to.
+//! In-memory index of the log: the location of each entry and the latest value of each record.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use super::batch::{EntryLocation, SegmentBatch, SegmentChange, SegmentPosition};
 use crate::storage::extent::LogExtent;
 use crate::storage::{sealed, LogRecord};
 
-/// Of an entry that is known to be there, and was not found yet.
+/// Placeholder for an entry that is known to exist but has not been located yet.
 const UNLOCATED: EntryLocation = EntryLocation {
     at: SegmentPosition { segment: 0, offset: 0 },
     len: 0,
@@ -19,13 +19,13 @@ const UNLOCATED: EntryLocation = EntryLocation {
 #[derive(Debug, Default)]
 pub struct SegmentIndex {
     shards: BTreeMap<ShardId, ShardIndex>,
-    /// Bytes of entries that count, by segment.
+    /// Bytes of live entries per segment.
     live: BTreeMap<u32, u64>,
 }
 
 #[derive(Debug, Default)]
 struct ShardIndex {
-    /// Consecutive, but for a moment while a log is read.
+    /// Consecutive, except temporarily during recovery.
     entries: BTreeMap<u64, EntryLocation>,
     records: BTreeMap<LogRecord, Bytes>,
 }
@@ -86,7 +86,7 @@ impl SegmentIndex {
         self.shards.get(&shard)?.records.get(&record).cloned()
     }
 
-    /// Places of entries of `range`: at least one if any, then up to about `bytes_max` bytes.
+    /// Returns the locations of the entries in `range`: at least one if any exists, then up to about `bytes_max` bytes.
     pub fn locations(&self, shard: ShardId, range: Range<u64>, bytes_max: usize) -> Vec<(u64, EntryLocation)> {
         let (mut count, mut bytes) = (0, 0);
         let shard = self.shards.get(&shard).into_iter();
@@ -114,7 +114,7 @@ impl SegmentIndex {
             .collect()
     }
 
-    /// An entry that should be there and is not, if any.
+    /// Returns an entry that should exist but is missing, if there is one.
     pub fn first_missing(&self) -> Option<(ShardId, u64)> {
         self.shards.iter().find_map(|(shard, stored)| {
             let first = *stored.entries.first_key_value()?.0;
@@ -125,7 +125,7 @@ impl SegmentIndex {
         })
     }
 
-    /// Bytes of entries in `segment` that still count.
+    /// Bytes of live entries in `segment`.
     pub fn live_in(&self, segment: u32) -> u64 {
         self.live.get(&segment).copied().unwrap_or(0)
     }
@@ -134,7 +134,7 @@ impl SegmentIndex {
         self.live.values().sum()
     }
 
-    /// The entries that lie in `segment`.
+    /// The entries stored in `segment`.
     pub fn entries_in(&self, segment: u32) -> Vec<(ShardId, u64)> {
         let all = self
             .shards
@@ -144,7 +144,7 @@ impl SegmentIndex {
         here.map(|(shard, (index, _))| (shard, *index)).collect()
     }
 
-    /// Says all that a log without its older segments must still know.
+    /// Writes all records and entry ranges to `batch`, so that the log does not depend on older segments for them.
     pub fn write_checkpoint(&self, batch: &mut SegmentBatch) {
         for (shard, stored) in &self.shards {
             for (record, value) in &stored.records {

@@ -1,6 +1,6 @@
-//! The log store: votes and entries of every shard, one write behind the other.
+//! The segment-based log store, which appends the votes and entries of all shards to one log.
 //!
-//! Knows neither what an entry means nor when it may be purged.
+//! It does not interpret entries or decide when they are purged.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -30,13 +30,13 @@ use crate::storage::{sealed, DurableCallback, LogCounters, LogOp, LogRecord, Log
 
 #[derive(Clone)]
 pub struct LogOptions {
-    /// The directory was used before: an empty one is refused, its votes would be forgotten.
+    /// The directory was used before, so an empty one is rejected: its votes would be lost.
     pub must_exist: bool,
-    /// Known to nobody who stores entries, and always the same for a directory.
+    /// Checksum salt. Unknown to clients, and constant for a directory.
     pub salt: u32,
-    /// Writes that only append are not synced. Exists to show that the power-cut test catches it.
+    /// Skips the sync of writes that only append. Exists to verify that the power failure test detects this.
     pub skip_fsync: bool,
-    /// As above, for writes that only hold votes.
+    /// Likewise skips the sync of writes that contain only votes.
     pub skip_vote_fsync: bool,
     pub faults: Option<Arc<dyn DiskFaults>>,
     pub has_space: HasSpace,
@@ -67,12 +67,11 @@ pub struct SegmentLog {
 }
 
 impl SegmentLog {
-    /// Opens the log in `dir` (created if missing) and reads all of it once, so that damage is
-    /// found before this replica votes. `fatal` is called at most once, from the writer's thread.
+    /// Opens the log in `dir`, creating it if missing, and reads it completely so that corruption is detected before
+    /// this replica votes. `fatal` is called at most once, from the writer thread.
     ///
     /// # Errors
-    /// `Corrupt` when anything that was durable is damaged or missing. A write that was torn by a
-    /// crash was never acknowledged; it is dropped.
+    /// `Corrupt` if durable data is corrupt or missing. A write torn by a crash was never acknowledged and is dropped.
     pub fn open(dir: &Path, options: LogOptions, fatal: LogFailureHandler) -> Result<Self, StorageOpenError> {
         let disk = |source| StorageOpenError::Disk {
             dir: dir.to_owned(),
@@ -172,7 +171,7 @@ impl LogStore for SegmentLog {
             let located = LocatedEntries::of(&state, shard, written, bytes_max);
             drop(state);
             let read = located.read(shard);
-            // A segment that was given up meanwhile may hold anything by now.
+            // A segment that was recycled during the read may contain anything; retry in that case.
             if located.segments_exist(&self.queue.lock()) {
                 return overlay::collect(read?, &overlay, shard, range, bytes_max);
             }
@@ -203,7 +202,7 @@ impl LogStore for SegmentLog {
             };
             let checked = recover::check(&files, durable, self.salt);
             let oldest = |files: &BTreeMap<u32, Arc<File>>| files.keys().next().copied();
-            // The oldest may be written over while it is read.
+            // The oldest segment may be recycled during the check; retry in that case.
             if checked.is_ok() || oldest(&files) == oldest(&self.queue.lock().files) {
                 return checked;
             }
@@ -231,22 +230,18 @@ impl LogStore for SegmentLog {
             .map(|segment| (segment, state.index.live_in(*segment)))
             .collect();
         vec![
-            ("segments, with bytes of entries that count", format!("{segments:?}")),
+            ("live entry bytes per segment", format!("{segments:?}")),
             ("durable up to", format!("{:?}", state.durable)),
         ]
     }
 
     fn close(&self) {
         self.queue.close();
-        // A completion that drops the last handle runs on the writer, which cannot wait for itself.
+        // A completion that drops the last handle runs on the writer thread, which cannot join itself.
         if self.queue.on_writer_thread() {
             return;
         }
-        let thread = self
-            .writer
-            .lock()
-            .expect("nothing panics while it holds the handle")
-            .take();
+        let thread = self.writer.lock().expect("lock is not poisoned").take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the log writer panicked");
         }
@@ -266,7 +261,7 @@ impl Drop for SegmentLog {
     }
 }
 
-/// Written entries and the files they lie in.
+/// Locations of written entries, with their segment files.
 struct LocatedEntries(Vec<(u64, EntryLocation, Arc<File>)>);
 
 impl LocatedEntries {

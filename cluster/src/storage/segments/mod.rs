@@ -1,7 +1,7 @@
-//! The log store on plain files: every write goes behind the last one, and old files are written over.
+//! The log store on append-only segment files. Old files are recycled.
 //!
-//! Entries live for seconds, and only their end is read. A store that sorts them writes them again
-//! and again for nothing (docs/adr/0043).
+//! Entries live for seconds and only the tail is read, so a sorted store would rewrite them repeatedly for no benefit
+//! (docs/adr/0043).
 
 mod batch;
 mod files;

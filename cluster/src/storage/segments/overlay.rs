@@ -1,6 +1,6 @@
-//! Reading entries: what the files hold, overlaid by what is still on its way there.
+//! Reads entries from the segment files, overlaid with operations that are still queued.
 //!
-//! A reader never waits for the disk to sync, so it may be called from a completion.
+//! A reader never waits for a sync, so it may be called from a completion.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +16,7 @@ use crate::storage::{LogOp, LogRecord};
 #[derive(Default)]
 pub struct PendingOverlay {
     entries: BTreeMap<u64, Bytes>,
-    /// Written entries from this index on are gone.
+    /// Written entries from this index on are truncated.
     truncated_from: Option<u64>,
 }
 
@@ -51,15 +51,15 @@ impl PendingOverlay {
         }
     }
 
-    /// Where written entries end: from the first one on its way, all that follow are too.
+    /// Returns the first index that the overlay supersedes. All later indexes are superseded too.
     pub fn first_index(&self) -> u64 {
         let queued = self.entries.keys().next().copied();
         queued.unwrap_or(u64::MAX).min(self.truncated_from.unwrap_or(u64::MAX))
     }
 }
 
-/// What the operations on their way leave of a record: a value, or nothing. `None`: they do not
-/// touch it.
+/// Returns a record's value after the pending operations: `Some(None)` if they delete it, `None` if they do not affect
+/// it.
 pub fn pending_record(pending: &[Arc<LogOp>], requested: LogRecord) -> Option<Option<Bytes>> {
     pending.iter().rev().find_map(|op| match &**op {
         LogOp::Put { record, value, .. } if *record == requested => Some(Some(value.clone())),
@@ -70,8 +70,8 @@ pub fn pending_record(pending: &[Arc<LogOp>], requested: LogRecord) -> Option<Op
     })
 }
 
-/// What is `written` of `range`, and then what is on its way, until about `bytes_max` bytes. Every
-/// index must be there.
+/// Collects the `written` and then the queued entries of `range`, up to about `bytes_max` bytes. Fails if an index is
+/// missing.
 pub fn collect(
     written: Vec<(u64, Bytes)>,
     overlay: &PendingOverlay,
@@ -130,6 +130,6 @@ pub fn missing_entry(shard: ShardId, index: u64) -> io::Error {
 }
 
 pub fn corrupt_entry(shard: ShardId, index: u64, reason: &io::Error) -> io::Error {
-    let text = format!("entry {index} of shard {shard} is damaged: {reason}");
+    let text = format!("entry {index} of shard {shard} is corrupt: {reason}");
     io::Error::new(io::ErrorKind::InvalidData, text)
 }

@@ -1,7 +1,7 @@
-//! Operations on their way to the disk, and what the log looks like once they are there.
+//! The queue of operations waiting for the log writer, and the log state shared with readers.
 //!
-//! Bounded by [`OPS_MAX`] and [`BYTES_MAX`] (each may be passed by one operation per submitting
-//! thread); a submitter waits for room.
+//! Limited by [`OPS_MAX`] and [`BYTES_MAX`], each of which may be exceeded by one operation per submitting thread.
+//! Submitters block while the queue is full.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -18,13 +18,13 @@ use super::recover::RecoveredLog;
 use crate::storage::extent::LogExtent;
 use crate::storage::{DurableCallback, LogCounters, LogOp};
 
-/// Operations that may wait: 1,024 shards with 64 each.
+/// Maximum number of queued operations: 64 for each of 1,024 shards.
 pub const OPS_MAX: usize = 65_536;
-/// Bytes that may wait.
+/// Maximum number of queued bytes.
 pub const BYTES_MAX: usize = 256 << 20;
-/// Operations of one write.
+/// Maximum number of operations per write.
 pub const BATCH_OPS_MAX: usize = 4096;
-/// Bytes of one write, passed by at most one operation.
+/// Byte limit of one write, exceeded by at most one operation.
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
 
 pub struct QueuedLogOp {
@@ -40,18 +40,18 @@ pub struct LogQueueState {
     pub writing: Vec<Arc<LogOp>>,
     /// When the writer took them.
     pub writing_since: Option<Instant>,
-    /// What is there once all of these are written.
+    /// The index range of each shard once all queued operations are written.
     pub extents: BTreeMap<ShardId, LogExtent>,
-    /// What was written.
+    /// Index of the written entries.
     pub index: SegmentIndex,
-    /// The segments that the log consists of. A file that was taken out may hold anything.
+    /// The current segments. A file removed from this map may be overwritten.
     pub files: BTreeMap<u32, Arc<File>>,
-    /// How much of it is on the disk.
+    /// The point up to which the log is durable.
     pub durable: LogMark,
-    /// Set once, for good.
+    /// The reason for a permanent failure. Set once.
     pub failed: Option<String>,
     closing: bool,
-    /// What waits is to be written, not only to be kept until more has come.
+    /// The writer was woken, so the queued operations must be written without waiting for more.
     due: bool,
     pub counters: LogCounters,
 }
@@ -92,26 +92,22 @@ impl LogWriteQueue {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, LogQueueState> {
-        self.state.lock().expect("nothing panics while it holds the queue")
+        self.state.lock().expect("lock is not poisoned")
     }
 
     pub fn on_writer_thread(&self) -> bool {
         self.writer.get() == Some(&std::thread::current().id())
     }
 
-    /// Queues an operation, or gives `done` back when the store is closed. The writer is not woken
-    /// for it before [`Self::wake`].
+    /// Queues an operation, or returns `done` if the store is closed. The writer is not woken until [`Self::wake`].
     pub fn push(&self, op: LogOp, done: DurableCallback) -> Result<(), DurableCallback> {
         let mut state = self.lock();
-        // The writer itself makes the room: it must never wait for it.
+        // The writer thread drains the queue, so it must never block on it.
         if !self.on_writer_thread() {
             while state.is_full() && !state.closing {
                 state.due = true;
                 self.work.notify_one();
-                state = self
-                    .not_full
-                    .wait(state)
-                    .expect("nothing panics while it holds the queue");
+                state = self.not_full.wait(state).expect("lock is not poisoned");
             }
         }
         if state.closing {
@@ -126,7 +122,7 @@ impl LogWriteQueue {
         Ok(())
     }
 
-    /// What is queued is to be written.
+    /// Wakes the writer to write the queued operations.
     pub fn wake(&self) {
         let mut state = self.lock();
         if state.waiting.is_empty() || std::mem::replace(&mut state.due, true) {
@@ -136,8 +132,8 @@ impl LogWriteQueue {
         self.work.notify_one();
     }
 
-    /// The next operations to write together, waiting until there are some; `None` once the store
-    /// is closed and everything was taken. An empty batch means that `idle_timeout` has passed.
+    /// Blocks until there is a batch of operations to write. Returns `None` once the store is closed and drained, and
+    /// an empty batch if `idle_timeout` has elapsed.
     pub fn take(&self, idle_timeout: Option<Duration>) -> Option<Vec<QueuedLogOp>> {
         self.writer.get_or_init(|| std::thread::current().id());
         let mut state = self.lock();
@@ -146,11 +142,11 @@ impl LogWriteQueue {
                 return None;
             }
             let Some(timeout) = idle_timeout else {
-                state = self.work.wait(state).expect("nothing panics while it holds the queue");
+                state = self.work.wait(state).expect("lock is not poisoned");
                 continue;
             };
             let woken = self.work.wait_timeout(state, timeout);
-            let (guard, wait) = woken.expect("nothing panics while it holds the queue");
+            let (guard, wait) = woken.expect("lock is not poisoned");
             state = guard;
             if wait.timed_out() && !state.due && !state.closing {
                 state.writing_since = Some(Instant::now());
@@ -165,7 +161,7 @@ impl LogWriteQueue {
             batch.push(item);
         }
         state.waiting_bytes -= bytes;
-        // What was left is as due as before.
+        // Remaining operations are written next without another wake-up.
         state.due = !state.waiting.is_empty();
         state.writing = batch.iter().map(|item| item.op.clone()).collect();
         state.writing_since = Some(Instant::now());
@@ -174,7 +170,7 @@ impl LogWriteQueue {
         Some(batch)
     }
 
-    /// Closes the queue and takes what nobody will write any more.
+    /// Closes the queue and returns the operations that will not be written.
     pub fn abandon(&self) -> VecDeque<QueuedLogOp> {
         self.close();
         std::mem::take(&mut self.lock().waiting)

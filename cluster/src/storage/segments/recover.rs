@@ -1,8 +1,7 @@
-//! Reads a log from its first write to its last, and tells a torn last write from damage.
+//! Log recovery: scans all writes and distinguishes a torn last write from corruption.
 //!
-//! Each write says up to where the log was durable before it. What cannot be read and was durable,
-//! by the word of any whole write behind it, is damage; otherwise it was never acknowledged, and is
-//! cut off.
+//! Each write records up to where the log was durable before it. Unreadable data is corrupt if any later valid write
+//! declares it durable. Otherwise it was never acknowledged and is truncated.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -21,18 +20,18 @@ use crate::storage::corruption_detection::unreadable;
 use crate::storage::file::sync_dir;
 use crate::storage::StorageOpenError;
 
-/// What a log says.
+/// The log state reconstructed by recovery.
 #[derive(Debug, Default)]
 pub struct RecoveredLog {
     pub index: SegmentIndex,
-    /// Where the next write goes, and how many changes there were.
+    /// The position of the next write and the total number of changes.
     pub end: LogMark,
 }
 
-/// Reads the log in `dir` and cuts off a torn last write; `None` if there is no log.
+/// Reads the log in `dir` and truncates a torn last write. Returns `None` if there is no log.
 ///
 /// # Errors
-/// `Corrupt` when something that was durable cannot be read any more; nothing was changed.
+/// `Corrupt` if durable data cannot be read; nothing was changed.
 pub fn recover(dir: &Path, salt: u32) -> Result<Option<RecoveredLog>, StorageOpenError> {
     let disk = |source| StorageOpenError::Disk {
         dir: dir.to_owned(),
@@ -58,17 +57,16 @@ pub fn recover(dir: &Path, salt: u32) -> Result<Option<RecoveredLog>, StorageOpe
     Ok(Some(scan.recovered))
 }
 
-/// Looks through the files of a running log, which was durable up to `synced`.
+/// Verifies the files of a running log up to the durable position `synced`.
 ///
 /// # Errors
-/// `InvalidData` when something before that cannot be read.
+/// `InvalidData` if data before that position cannot be read.
 pub fn check(files: &BTreeMap<u32, Arc<File>>, synced: SegmentPosition, salt: u32) -> io::Result<()> {
     let Some(first) = files.keys().next() else {
         return Ok(());
     };
     let mut scan = RecoveryScan::new(*first, salt);
-    // What lies behind is being written while it is read: a later write may be seen, and not the one
-    // before it.
+    // Data beyond `synced` is being written concurrently, so a later write may be visible before an earlier one.
     for (segment, file) in files.range(..=synced.segment) {
         let len = match *segment == synced.segment {
             true => u64::from(synced.offset),
@@ -83,23 +81,22 @@ pub fn check(files: &BTreeMap<u32, Arc<File>>, synced: SegmentPosition, salt: u3
     scan.ensure_no_loss()
 }
 
-/// The next read asks the disk. What is not written yet stays, and where the system cannot do it, memory is
-/// read.
+/// Evicts the file's clean pages from the page cache, so that the next read comes from disk. Best effort.
 fn drop_page_cache(file: &File, len: u64) {
     let advice = PosixFadviseAdvice::POSIX_FADV_DONTNEED;
     if let Err(error) = posix_fadvise(file, 0, len as libc::off_t, advice) {
-        tracing::debug!(%error, "the log is read as it lies in memory");
+        tracing::debug!(%error, "failed to drop the page cache; verifying the log from memory");
     }
 }
 
 struct RecoveryScan {
     salt: u32,
     recovered: RecoveredLog,
-    /// Up to where the last write in `found` says that the log was durable.
+    /// The durable position recorded by the last recovered write.
     confirmed_durable: SegmentPosition,
-    /// Something behind `found` was durable.
+    /// Some durable data lies beyond the recovered end.
     lost: bool,
-    /// Whole writes behind a torn one. Once others fill the gap, they must not be found again.
+    /// Valid writes after a torn one. They must be erased, or they would reappear once new writes fill the gap.
     stale: Vec<SegmentPosition>,
 }
 
@@ -132,7 +129,7 @@ impl RecoveryScan {
 
     fn write(&mut self, at: SegmentPosition, write: DecodedWrite) {
         let end = self.recovered.end.up_to;
-        // All of a segment is durable before the next one begins.
+        // A segment is fully durable before the next one starts.
         let follows = at == end || at.offset == 0 && write.mark.up_to == end;
         if follows && !self.lost && self.stale.is_empty() {
             self.recovered.end = LogMark {
@@ -166,7 +163,7 @@ impl RecoveryScan {
         }
     }
 
-    /// Leaves nothing behind the end that could be taken for a write, and makes the rest durable.
+    /// Erases everything after the end that could pass as a write, and makes the rest durable.
     fn truncate_tail(&self, dir: &Path, segments: &[u32]) -> io::Result<()> {
         let last = self.recovered.end.up_to.segment;
         let file = files::open(dir, last)?;
@@ -181,8 +178,8 @@ impl RecoveryScan {
         sync_dir(dir)
     }
 
-    /// What nobody vouches for may be here and not on the disk: after a sync that failed, the kernel
-    /// still shows what it could not write, and no later sync tries again.
+    /// Rewrites the tail that no later write declares durable. After a failed sync, the kernel still serves the pages
+    /// it could not write, and later syncs do not retry them.
     fn rewrite_unconfirmed_tail(&self, last: &File) -> io::Result<()> {
         let end = self.recovered.end.up_to;
         let from = match self.confirmed_durable.segment == end.segment {

@@ -1,4 +1,4 @@
-//! Which damage is told from which torn write.
+//! Tests that recovery distinguishes corruption from torn writes.
 
 use std::sync::mpsc;
 
@@ -14,12 +14,12 @@ const SALT: u32 = 77;
 #[derive(Debug, PartialEq)]
 enum ScanOutcome {
     Intact,
-    /// Cut off at this byte.
+    /// Truncated at this byte.
     Torn(usize),
     Corrupt,
 }
 
-/// The segment that these operations leave, each waited for, and where each of them begins in it.
+/// A segment produced by writing operations one at a time, with the offset of each.
 struct TestSegment {
     bytes: Vec<u8>,
     offsets: Vec<usize>,
@@ -77,14 +77,14 @@ fn committed() -> LogOp {
     }
 }
 
-/// Wherever a bit flips before the last write, lengths and positions included, it is damage: the
-/// write behind it says that it was durable. In the last write it cannot be told from a torn one.
+/// A flipped bit before the last write, including in lengths and positions, is corruption, because the next write
+/// declares it durable. In the last write it is indistinguishable from a torn write.
 #[test]
 fn flipped_bits_are_detected_and_only_last_write_is_dropped() {
     let segment = TestSegment::of((1..=6).map(|index| append(index, 40)).collect());
     assert_eq!(segment.outcome(|_| ()), ScanOutcome::Intact);
     let last = segment.offsets[5];
-    // The first page holds a header only; what fills up the pages says nothing.
+    // The first page holds only a header, and padding is not checksummed.
     let is_checksummed = |byte: &usize| byte % PAGE < if *byte < PAGE { 32 } else { 32 + 15 + 4 + 45 };
     for byte in (0..segment.bytes.len()).filter(is_checksummed) {
         let expected = match byte < last {
@@ -122,7 +122,7 @@ fn missing_page_is_torn_in_last_write_and_corrupt_earlier() {
     }
 }
 
-/// What an older use of the file left behind the end, or nothing.
+/// Covers zeros and leftovers from an earlier use of the file.
 #[test]
 fn data_after_last_write_is_ignored() {
     let segment = TestSegment::of(vec![append(1, 40), append(2, 40)]);
@@ -131,8 +131,7 @@ fn data_after_last_write_is_ignored() {
     assert_eq!(segment.outcome(|bytes| bytes.extend(older)), ScanOutcome::Intact);
 }
 
-/// A committed record is written without a sync: the next write does not vouch for it, the one
-/// after that does.
+/// A commit record is written without a sync, so only the second write after it declares it durable.
 #[test]
 fn unsynced_write_is_confirmed_only_after_next_sync() {
     let corrupted = |segment: &TestSegment| segment.outcome(|bytes| bytes[segment.offsets[1] + 20] ^= 1);
@@ -142,7 +141,7 @@ fn unsynced_write_is_confirmed_only_after_next_sync() {
     assert_eq!(corrupted(&segment), ScanOutcome::Corrupt);
 }
 
-/// A running log is read while it grows: a write may be seen, and not the one before it.
+/// A running log is read while it grows, so a write may be visible before the preceding one.
 #[test]
 fn concurrent_writes_are_not_reported_as_corrupt() {
     let dir = tempfile::tempdir().unwrap();
@@ -159,7 +158,7 @@ fn concurrent_writes_are_not_reported_as_corrupt() {
     checked(2).unwrap_err();
 }
 
-/// After a sync that failed, the kernel shows bytes that the disk does not have.
+/// After a failed sync, the kernel serves bytes that are not on disk.
 #[test]
 fn unconfirmed_tail_is_rewritten() {
     let dir = tempfile::tempdir().unwrap();
@@ -173,7 +172,7 @@ fn unconfirmed_tail_is_rewritten() {
     assert_eq!(fs::read(&file).unwrap(), segment.bytes);
 }
 
-/// A whole write behind a torn one is not found again once others have filled the gap.
+/// A valid write after a torn one must not reappear once the gap is filled.
 #[test]
 fn truncated_writes_do_not_reappear() {
     let dir = tempfile::tempdir().unwrap();
@@ -184,7 +183,7 @@ fn truncated_writes_do_not_reappear() {
     fs::write(&file, bytes).unwrap();
     let found = recover(dir.path(), SALT).unwrap().unwrap();
     assert_eq!(found.end.up_to.offset as usize, segment.offsets[1]);
-    // The gap is filled by what was there.
+    // Fill the gap with the original write.
     let original = &segment.bytes[segment.offsets[1]..segment.offsets[2]];
     files::open(dir.path(), 1)
         .unwrap()

@@ -1,9 +1,9 @@
-//! From one segment to the next, and what becomes of old ones.
+//! Segment rollover, recycling and compaction.
 //!
-//! A segment is done with when no entry in it counts any more and none before it does. Its file is
-//! written over as the next one: a sync takes half as long as where a file grows, since the file
-//! system has nothing to note. Entries of a quiet shard would keep old segments for ever, so what
-//! is left in the oldest is written again once it is little, or there are many.
+//! A segment is obsolete once neither it nor any earlier segment has live entries. Its file is reused as the next
+//! segment, which halves the sync time compared with a growing file because no file system metadata changes. An idle
+//! shard's entries would pin old segments forever, so the live entries of the oldest segment are relocated when they
+//! are few or when there are too many segments.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -23,21 +23,21 @@ use crate::storage::corruption_detection::unreadable;
 use crate::storage::file::sync_dir;
 use crate::storage::{disk_space, sealed};
 
-/// Entries by shard and index that leave the oldest segment.
+/// Entries, by shard and index, to relocate from the oldest segment.
 pub type RelocationQueue = VecDeque<(ShardId, u64)>;
 
-/// Segments that are done with and kept to be written over, beside the next one.
+/// Number of obsolete segments retained for reuse, in addition to the next one.
 const SPARE_MAX: usize = 2;
-/// Segments above twice what entries would fill, before the oldest is cleared.
+/// Number of segments allowed beyond twice the live data before the oldest is compacted.
 const SEGMENT_SLACK: u64 = 4;
-/// Bytes that are written again at any time, to be rid of a segment.
+/// A segment with at most this many live bytes is always compacted.
 const COMPACT_BYTES_MAX: u64 = 2 << 20;
-/// Bytes that a write takes along of it.
+/// Bytes of entries relocated per write.
 const RELOCATE_BYTES_PER_WRITE: usize = 128 << 10;
 
 impl SegmentWriter {
-    /// Goes on in the next segment. It begins with all that older ones say beside entries, so that
-    /// it needs none of them.
+    /// Starts the next segment. It begins with a checkpoint of all records and entry ranges, so it does not depend on
+    /// older segments for them.
     pub(super) fn roll(&mut self) -> io::Result<()> {
         if let Some(file) = &self.file {
             file.sync_data().map_err(disk_space::permanent)?;
@@ -45,7 +45,7 @@ impl SegmentWriter {
         }
         let segment = self.end.up_to.segment + 1;
         let file = self.next_file(segment)?;
-        // Durable under its new name before it is written to: under the old one it would be damaged.
+        // Make the new name durable before writing. Under the old name, the new contents would look corrupt.
         sync_dir(&self.dir).map_err(disk_space::permanent)?;
         let previous = (self.file.replace(file.clone()), self.end);
         self.end.up_to = SegmentPosition { segment, offset: 0 };
@@ -64,7 +64,7 @@ impl SegmentWriter {
     fn next_file(&self, segment: u32) -> io::Result<Arc<File>> {
         let mut obsolete_prefix = obsolete_segments(&self.queue.lock());
         let next = obsolete_prefix.pop();
-        // The oldest first: there must never be a gap between those that are left.
+        // Oldest first, so that the remaining segments never have a gap.
         for old in obsolete_prefix {
             self.retire_segment(old, &self.dir.join(SPENT).join(format!("{old}")))?;
         }
@@ -74,14 +74,14 @@ impl SegmentWriter {
         }
     }
 
-    /// Moves a segment's file to where it may be written over. If that fails, it still counts.
+    /// Renames a segment's file for reuse or deletion. If that fails, the segment remains part of the log.
     fn retire_segment(&self, segment: u32, to: &Path) -> io::Result<Arc<File>> {
         fs::rename(files::path(&self.dir, segment), to)?;
         let file = self.queue.lock().files.remove(&segment);
-        Ok(file.expect("only the writer takes segments out"))
+        Ok(file.expect("only the writer removes segments"))
     }
 
-    /// Has some entries of the oldest segment written again. Says whether there were any.
+    /// Relocates some entries of the oldest segment into `batch`. Returns whether there were any.
     pub(super) fn relocate_entries(&mut self, batch: &mut SegmentBatch) -> io::Result<bool> {
         let mut bytes = 0;
         while bytes < RELOCATE_BYTES_PER_WRITE {
@@ -99,7 +99,7 @@ impl SegmentWriter {
             let mut sealed = vec![0; location.len as usize];
             file.read_exact_at(&mut sealed, location.at.offset.into())
                 .map_err(unreadable)?;
-            // Damage must not get a new checksum, and its old place be written over.
+            // Verify first: corrupt data must not get a new checksum while its old location is overwritten.
             sealed::open_raw(&sealed)?;
             batch.push_relocated(shard, index, &sealed);
             bytes += sealed.len();
@@ -108,8 +108,7 @@ impl SegmentWriter {
     }
 }
 
-/// The oldest segments that can go: those that nobody will need, and behind them one to be written
-/// over.
+/// Returns the oldest obsolete segments: those to delete, followed by one to reuse.
 fn obsolete_segments(state: &LogQueueState) -> Vec<u32> {
     let before_the_last = state.files.keys().take(state.files.len().saturating_sub(1));
     let mut obsolete_segments: Vec<u32> = before_the_last
@@ -121,8 +120,8 @@ fn obsolete_segments(state: &LogQueueState) -> Vec<u32> {
     obsolete_segments
 }
 
-/// What has to leave the oldest segment so that it can be written over: anything if there are too
-/// many, and little at any time.
+/// Returns the entries to relocate from the oldest segment: all of them if there are too many segments or they are
+/// small, otherwise none.
 fn entries_to_relocate(state: &LogQueueState) -> RelocationQueue {
     let Some((oldest, _)) = state.files.first_key_value() else {
         return RelocationQueue::new();

@@ -1,9 +1,8 @@
-//! Gives back the space of segments that are done with, a little at a time.
+//! Deletes obsolete segments gradually.
 //!
-//! A file system that tells its disk of freed blocks (`discard`) does so as part of the deletion,
-//! and every sync waits for it: a tenth of a second for 60 MB. So spent segments are moved to a
-//! directory of their own, where they are cut shorter until nothing is left. What is not, because
-//! the process ended, is found at the next start.
+//! A file system mounted with `discard` trims freed blocks during deletion, and every sync waits for that: about 100 ms
+//! for 60 MB. Obsolete segments are therefore moved to a separate directory and truncated in small steps. Files left
+//! over when the process exits are deleted after the next start.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -14,24 +13,24 @@ use std::time::Duration;
 
 use crate::storage::file::sync_dir;
 
-/// Where they are, below the log's directory.
+/// Subdirectory of the log directory that holds obsolete segments.
 pub const SPENT: &str = "spent";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// 200 MB a second, more than a log takes in.
+/// Equals 200 MB per second, which exceeds the log's write rate.
 const STEP_BYTES: u64 = 1 << 20;
 const STEP_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The thread that does it. Dropping it ends the thread.
+/// Handle of the deletion thread. Dropping it stops the thread.
 pub struct SegmentDeleter {
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl SegmentDeleter {
-    /// For the log in `dir`.
+    /// Starts the thread for the log in `dir`.
     ///
     /// # Errors
-    /// No thread can be had.
+    /// The thread could not be spawned.
     pub fn start(dir: &Path) -> io::Result<Self> {
         let (stop, stopped) = mpsc::channel();
         let dir = dir.to_owned();
@@ -49,7 +48,7 @@ impl Drop for SegmentDeleter {
     fn drop(&mut self) {
         drop(self.stop.take());
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the log's shredder panicked");
+            tracing::error!("the log segment deletion thread panicked");
         }
     }
 }
@@ -57,12 +56,12 @@ impl Drop for SegmentDeleter {
 fn run(dir: &Path, stopped: &Receiver<()>) {
     while pause(stopped, POLL_INTERVAL) {
         if let Err(error) = delete_all(dir, stopped) {
-            tracing::debug!(%error, "spent log files stay for now");
+            tracing::debug!(%error, "failed to delete obsolete log segments; retrying");
         }
     }
 }
 
-/// `false` when the thread has to end.
+/// Returns `false` if the thread must stop.
 fn pause(stopped: &Receiver<()>, time: Duration) -> bool {
     matches!(stopped.recv_timeout(time), Err(RecvTimeoutError::Timeout))
 }
@@ -77,8 +76,8 @@ fn delete_all(dir: &Path, stopped: &Receiver<()>) -> io::Result<()> {
     if spent.is_empty() {
         return Ok(());
     }
-    // Until its new place is durable, a loss of power puts a file back among those that are read at
-    // the next start, where a short one is damage.
+    // Make the rename durable first. Otherwise a power failure could return a truncated file to the log, where it would
+    // count as corruption.
     sync_dir(&spent_dir)?;
     sync_dir(dir)?;
     for path in spent {
@@ -89,7 +88,7 @@ fn delete_all(dir: &Path, stopped: &Receiver<()>) -> io::Result<()> {
     Ok(())
 }
 
-/// `false` when the thread has to end.
+/// Returns `false` if the thread must stop.
 fn delete_gradually(path: &Path, stopped: &Receiver<()>) -> io::Result<bool> {
     let file = OpenOptions::new().write(true).open(path)?;
     let mut left = file.metadata()?.len();

@@ -1,9 +1,8 @@
-//! The one thread that writes the log: everything queued becomes one write and one sync.
+//! The log writer thread, which turns everything queued into one write and one sync (group commit).
 //!
-//! There is no timer. While a sync runs the queue grows, so the next batch is bigger; with one
-//! client each write starts at once. The first failure is final (a second fsync after a failed one
-//! may report success for pages that were dropped), but for a full disk: what found no room is
-//! written again.
+//! There is no timer: the queue grows during a sync, so batches grow with load, and a single client's write starts
+//! immediately. The first failure is permanent, because a second fsync after a failed one may report success for
+//! dropped pages. The exception is a full disk, where the write is retried.
 
 use std::fs::File;
 use std::io;
@@ -21,11 +20,11 @@ use crate::storage::disk_space::{self, HasSpace};
 use crate::storage::fault::DiskFaults;
 use crate::storage::{LogOp, LogRecord};
 
-/// Told the reason when the store failed for good; the process then ends.
+/// Called with the reason when the store fails permanently. The process then exits.
 pub type LogFailureHandler = Box<dyn Fn(FatalError) + Send + Sync>;
 
 const WRITE_FAILED: &str = "log write failed";
-/// What is kept of the buffer for writes; larger ones are rare.
+/// Capacity of the write buffer retained between writes. Larger writes are rare.
 const BUFFER_RETAINED_BYTES: usize = 1 << 20;
 
 pub struct SegmentWriter {
@@ -38,13 +37,13 @@ pub struct SegmentWriter {
     pub skip_fsync: bool,
     pub skip_vote_fsync: bool,
     pub salt: u32,
-    /// The segment that is written to; `None` before the first.
+    /// The current segment; `None` before the first one is created.
     pub file: Option<Arc<File>>,
-    /// Where the next write goes, and how many changes there were.
+    /// The position of the next write and the total number of changes.
     pub end: LogMark,
-    /// What the next write says about those before it.
+    /// The durable position, which the next write records in its header.
     pub synced: SegmentPosition,
-    /// Entries that are written again, so that an old segment can go.
+    /// Entries to relocate so that an old segment can be recycled.
     pub to_relocate: RelocationQueue,
     pub buffer: Vec<u8>,
 }
@@ -98,7 +97,7 @@ impl SegmentWriter {
         };
         let has_failed = self.queue.lock().failed.is_some();
         let mut byte = [0];
-        // A full disk has its own fitness reason, and the scrub reports unreadable sectors.
+        // A full disk is reported as its own health issue, and the scrub reports unreadable sectors.
         if has_failed || !(self.has_space)() || file.read_exact_at(&mut byte, offset).is_err() {
             return Ok(());
         }
@@ -115,19 +114,18 @@ impl SegmentWriter {
         }
     }
 
-    /// Hints are written without a sync. Nothing is written any more, so that all there is counts.
+    /// Syncs the commit hints, which were written without a sync, so that the whole log counts as durable at shutdown.
     fn final_sync(&mut self) {
         let Some(file) = self.file.as_ref().filter(|_| self.queue.lock().failed.is_none()) else {
             return;
         };
         match file.sync_data() {
             Ok(()) => self.queue.lock().durable = self.end,
-            Err(error) => tracing::warn!(%error, "the log's last hints were not synced"),
+            Err(error) => tracing::warn!(%error, "failed to sync the log's last commit hints"),
         }
     }
 
-    /// Makes what was written visible to readers and counts it; says why the store is failed, if
-    /// it is.
+    /// Publishes a write to readers and updates the counters. Returns the failure reason if the store has failed.
     fn publish(&self, items: &[QueuedLogOp], outcome: io::Result<WriteOutcome>) -> Option<String> {
         let mut state = self.queue.lock();
         state.writing.clear();
@@ -176,7 +174,7 @@ impl SegmentWriter {
             self.roll()?;
         }
         let mut batch = SegmentBatch::new(std::mem::take(&mut self.buffer), self.end.up_to);
-        // First: what is queued may truncate or purge the same entries.
+        // Relocate first, because the queued operations may truncate or purge the same entries.
         let has_relocated = self.relocate_entries(&mut batch)?;
         for item in items {
             batch.push(&item.op);
@@ -188,7 +186,7 @@ impl SegmentWriter {
         self.put(batch, sync)
     }
 
-    /// Writes a batch behind the last one.
+    /// Appends a batch to the current segment.
     pub(super) fn put(&mut self, batch: SegmentBatch, sync: bool) -> io::Result<WriteOutcome> {
         let mark = LogMark {
             up_to: self.synced,
@@ -198,7 +196,7 @@ impl SegmentWriter {
         let file = self
             .file
             .as_ref()
-            .expect("a first segment was begun before anything is written");
+            .expect("the first segment is created before any write");
         let watch = Stopwatch::start();
         let faults = self.faults.as_ref().filter(|faults| faults.is_active());
         if let Some(faults) = faults {
@@ -247,7 +245,7 @@ impl SegmentWriter {
     }
 }
 
-/// A completion that panics would leave every later submitter waiting for ever.
+/// Fails the store if a completion panics. Otherwise every later submitter would wait forever.
 struct FailOnPanic {
     queue: Arc<LogWriteQueue>,
     fatal: OnFatal,
@@ -260,14 +258,14 @@ impl Drop for FailOnPanic {
                 .lock()
                 .failed
                 .get_or_insert_with(|| "the log writer panicked".into());
-            // Dropped without a call: nobody may be told anything any more, nor wait for ever.
+            // Drop the callbacks without calling them, so that no caller gets a result or waits forever.
             drop(self.queue.abandon());
             (self.fatal)(FatalError::transient("the log writer panicked"));
         }
     }
 }
 
-/// Measures the disk for a counter; nothing is decided by it, so it need not be the given clock.
+/// Times disk writes for metrics only, so it does not need the injected clock.
 struct Stopwatch(std::time::Instant);
 
 impl Stopwatch {

@@ -1,4 +1,4 @@
-//! Bytes that are damaged, foreign, hostile or old: refused, counted, and no trouble to good peers.
+//! Tests that corrupt, foreign, hostile or replayed input is rejected and counted without affecting healthy peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::transport::hello::{self, HandshakeTag, PROTOCOL_VERSION};
 use crate::transport::message::{put, PeerMessageHeader};
 use crate::transport::*;
 
-/// Hello and proof of a node in the cluster `test`.
+/// Length of the hello and proof of a node in the cluster `test`.
 const HANDSHAKE_LEN: usize = (13 + 67 + 4) + (13 + 32);
 
 /// Nodes 1 and 2, where 1 reaches 2 through a proxy.
@@ -46,7 +46,7 @@ async fn replayed_frame_closes_its_connection() {
     let recording = recorded(&proxy, TrafficClass::Append, HANDSHAKE_LEN).await;
     let frames = recording.sent()[HANDSHAKE_LEN..].to_vec();
     recording.inject(frames);
-    eventually("the replay is noticed", || {
+    eventually("the replay is detected", || {
         two.transport.counters().frames_bad_checksum == 1
     })
     .await;
@@ -62,13 +62,13 @@ async fn frame_from_earlier_connection_is_rejected() {
     let (one, two, proxy) = pair_through_proxy().await;
     let earlier = recorded(&proxy, TrafficClass::Append, HANDSHAKE_LEN).await;
     let first_frames = earlier.sent()[HANDSHAKE_LEN..].to_vec();
-    // End that connection; the next one begins, like it did, with frame 0.
+    // Close that connection. The next one also starts with frame 0.
     earlier.inject(vec![0xff; 64]);
     eventually("a new connection", || proxy.recordings(TrafficClass::Append).len() == 2).await;
     let later = recorded(&proxy, TrafficClass::Append, HANDSHAKE_LEN - 1).await;
     let before = two.transport.counters();
     later.inject(first_frames);
-    eventually("the replay is noticed", || {
+    eventually("the replay is detected", || {
         two.transport.counters().frames_bad_checksum == before.frames_bad_checksum + 1
     })
     .await;
@@ -81,7 +81,7 @@ async fn unresponsive_peer_is_lost_and_reconnects() {
     let (one, _two, proxy) = pair_through_proxy().await;
     let up = PeerEvent::Connected { boot: 21 };
     proxy.freeze(true);
-    eventually("the silence is noticed", || {
+    eventually("the timeout is detected", || {
         one.recorded.events_of(2) == [up, PeerEvent::Lost]
     })
     .await;
@@ -96,7 +96,7 @@ async fn unresponsive_peer_is_lost_and_reconnects() {
     assert!(one.echo(2, "found").await.is_ok());
 }
 
-/// Becomes node 3 by an honest handshake, then says `bytes`; returns once it is closed.
+/// Authenticates as node 3, sends the bytes that `build` returns, and waits until the connection is closed.
 async fn send_as_member(one: &TransportTestNode, build: impl FnOnce(&mut FrameChecker) -> Vec<u8>) {
     let mut stream = TcpStream::connect(one.at).await.unwrap();
     let me = config(3, 31, one.at, &[]);
@@ -115,7 +115,7 @@ async fn send_as_member(one: &TransportTestNode, build: impl FnOnce(&mut FrameCh
     let mut back = Vec::new();
     let _ = tokio::time::timeout(LONG, stream.read_to_end(&mut back))
         .await
-        .expect("is closed");
+        .expect("the connection is closed");
 }
 
 fn frame(role: MessageRole, body: &[u8]) -> Vec<u8> {
@@ -208,7 +208,7 @@ async fn corrupt_frames_are_counted_and_other_peers_unaffected() {
         .iter()
         .filter(|(from, ..)| *from == 3)
         .count();
-    assert_eq!(of_three, 0, "nothing of a bad frame is handed on");
+    assert_eq!(of_three, 0, "no message of a bad frame reaches the handler");
 }
 
 #[tokio::test]
@@ -252,7 +252,10 @@ async fn slow_handshake_times_out() {
     let (one, two) = pair().await;
     let mut slow = TcpStream::connect(one.at).await.unwrap();
     slow.write_all(b"HFPEER").await.unwrap();
-    eventually("it is ended", || one.transport.counters().handshakes_timed_out == 1).await;
+    eventually("the handshake times out", || {
+        one.transport.counters().handshakes_timed_out == 1
+    })
+    .await;
     assert_eq!(slow.read(&mut [0; 8]).await.unwrap(), 0);
     assert!(two.echo(1, "good").await.is_ok());
 }
@@ -266,7 +269,7 @@ async fn handshake_flood_is_limited_and_members_still_connect() {
     for _ in 0..config::HANDSHAKES_MAX + 20 {
         crowd.push(TcpStream::connect(one.at).await.unwrap());
     }
-    eventually("those beyond the bound are closed", || {
+    eventually("connections beyond the limit are closed", || {
         one.transport.counters().handshakes_crowded_out >= 20
     })
     .await;
@@ -284,7 +287,7 @@ fn run<T>(future: impl std::future::Future<Output = T>) -> T {
         .block_on(future)
 }
 
-/// `make fuzz` says how many.
+/// Uses 128 cases unless `PROPTEST_CASES` is set, as `make fuzz` does.
 fn proptest_cases() -> ProptestConfig {
     let is_overridden = std::env::var_os("PROPTEST_CASES").is_some();
     let cases = if is_overridden {

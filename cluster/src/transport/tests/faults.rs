@@ -1,4 +1,4 @@
-//! What fault leases do to the links between two nodes: each bites, and is over when it is healed.
+//! Tests that each link fault lease takes effect, and that the link recovers when it is healed.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::transport::*;
 const SHORT: Duration = Duration::from_millis(300);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Nodes 1 and 2, and the leases of node 1.
+/// Nodes 1 and 2, and the fault leases of node 1.
 async fn pair_with_faults() -> (TransportTestNode, TransportTestNode, Arc<Faults>) {
     let taken = Mutex::new(Vec::new());
     let (one, two) = pair_with(|config| taken.lock().unwrap().push(config.faults.clone())).await;
@@ -31,11 +31,11 @@ fn hits(faults: &Faults) -> u64 {
     here + faults.past().iter().map(|past| past.hits).sum::<u64>()
 }
 
-/// As `eventually`, with more patience: some of this takes the transport seconds by itself.
+/// Like `eventually` with a longer timeout, because some transport timeouts take seconds.
 async fn eventually_slow(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "did not come true: {what}");
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting for: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -51,11 +51,11 @@ async fn echo_request(
 }
 
 async fn assert_recovers(one: &TransportTestNode, two: &TransportTestNode, faults: &Faults) {
-    assert!(hits(faults) > 0, "it has acted");
+    assert!(hits(faults) > 0, "the fault took effect");
     faults.heal_all();
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     while echo_request(one, two, LONG).await.is_err() || echo_request(two, one, LONG).await.is_err() {
-        assert!(tokio::time::Instant::now() < deadline, "it is not over");
+        assert!(tokio::time::Instant::now() < deadline, "the link did not recover");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -70,7 +70,7 @@ async fn outbound_drop_keeps_the_connection() {
     assert_eq!(
         one.recorded.requests(),
         1,
-        "what comes in is not concerned, only the answer"
+        "the incoming request arrives; only the response is dropped"
     );
     assert_recovers(&one, &two, &faults).await;
 }
@@ -85,7 +85,7 @@ async fn inbound_drop_is_one_way() {
     assert_eq!(
         two.recorded.requests(),
         1,
-        "what goes out is not concerned, only the answer"
+        "the outgoing request arrives; only the response is dropped"
     );
     assert_recovers(&one, &two, &faults).await;
 }
@@ -104,7 +104,11 @@ async fn black_hole_is_detected_by_timeout_and_blocks_handshakes() {
         two.transport.counters().handshakes_timed_out > 2
     })
     .await;
-    assert_eq!(one.transport.counters().connections, connections, "and get no answer");
+    assert_eq!(
+        one.transport.counters().connections,
+        connections,
+        "no handshake succeeds"
+    );
     assert_recovers(&one, &two, &faults).await;
 }
 
@@ -128,16 +132,19 @@ async fn a_cut_link_is_refused_until_it_is_healed() {
 async fn half_open_is_detected_locally_and_by_peer_timeout() {
     let (one, two, faults) = pair_with_faults().await;
     install(&faults, json!({ "kind": "link.half_open", "peer": 2 }));
-    eventually_slow("this side is through with the peer", || {
+    eventually_slow("this side reports the peer as lost", || {
         one.recorded.events_of(2).last() == Some(&PeerEvent::Lost)
     })
     .await;
     assert_eq!(echo_request(&one, &two, SHORT).await, Err(SendError::NotSent(2)));
-    eventually_slow("the other side hears nothing", || {
+    eventually_slow("the other side times out", || {
         two.recorded.events_of(1).last() == Some(&PeerEvent::Lost)
     })
     .await;
-    assert!(two.transport.counters().silences > 0, "no connection told it");
+    assert!(
+        two.transport.counters().silences > 0,
+        "it was detected by timeout, not by a closed connection"
+    );
     assert_recovers(&one, &two, &faults).await;
 }
 
@@ -154,11 +161,11 @@ async fn latency_delays_and_keeps_the_order() {
         let started = tokio::time::Instant::now();
         for n in 0..20_u8 {
             let sent = one.transport.notify(2, TrafficClass::Device, n, Bytes::from(vec![n]));
-            sent.expect("there is room");
-            // A frame of its own each.
+            sent.expect("the queue is not full");
+            // Send each message in its own frame.
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        // Without those that waited for the connection.
+        // Exclude the readiness probes (kind 255).
         let received = || -> Vec<u8> {
             let notices = two.recorded.one_way_messages.lock().unwrap();
             notices
@@ -167,7 +174,7 @@ async fn latency_delays_and_keeps_the_order() {
                 .filter(|kind| *kind != 255)
                 .collect()
         };
-        eventually_slow("all have come", || received().len() == 20).await;
+        eventually_slow("all messages arrived", || received().len() == 20).await;
         assert!(!always || started.elapsed() >= Duration::from_millis(200));
         assert_eq!(received(), (0..20).collect::<Vec<u8>>());
         assert_recovers(&one, &two, &faults).await;
@@ -198,12 +205,12 @@ async fn delayed_frames_are_sent_on_heal() {
         &faults,
         json!({ "kind": "link.bandwidth", "peer": 2, "bytes_per_second": 1_000 }),
     );
-    // Ten minutes' worth.
+    // Ten minutes of data at this rate.
     let body = Bytes::from(vec![7; 600_000]);
     let answer = one
         .transport
         .request(2, TrafficClass::Snapshot, ECHO, body.clone(), TIMEOUT);
-    eventually_slow("it is held back", || hits(&faults) > 0).await;
+    eventually_slow("the frame is delayed", || hits(&faults) > 0).await;
     faults.heal_all();
     assert_eq!(answer.await, Ok(body));
     assert_recovers(&one, &two, &faults).await;
@@ -214,12 +221,12 @@ fn bad_frames(node: &TransportTestNode) -> u64 {
     counters.frames_bad_checksum + counters.frames_oversized + counters.frames_malformed + counters.frames_truncated
 }
 
-/// Sends notices with numbers for as long as it takes until `done`; returns how many.
+/// Sends numbered one-way messages until `done` returns true, and returns how many were sent.
 async fn send_until(one: &TransportTestNode, done: impl Fn() -> bool) -> u64 {
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     let mut sent = 0_u64;
     while !done() {
-        assert!(tokio::time::Instant::now() < deadline, "the fault does not bite");
+        assert!(tokio::time::Instant::now() < deadline, "the fault had no effect");
         let body = Bytes::copy_from_slice(&sent.to_le_bytes());
         if one.transport.notify(2, TrafficClass::Device, 9, body).is_ok() {
             sent += 1;
@@ -229,7 +236,7 @@ async fn send_until(one: &TransportTestNode, done: impl Fn() -> bool) -> u64 {
     sent
 }
 
-/// What came is a part of what was sent, each at most once and in order.
+/// Asserts that the received messages are an ordered subset of the sent ones, without duplicates.
 fn assert_ordered_subset(two: &TransportTestNode, sent: u64) {
     let notices = two.recorded.one_way_messages.lock().unwrap();
     let mine = notices

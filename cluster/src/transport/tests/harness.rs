@@ -1,4 +1,4 @@
-//! Nodes with a handler that writes down what it sees.
+//! Test nodes whose handler records everything it receives.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener as StdListener};
@@ -15,14 +15,14 @@ use crate::faults::Faults;
 use crate::transport::*;
 
 pub const ECHO: u8 = 0;
-/// The answer is kept until the test releases it.
+/// The response is withheld until the test releases it.
 pub const HOLD: u8 = 1;
 pub const DROP: u8 = 2;
 pub const PANIC: u8 = 3;
 
 pub const LONG: Duration = Duration::from_secs(10);
 
-/// Of the catalog that every node here says it has.
+/// The catalog epoch that every test node reports.
 pub const EPOCH: u64 = 7;
 
 pub struct TokioTestClock(pub tokio::time::Instant);
@@ -68,7 +68,7 @@ impl TransportHandler for RecordingHandler {
         match kind {
             HOLD => self.held.lock().unwrap().push((body, answer)),
             DROP => drop(answer),
-            PANIC => panic!("a handler that fails"),
+            PANIC => panic!("intentional handler panic"),
             _ => answer.send(body),
         }
     }
@@ -90,7 +90,7 @@ impl TransportHandler for RecordingHandler {
     }
 }
 
-/// Knows each node under one uuid.
+/// Admits each node ID with one UUID only.
 #[derive(Default)]
 pub struct MemoryPeerLedger(Mutex<BTreeMap<NodeId, u128>>);
 
@@ -169,8 +169,8 @@ pub fn config(node_id: NodeId, boot: u64, listen: SocketAddr, peers: &[(NodeId, 
     }
 }
 
-/// A listener at an address of its own. A node that comes back there finds its port free: at
-/// 127.0.0.1 any connection that somebody dials meanwhile may have been given it.
+/// Binds a listener on a unique loopback address. A node that restarts there finds its port free, whereas on 127.0.0.1
+/// an outgoing connection could have taken it.
 pub fn bind_loopback() -> (StdListener, SocketAddr) {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let [.., high, low] = NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
@@ -228,11 +228,11 @@ pub async fn pair_with(adapt: impl Fn(&mut TransportConfig)) -> (TransportTestNo
     (one, two)
 }
 
-/// Waits for a condition; fails loudly when it does not come true.
+/// Waits for a condition and panics on timeout.
 pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + LONG;
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "did not come true: {what}");
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting for: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Versions that do not speak the cluster's level are kept out, and only those.
+//! Tests that exactly the versions that do not support the cluster's feature level are rejected.
 
 use actors::level::Level;
 

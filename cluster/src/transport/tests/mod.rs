@@ -1,4 +1,4 @@
-//! Promises of the transport, on real sockets of the loopback interface.
+//! Transport tests on real loopback sockets.
 
 mod bad_input;
 mod faults;

@@ -1,4 +1,4 @@
-//! Peers known by the names of their hosts: where they are now is asked for each time.
+//! Tests of peers addressed by host name, which is resolved on every dial.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +14,7 @@ use super::harness::*;
 use crate::address::NodeAddress;
 use crate::transport::*;
 
-/// TCP, with names that the test gives and takes away. Nobody answers for a name that is not there.
+/// A TCP connector with test-controlled name resolution. Lookups of unknown names never complete.
 #[derive(Default)]
 struct FakeDnsConnector {
     tcp: TcpConnector,
@@ -50,7 +50,7 @@ impl PeerConnector for FakeDnsConnector {
     }
 }
 
-/// Node 1, which knows node 2 as `two`, at this port.
+/// Starts node 1, which addresses node 2 by the host name `two` and this port.
 fn start_with_named_peer(hosts: &Arc<FakeDnsConnector>, port: u16) -> TransportTestNode {
     let (listener, at) = bind_loopback();
     drop(listener);
@@ -73,7 +73,7 @@ async fn peer_is_found_after_address_change() {
     let one = start_with_named_peer(&hosts, at.port());
     let two = start_on(listener, config(2, 21, at, &[(1, one.at)]));
     two.connected_to(1).await;
-    assert_eq!(one.transport.boot_of(2), None, "nobody knows the name yet");
+    assert_eq!(one.transport.boot_of(2), None, "the name does not resolve yet");
     hosts.set_addresses("two", &[at]);
     one.connected_to(2).await;
 
@@ -100,17 +100,17 @@ async fn any_address_suffices_and_cache_covers_resolver_outage() {
     one.connected_to(2).await;
     hosts.known.lock().unwrap().clear();
     drop(two);
-    eventually("a dead process is told from a lost one", || {
+    eventually("an exited process is distinguished from an unreachable one", || {
         one.recorded.events_of(2).contains(&PeerEvent::ProcessGone)
     })
     .await;
     let _two = start(config(2, 22, at, &[(1, one.at)]));
-    eventually("it is found again", || one.transport.boot_of(2) == Some(22)).await;
+    eventually("the peer reconnects", || one.transport.boot_of(2) == Some(22)).await;
     one.connected_to(2).await;
     assert_eq!(one.echo(2, "here").await, Ok(Bytes::from_static(b"here")));
 }
 
-/// What the system knows: whatever else stands for it, 127.0.0.1 is among it.
+/// The system resolver's result for `localhost` must include 127.0.0.1.
 #[tokio::test]
 async fn system_resolver_resolves_localhost() {
     let connector = TcpConnector::default();

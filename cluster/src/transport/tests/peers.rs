@@ -1,4 +1,4 @@
-//! What is noticed of a peer's process, and coming back.
+//! Tests of peer exit detection, reconnection and identity checks.
 
 use bytes::Bytes;
 
@@ -63,7 +63,7 @@ async fn changed_directory_for_node_id_is_rejected() {
     assert_eq!(two.transport.boot_of(1), None);
 }
 
-/// Node 2 comes back as somebody who remembers nothing, and dials nobody.
+/// Restarts node 2 with an empty data directory and no known peers.
 async fn wiped_pair(secret: &[u8]) -> (TransportTestNode, TransportTestNode) {
     let (one, two) = pair().await;
     let at = two.at;
@@ -81,9 +81,10 @@ async fn wiped_pair(secret: &[u8]) -> (TransportTestNode, TransportTestNode) {
 #[tokio::test]
 async fn wiped_node_gets_authenticated_rejection() {
     let (one, two) = wiped_pair(b"between us").await;
-    eventually("it hears that it is known otherwise", || {
-        two.transport.counters().disowned_for(HandshakeRejection::Ledger) > 0
-    })
+    eventually(
+        "the node learns that its id is registered with another directory",
+        || two.transport.counters().disowned_for(HandshakeRejection::Ledger) > 0,
+    )
     .await;
     assert_eq!(one.echo(2, "no").await, Err(SendError::NotSent(2)));
 }
@@ -101,7 +102,7 @@ async fn rejection_without_secret_is_not_trusted() {
         .all(|reason| counters.disowned_for(reason) == 0));
 }
 
-/// An older copy of a node may know nobody, and not even that it was started since.
+/// A node started from an older copy may know no peers and be unaware of its later runs.
 #[tokio::test]
 async fn unknown_peers_are_reported_with_their_epoch() {
     let ((here, at), (there, at_stranger)) = (bind_loopback(), bind_loopback());
@@ -109,7 +110,7 @@ async fn unknown_peers_are_reported_with_their_epoch() {
     let mut without_secret = config(4, 41, at_stranger, &[(1, at)]);
     without_secret.secret = crate::config::ClusterSecret(b"guess".to_vec());
     let without_secret = start_on(there, without_secret);
-    eventually("nobody without the secret gets that far", || {
+    eventually("a caller without the secret is rejected", || {
         without_secret
             .transport
             .counters()
@@ -119,7 +120,7 @@ async fn unknown_peers_are_reported_with_their_epoch() {
     .await;
     let (there, at_stranger) = bind_loopback();
     let _stranger = start_on(there, config(3, 31, at_stranger, &[(1, at)]));
-    eventually("the stranger is heard out, and refused", || {
+    eventually("the unknown peer is authenticated and rejected", || {
         one.transport.counters().refused_for(HandshakeRejection::UnknownNode) > 0
     })
     .await;
@@ -149,7 +150,7 @@ async fn wrong_secret_cluster_or_node_is_rejected_with_reason() {
         let mut stranger = config(2, 66, at, &[(1, one.at)]);
         adapt(&mut stranger);
         let stranger = start_on(listener, stranger);
-        eventually("the stranger is refused, by one side or the other", || {
+        eventually("the unknown peer is rejected by either side", || {
             let (here, there) = (one.transport.counters(), stranger.transport.counters());
             let refused = here.refused_for(reason) + there.refused_for(reason);
             let refused_by_peer = here.refused_by_peer_for(reason) + there.refused_by_peer_for(reason);

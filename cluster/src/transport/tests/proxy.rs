@@ -1,4 +1,4 @@
-//! A proxy between two nodes that records what the dialer says, can say it again, and can freeze.
+//! A proxy between two nodes that records the dialer's bytes, and can inject bytes or freeze the connection.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,8 +12,7 @@ use tokio::sync::mpsc;
 use super::harness::eventually;
 use crate::transport::*;
 
-/// Where the class stands in the dialer's first bytes: prelude, node, uuid, boot, starts,
-/// epoch, whether it is quarantined.
+/// Offset of the class in the dialer's hello: after the prelude, node, UUID, boot, starts, epoch and quarantine flag.
 const CLASS_AT: usize = 13 + 8 + 16 + 8 + 8 + 8 + 1;
 
 #[derive(Clone, Default)]
@@ -32,7 +31,7 @@ impl ConnectionRecording {
         self.sent.lock().unwrap().clone()
     }
 
-    /// Says this to the acceptor, after what the dialer has said so far.
+    /// Sends these bytes to the acceptor after what the dialer has sent so far.
     pub fn inject(&self, bytes: Vec<u8>) {
         self.inject.send(bytes).unwrap();
     }
@@ -56,7 +55,7 @@ impl RecordingProxy {
         self.frozen.store(frozen, Ordering::Relaxed);
     }
 
-    /// The tapes of a class, oldest first.
+    /// The recordings of a class, oldest first.
     pub fn recordings(&self, class: TrafficClass) -> Vec<Arc<ConnectionRecording>> {
         let of_class =
             |recording: &&Arc<ConnectionRecording>| recording.sent.lock().unwrap().get(CLASS_AT) == Some(&class.byte());
@@ -122,19 +121,19 @@ impl RecordingProxy {
     }
 }
 
-/// Says `bytes` to `to` on a connection of their own, and waits until it is closed. Returns what came back.
+/// Sends `bytes` to `to` on a new connection, waits until it is closed, and returns the received bytes.
 pub async fn send_raw(to: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(to).await.unwrap();
-    // The other side may close before it has read all.
+    // The other side may close before reading everything.
     let _ = stream.write_all(bytes).await;
     let mut back = Vec::new();
     let _ = tokio::time::timeout(super::harness::LONG, stream.read_to_end(&mut back))
         .await
-        .expect("is closed");
+        .expect("the connection is closed");
     back
 }
 
-/// The newest tape of a class, once it holds more than a handshake.
+/// Returns the newest recording of a class once it exceeds `longer_than` bytes.
 pub async fn recorded(proxy: &RecordingProxy, class: TrafficClass, longer_than: usize) -> Arc<ConnectionRecording> {
     let last = || proxy.recordings(class).last().cloned();
     eventually("something was recorded", || {

@@ -60,7 +60,7 @@ async fn any_broken_link_is_relayed_until_it_is_back() {
         one.transport
             .notify(2, message.1, message.2, message.3.clone())
             .unwrap();
-        eventually("the notice names its sender", || {
+        eventually("the one-way message names its original sender", || {
             two.recorded.one_way_messages.lock().unwrap().contains(&message)
         })
         .await;

@@ -1,4 +1,4 @@
-//! Who is let in by certificate, and who is not, whatever else he knows.
+//! Tests of certificate-based peer authentication, including peers that know the cluster secret.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ fn root() -> PeerTestCa {
 }
 
 impl PeerTestCa {
-    /// A certificate with these URIs, believed by whoever believes this root.
+    /// Issues a certificate with these URIs, signed by this root.
     fn issue(&self, uris: &[String], expired: bool) -> Arc<CertifiedKey> {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
@@ -95,8 +95,8 @@ async fn nodes_with_cluster_certificates_connect() {
     }
 }
 
-/// Node 2, which knows the secret, shows something else than its own certificate: it neither gets
-/// in nor is believed, and that is counted.
+/// Node 2 knows the secret but presents a wrong certificate. Asserts that it is rejected in both directions and that
+/// this is counted.
 async fn assert_rejected(ca: &PeerTestCa, identity: PeerIdentity) {
     let ((one, at_one), (two, at_two)) = (bind_loopback(), bind_loopback());
     let peers = [(1, at_one), (2, at_two)];
@@ -113,7 +113,7 @@ async fn assert_rejected(ca: &PeerTestCa, identity: PeerIdentity) {
 
 async fn assert_no_connection(one: &TransportTestNode, two: &TransportTestNode) {
     let refused = || one.transport.counters().refused_for(HandshakeRejection::Certificate);
-    eventually("both ways were refused more than once", || refused() >= 6).await;
+    eventually("both directions were rejected repeatedly", || refused() >= 6).await;
     assert_eq!(one.transport.counters().connections, 0);
     assert_eq!(two.transport.counters().connections, 0);
     let connected = |event: &PeerEvent| matches!(event, PeerEvent::Connected { .. });
@@ -137,7 +137,7 @@ async fn device_certificate_is_rejected() {
 async fn another_clusters_certificate_is_refused() {
     let (ca, other) = (root(), root());
     assert_rejected(&ca, other.identity(2)).await;
-    // Of the same CA, which serves two clusters.
+    // Issued by the same CA for another cluster.
     let neighbour = ca.issue(&[node_uri("tests", 2)], false);
     assert_rejected(&ca, identity_with(&ca, neighbour)).await;
 }
@@ -148,8 +148,8 @@ async fn an_expired_certificate_is_refused() {
     assert_rejected(&ca, identity_with(&ca, ca.issue(&[node_uri("test", 2)], true))).await;
 }
 
-/// The id is a member's, the key is not: another node's certificate, or one that somebody else
-/// issued for that id and who goes on to believe the right CA.
+/// A member's ID with the wrong key: another node's certificate, or one that an untrusted CA issued for that ID while
+/// the node trusts the correct CA.
 #[tokio::test]
 async fn a_known_id_from_a_wrong_key_is_refused() {
     let (ca, other) = (root(), root());
@@ -157,7 +157,7 @@ async fn a_known_id_from_a_wrong_key_is_refused() {
     assert_rejected(&ca, identity_with(&ca, other.issue(&[node_uri("test", 2)], false))).await;
 }
 
-/// A certificate of this CA for an id that nobody gave out: the catalog knows no such member.
+/// A valid certificate for a node ID that is not a member in the catalog.
 #[tokio::test]
 async fn certified_non_member_is_rejected() {
     let ca = root();
@@ -196,18 +196,18 @@ async fn a_caller_without_a_certificate_is_refused() {
         .await;
     assert!(
         handshake_result.is_err(),
-        "our certificate has no such name; it was shown"
+        "the server certificate does not have this name"
     );
     eventually("it was refused", || {
         one.transport.counters().refused_for(HandshakeRejection::Certificate) >= 1
     })
     .await;
-    // And one that does not even speak TLS.
+    // A caller that does not use TLS at all.
     let mut plain = tokio::net::TcpStream::connect(at).await.unwrap();
     tokio::io::AsyncWriteExt::write_all(&mut plain, b"HFPEER\r\n")
         .await
         .unwrap();
-    eventually("it was no peer", || {
+    eventually("the plaintext caller was rejected", || {
         one.transport.counters().refused_for(HandshakeRejection::Magic) >= 1
     })
     .await;
@@ -229,7 +229,7 @@ async fn plain_and_secured_nodes_do_not_mix() {
     assert_eq!(two.transport.counters().connections, 0);
 }
 
-/// Off, accept, require: each node in turn, and at every step all talk to all.
+/// Moves each node from off to accept to require. All nodes stay connected at every step.
 #[tokio::test]
 async fn cluster_enables_tls_node_by_node() {
     let ca = root();
@@ -255,7 +255,7 @@ async fn cluster_enables_tls_node_by_node() {
         assert_eq!(one.echo(2, "there").await.unwrap(), "there", "{modes:?}");
         assert_eq!(two.echo(1, "back").await.unwrap(), "back", "{modes:?}");
     }
-    // While plain callers are heard, a wrong certificate is still wrong.
+    // A wrong certificate is rejected even while plaintext callers are accepted.
     let ((one, at_one), (two, at_two)) = (bind_loopback(), bind_loopback());
     let peers = [(1, at_one), (2, at_two)];
     let one = secured_as(PeerMode::Accept, ca.identity(1), one, config(1, 11, at_one, &peers));
@@ -269,8 +269,8 @@ async fn cluster_enables_tls_node_by_node() {
     assert_no_connection(&one, &two).await;
 }
 
-/// Both believe both roots, one shows the new certificate, then the other; then the former root is
-/// believed no longer. Who is connected stays; each new connection meets what is in force.
+/// Both nodes trust both roots, switch certificates one at a time, and then drop the old root. Existing connections
+/// stay; new ones use the current identity.
 #[tokio::test]
 async fn roots_and_certificates_rotate_without_downtime() {
     let (old, new) = (root(), root());
@@ -301,23 +301,23 @@ async fn roots_and_certificates_rotate_without_downtime() {
     tls_two.replace(2, new.identity(2)).unwrap();
     reconnect(&one, &two).await;
     assert_eq!(one.transport.counters().refused_for(HandshakeRejection::Certificate), 0);
-    // One that does not name the node is not taken over.
+    // A certificate that does not name the node is not installed.
     assert!(tls_one.replace(1, new.identity(2)).is_err());
     reconnect(&one, &two).await;
-    // The former root's certificates are worth nothing any more.
+    // Certificates of the old root are no longer accepted.
     tls_two.replace(2, both(&old, 2)).unwrap();
     let refused = || one.transport.counters().refused_for(HandshakeRejection::Certificate);
     one.transport.set_peers(&[]);
     one.transport.set_peers(&[(2, two.at.into())]);
-    eventually("the former root's certificate was refused", || refused() >= 4).await;
+    eventually("the old root's certificate was rejected", || refused() >= 4).await;
 }
 
-/// Ends the connections that the first has dialed, and waits until there are new ones.
+/// Closes the first node's outgoing connections and waits for new ones.
 async fn reconnect(one: &TransportTestNode, two: &TransportTestNode) {
     let before = one.transport.counters().connections;
     one.transport.set_peers(&[]);
     one.transport.set_peers(&[(2, two.at.into())]);
-    eventually("each class was dialed anew", || {
+    eventually("each class was redialed", || {
         one.transport.counters().connections >= before + TrafficClass::ALL.len() as u64
     })
     .await;
@@ -335,8 +335,7 @@ fn a_node_does_not_start_with_anothers_certificate() {
     assert!(start(2, identity_with(&ca, ca.issue(&[], false))).is_err());
 }
 
-/// Whom a node believes is a matter of certificates, not of addresses: whatever forwards bytes may
-/// stand between two, and can change none of them.
+/// Trust depends on certificates, not addresses, so a proxy may sit between nodes but cannot alter the traffic.
 #[tokio::test]
 async fn proxy_cannot_read_or_modify_traffic() {
     let ca = root();
@@ -358,7 +357,7 @@ async fn proxy_cannot_read_or_modify_traffic() {
     for recording in recordings {
         recording.inject(vec![0x17; 64]);
     }
-    eventually("what was changed ended the connections", || {
+    eventually("the injected bytes closed the connections", || {
         one.transport.counters().connections >= before + TrafficClass::ALL.len() as u64
     })
     .await;

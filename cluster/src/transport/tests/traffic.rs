@@ -1,4 +1,4 @@
-//! Requests, answers and notices between two healthy nodes.
+//! Tests of requests, responses and one-way messages between two healthy nodes.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -57,7 +57,7 @@ async fn one_way_messages_arrive_in_order() {
             .map(|(.., body)| body[..].try_into().unwrap());
         bodies.map(u32::from_le_bytes).collect()
     };
-    eventually("all notices are there", || of_seven().len() == 5_000).await;
+    eventually("all one-way messages arrived", || of_seven().len() == 5_000).await;
     assert!(of_seven().is_sorted());
 }
 
@@ -156,12 +156,12 @@ async fn unresponsive_handler_applies_backpressure() {
         .count();
     assert!(
         refused >= 40,
-        "only {refused} of 200 were refused: what is queued is not bounded"
+        "only {refused} of 200 were rejected: the queue limit is not enforced"
     );
     assert_eq!(two.recorded.held.lock().unwrap().len(), 64);
     // Other classes do not wait.
     assert_eq!(one.echo(2, "free").await, Ok(Bytes::from_static(b"free")));
-    // And all that was accepted is answered once the handler does.
+    // All accepted requests complete once the handler responds.
     eventually("everything is answered", || {
         for (_, answer) in two.recorded.held.lock().unwrap().drain(..) {
             answer.send(Bytes::new());
