@@ -1,9 +1,8 @@
-//! Buffers what this node adds to the audit log beside the records of commands: refused requests, and changes of
-//! this very node.
+//! Buffers audit records that do not result from commands: rejected requests and changes to this node.
 //!
-//! Like notes are one: the first is written within seconds, what follows is counted and written
-//! once a minute. So is what there is no room for. Whoever is refused costs a comparison, however
-//! often, and nobody waits for the log.
+//! Identical records are aggregated. The first is written within seconds; repeats are counted and written once a
+//! minute. Records beyond the buffer's capacity are counted in an overflow record. Recording a repeated rejection costs
+//! only a lookup, and callers never wait for the audit log.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -18,26 +17,26 @@ use tokio::time::Instant;
 
 use crate::observe::metrics::names;
 
-/// Refusals that are told apart, of one node within a minute.
+/// Maximum number of distinct rejection records per node and minute.
 pub const REFUSALS_MAX: usize = 64;
-/// Other notes that are.
+/// Maximum number of other distinct records per node and minute.
 pub const CHANGES_MAX: usize = 256;
 /// Distinct notes of either kind that a tenant gets even when other tenants have used up those limits.
 const NOTES_PER_TENANT_MIN: usize = 4;
-/// How often is looked whether something is to be written.
+/// Interval between checks for records to flush.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
-/// How long like notes are counted before they are written again.
+/// Minimum time between two writes of the same record. Repeats are counted meanwhile.
 const AGGREGATION_WINDOW: Duration = Duration::from_secs(60);
-/// For one attempt to write; then it waits for the next look.
+/// Timeout of one write. A failed write is retried at the next flush.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const OBJECT_BYTES_MAX: usize = 192;
 
-/// Writes notes into the log; see [`cluster::Cluster::note`].
+/// Appends records to the audit log; see [`cluster::Cluster::note`].
 pub trait AuditSink: Send + Sync {
     fn note(&self, notes: Vec<AuditEvent>, deadline: Duration) -> BoxFuture<'_, Result<(), CallError>>;
 }
 
-/// Where notes wait for the log.
+/// Aggregates audit records until they are flushed.
 #[derive(Debug, Default)]
 pub struct AuditBuffer {
     slots: Mutex<Vec<Slot>>,
@@ -45,12 +44,12 @@ pub struct AuditBuffer {
 
 #[derive(Debug)]
 struct Slot {
-    /// `count` is what is not written yet.
+    /// `count` is the number of occurrences not yet written.
     note: AuditEvent,
     written: Option<Instant>,
 }
 
-/// What a note tells beside its times.
+/// The affected object and its state before and after the change.
 #[derive(Clone, Debug, Default)]
 pub struct AuditDetails {
     pub object: String,
@@ -127,7 +126,7 @@ impl AuditBuffer {
         }
     }
 
-    /// What is to be written now.
+    /// Returns the records that are due to be written.
     fn due(&self, now: Instant) -> Vec<AuditEvent> {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let in_window = |slot: &Slot| slot.written.is_some_and(|at| now < at + AGGREGATION_WINDOW);
@@ -147,7 +146,7 @@ impl AuditBuffer {
         }
     }
 
-    /// Writes what is due, if the log takes it; else it stays due.
+    /// Writes the due records. If the write fails, they remain due.
     pub async fn write(&self, log: &dyn AuditSink, now: Instant) {
         let notes = self.due(now);
         if notes.is_empty() {
@@ -155,11 +154,11 @@ impl AuditBuffer {
         }
         match log.note(notes.clone(), WRITE_TIMEOUT).await {
             Ok(()) => self.written(&notes, now),
-            Err(error) => tracing::debug!(%error, notes = notes.len(), "the audit log does not take notes now"),
+            Err(error) => tracing::debug!(%error, notes = notes.len(), "failed to write audit records; retrying"),
         }
     }
 
-    /// Runs for as long as the node does.
+    /// Flushes periodically for the lifetime of the node.
     pub async fn run_flush_loop(self: Arc<Self>, log: Arc<dyn AuditSink>) {
         loop {
             cluster::aligned_tick::sleep(FLUSH_INTERVAL).await;
@@ -168,7 +167,7 @@ impl AuditBuffer {
     }
 }
 
-/// Counts a note among those like it, if there are any.
+/// Adds `note` to the count of an identical buffered record. Returns `false` if there is none.
 fn merge_duplicate(slots: &mut [Slot], note: &AuditEvent) -> bool {
     let Some(slot) = slots.iter_mut().find(|slot| is_duplicate(&slot.note, note)) else {
         return false;
@@ -193,7 +192,7 @@ fn is_duplicate(one: &AuditEvent, other: &AuditEvent) -> bool {
 mod tests {
     use super::*;
 
-    /// Keeps what is written, unless it is out of order.
+    /// Test sink that stores written records, or fails while `broken` is set.
     #[derive(Default)]
     struct RecordingAuditSink {
         notes: Mutex<Vec<AuditEvent>>,
@@ -248,10 +247,7 @@ mod tests {
         assert_eq!(log.counts(), [("a".to_owned(), 1_000)]);
         buffer.write(&log, start + AGGREGATION_WINDOW * 3).await;
         assert_eq!(log.counts(), []);
-        assert!(
-            buffer.slots.lock().unwrap().is_empty(),
-            "nothing is kept of what is over"
-        );
+        assert!(buffer.slots.lock().unwrap().is_empty(), "expired slots must be evicted");
     }
 
     #[tokio::test]
@@ -272,7 +268,11 @@ mod tests {
         );
         buffer.write(&log, start).await;
         let counts = log.counts();
-        assert_eq!(counts.len(), REFUSALS_MAX + 2, "one for the others, one change");
+        assert_eq!(
+            counts.len(),
+            REFUSALS_MAX + 2,
+            "expected one overflow record and one change"
+        );
         assert_eq!(counts.iter().map(|(_, count)| count).sum::<u64>(), 1_001);
         assert!(counts.contains(&("others".to_owned(), 1_000 - REFUSALS_MAX as u64)));
         assert!(counts.contains(&("config".to_owned(), 1)));

@@ -1,4 +1,4 @@
-//! The cluster as HTTP and provisioning use it: a trait, narrow enough for a test double.
+//! The cluster interface used by the HTTP API and provisioning. It is a trait so that tests can substitute a mock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use tokio::sync::watch;
 
 use crate::keys;
 
-/// See the methods of the same names of [`Cluster`] for what comes back.
+/// Cluster operations. See the [`Cluster`] methods of the same names for their results.
 pub trait Backend: Send + Sync + 'static {
     fn shard_of(&self, device: &DeviceKey) -> ShardId;
     fn call<'a>(
@@ -56,7 +56,7 @@ pub trait Backend: Send + Sync + 'static {
         query: MessageQuery,
         deadline: Duration,
     ) -> LocalBoxFuture<'a, Result<MessagePage, CallError>>;
-    /// `(after_seq, limit)`
+    /// `page` is `(after_seq, limit)`.
     fn feedback<'a>(
         &'a self,
         device: &'a DeviceKey,
@@ -75,7 +75,7 @@ pub trait Backend: Send + Sync + 'static {
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<DeviceCount, CallError>>;
     fn receipt(&self, receipt: Receipt, deadline: Duration) -> LocalBoxFuture<'_, Result<ReceiptState, CallError>>;
-    /// `(name, payload)`
+    /// `call` is `(name, payload)`.
     fn invoke<'a>(
         &'a self,
         by: Option<AuditOrigin>,
@@ -90,17 +90,17 @@ pub trait Backend: Send + Sync + 'static {
         index: Option<u64>,
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<Vec<ReplicaStateDigest>, CallError>>;
-    /// `(node, draining)`
+    /// `mark` is `(node, draining)`.
     fn set_draining(
         &self,
         by: Option<AuditOrigin>,
         mark: (NodeId, bool),
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<(), CallError>>;
-    /// The feature level that is used.
+    /// The active feature level.
     fn level(&self) -> Level;
     fn raise_level(&self, by: AuditOrigin, deadline: Duration) -> LocalBoxFuture<'_, Result<Level, CallError>>;
-    /// Any request to one node, but for those with keys: they go through `admin`.
+    /// Sends a request to one node. Requests that contain keys must use `admin` instead.
     fn ask(&self, node: NodeId, ask: AnyRequest, deadline: Duration) -> LocalBoxFuture<'_, RpcResult>;
     fn admin(
         &self,
@@ -108,9 +108,9 @@ pub trait Backend: Send + Sync + 'static {
         ask: AnyAdminRequest,
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<Result<AnyAdminResponse, AdminRejection>, CallError>>;
-    /// This node.
+    /// The ID of this node.
     fn node(&self) -> NodeId;
-    /// How keys are kept. What `call` and `admin` take and answer is plain.
+    /// How keys are protected at rest. `call` and `admin` accept and return plaintext keys.
     fn key_protection(&self) -> KeyProtection;
     fn audit(
         &self,
@@ -129,28 +129,28 @@ pub trait Backend: Send + Sync + 'static {
         search: AuditSearch,
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<AuditSearchResult, CallError>>;
-    /// The catalog as this node knows it; keys in it are as they are kept.
+    /// This node's view of the catalog. Keys are in their stored form.
     fn catalog(&self) -> Arc<Catalog>;
-    /// Which tokens there are, as far as this node has applied it.
+    /// Watches the tokens in this node's applied catalog state.
     fn access(&self) -> watch::Receiver<Arc<AccessControl>>;
-    /// Which tenants there are, likewise.
+    /// Watches the tenants in this node's applied catalog state.
     fn tenants(&self) -> watch::Receiver<Arc<Tenants>>;
-    /// Jobs and standing configurations, as this node knows them.
+    /// This node's view of jobs and configurations.
     fn jobs(&self) -> Arc<JobRegistry> {
         Arc::default()
     }
-    /// What people have defined, as this node knows it.
+    /// This node's view of user-created definitions.
     fn definitions(&self) -> Arc<Definitions> {
         Arc::default()
     }
-    /// What devices of all tenants are watched for, as this node goes by it.
+    /// The rules of all tenants that this node currently evaluates.
     fn rules(&self) -> Arc<RuleSet> {
         Arc::default()
     }
     fn alarms(&self, _query: AlarmQuery, _deadline: Duration) -> LocalBoxFuture<'_, Result<AlarmPage, CallError>> {
         Box::pin(std::future::ready(Ok(AlarmPage::default())))
     }
-    /// What each job has come to; each with the place below which its shares may begin.
+    /// Execution counts per job. Each job is paired with the position below which its executions may start.
     fn job_counts(
         &self,
         jobs: Vec<(JobKey, u64)>,
@@ -173,7 +173,7 @@ pub trait Backend: Send + Sync + 'static {
     fn serves_consumers(&self) -> bool {
         self.caught_up()
     }
-    /// Whether there are feeds.
+    /// Whether feeds are enabled.
     fn has_feeds(&self) -> bool {
         false
     }
@@ -181,7 +181,7 @@ pub trait Backend: Send + Sync + 'static {
         let (shard, leader) = (query.shard, None);
         Box::pin(std::future::ready(Err(CallError::NotLeader { shard, leader })))
     }
-    /// Where it is kept how far a group has come.
+    /// The shard that stores a consumer group's offsets.
     fn shard_of_group(&self, _group: &FeedGroupKey) -> ShardId {
         ShardId(0)
     }
@@ -238,20 +238,20 @@ pub trait Backend: Send + Sync + 'static {
     fn leader(&self, _shard: ShardId) -> Option<NodeId> {
         None
     }
-    /// The last hour of every node. Empty for a backend that takes no samples.
+    /// Metrics history of every node for the last hour. Empty if the backend takes no samples.
     fn history(&self) -> LocalBoxFuture<'_, Vec<NodeHistory>> {
         Box::pin(std::future::ready(Vec::new()))
     }
-    /// Nodes that lead shards of devices.
+    /// Nodes that lead at least one device shard.
     fn leaders(&self) -> BTreeSet<NodeId> {
         let shards = (0..self.shard_count()).map(ShardId);
         shards.filter_map(|shard| self.leader(shard)).collect()
     }
-    /// Where every node that answers takes clients in, by the names of its listeners.
+    /// Client listener addresses of every reachable node, by listener name.
     fn listener_addresses(&self) -> LocalBoxFuture<'_, BTreeMap<NodeId, ListenerAddresses>> {
         Box::pin(std::future::ready(BTreeMap::new()))
     }
-    /// Counts what the tenant uses of this node, and holds it to its rate.
+    /// Tracks the tenant's usage on this node and enforces its rate limit.
     fn meter(&self, _tenant: TenantId) -> Arc<Meter> {
         Arc::new(Meter::new(std::time::Instant::now()))
     }
@@ -259,21 +259,21 @@ pub trait Backend: Send + Sync + 'static {
     fn connection_slot(&self, tenant: TenantId) -> BoxFuture<'_, Option<ConnectionSlot>> {
         Box::pin(std::future::ready(Some(self.meter(tenant).acquire())))
     }
-    /// What each tenant uses of all nodes.
+    /// Usage per tenant across all nodes.
     fn tenant_usage(&self) -> LocalBoxFuture<'_, BTreeMap<TenantId, TenantUsage>> {
         Box::pin(std::future::ready(BTreeMap::new()))
     }
     /// Whether this node is marked as draining.
     fn draining(&self) -> bool;
-    /// Why this node takes no part in anything, if it does not.
+    /// The reason for this node's quarantine, if any.
     fn quarantine(&self) -> Option<String> {
         None
     }
-    /// Where faults may be installed, if this is a real node.
+    /// The fault injector; `None` for a mock.
     fn faults(&self) -> Option<Arc<Faults>> {
         None
     }
-    /// Why devices should be sent to other nodes, if they should.
+    /// Reasons why this node should not receive devices. Empty if it is ready.
     fn unready_reasons(&self) -> Vec<NodeHealthIssue>;
     /// Whether this node's catalog lease is valid. Without it no token, policy or enrollment group is honoured.
     fn caught_up(&self) -> bool {
@@ -297,8 +297,8 @@ pub trait Backend: Send + Sync + 'static {
     }
 }
 
-/// The cluster, as everybody asks it who hands it keys or may read them: they are wrapped on their way in and
-/// unwrapped on their way out. The [`Cluster`] itself writes keys as it is given them.
+/// Wraps keys in requests to the cluster and unwraps them in responses. All code that passes or reads keys must use
+/// this type, because [`Cluster`] stores keys exactly as it receives them.
 #[derive(Clone)]
 pub struct KeyWrapping(pub Cluster);
 

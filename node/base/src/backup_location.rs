@@ -1,6 +1,6 @@
-//! Where backups lie, as people write it: a directory, or a bucket of an S3-compatible store.
+//! Parses backup locations: a directory, or a bucket in an S3-compatible object store.
 //!
-//! Reads and checks the text. Opens neither directory nor connection.
+//! Only validates syntax; performs no I/O.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -10,10 +10,10 @@ use actors::wire::text::quoted;
 use cluster::config::ClusterSecret;
 use reqwest::Url;
 
-/// Longest prefix within a bucket, in bytes.
+/// Maximum length of a key prefix, in bytes.
 const PREFIX_BYTES_MAX: usize = 256;
 
-/// Where a depot is.
+/// The location of a backup store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupLocation {
     Directory(PathBuf),
@@ -23,32 +23,33 @@ pub enum BackupLocation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketLocation {
     pub name: String,
-    /// Before every key, without slashes at its ends; empty: the whole bucket.
+    /// Key prefix without leading or trailing slashes. Empty for the whole bucket.
     pub prefix: String,
 }
 
-/// How to reach a bucket. What is not here comes from `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` or a default.
+/// Connection settings for an object store. Unset values come from `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` or
+/// defaults.
 #[derive(Clone, Debug, Default)]
 pub struct ObjectStoreConfig {
-    /// Of a store that is not Amazon's, which is then asked for `ENDPOINT/BUCKET/KEY`.
+    /// Endpoint of a non-AWS store, which is addressed path-style as `ENDPOINT/BUCKET/KEY`.
     pub endpoint: Option<Url>,
     pub region: Option<String>,
     pub access_key_id: Option<String>,
     pub secret_access_key: Option<ClusterSecret>,
-    /// Who vouches for the store's certificate. `None`: those whom the machine believes.
+    /// CA certificates for the endpoint. Defaults to the system trust store.
     pub ca_file: Option<PathBuf>,
 }
 
 impl BackupLocation {
-    /// `s3://BUCKET/PREFIX`, `file:///DIRECTORY` or a path, which begins at `base` if it is relative.
+    /// Parses `s3://BUCKET/PREFIX`, `file:///DIRECTORY` or a path. Relative paths are resolved against `base`.
     ///
     /// # Errors
-    /// Says what a depot looks like.
+    /// Returns a message that describes the expected format.
     pub fn parse(text: &str, base: &Path) -> Result<Self, String> {
         let text = text.trim();
         let Some((scheme, rest)) = text.split_once("://") else {
             return match text.is_empty() {
-                true => Err("is empty; write a directory, or s3://BUCKET/PREFIX".to_owned()),
+                true => Err("is empty; use a directory or s3://BUCKET/PREFIX".to_owned()),
                 false => Ok(Self::Directory(base.join(text))),
             };
         };
@@ -57,14 +58,14 @@ impl BackupLocation {
             "file" => {
                 let path = Url::parse(text).ok().and_then(|url| url.to_file_path().ok());
                 path.map(Self::Directory)
-                    .ok_or_else(|| format!("{} names no directory; write file:///DIRECTORY", quoted(text)))
+                    .ok_or_else(|| format!("{} is not a valid directory URL; use file:///DIRECTORY", quoted(text)))
             }
             "http" | "https" => Err(format!(
-                "{} is the address of a store; write s3://BUCKET/PREFIX here, and the address as the endpoint",
+                "{} is an object store URL; use s3://BUCKET/PREFIX here and set this URL as the endpoint",
                 quoted(text)
             )),
             _ => Err(format!(
-                "{} is no depot; write a directory, or s3://BUCKET/PREFIX",
+                "{} is not a valid backup location; use a directory or s3://BUCKET/PREFIX",
                 quoted(text)
             )),
         }
@@ -77,7 +78,7 @@ impl BucketLocation {
         let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.');
         if !(3..=63).contains(&name.len()) || !name.bytes().all(is_allowed) {
             return Err(format!(
-                "{} is no bucket; its name has 3 to 63 lower-case letters, digits, - and .",
+                "{} is not a valid bucket name; use 3 to 63 lowercase letters, digits, - and .",
                 quoted(name)
             ));
         }
@@ -88,8 +89,8 @@ impl BucketLocation {
         };
         if prefix.len() > PREFIX_BYTES_MAX || (!prefix.is_empty() && prefix.split('/').any(is_invalid)) {
             return Err(format!(
-                "{} is no prefix; it has at most {PREFIX_BYTES_MAX} letters, digits and - _ . = + @, in parts separated \
-                 by single slashes",
+                "{} is not a valid prefix; use at most {PREFIX_BYTES_MAX} letters, digits and - _ . = + @, in \
+                 segments separated by single slashes",
                 quoted(prefix)
             ));
         }
@@ -100,22 +101,22 @@ impl BucketLocation {
     }
 }
 
-/// Reads the address of a store.
+/// Parses an object store endpoint URL.
 ///
 /// # Errors
-/// Says what it looks like.
+/// Returns a message that describes the expected format.
 pub fn endpoint(text: &str) -> Result<Url, String> {
     let is_valid = |url: &Url| {
         let bare = url.username().is_empty() && url.password().is_none() && url.query().is_none();
         matches!(url.scheme(), "http" | "https") && url.host_str().is_some() && url.path() == "/" && bare
     };
     Url::parse(text.trim()).ok().filter(is_valid).ok_or_else(|| {
-        // It may hold a password.
-        "is no address of a store; write https://HOST:PORT, without a path, a user or a password".to_owned()
+        // Do not quote the input: it may contain a password.
+        "is not a valid object store endpoint; use https://HOST:PORT without a path, user or password".to_owned()
     })
 }
 
-/// Whether everybody on the way to a store can read along.
+/// Whether traffic to the endpoint leaves this host unencrypted.
 pub fn is_remote_plaintext(endpoint: &Url) -> bool {
     let host = endpoint.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
@@ -123,7 +124,7 @@ pub fn is_remote_plaintext(endpoint: &Url) -> bool {
 }
 
 impl fmt::Display for BackupLocation {
-    /// As people write it.
+    /// Uses the configuration file's syntax.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Directory(path) => path.display().fmt(f),
@@ -154,14 +155,14 @@ mod tests {
         }
         for (text, expected) in [
             ("", "is empty"),
-            ("s3://", "is no bucket"),
-            ("s3://Fleet/x", "is no bucket"),
-            ("s3://fleet/a//b", "is no prefix"),
-            ("s3://fleet/../other", "is no prefix"),
-            ("s3://fleet/a?b", "is no prefix"),
-            ("gs://fleet", "is no depot"),
+            ("s3://", "is not a valid bucket name"),
+            ("s3://Fleet/x", "is not a valid bucket name"),
+            ("s3://fleet/a//b", "is not a valid prefix"),
+            ("s3://fleet/../other", "is not a valid prefix"),
+            ("s3://fleet/a?b", "is not a valid prefix"),
+            ("gs://fleet", "is not a valid backup location"),
             ("https://store.example/fleet", "as the endpoint"),
-            ("file://host/share", "names no directory"),
+            ("file://host/share", "is not a valid directory URL"),
         ] {
             let reason = shown(text).expect_err(text);
             assert!(reason.contains(expected), "{text}: {reason}");

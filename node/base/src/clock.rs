@@ -1,4 +1,4 @@
-//! The time of day: this machine's, and the cluster's for those parts of a node that serve it.
+//! Wall-clock time: the local system clock, and the cluster clock for components that serve the cluster.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -8,7 +8,7 @@ use rustix::time::{clock_gettime, ClockId};
 
 static CLUSTER_CLOCK: OnceLock<Arc<dyn Clock>> = OnceLock::new();
 
-/// From now on this process goes by the time of its cluster, which no wrong clock of one node moves.
+/// Switches this process to the cluster clock, which a single node's incorrect clock cannot skew.
 pub fn set_cluster_clock(cluster: Arc<dyn Clock>) {
     // Set once: a process runs one node.
     let _ = CLUSTER_CLOCK.set(cluster);
@@ -18,12 +18,12 @@ pub fn now() -> Timestamp {
     CLUSTER_CLOCK.get().map_or_else(system_time, |clock| clock.now())
 }
 
-/// The recorded corrections of that time. They do not count as elapsed time.
+/// Recorded corrections of the cluster clock. They do not count as elapsed time.
 pub fn steps() -> ClockSteps {
     CLUSTER_CLOCK.get().map(|clock| clock.steps()).unwrap_or_default()
 }
 
-/// A clock before 1970 is broken, and gives the earliest time there is.
+/// Local system time. A clock set before 1970 yields zero.
 fn system_time() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
@@ -58,7 +58,7 @@ impl Clock for SystemClock {
         u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Since the kernel started, sleep included.
+    /// Milliseconds since boot, including suspend.
     fn steady_ms(&self) -> u64 {
         let since = clock_gettime(ClockId::Boottime);
         let millis = since
@@ -73,7 +73,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// The kernel's name for its present run; 0 if it has none.
+/// The kernel's boot ID, or 0 if it is unavailable.
 fn boot() -> u128 {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     u128::from_str_radix(&id.trim().replace('-', ""), 16).unwrap_or(0)

@@ -1,7 +1,7 @@
-//! Back ends that read feeds, by whichever protocol: who they are, by user name and password.
+//! Authenticates feed consumers by user name and password, for all protocols.
 //!
-//! The password is a token of the API. The user name is anybody's, and may end in `@TENANT` for who has one of the
-//! cluster's own tokens. Azure's clients say `$ConnectionString` and send theirs as the password.
+//! The password is an API token. The user name is arbitrary; with a cluster-wide token, a suffix `@TENANT` selects the
+//! tenant. Azure clients use the user name `$ConnectionString` and send a connection string as the password.
 
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
@@ -25,12 +25,12 @@ use crate::identity::sas::SasToken;
 use crate::identity::HubHosts;
 
 const CONNECTION_STRING: &str = "$ConnectionString";
-/// What every token begins with, also one that was copied in part.
+/// Prefix of all API tokens. It also identifies a truncated token.
 const TOKEN_PREFIX: &str = "hft-";
 /// How long an unknown credential waits for the catalog's latest changes.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Somebody who may read the feeds of a tenant.
+/// An authenticated consumer of a tenant's feeds.
 #[derive(Clone, Debug)]
 pub struct FeedPrincipal {
     pub tenant: TenantId,
@@ -54,7 +54,7 @@ impl FeedPrincipal {
         }
     }
 
-    /// As the audit log names them.
+    /// The principal's name in the audit log.
     pub fn principal_name(&self) -> String {
         match &self.credential {
             ConsumerCredential::Config(_) => "config".to_owned(),
@@ -66,7 +66,7 @@ impl FeedPrincipal {
 
 #[derive(Clone, Debug)]
 enum ConsumerCredential {
-    /// Has the token of the configuration, of which this is the hash.
+    /// The operator token from the configuration, identified by its hash.
     Config([u8; 32]),
     Token {
         id: String,
@@ -75,7 +75,7 @@ enum ConsumerCredential {
     Policy(VerifiedPolicyKey),
 }
 
-/// Why a client is refused or disconnected. The client may see the text.
+/// Why a client is rejected or disconnected. The client may see the text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConsumerRejection {
     /// Retryable. Never report it as an authentication failure: many clients treat those as fatal.
@@ -100,20 +100,20 @@ pub struct ConsumerConnectionPermit {
     _quota: ConnectionSlot,
 }
 
-/// Judges who signs in.
+/// Authenticates and admits consumers.
 pub struct ConsumerAuthenticator {
     pub backend: Arc<dyn Backend>,
     pub hub: HubHosts,
-    /// The token of the configuration, which may change.
+    /// The operator token from the configuration. It can change on reload.
     pub token: Arc<RwLock<Option<Vec<u8>>>>,
 }
 
 impl ConsumerAuthenticator {
-    /// Runs one of the `let_in` methods, and repeats it with the latest catalog before it denies access: the credential
-    /// may have been created a moment ago, at another node.
+    /// Runs one of the `sign_in` methods, and repeats it with the latest catalog before it denies access: the
+    /// credential may have just been created on another node.
     ///
     /// # Errors
-    /// As `let_in`; `Unavailable` if the catalog cannot be confirmed.
+    /// As `sign_in`; `Unavailable` if the catalog cannot be confirmed.
     pub async fn authenticate(
         &self,
         sign_in: impl Fn(&Self) -> Result<FeedPrincipal, ConsumerRejection>,
@@ -125,10 +125,10 @@ impl ConsumerAuthenticator {
         }
     }
 
-    /// By what SASL PLAIN sends: `[who else] NUL user NUL password`.
+    /// Authenticates a SASL PLAIN message: `[authzid] NUL user NUL password`.
     ///
     /// # Errors
-    /// Says why.
+    /// See [`ConsumerRejection`].
     pub fn sign_in_plain(&self, plain: &[u8]) -> Result<FeedPrincipal, ConsumerRejection> {
         let mut parts = plain.splitn(3, |byte| *byte == 0);
         let (_, user, password) = (parts.next(), parts.next(), parts.next());
@@ -136,18 +136,20 @@ impl ConsumerAuthenticator {
             let password = std::str::from_utf8(password).ok()?;
             Some((std::str::from_utf8(user).ok()?, password))
         });
-        let (user, password) = texts.ok_or_else(|| access_denied("SASL PLAIN sends a user name and a password"))?;
+        let (user, password) = texts.ok_or_else(|| access_denied("SASL PLAIN requires a user name and a password"))?;
         self.sign_in(user, password)
     }
 
-    /// Whether it is a token, be it valid or not, rather than what devices prove themselves with.
+    /// Whether the password is an API or operator token, valid or not, rather than a device credential.
     pub fn is_token(&self, password: &str) -> bool {
         let password = password.trim();
         password.starts_with(TOKEN_PREFIX) || self.is_operator_token(password)
     }
 
+    /// Authenticates a user name and password.
+    ///
     /// # Errors
-    /// Says why.
+    /// See [`ConsumerRejection`].
     pub fn sign_in(&self, user: &str, password: &str) -> Result<FeedPrincipal, ConsumerRejection> {
         let password = password.trim();
         self.check_available()?;
@@ -158,10 +160,10 @@ impl ConsumerAuthenticator {
         self.check(reader.map_err(|denied| self.unless_overdue(denied))?)
     }
 
-    /// By a signature that a shared access policy's key made, and until when it counts.
+    /// Authenticates a SAS token signed with a shared access policy's key.
     ///
     /// # Errors
-    /// Says why.
+    /// See [`ConsumerRejection`].
     pub fn sign_in_sas(&self, token: &SasToken) -> Result<FeedPrincipal, ConsumerRejection> {
         self.check_available()?;
         let host = token
@@ -271,7 +273,7 @@ impl ConsumerAuthenticator {
             )
         } else {
             let unknown =
-                || access_denied("the password is no token that is valid here; `holdfast token create` makes one");
+                || access_denied("the password is not a valid token; create one with `holdfast token create`");
             let (id, secret) = parse(password).ok_or_else(unknown)?;
             let access = self.backend.access().borrow().clone();
             let token = verify_token(&access, id, secret, now()).map_err(|error| access_denied(error.to_string()))?;
@@ -284,13 +286,13 @@ impl ConsumerAuthenticator {
         let requested = named.map(|name| tenants.by_name(name).map(|tenant| tenant.id));
         let tenant = match (token_tenant, requested) {
             (Some(own), Some(Some(requested))) if requested != own => {
-                return Err(access_denied("the token is good for its own tenant only"));
+                return Err(access_denied("the token is only valid for its own tenant"));
             }
-            // A name may have an @ of its own.
+            // The @ may be part of the user name itself.
             (Some(own), _) => own,
             (None, None) => TenantId::DEFAULT,
             (None, Some(Some(requested))) => requested,
-            (None, Some(None)) => return Err(access_denied("there is no tenant of the name behind the @")),
+            (None, Some(None)) => return Err(access_denied("the tenant after the @ in the user name does not exist")),
         };
         Ok(FeedPrincipal {
             tenant,
@@ -300,13 +302,14 @@ impl ConsumerAuthenticator {
     }
 
     fn is_operator_token(&self, password: &str) -> bool {
-        let token = self.token.read().expect("no holder of this lock panics");
+        let token = self.token.read().expect("operator token lock is not poisoned");
         token
             .as_ref()
             .is_some_and(|token| password.as_bytes().ct_eq(token).into())
     }
 
-    /// `Endpoint=sb://HOST/;SharedAccessKeyName=…;SharedAccessKey=…;EntityPath=…`, or `HostName=HOST;…` of a hub.
+    /// Authenticates a connection string: `Endpoint=sb://HOST/;SharedAccessKeyName=…;SharedAccessKey=…;EntityPath=…`,
+    /// or a hub's `HostName=HOST;…`.
     fn by_policy(&self, text: &str) -> Result<FeedPrincipal, ConsumerRejection> {
         let field = |field_name: &str| {
             let fields = text.split(';').filter_map(|field| field.split_once('='));
@@ -319,14 +322,15 @@ impl ConsumerAuthenticator {
         let host = host.or_else(|| field("HostName"));
         let (Some(host), Some(name), Some(key)) = (host, field("SharedAccessKeyName"), field("SharedAccessKey")) else {
             return Err(access_denied(
-                "the password is no connection string: it needs Endpoint, SharedAccessKeyName and SharedAccessKey",
+                "the password is not a valid connection string: it needs Endpoint, SharedAccessKeyName and \
+                 SharedAccessKey",
             ));
         };
         let host = host.split('/').next().unwrap_or_default();
         let key = STANDARD
             .decode(key)
             .map_err(|_| access_denied("the key in the connection string is not base64"))?;
-        // Whoever has the key signs with it; whoever sends it could.
+        // Sign with the supplied key, so that it can be verified like a SAS token.
         let signed = "feeds";
         let proof = AuthProof::Signature {
             signed: signed.to_owned(),
@@ -336,11 +340,11 @@ impl ConsumerAuthenticator {
         self.verify_policy(host, name, &proof)
     }
 
-    /// Who it is that a policy of this host's tenant vouches for.
+    /// Verifies `proof` against a policy of the tenant that owns `host`.
     fn verify_policy(&self, host: &str, name: &str, proof: &AuthProof) -> Result<FeedPrincipal, ConsumerRejection> {
         let tenants = self.backend.tenants().borrow().clone();
         let tenant = self.hub.tenant_for_host(host, &tenants);
-        let tenant = tenant.ok_or_else(|| access_denied(format!("{host:?} is not this hub")))?;
+        let tenant = tenant.ok_or_else(|| access_denied(format!("unknown hub host {host:?}")))?;
         let (access, now) = (self.backend.access().borrow().clone(), now());
         let tolerance = Policy::default().token_tolerance_secs;
         let result = policy::verify(
@@ -350,8 +354,7 @@ impl ConsumerAuthenticator {
             self.backend.key_protection(),
             (now, tolerance),
         );
-        let (verified, policy) =
-            result.map_err(|_| access_denied("no shared access policy of this name has this key"))?;
+        let (verified, policy) = result.map_err(|_| access_denied("unknown shared access policy, or wrong key"))?;
         let credential = ConsumerCredential::Policy(verified);
         Ok(FeedPrincipal {
             tenant,
@@ -369,7 +372,7 @@ impl ConsumerAuthenticator {
         let access = self.backend.access();
         let is_valid = match &reader.credential {
             ConsumerCredential::Config(known) => {
-                let token = self.token.read().expect("no holder of this lock panics");
+                let token = self.token.read().expect("operator token lock is not poisoned");
                 let text = token.as_ref().and_then(|token| std::str::from_utf8(token).ok());
                 text.is_some_and(|text| hash(text) == *known)
             }

@@ -1,8 +1,7 @@
-//! What operators can read and change in a running node.
+//! Runtime control of a node: configuration reload and log level.
 //!
-//! A configuration is taken over as a whole or not at all: a file with one mistake changes
-//! nothing. Parts register what they take over; keys nobody can take over wait for a restart and
-//! are named until then.
+//! A reload is atomic: if the file has any error, nothing changes. Components register callbacks for the keys that they
+//! can reload. Changes to other keys are reported as pending until the next restart.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -17,17 +16,17 @@ use crate::observe::level::LogLevel;
 use crate::observe::logs::LogHandle;
 use crate::observe::metrics::names;
 
-/// Takes the reloadable keys it cares for from a new configuration.
+/// Applies a component's reloadable keys from a new configuration.
 type ReloadCallback = Box<dyn Fn(&NodeConfig) + Send + Sync>;
 
 pub struct Control {
     pub log: LogLevel,
     pub started: SystemTime,
     pub since: Instant,
-    /// Set once the cluster part runs.
+    /// Set once the cluster has started.
     pub cluster: OnceLock<Cluster>,
     file: PathBuf,
-    /// What the process started with: in force for every key that cannot be reloaded.
+    /// The startup configuration, which stays in effect for keys that cannot be reloaded.
     start: NodeConfig,
     reloadable: Mutex<ActiveConfig>,
 }
@@ -37,12 +36,12 @@ struct ActiveConfig {
     callbacks: Vec<ReloadCallback>,
 }
 
-/// What a reload did.
+/// The result of a configuration reload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReloadResult {
-    /// In force now.
+    /// Changes that were applied.
     pub changed: Vec<ConfigChange>,
-    /// In the file, and in force after a restart only.
+    /// Changes that require a restart.
     pub restart: Vec<ConfigChange>,
 }
 
@@ -70,24 +69,23 @@ impl Control {
         &self.start
     }
 
-    /// Registers a part. It is called at once, so that a reload during the start is not lost on it.
+    /// Registers a reload callback. It is also called immediately, so that it cannot miss a reload during startup.
     pub fn on_reload(&self, callback: impl Fn(&NodeConfig) + Send + Sync + 'static) {
         let mut active = self.active();
         callback(&active.config);
         active.callbacks.push(Box::new(callback));
     }
 
-    /// Reads the file and the environment again and takes over what can change while the node
-    /// runs. Logs and counts what came of it.
+    /// Rereads the file and the environment and applies the reloadable keys. Logs the result and updates metrics.
     ///
     /// # Errors
-    /// Everything that is wrong with the file; nothing has changed then.
+    /// Returns all problems in the configuration. Nothing is changed in that case.
     pub fn reload(&self) -> Result<ReloadResult, ConfigError> {
         let result = config::load(&self.file)
             .and_then(|config| self.reject_expired_certificates(config))
             .inspect(|config| {
                 for warning in &config.warnings {
-                    warn!(%warning, "the configuration is accepted, and this is hardly meant");
+                    warn!(%warning, "configuration warning");
                 }
             })
             .and_then(|config| self.apply(config));
@@ -100,16 +98,16 @@ impl Control {
             Err(error) => {
                 metrics::counter!(names::CONFIG_RELOADS, "result" => "refused").increment(1);
                 for line in error.to_string().lines() {
-                    warn!(problem = line, "the configuration is refused");
+                    warn!(problem = line, "invalid configuration");
                 }
-                warn!(file = %self.file.display(), "everything stays as it was; fix the file and reload again");
+                warn!(file = %self.file.display(), "failed to reload the configuration; nothing changed; fix the file and reload again");
             }
         }
         result
     }
 
-    /// A certificate that has expired is better than none at a start, and never better than the one
-    /// in force.
+    /// Rejects a reload that would replace a valid certificate with an expired one. Expired certificates are only
+    /// accepted at startup.
     fn reject_expired_certificates(&self, new: NodeConfig) -> Result<NodeConfig, ConfigError> {
         let now = SystemTime::now();
         let active = self.active();
@@ -120,7 +118,7 @@ impl Control {
                 source: ValueSource::Unset,
                 key: (*key).to_owned(),
                 reason: format!(
-                    "the certificate expired at {}; the one in force is valid until {}",
+                    "the certificate expired at {}; the current one is valid until {}",
                     after.not_after_text(),
                     before.not_after_text()
                 ),
@@ -136,7 +134,7 @@ impl Control {
         let mut active = self.active();
         let changed = settings::changes(&active.config, &new);
         let restart = settings::changes(&self.start, &new);
-        // A filter was checked when it was read.
+        // The filter was validated when it was read.
         let _ = self.log.configure(&new.log.filter);
         active.callbacks.iter().for_each(|callback| callback(&new));
         active.config = new;
@@ -146,7 +144,7 @@ impl Control {
         })
     }
 
-    /// Every key with the value in force.
+    /// Every key with its effective value.
     pub fn settings(&self) -> Vec<ConfigSetting> {
         let active = self.active();
         let pick = |setting: &ConfigSetting| {
@@ -167,7 +165,7 @@ impl Control {
     }
 
     fn active(&self) -> std::sync::MutexGuard<'_, ActiveConfig> {
-        self.reloadable.lock().expect("no holder of this lock panics")
+        self.reloadable.lock().expect("configuration lock is not poisoned")
     }
 }
 
@@ -178,12 +176,12 @@ fn log_reload(reloaded: &ReloadResult) {
     for ConfigChange { key, from, to, .. } in &reloaded.restart {
         warn!(
             key,
-            from, to, "this change needs a restart; the former value stays in force"
+            from, to, "this change needs a restart; the previous value stays in effect"
         );
     }
     info!(
         changed = reloaded.changed.len(),
         restart = reloaded.restart.len(),
-        "configuration read again"
+        "configuration reloaded"
     );
 }

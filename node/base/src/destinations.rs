@@ -1,7 +1,6 @@
-//! Where records of feeds and notices of alarms may be sent, as operators write it: a webhook, a topic of a Kafka cluster,
-//! topics of an MQTT broker, people behind a mail server.
+//! Destinations for feed records and alarm notifications: webhooks, Kafka topics, MQTT topics and email.
 //!
-//! Reads and checks the text. Opens no connection.
+//! This module only parses and validates them; it opens no connections.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,16 +16,16 @@ use reqwest::header::HeaderMap;
 use reqwest::Url;
 use rustls::pki_types::CertificateDer;
 
-/// Of one Kafka cluster: a few are enough to find the others.
+/// Maximum bootstrap brokers per Kafka destination.
 const BROKERS_MAX: usize = 16;
-/// A topic's name, in Kafka.
+/// Maximum length of a Kafka topic name.
 const KAFKA_TOPIC_BYTES_MAX: usize = 249;
-/// A template of topics, in MQTT.
+/// Maximum length of an MQTT topic template.
 const MQTT_TOPIC_BYTES_MAX: usize = 512;
-/// What stands for every tenant.
+/// Wildcard that matches all tenants.
 const ALL_TENANTS: &str = "*";
 
-/// By their names.
+/// Destinations by name.
 pub type Destinations = BTreeMap<String, Arc<Destination>>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,13 +36,13 @@ pub struct Destination {
     pub sasl_mechanism: Option<SaslMechanism>,
     /// A password, the key that signs a webhook's requests, or PagerDuty's routing key.
     pub secret: Option<ClusterSecret>,
-    /// Who vouches for it. `None`: those whom the machine believes.
+    /// CA certificates for the destination. Defaults to the system trust store.
     pub roots: Option<Vec<CertificateDer<'static>>>,
-    /// Names of tenants, or `*`.
+    /// Tenants allowed to use the destination, or `*` for all.
     pub tenants: Vec<String>,
-    /// Everybody on the way may read along.
+    /// Explicitly allows unencrypted traffic.
     pub plaintext: bool,
-    /// Who writes, and to whom; there for mail.
+    /// Sender and recipients; set for email destinations.
     pub mail: Option<Mail>,
     /// The payload format of a webhook. `None`: Holdfast's own.
     pub format: Option<WebhookFormat>,
@@ -94,7 +93,7 @@ impl SaslMechanism {
     }
 }
 
-/// Addresses, perhaps with names: `Pump watch <pumps@example.com>`.
+/// Email addresses, optionally with display names: `Pump watch <pumps@example.com>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mail {
     pub from: String,
@@ -150,21 +149,21 @@ pub enum DestinationTarget {
         topic: TopicTemplate,
         tls: bool,
     },
-    /// `tls`: from the first byte; otherwise it begins with STARTTLS.
+    /// `tls` selects implicit TLS; otherwise STARTTLS is used.
     Mail {
         server: NodeAddress,
         tls: bool,
     },
 }
 
-/// Whether what is said to this host never leaves the machine.
+/// Whether `host` is `localhost` or a loopback address.
 pub fn is_loopback_host(host: &str) -> bool {
     let host = host.trim_matches(['[', ']']);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// What a webhook's requests are signed with: the secret itself, or what it says in base64 behind `whsec_`. `None`: that
-/// is no base64.
+/// The key that signs webhook requests: the secret itself, or the base64-decoded value after a `whsec_` prefix. `None`
+/// if that value is not valid base64.
 pub fn signing_key(secret: &[u8]) -> Option<Vec<u8>> {
     match secret.strip_prefix(b"whsec_") {
         Some(text) => STANDARD.decode(text).ok(),
@@ -173,31 +172,31 @@ pub fn signing_key(secret: &[u8]) -> Option<Vec<u8>> {
 }
 
 const URL_FORMAT_HINT: &str =
-    "write https://HOST/PATH, kafkas://HOST:PORT/TOPIC, mqtts://HOST:PORT/TOPIC or smtps://HOST:465";
+    "use https://HOST/PATH, kafkas://HOST:PORT/TOPIC, mqtts://HOST:PORT/TOPIC or smtps://HOST:465";
 
 impl DestinationTarget {
     /// # Errors
-    /// Says what is wrong, without repeating what may be a secret.
+    /// Describes the problem without quoting parts that may be secret.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let (scheme, rest) = text
             .split_once("://")
-            .ok_or_else(|| format!("is no URL; {URL_FORMAT_HINT}"))?;
+            .ok_or_else(|| format!("is not a valid URL; {URL_FORMAT_HINT}"))?;
         let scheme = scheme.to_ascii_lowercase();
         let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
         if authority.contains('@') {
-            return Err("names a user; give it with `user`, and the password in the file of `secret_file`".to_owned());
+            return Err("must not contain credentials; set `user`, and put the password in `secret_file`".to_owned());
         }
         match &*scheme {
             "http" | "https" => {
-                let url = Url::parse(text).map_err(|error| format!("is no URL: {error}"))?;
+                let url = Url::parse(text).map_err(|error| format!("is not a valid URL: {error}"))?;
                 Ok(Self::Webhook(url))
             }
             "kafka" | "kafkas" => Self::kafka(rest, scheme == "kafkas"),
             "mqtt" | "mqtts" => Self::mqtt(rest, scheme == "mqtts"),
             "smtp" | "smtps" => Self::mail(rest, scheme == "smtps"),
             _ => Err(format!(
-                "begins with {}, which is not spoken; {URL_FORMAT_HINT}",
+                "has the unsupported scheme {}; {URL_FORMAT_HINT}",
                 quoted(&scheme)
             )),
         }
@@ -207,14 +206,15 @@ impl DestinationTarget {
         let (hosts, topic) = rest.split_once('/').unwrap_or((rest, ""));
         let brokers: Vec<NodeAddress> = hosts.split(',').map(address).collect::<Result<_, _>>()?;
         if brokers.len() > BROKERS_MAX {
-            return Err(format!("names more than {BROKERS_MAX} brokers; a few are enough"));
+            return Err(format!(
+                "lists more than {BROKERS_MAX} brokers; a few bootstrap brokers are enough"
+            ));
         }
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         let is_topic = (1..=KAFKA_TOPIC_BYTES_MAX).contains(&topic.len()) && topic.bytes().all(is_allowed);
         if !is_topic || topic == "." || topic == ".." {
             return Err(format!(
-                "ends in {}, which is no topic: those of Kafka have 1 to {KAFKA_TOPIC_BYTES_MAX} letters, digits and \
-                 - _ .",
+                "has the invalid topic {}; Kafka topics have 1 to {KAFKA_TOPIC_BYTES_MAX} letters, digits and - _ .",
                 quoted(topic)
             ));
         }
@@ -237,7 +237,7 @@ impl DestinationTarget {
     fn mail(rest: &str, tls: bool) -> Result<Self, String> {
         let (host, more) = rest.split_once('/').unwrap_or((rest, ""));
         if !more.is_empty() {
-            return Err("has something behind the mail server; who gets mail stands in `to`".to_owned());
+            return Err("must not have a path after the mail server; list recipients in `to`".to_owned());
         }
         Ok(Self::Mail {
             server: address(host)?,
@@ -245,7 +245,7 @@ impl DestinationTarget {
         })
     }
 
-    /// By which rules call it.
+    /// The destination type as named in rules.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Webhook(_) => "webhook",
@@ -255,20 +255,20 @@ impl DestinationTarget {
         }
     }
 
-    /// Whether everybody on the way can read along.
+    /// Whether traffic leaves this host unencrypted.
     pub fn is_remote_plaintext(&self) -> bool {
         match self {
             Self::Webhook(url) => url.scheme() == "http" && !url.host_str().is_some_and(is_loopback_host),
             Self::Kafka { brokers, tls, .. } => !tls && !brokers.iter().all(|broker| is_loopback_host(&broker.host())),
             Self::Mqtt { broker, tls, .. } => !tls && !is_loopback_host(&broker.host()),
-            // It is spoken to over TLS or not at all, unless it is here.
+            // Remote mail servers always require TLS.
             Self::Mail { .. } => false,
         }
     }
 }
 
 impl fmt::Display for DestinationTarget {
-    /// Without the path of a webhook, which is a secret at many services.
+    /// Omits a webhook's path, which many services use as a secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Webhook(url) => write!(f, "{}/…", url.origin().ascii_serialization()),
@@ -290,18 +290,18 @@ impl fmt::Display for DestinationTarget {
 }
 
 impl fmt::Debug for DestinationTarget {
-    /// As for people: the path stays a secret.
+    /// Same as `Display`, so that the webhook path stays hidden.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
 fn address(text: &str) -> Result<NodeAddress, String> {
-    let invalid_address = |_| format!("names {}, which is no address; write HOST:PORT", quoted(text));
+    let invalid_address = |_| format!("has the invalid address {}; use HOST:PORT", quoted(text));
     text.parse().map_err(invalid_address)
 }
 
-/// A topic of MQTT with places for what a record is about.
+/// An MQTT topic with placeholders for a record's device, stream and kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicTemplate(Vec<TopicSegment>);
 
@@ -318,8 +318,8 @@ impl TopicTemplate {
         let is_forbidden = |c: char| c == '+' || c == '#' || c.is_control();
         if text.is_empty() || text.len() > MQTT_TOPIC_BYTES_MAX || text.contains(is_forbidden) {
             return Err(format!(
-                "ends in {}, which is no topic to publish to: it has 1 to {MQTT_TOPIC_BYTES_MAX} bytes, and neither + \
-                 nor #; {{device}}, {{stream}} and {{kind}} stand for those of a record",
+                "has the invalid topic {}; use 1 to {MQTT_TOPIC_BYTES_MAX} bytes with neither + nor #; the \
+                 placeholders are {{device}}, {{stream}} and {{kind}}",
                 quoted(text)
             ));
         }
@@ -333,7 +333,7 @@ impl TopicTemplate {
                 "kind" => TopicSegment::Kind,
                 _ => {
                     return Err(format!(
-                        "has {} in its topic; there are {{device}}, {{stream}} and {{kind}}",
+                        "has the unknown placeholder {} in its topic; use {{device}}, {{stream}} or {{kind}}",
                         quoted(&format!("{{{name}}}"))
                     ))
                 }
@@ -346,8 +346,8 @@ impl TopicTemplate {
         Ok(Self(pieces))
     }
 
-    /// Ids and streams have no characters that mean something in a topic, but for `$` at its beginning: topics of
-    /// brokers' own begin with it.
+    /// Expands the template. IDs and stream names contain no MQTT special characters, except that a leading `$` would
+    /// select the broker's system topics and is escaped.
     pub fn topic(&self, device: &str, stream: &str, kind: &str) -> String {
         let mut topic = String::new();
         for piece in &self.0 {
@@ -412,15 +412,15 @@ mod tests {
             assert_eq!(shown(text), Ok((expected.to_owned(), plaintext)), "{text}");
         }
         for (text, expected) in [
-            ("hooks.example.com", "is no URL"),
-            ("smtp://a:25/b", "stands in `to`"),
-            ("amqp://a:1/b", "\"amqp\", which is not spoken"),
-            ("https://me:hunter2@a/b", "give it with `user`"),
-            ("https://", "is no URL"),
-            ("kafka://a/fleet", "write HOST:PORT"),
-            ("kafka://a:1", "no topic"),
-            ("kafka://a:1/a/b", "no topic"),
-            ("mqtt://a:1", "no topic"),
+            ("hooks.example.com", "is not a valid URL"),
+            ("smtp://a:25/b", "list recipients in `to`"),
+            ("amqp://a:1/b", "unsupported scheme \"amqp\""),
+            ("https://me:hunter2@a/b", "must not contain credentials"),
+            ("https://", "is not a valid URL"),
+            ("kafka://a/fleet", "use HOST:PORT"),
+            ("kafka://a:1", "invalid topic"),
+            ("kafka://a:1/a/b", "invalid topic"),
+            ("mqtt://a:1", "invalid topic"),
             ("mqtt://a:1/devices/#", "neither + nor #"),
             ("mqtt://a:1/{id}", "\"{id}\" in its topic"),
             ("mqtt://a:1/{device", "\"{}\" in its topic"),
@@ -436,7 +436,7 @@ mod tests {
     #[test]
     fn device_id_cannot_select_system_topic() {
         let topic = |template: &str, device, stream| {
-            let template = TopicTemplate::parse(template).expect("a template");
+            let template = TopicTemplate::parse(template).expect("valid template");
             template.topic(device, stream, "telemetry")
         };
         assert_eq!(topic("fleet/{device}/{stream}", "pump", ""), "fleet/pump/default");

@@ -1,4 +1,4 @@
-//! Facts about a node and its machine, for a support bundle.
+//! Collects node and host diagnostics for the support bundle.
 
 use std::path::Path;
 use std::time::SystemTime;
@@ -10,10 +10,10 @@ use time::OffsetDateTime;
 use crate::control::Control;
 use crate::observe::process;
 
-/// Files of a data directory that are counted; beyond, the sum is a lower bound.
+/// Maximum number of files counted in a data directory. Above it, the total is a lower bound.
 const FILES_MAX: usize = 100_000;
 
-/// Blocks: asks the file system and RocksDB.
+/// Collects all diagnostics. Blocks on the file system and RocksDB.
 pub fn gather(control: &Control) -> Value {
     let config = control.start();
     let stats = process::read();
@@ -53,7 +53,7 @@ fn object(properties: Vec<(&'static str, String)>) -> Value {
     Value::Object(members.collect::<Map<_, _>>())
 }
 
-/// What is true of the machine, whichever node runs on it. What cannot be read is null.
+/// Host information. Unreadable values are null.
 pub fn machine() -> Value {
     let line = |path: &str| std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned());
     let memory = line("/proc/meminfo").unwrap_or_default();
@@ -81,7 +81,7 @@ pub fn machine() -> Value {
     })
 }
 
-/// Size and free bytes of a directory's disk, and what lies in the directory.
+/// Disk size and free space, and the space used by the directory.
 pub fn disk(dir: &Path) -> Value {
     let disk = nix::sys::statvfs::statvfs(dir).ok();
     let bytes =
@@ -98,7 +98,7 @@ pub fn disk(dir: &Path) -> Value {
     })
 }
 
-/// Bytes of a data directory, by what they are for.
+/// Bytes used in a data directory, per store.
 pub fn bytes_per_store(dir: &Path) -> [(&'static str, u64); 3] {
     let part = |name: &str| directory_size(&dir.join(name), &mut FILES_MAX.clone());
     let (log, state) = (part("log"), part("state"));
@@ -110,7 +110,7 @@ pub fn bytes_per_store(dir: &Path) -> [(&'static str, u64); 3] {
     ]
 }
 
-/// Bytes below a directory, as far as it can be read.
+/// Total size of the readable files under `dir`.
 fn directory_size(dir: &Path, remaining: &mut usize) -> u64 {
     let Ok(entries) = std::fs::read_dir(dir) else { return 0 };
     let mut bytes = 0;
@@ -122,7 +122,7 @@ fn directory_size(dir: &Path, remaining: &mut usize) -> u64 {
         bytes += match entry.metadata() {
             Ok(found) if found.is_dir() => directory_size(&entry.path(), remaining),
             Ok(found) => found.len(),
-            // Compaction removed it meanwhile.
+            // The file was removed by a concurrent compaction.
             Err(_) => 0,
         };
     }

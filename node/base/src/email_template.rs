@@ -1,7 +1,7 @@
-//! The words of mails about alarms: those that a rule gives, or our own.
+//! Renders alarm emails from a rule's templates or the built-in defaults.
 //!
-//! Templates are in the language of Jinja. What devices are called and say comes in as text and is never read as part of
-//! a template; how much a template may reckon is bounded.
+//! Templates use Jinja syntax. Device names and data are inserted as text and never evaluated. Template execution is
+//! limited by a step budget.
 
 use std::borrow::Cow;
 
@@ -20,11 +20,11 @@ pub const VARIABLES: [&str; 11] = [
     "rule", "severity", "change", "device", "state", "since", "values", "tags", "reported", "count", "alarms",
 ];
 
-/// Steps that one template may take.
+/// Maximum execution steps per template.
 const FUEL: u64 = 200_000;
-/// Alarms that a mail tells one by one.
+/// Maximum number of alarms listed in one email.
 pub const LISTED_ALARMS_MAX: usize = 50;
-/// Characters of a subject; mail programs show less.
+/// Maximum subject length, in characters.
 const SUBJECT_CHARS_MAX: usize = 200;
 const TEXT_BYTES_MAX: usize = 256 * 1024;
 
@@ -34,31 +34,31 @@ pub struct AlarmEmail {
     pub text: String,
 }
 
-/// One alarm, for templates.
+/// The template variables of one alarm.
 #[derive(Clone, Debug, Serialize)]
 pub struct AlarmTemplateData {
-    /// Or the group that it is of.
+    /// The device ID, or the group name for a group alarm.
     pub device: String,
     pub state: &'static str,
     pub since: String,
-    /// What the rule saw.
+    /// The values that the rule evaluated.
     pub values: Value,
-    /// As far as the template asks for them.
+    /// Only populated if the template uses them.
     pub tags: Value,
     pub reported: Value,
 }
 
-/// What templates may name.
+/// The variables available to templates.
 #[derive(Clone, Debug, Serialize)]
 pub struct AlarmTemplateContext {
     pub rule: String,
     /// `raised`, `cleared`, `woke` or `reminded`.
     pub change: &'static str,
     pub severity: &'static str,
-    /// How many alarms it is about; the first [`LISTED_ALARMS_MAX`] are told.
+    /// Total number of alarms. Only the first [`LISTED_ALARMS_MAX`] are listed.
     pub count: usize,
     pub alarms: Vec<AlarmTemplateData>,
-    /// The first one.
+    /// The first alarm.
     #[serde(flatten)]
     pub first: AlarmTemplateData,
 }
@@ -84,7 +84,7 @@ pub(crate) fn environment() -> Environment<'static> {
 }
 
 /// # Errors
-/// Says what is wrong with a template.
+/// Describes the template's syntax error.
 pub fn check(template: &str) -> Result<(), String> {
     template_check::check(&environment(), template, &VARIABLES, Captures::Allowed)
 }
@@ -98,13 +98,13 @@ pub fn covers_several_alarms(template: &str) -> bool {
 }
 
 impl AlarmEmail {
-    /// With the rule's own words where it has some that make sense.
+    /// Renders the rule's templates, and falls back to the default text if one is absent or fails.
     pub fn render_email(context: &AlarmTemplateContext, subject: Option<&str>, text: Option<&str>) -> Self {
         let render = |template: Option<&str>, fallback: String| match template {
             None => fallback,
             Some(template) => match environment().render_str(template, Serde(context)) {
                 Ok(text) => text,
-                Err(error) => format!("{fallback}\n\n(The rule's own words fail: {})", reason(&error)),
+                Err(error) => format!("{fallback}\n\n(The rule's template failed: {})", reason(&error)),
             },
         };
         let subject = render(subject, default_subject(context));
@@ -122,8 +122,8 @@ impl AlarmEmail {
         }
     }
 
-    /// As [`Self::render_email`], for templates of `then`, which serve every change of an alarm. A subject that would read
-    /// as if the alarm was raised gets the prefix `[cleared]` or `[reminder]`.
+    /// Like [`Self::render_email`], for templates of `then`, which serve every change of an alarm. A subject that would
+    /// read as if the alarm was raised gets the prefix `[cleared]` or `[reminder]`.
     pub fn render_with_prefix(context: &AlarmTemplateContext, subject: Option<&str>, text: Option<&str>) -> Self {
         let mut email = Self::render_email(context, subject, text);
         let Some(mark) = mark(context.change).filter(|_| subject.is_some()) else {
@@ -176,7 +176,7 @@ fn default_text(context: &AlarmTemplateContext) -> String {
     text
 }
 
-/// 10,212
+/// Formats a count with thousands separators, such as 10,212.
 fn format_count(count: usize) -> String {
     let digits = count.to_string();
     let mut formatted = String::new();
@@ -284,6 +284,6 @@ mod tests {
         let endless = "{% for a in range(9999) %}{% for b in range(9999) %}x{% endfor %}{% endfor %}";
         let email = AlarmEmail::render_email(&scene(1), None, Some(endless));
         assert!(email.text.starts_with("pump-7: active"), "{}", email.text);
-        assert!(email.text.contains("own words fail"), "{}", email.text);
+        assert!(email.text.contains("template failed"), "{}", email.text);
     }
 }

@@ -1,5 +1,6 @@
-//! What there is to worry about in a cluster, each worry with what to do. One judgement for all who speak of it: the
-//! API hands in what its node knows, `holdfast cluster status` what all nodes say and what it sees of processes.
+//! Derives cluster health issues, each with a recommended action. The API and `holdfast cluster status` share this
+//! logic: the API supplies one node's view, and the CLI supplies the reports of all nodes and the state of local
+//! processes.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -8,32 +9,32 @@ use cluster::fitness::{DeviceAdmission, NodeHealthIssue};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// Entries a replica may be behind before somebody is told.
+/// Replication lag, in log entries, above which a health issue is reported.
 pub const LAG_THRESHOLD: u64 = 10_000;
 
-/// Something to worry about.
+/// A health issue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = Worry)]
 pub struct HealthIssue {
-    /// A part of the cluster does not serve as it should, or its data is at risk.
+    /// Whether service is degraded or data is at risk.
     pub serious: bool,
     pub what: String,
-    /// What to do.
+    /// Recommended action.
     pub advice: String,
-    /// Since when whoever tells of it has noticed.
+    /// When the reporting node first detected the issue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
 }
 
-/// One node as seen from outside.
+/// The observed state of one node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeRow {
     pub id: u64,
     pub zone: String,
-    /// As the API names it; also `stopped` and `silent`, of a process of this machine.
+    /// The state as named by the API, or `stopped` or `silent` for a local process.
     pub state: String,
     pub version: String,
-    /// The highest feature level that it speaks; `None`: it does not say.
+    /// The highest supported feature level, if reported.
     pub level: Option<u16>,
     pub mqtt: String,
     pub http: String,
@@ -42,16 +43,16 @@ pub struct NodeRow {
     pub replicas: u32,
     pub fault: Option<String>,
     pub repaired: Option<String>,
-    /// What holds it back, as it says itself.
+    /// Health problems reported by the node itself.
     pub unfit: Vec<NodeHealthIssue>,
     pub pid: Option<u32>,
-    /// `None`: other hands run it.
+    /// Log file path; `None` if the node is managed externally.
     pub log: Option<PathBuf>,
-    /// Why it ended, if it did by itself.
+    /// The fatal log message, if the node exited by itself.
     pub exit_message: Option<String>,
 }
 
-/// One shard, as its leader (or else whoever knows the highest term) sees it.
+/// The state of one shard according to its leader, or else to the replica with the highest term.
 #[derive(Clone, Debug, Default)]
 pub struct ShardRow {
     pub id: String,
@@ -63,22 +64,22 @@ pub struct ShardRow {
     pub faults: Vec<(u64, String)>,
 }
 
-/// What is judged.
+/// Input to the health evaluation.
 pub struct HealthInput<'a> {
     pub nodes: &'a [NodeRow],
-    /// The catalog is one of them.
+    /// Includes the catalog.
     pub shards: &'a [ShardRow],
-    /// Shards there are, known or not.
+    /// Total number of shards, including those with unknown state.
     pub shard_count: usize,
     pub replication: u8,
-    /// How commands are told which cluster is meant: `--dir DIR`. Empty: as they are used to.
+    /// Arguments that select the cluster in suggested commands, such as `--dir DIR`. Empty for the default.
     pub cluster_args: &'a str,
-    /// The same for nodes that other hands run.
+    /// The same for externally managed nodes.
     pub remote_cluster_args: &'a str,
 }
 
 impl HealthInput<'_> {
-    /// What a responsible person should know, the serious first.
+    /// Returns all health issues, serious ones first.
     pub fn issues(&self) -> Vec<HealthIssue> {
         let mut issues = HealthIssueList(Vec::new());
         for row in self.nodes {
@@ -97,7 +98,7 @@ impl HealthInput<'_> {
         issues.0
     }
 
-    /// A command as it can be run.
+    /// Formats a command that the user can run.
     fn format_command(&self, command: &str) -> String {
         format_command(command, self.cluster_args)
     }
@@ -118,63 +119,60 @@ impl HealthInput<'_> {
             None => (
                 "its log".to_owned(),
                 "start it on its host".to_owned(),
-                "start it again on its host".to_owned(),
+                "restart it on its host".to_owned(),
             ),
         };
         let pid = row.pid.unwrap_or(0);
         match row.state.as_str() {
             "stopped" => issues.serious(
-                format!("node {id} does not run"),
-                format!("{start}; why it ended may stand at the end of {log}"),
+                format!("node {id} is not running"),
+                format!("{start}; check the end of {log} for the cause"),
             ),
             "silent" => issues.serious(
-                format!("node {id} (pid {pid}) runs but does not answer"),
-                format!("look at the end of {log}; a paused process goes on with `kill -CONT {pid}`"),
+                format!("node {id} (pid {pid}) is running but does not respond"),
+                format!("check the end of {log}; resume a paused process with `kill -CONT {pid}`"),
             ),
             "down" => issues.serious(
-                format!("node {id} does not answer its peers"),
-                format!("look at the end of {log}, then {restart}"),
+                format!("node {id} does not respond to its peers"),
+                format!("check the end of {log}, then {restart}"),
             ),
             "damaged" => issues.serious(
                 format!(
-                    "node {id} is damaged and takes no part: {}",
+                    "node {id} is damaged and quarantined: {}",
                     row.fault.as_deref().unwrap_or("see its log")
                 ),
                 format!(
-                    "{} replaces it; the other nodes serve meanwhile",
+                    "replace it with {}; the other nodes keep serving",
                     node_command(&format!("repair {id}"))
                 ),
             ),
             "rebuilding" => issues.serious(
-                format!("node {id} is being rebuilt: its applied state was damaged or lost"),
-                "nothing: the other replicas send it theirs; look again whether it is done",
+                format!("node {id} is being rebuilt: its applied state was corrupt or lost"),
+                "no action needed: it is recovering from the other replicas; check again later",
             ),
             "leaving" => issues.warning(
-                format!("node {id} is leaving, its replicas are being moved"),
-                format!("{} shows how far it is", node_command("rebalance")),
+                format!("node {id} is leaving; its replicas are being moved"),
+                format!("{} shows the progress", node_command("rebalance")),
             ),
             "joining" => issues.serious(
-                format!("node {id} was let in and has not joined"),
+                format!("node {id} was admitted but has not joined"),
                 format!("{start}, or {}", node_command(&format!("remove {id}"))),
             ),
             "draining" | "drained" => issues.warning(
-                format!("node {id} is {} and takes no new connections", row.state),
-                format!(
-                    "when the work on it is done: {}",
-                    node_command(&format!("undrain {id}"))
-                ),
+                format!("node {id} is {} and accepts no new connections", row.state),
+                format!("after maintenance, run {}", node_command(&format!("undrain {id}"))),
             ),
             _ => {}
         }
         if let Some(repaired) = &row.repaired {
             issues.warning(
                 format!("node {id}: {repaired}"),
-                "look at the disk; when you need the damaged copy no more, remove it",
+                "check the disk; remove the corrupt copy when you no longer need it",
             );
         }
         if let Some(message) = &row.exit_message {
             issues.serious(
-                format!("node {id} ended with: {message}"),
+                format!("node {id} exited with: {message}"),
                 "see docs/operations for this message",
             );
         }
@@ -183,24 +181,24 @@ impl HealthInput<'_> {
         }
     }
 
-    /// Each node has its reason, and together they serve nobody.
+    /// Reports when all running nodes are drained or unable to lead.
     fn check_all_unhealthy(&self, issues: &mut HealthIssueList) {
         let answering = || self.nodes.iter().filter(|row| !is_offline(row));
         let all = |is: &dyn Fn(&NodeRow) -> bool| answering().next().is_some() && answering().all(is);
         if all(&|row| matches!(row.state.as_str(), "draining" | "drained")) {
             issues.serious(
-                "all nodes that run are drained: no device can connect",
-                format!("{} lets them serve again", self.format_command("undrain ID")),
+                "all running nodes are drained: no device can connect",
+                format!("{} returns a node to service", self.format_command("undrain ID")),
             );
         } else if all(&|row| row.unfit.iter().any(|unfit| !unfit.may_lead)) {
             issues.serious(
-                "no node is fit to lead: devices are refused, or served worse than they should be",
-                "fix what is said of the nodes, one after the other",
+                "no node is healthy enough to lead: devices are rejected or get degraded service",
+                "fix the issues reported for each node",
             );
         }
     }
 
-    /// All shards without a leader have one cause, so they are one worry.
+    /// Reports all leaderless shards as one issue, because they share a cause.
     fn check_leaderless(&self, issues: &mut HealthIssueList) {
         let without = self.shards.iter().filter(|shard| shard.leader.is_none());
         let (catalog, devices): (Vec<_>, Vec<_>) = without.partition(|shard| shard.is_catalog());
@@ -208,17 +206,17 @@ impl HealthInput<'_> {
         let mut what = Vec::new();
         if !devices.is_empty() {
             what.push(format!(
-                "{} of {all} shards have no leader, their devices cannot write",
+                "{} of {all} shards have no leader, so their devices cannot write",
                 devices.len()
             ));
         }
         if !catalog.is_empty() {
-            what.push("the catalog has no leader, nothing can be drained or configured".to_owned());
+            what.push("the catalog has no leader, so drains and configuration changes fail".to_owned());
         }
         if !what.is_empty() {
             issues.serious(
                 what.join("; "),
-                "start enough nodes that a majority of the replicas runs; they then elect within seconds",
+                "start enough nodes to restore quorum; leader election then takes seconds",
             );
         }
     }
@@ -231,15 +229,15 @@ impl HealthInput<'_> {
         for (node, lag) in shard.lags.iter().filter(|(_, lag)| *lag > LAG_THRESHOLD) {
             let runs = self.nodes.iter().any(|row| row.id == *node && !is_offline(row));
             let advice = match runs {
-                true => "it catches up by itself; look again in a minute whether the number falls".to_owned(),
-                false => format!("it cannot catch up while node {node} does not run"),
+                true => "it catches up automatically; check in a minute that the lag is decreasing".to_owned(),
+                false => format!("it cannot catch up while node {node} is not running"),
             };
             issues.warning(format!("{name} on node {node} is {lag} entries behind"), advice);
         }
         for (node, fault) in &shard.faults {
             issues.warning(
-                format!("{name} on node {node} takes no part: {fault}"),
-                "the other replicas serve; one that says it is rebuilding comes back by itself",
+                format!("{name} on node {node} is out of service: {fault}"),
+                "the other replicas keep serving; a rebuilding replica recovers automatically",
             );
         }
     }
@@ -256,17 +254,17 @@ impl HealthInput<'_> {
         );
         issues.serious(
             match known {
-                0 => format!("{unknown}: no node that was asked answers"),
-                _ => format!("{unknown} to whoever answers"),
+                0 => format!("{unknown}: none of the queried nodes responded"),
+                _ => format!("{unknown} to the nodes that responded"),
             },
             format!(
-                "start the nodes with {}; of nodes on other machines, ask one with --url",
+                "start the nodes with {}; for nodes on other hosts, query one with --url",
                 self.format_command("up")
             ),
         );
     }
 
-    /// Some nodes run an older version, and all keep to what that can read.
+    /// Reports nodes on an older version, which holds back the cluster's feature level.
     fn check_versions(&self, issues: &mut HealthIssueList) {
         let levels = || self.nodes.iter().filter_map(|row| Some((row, row.level?)));
         let highest = levels().map(|(_, level)| level).max();
@@ -278,16 +276,16 @@ impl HealthInput<'_> {
             let ids: Vec<String> = behind.iter().map(|row| row.id.to_string()).collect();
             issues.warning(
                 format!(
-                    "older versions run on nodes {} ({}): the cluster does nothing that they could not read",
+                    "older versions run on nodes {} ({}): the cluster only uses features that they support",
                     ids.join(", "),
                     first.version
                 ),
-                "upgrade them too; docs/upgrade says how, and how to go back",
+                "upgrade them too; see docs/upgrade for the upgrade and rollback procedures",
             );
         }
     }
 
-    /// Two nodes look like safety and are none: each shard is on one of them.
+    /// Reports several nodes with replication factor 1, which provides no redundancy.
     fn check_replication(&self, issues: &mut HealthIssueList) {
         let count = self.nodes.len();
         if self.replication != 1 || count < 2 {
@@ -295,16 +293,16 @@ impl HealthInput<'_> {
         }
         let is_local = self.nodes.iter().any(|row| row.log.is_some());
         issues.warning(
-            format!("each shard has one replica, on one of {count} nodes: a node that stops takes its shards with it"),
+            format!("each shard has one replica, on one of {count} nodes: if a node stops, its shards are unavailable"),
             match count {
-                2 if is_local => format!("a third node makes it three replicas: {}", self.format_command("add")),
-                2 => "a third node makes it three replicas; docs/grow.md says how one joins".to_owned(),
+                2 if is_local => format!("add a third node to get three replicas: {}", self.format_command("add")),
+                2 => "add a third node to get three replicas; see docs/grow.md".to_owned(),
                 _ => self.format_command("rebalance --replication 3"),
             },
         );
     }
 
-    /// Leaders should differ by little between the nodes that may lead.
+    /// Reports an uneven distribution of leaders among the eligible nodes.
     fn check_leader_balance(&self, issues: &mut HealthIssueList) {
         let may_lead = |row: &&NodeRow| row.unfit.iter().all(|unfit| unfit.may_lead);
         let up = self.nodes.iter().filter(|row| row.state == "up" && row.replicas > 0);
@@ -316,7 +314,7 @@ impl HealthInput<'_> {
         if highest_count - fewest > 1 + total / self.nodes.len().max(1) / 2 {
             issues.warning(
                 format!("leaders are uneven: between {fewest} and {highest_count} per node"),
-                "they even out by themselves within a minute after a restart; if not, look into the logs",
+                "leaders rebalance automatically within a minute of a restart; if not, check the logs",
             );
         }
     }
@@ -328,7 +326,7 @@ impl ShardRow {
     }
 }
 
-/// Whether the node cannot serve anybody at all.
+/// Whether the node cannot serve any requests.
 fn is_offline(row: &NodeRow) -> bool {
     matches!(row.state.as_str(), "stopped" | "silent" | "down" | "joining")
 }
@@ -337,7 +335,7 @@ fn is_implied_by_state(unfit: &NodeHealthIssue, row: &NodeRow) -> bool {
     match unfit.reason.as_str() {
         "draining" | "stopping" => true,
         "quarantined" => row.state == "damaged",
-        // All shards without a leader are one worry.
+        // Leaderless shards are reported as a single issue.
         "leaderless" => true,
         _ => false,
     }
@@ -374,16 +372,18 @@ impl HealthIssueList {
             false => format!(" ({detail})"),
         };
         let impact = match (unfit.may_lead, unfit.devices) {
-            _ if unfit.reason == "disk_stalled" => "it is not ready, and a shard stops if most of its disks hang",
-            (_, DeviceAdmission::No) => "it is not ready, the others serve meanwhile",
-            (false, _) => "it gives its leaderships away, the others serve meanwhile",
+            _ if unfit.reason == "disk_stalled" => {
+                "it is not ready, and a shard stops if the disks of most of its replicas stall"
+            }
+            (_, DeviceAdmission::No) => "it is not ready; the other nodes keep serving",
+            (false, _) => "it is transferring its leaderships; the other nodes keep serving",
             (true, DeviceAdmission::Elsewhere) => "devices should be sent to other nodes",
-            (true, DeviceAdmission::Welcome) => "it serves",
+            (true, DeviceAdmission::Welcome) => "it is still serving",
         };
         self.add(
             unfit.devices == DeviceAdmission::No,
             format!("node {node}: {says}{detail}"),
-            format!("{impact}; docs/operations, HoldfastNodeUnfit, says what to do"),
+            format!("{impact}; see HoldfastNodeUnfit in docs/operations"),
         );
     }
 }
@@ -423,12 +423,12 @@ mod tests {
 
     fn with(reason: UnhealthyReason, nodes: &mut [NodeRow]) -> Vec<HealthIssue> {
         let fitness = NodeHealth::default();
-        fitness.report(reason, Some("so it is".into()));
+        fitness.report(reason, Some("test detail".into()));
         nodes.iter_mut().for_each(|row| row.unfit = fitness.current());
         issues(nodes)
     }
 
-    /// Whatever holds a node back is told, also what somebody adds one day.
+    /// Every health reason is reported, including those added in the future.
     #[test]
     fn every_health_reason_is_reported() {
         assert_eq!(issues(&[up(1), up(2), up(3)]), []);
@@ -439,7 +439,7 @@ mod tests {
             let implied = is_implied_by_state(&nodes[0].unfit[0], &nodes[0]);
             let is_named = found
                 .iter()
-                .any(|issue| issue.what.contains("node 1: ") && issue.what.contains("so it is"));
+                .any(|issue| issue.what.contains("node 1: ") && issue.what.contains("test detail"));
             assert!(implied || is_named, "{reason:?}: {found:?}");
         }
     }
@@ -449,16 +449,19 @@ mod tests {
         let mut nodes = [up(1), up(2)];
         assert!(with(UnhealthyReason::DiskLow, &mut nodes)[0]
             .what
-            .starts_with("no node is fit"));
+            .starts_with("no node is healthy"));
         let mut nodes = [up(1), up(2)];
         nodes.iter_mut().for_each(|row| row.state = "draining".into());
         let found = issues(&nodes);
-        assert!(found[0].serious && found[0].what.starts_with("all nodes that run are drained"));
-        assert_eq!(found[0].advice, "`holdfast cluster undrain ID` lets them serve again");
+        assert!(found[0].serious && found[0].what.starts_with("all running nodes are drained"));
+        assert_eq!(
+            found[0].advice,
+            "`holdfast cluster undrain ID` returns a node to service"
+        );
         nodes[0].state = "up".into();
         assert!(
             issues(&nodes).iter().all(|issue| !issue.serious),
-            "the other one serves"
+            "the other node is still serving"
         );
     }
 }

@@ -1,5 +1,5 @@
-//! Asking a node over HTTPS: whose certificates are believed, and whether that is why there is no answer.
-//! Both operators' commands and nodes that join do it.
+//! HTTPS client helpers for the CLI and for joining nodes: loads trusted CA certificates and detects TLS handshake
+//! failures.
 
 use std::error::Error;
 use std::io;
@@ -11,10 +11,10 @@ use rustls::{ClientConfig, RootCertStore};
 
 use crate::tls::{bundle, provider};
 
-/// Bytes of a file of roots; those of a whole system take a quarter of a megabyte.
+/// Maximum size of a CA bundle. A system bundle is about 250 kB.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// Where systems keep the roots that every program on them trusts: Debian, Red Hat, SUSE, Alpine.
+/// System CA bundle paths of Debian, Red Hat, SUSE and Alpine.
 const SYSTEM_CA_BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -22,14 +22,14 @@ const SYSTEM_CA_BUNDLES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// The roots in a PEM file; `None`: in the one that `SSL_CERT_FILE` names, or else the system's.
+/// Loads CA certificates from a PEM file. Defaults to `SSL_CERT_FILE`, then to the system bundle.
 ///
 /// # Errors
-/// Says which file cannot be read, or that there is none.
+/// Fails if the file is unreadable or no bundle exists.
 pub fn roots(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, String> {
     let file = match file {
         Some(file) => file.to_owned(),
-        None => default_ca_bundle().ok_or("this machine has no file of roots that it trusts")?,
+        None => default_ca_bundle().ok_or("no system CA bundle found")?,
     };
     bundle(&file, FILE_BYTES_MAX)
 }
@@ -44,10 +44,10 @@ fn default_ca_bundle() -> Option<PathBuf> {
     })
 }
 
-/// A client that believes these roots and nobody else.
+/// Configures an HTTP client to trust only `roots`.
 ///
 /// # Errors
-/// None of them is of any use.
+/// Fails if none of the certificates is usable.
 pub fn with_trusted_roots(
     builder: ClientBuilder,
     roots: Vec<CertificateDer<'static>>,
@@ -55,16 +55,16 @@ pub fn with_trusted_roots(
     Ok(builder.use_preconfigured_tls(client(roots)?))
 }
 
-/// The same for whatever is spoken over TLS.
+/// Builds a TLS client configuration that trusts only `roots`.
 ///
 /// # Errors
-/// None of them is of any use.
+/// Fails if none of the certificates is usable.
 pub fn client(roots: Vec<CertificateDer<'static>>) -> Result<ClientConfig, String> {
     let mut store = RootCertStore::empty();
-    // Among those of a whole system are always some that nobody can use any more.
+    // System bundles usually contain some unusable certificates; skip them.
     let (usable, _) = store.add_parsable_certificates(roots);
     if usable == 0 {
-        return Err("there is no root among the certificates".to_owned());
+        return Err("none of the certificates is a usable CA certificate".to_owned());
     }
     let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
@@ -74,7 +74,7 @@ pub fn client(roots: Vec<CertificateDer<'static>>) -> Result<ClientConfig, Strin
     Ok(config)
 }
 
-/// Whether somebody was there, and no TLS came about with him.
+/// Whether the TCP connection succeeded but the TLS handshake failed.
 pub fn is_tls_failure(error: &reqwest::Error) -> bool {
     let mut next = error.source().filter(|_| error.is_connect());
     while let Some(found) = next {
@@ -82,7 +82,7 @@ pub fn is_tls_failure(error: &reqwest::Error) -> bool {
         if found.is::<rustls::Error>() || io.is_some_and(|io| io.kind() == io::ErrorKind::UnexpectedEof) {
             return true;
         }
-        // An I/O error does not count what it wraps among its sources.
+        // `io::Error::source` skips the wrapped error.
         let wrapped = io
             .and_then(io::Error::get_ref)
             .map(|wrapped| wrapped as &(dyn Error + 'static));

@@ -27,10 +27,10 @@ const DELIMITER: char = '\0';
 /// Describes the first error.
 pub fn check(template: &str, variables: &[&str]) -> Result<(), String> {
     if template.len() > TEMPLATE_BYTES_MAX {
-        return Err(format!("it has more than {TEMPLATE_BYTES_MAX} bytes"));
+        return Err(format!("the template is larger than {TEMPLATE_BYTES_MAX} bytes"));
     }
     if template.contains(DELIMITER) {
-        return Err("it contains a NUL character".to_owned());
+        return Err("the template contains a NUL character".to_owned());
     }
     template_check::check(&environment(), template, variables, Captures::Forbidden)?;
     match expand(template, &serde_json::Map::new()) {

@@ -1,7 +1,8 @@
-//! What all parts of a node share: configuration, identities, keys, TLS, audit and metrics.
+//! Code shared by all parts of a node: configuration, identities, keys, TLS, audit and metrics.
 //!
-//! Opens no door: MQTT, HTTP and the command line are packages of their own, which know nothing of each other.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // sockets live in real time
+//! This crate starts no listeners. MQTT, HTTP and the command line are separate packages that do not depend on each
+//! other.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // network I/O uses the real clock
 
 pub mod access;
 pub mod audit;

@@ -1,13 +1,12 @@
-//! How many commands of one shard this node has on their way at once: as many as are answered soon.
+//! Adaptive concurrency limiter for the commands that this node has in flight to each shard.
 //!
-//! Beyond capacity something has to wait. What waits in a client's socket costs nothing and delays
-//! nobody else; what waits further in delays heartbeats, reads and every other device. So a gate
-//! lets through what comes back within [`TARGET_LATENCY`], and connections whose packets find it full are
-//! not read from until their turn comes. Tenants take turns, and within a tenant it is first come, first served.
+//! Under overload, requests must queue somewhere. Queueing in the client's socket is free, whereas queueing inside the
+//! node delays heartbeats, reads and other devices. The limiter therefore admits only as many commands as complete
+//! within [`TARGET_LATENCY`], and stops reading from connections while it is full. Tenants are served round-robin, and
+//! FIFO within a tenant.
 //!
-//! One gate per shard: a shard without a leader must not close the door to the others. The limit
-//! follows the latency that is measured, as in TCP Vegas; nothing has to be configured, and a
-//! slower disk or a busier machine is taken into account within a second.
+//! Each shard has its own limiter, so that a leaderless shard does not block the others. The limit follows the measured
+//! latency, as in TCP Vegas. It needs no configuration and adapts to a slower disk or a busier host within a second.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -20,37 +19,35 @@ use actors::id::{ShardId, TenantId};
 use futures::task::AtomicWaker;
 use tokio::sync::Semaphore;
 
-/// From submission to answer, on average, up to which more commands are let through, and beyond
-/// which fewer, as far as the limit's bounds allow.
+/// Target mean latency from submission to response. The limit grows below it and shrinks above it.
 const TARGET_LATENCY: Duration = Duration::from_millis(150);
-/// How often the limit is looked at.
+/// Interval between limit adjustments.
 const ADJUST_INTERVAL: Duration = Duration::from_millis(100);
-/// From here on, what a client sends may as well wait in its socket for the next answer.
+/// Above this latency, client data can stay in the socket until the next response.
 const SLOW: Duration = Duration::from_millis(50);
-/// A shard that answered nothing for this long has other troubles than load.
+/// A shard that has not responded for this long is considered stalled rather than overloaded.
 pub const STALLED: Duration = Duration::from_millis(500);
-/// Commands a node lets through at least, over all shards, however late they are answered: fewer
-/// would make batches small and answers no faster.
+/// Minimum limit, summed over all shards. A lower limit would shrink batches without reducing latency.
 const NODE_MIN: usize = 8_192;
-/// Commands let through to one shard at most.
+/// Maximum limit per shard.
 const LIMIT_MAX: usize = 16_384;
-/// Commands a connection may submit when its turn comes.
+/// Maximum commands granted to a waiter at a time.
 const QUANTUM: usize = 32;
-/// Sessions that are being opened, and as many being closed, at once: whoever comes in a crowd must
-/// not delay those who are here.
+/// Maximum concurrent session opens, and separately closes, so that a connection storm does not delay connected
+/// devices.
 const CONCURRENT_SESSION_OPS_MAX: usize = 8;
-/// Requests over HTTP whose devices are being judged at once.
+/// Maximum concurrent device authentications over HTTP.
 const CONCURRENT_AUTHS_MAX: usize = 8;
-/// Room that is worth a turn, or turns would shrink to single commands.
+/// Minimum free capacity for a grant. Without it, grants would shrink to single commands.
 const GRANT_MIN: usize = 8;
 
-/// Somebody in a gate's queue.
+/// A connection or request queued at a limiter.
 pub trait LimiterWaiter: Send + Sync {
-    /// His turn has come, for so many commands. `false`: he is gone.
+    /// Grants capacity for `commands`. Returns `false` if the waiter is gone.
     fn grant(&self, commands: usize) -> bool;
 }
 
-/// The gates of one node.
+/// The per-shard limiters of a node.
 pub struct ShardLimiters {
     limiters: Vec<ConcurrencyLimiter>,
 }
@@ -62,7 +59,7 @@ impl std::fmt::Debug for ShardLimiters {
 }
 
 impl ShardLimiters {
-    /// One per shard.
+    /// Creates one limiter per shard.
     pub fn new(shards: u16) -> Arc<Self> {
         let (start, shards) = (Instant::now(), usize::from(shards.max(1)));
         let limit_min = (NODE_MIN / shards).max(QUANTUM);
@@ -75,7 +72,7 @@ impl ShardLimiters {
         &self.limiters[usize::from(shard.0) % self.limiters.len()]
     }
 
-    /// Connections that wait for their turn.
+    /// Number of queued waiters across all shards.
     pub fn waiting(&self) -> usize {
         self.limiters
             .iter()
@@ -117,33 +114,33 @@ impl FairQueue {
 }
 
 pub struct ConcurrencyLimiter {
-    /// Let through and not answered, and granted to a connection that has not used it yet.
+    /// Commands in flight, plus capacity granted but not yet used.
     in_flight: AtomicUsize,
     limit: AtomicUsize,
     limit_min: usize,
-    /// Length of the queue, so that nobody takes its lock while it is empty.
+    /// Queue length, so that the lock can be skipped while the queue is empty.
     waiting: AtomicUsize,
     queue: Mutex<FairQueue>,
     window: Mutex<LatencyWindow>,
-    /// Attempts to open or to close a session take a permit each, in the order of asking.
+    /// FIFO permits for opening and closing sessions.
     pub opening: Semaphore,
     pub closing: Semaphore,
-    /// Likewise for devices that prove themselves for one request: anybody may say to be one, and whoever
-    /// connects must not wait for them.
+    /// Permits for per-request device authentication. They are separate so that unauthenticated requests cannot delay
+    /// connecting devices.
     pub authenticating: Semaphore,
     start: Instant,
-    /// Milliseconds from `start` to the latest answer.
+    /// Time of the latest response, in milliseconds since `start`.
     last_response_ms: AtomicU64,
-    /// Answers took longer than [`SLOW`] when the latency was last looked at.
+    /// Whether latency exceeded [`SLOW`] at the last adjustment.
     slow: AtomicBool,
 }
 
-/// What was seen since the limit was last looked at.
+/// Latency samples since the last limit adjustment.
 struct LatencyWindow {
     since: Instant,
     responses: u64,
     latency_us: u64,
-    /// Somebody had to wait.
+    /// Whether any waiter was queued.
     limited: bool,
 }
 
@@ -170,7 +167,7 @@ impl ConcurrencyLimiter {
         }
     }
 
-    /// Lets one command through, unless the gate is full or others wait already.
+    /// Admits one command, unless the limiter is full or has waiters.
     pub fn try_acquire(&self) -> bool {
         let limit = self.limit.load(Ordering::Relaxed);
         let more = |in_flight: usize| (in_flight < limit).then_some(in_flight + 1);
@@ -181,12 +178,12 @@ impl ConcurrencyLimiter {
                 .is_ok()
     }
 
-    /// Queues a connection or request of `tenant`, which gets a grant when its turn comes.
+    /// Queues a connection or request of `tenant` for a grant.
     pub fn enqueue(&self, tenant: TenantId, waiting: Arc<dyn LimiterWaiter>) {
         let mut queue = self.queue();
         queue.push(tenant, waiting);
         self.waiting.store(queue.len, Ordering::SeqCst);
-        // What left in between has not seen the queue.
+        // Capacity released concurrently may have missed this waiter.
         self.dispatch(&mut queue);
         drop(queue);
         if let Ok(mut window) = self.window.try_lock() {
@@ -194,11 +191,11 @@ impl ConcurrencyLimiter {
         }
     }
 
-    /// Commands were answered, after `latency` all together.
+    /// Records `commands` responses with a total of `latency`, and releases their capacity.
     pub fn record_responses(&self, commands: usize, latency: Duration, now: Instant) {
         self.last_response_ms
             .store(millis(now.saturating_duration_since(self.start)), Ordering::Relaxed);
-        // Whoever finds it taken leaves the sample out.
+        // Drop the sample if the lock is contended.
         if let Ok(mut window) = self.window.try_lock() {
             window.responses += commands as u64;
             window.latency_us += u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
@@ -218,7 +215,7 @@ impl ConcurrencyLimiter {
         self.release(commands);
     }
 
-    /// Commands are not on their way any more, for whatever reason.
+    /// Releases capacity without recording latency.
     pub fn release(&self, commands: usize) {
         self.in_flight.fetch_sub(commands, Ordering::SeqCst);
         if self.waiting.load(Ordering::SeqCst) > 0 {
@@ -226,8 +223,8 @@ impl ConcurrencyLimiter {
         }
     }
 
-    /// One command's way through and back, for callers without a connection: waits for its turn, up
-    /// to `patience`. `None`: refuse it.
+    /// Acquires a permit for one command, for callers without a connection. Returns `None` after `timeout`; the caller
+    /// should then reject the request.
     pub async fn acquire(&self, tenant: TenantId, timeout: Duration) -> Option<CommandPermit<'_>> {
         if !self.try_acquire() {
             self.turn(tenant, timeout).await?;
@@ -256,19 +253,19 @@ impl ConcurrencyLimiter {
         Some(())
     }
 
-    /// Whether the shard answers at all: waiting is a matter of load, then.
+    /// Whether the shard has responded recently, in which case queueing indicates load.
     pub fn is_responsive(&self, now: Instant) -> bool {
         let now = millis(now.saturating_duration_since(self.start));
         now.saturating_sub(self.last_response_ms.load(Ordering::Relaxed)) < millis(STALLED)
     }
 
-    /// Whether answers come, but late.
+    /// Whether the shard responds, but with high latency.
     pub fn is_slow(&self, now: Instant) -> bool {
         self.slow.load(Ordering::Relaxed) && self.is_responsive(now)
     }
 
     fn queue(&self) -> MutexGuard<'_, FairQueue> {
-        // Nothing panics while it holds this lock; a poisoned one is as good.
+        // No code panics while holding this lock, so poisoning can be ignored.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -278,7 +275,7 @@ impl ConcurrencyLimiter {
             let in_flight = self.in_flight.load(Ordering::SeqCst);
             let capacity = limit.saturating_sub(in_flight);
             if capacity < GRANT_MIN {
-                // What is inside will leave, and look again.
+                // Dispatch runs again when in-flight commands complete.
                 break;
             }
             let Some(first) = queue.pop() else { break };
@@ -292,13 +289,13 @@ impl ConcurrencyLimiter {
     }
 }
 
-/// A place in the queue; what is granted to it after it was given up goes back.
+/// A queue entry. Dropping it releases any unused grant.
 struct QueueEntry<'a> {
     limiter: &'a ConcurrencyLimiter,
     turn: Arc<RequestWaiter>,
 }
 
-/// The turn of somebody who has no connection.
+/// The waiter for a caller without a connection.
 #[derive(Default)]
 struct RequestWaiter {
     granted: Mutex<GrantState>,
@@ -308,7 +305,7 @@ struct RequestWaiter {
 #[derive(Default)]
 struct GrantState {
     commands: usize,
-    /// He has given up.
+    /// Whether the caller has stopped waiting.
     closed: bool,
 }
 
@@ -317,7 +314,7 @@ impl RequestWaiter {
         std::mem::take(&mut self.lock().commands)
     }
 
-    /// Takes no more grants; returns what was not taken.
+    /// Rejects further grants and returns the unused capacity.
     fn close(&self) -> usize {
         let mut granted = self.lock();
         granted.closed = true;
@@ -325,7 +322,7 @@ impl RequestWaiter {
     }
 
     fn lock(&self) -> MutexGuard<'_, GrantState> {
-        // Nothing panics while it holds this lock; a poisoned one is as good.
+        // No code panics while holding this lock, so poisoning can be ignored.
         self.granted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -352,7 +349,7 @@ impl Drop for QueueEntry<'_> {
     }
 }
 
-/// A command that was let through. Dropped, it has been answered.
+/// An admitted command. Dropping the permit records its response.
 pub struct CommandPermit<'a> {
     limiter: &'a ConcurrencyLimiter,
     since: Instant,
@@ -365,7 +362,7 @@ impl Drop for CommandPermit<'_> {
 }
 
 impl LatencyWindow {
-    /// On average.
+    /// Mean latency.
     fn latency(&self) -> Duration {
         Duration::from_micros(self.latency_us / self.responses.max(1))
     }
@@ -376,7 +373,7 @@ impl LatencyWindow {
         }
         let (target, observed) = (TARGET_LATENCY.as_secs_f64(), self.latency().as_secs_f64());
         if observed > target {
-            // Not by more than a third at once: one late answer is not a trend.
+            // Shrink by at most a third per step, to limit the effect of outliers.
             (limit as f64 * (target / observed).max(0.66)) as usize
         } else if self.limited {
             limit + limit / 4 + 8
@@ -404,7 +401,7 @@ mod tests {
         (0..).take_while(|_| limiter.try_acquire()).count()
     }
 
-    /// Nobody passes those who wait, and each gets a turn in the order in which it came.
+    /// New commands cannot overtake waiters, which are served in FIFO order.
     #[test]
     fn full_limiter_serves_waiters_in_order() {
         let gate = limiter();
@@ -419,8 +416,8 @@ mod tests {
         gate.release(QUANTUM + GRANT_MIN);
         assert_eq!(grants(), [QUANTUM, GRANT_MIN, 0]);
         gate.release(GRANT_MIN - 1);
-        assert_eq!(grants(), [0, 0, 0], "a turn that small is none");
-        assert!(!gate.try_acquire(), "one still waits");
+        assert_eq!(grants(), [0, 0, 0], "capacity is below the minimum grant");
+        assert!(!gate.try_acquire(), "one waiter is still queued");
         gate.release(QUANTUM);
         assert_eq!(grants(), [0, 0, QUANTUM]);
         assert!(gate.try_acquire());
@@ -441,7 +438,7 @@ mod tests {
         assert_eq!(gate.waiting.load(Ordering::SeqCst), 0);
     }
 
-    /// A connection that ended does not keep what it was granted.
+    /// A closed connection does not retain its grant.
     #[test]
     fn grant_of_closed_waiter_goes_to_next() {
         let gate = limiter();
@@ -455,8 +452,7 @@ mod tests {
         assert_eq!(gate.in_flight.load(Ordering::SeqCst), LIMIT);
     }
 
-    /// The limit falls while answers are late, grows while they are early and somebody waits, and
-    /// stays between its bounds.
+    /// The limit shrinks at high latency, grows at low latency while there are waiters, and stays in range.
     #[test]
     fn the_limit_follows_the_latency() {
         let gate = limiter();
@@ -468,7 +464,7 @@ mod tests {
             gate.record_responses(10, latency * 10, now);
             gate.limit.load(Ordering::Relaxed)
         };
-        assert_eq!(after(TARGET_LATENCY / 2, false), LIMIT, "nobody waits");
+        assert_eq!(after(TARGET_LATENCY / 2, false), LIMIT, "no waiters");
         let more = after(TARGET_LATENCY / 2, true);
         assert!(more > LIMIT);
         assert!(after(TARGET_LATENCY * 2, true) < more);
@@ -478,7 +474,7 @@ mod tests {
         assert_eq!(high, Some(LIMIT_MAX));
     }
 
-    /// What is answered late is slow, what is not answered at all is stalled.
+    /// A shard with late responses is slow; one with no responses is stalled.
     #[test]
     fn slow_shard_is_not_stalled() {
         let gate = limiter();
@@ -493,7 +489,7 @@ mod tests {
         assert!(!after(ADJUST_INTERVAL * 9, SLOW / 2));
     }
 
-    /// A shard without a leader answers nothing; that is no overload.
+    /// A leaderless shard does not respond, which is not overload.
     #[test]
     fn stalled_shard_is_detected() {
         let gate = limiter();

@@ -1,6 +1,6 @@
-//! The lock of a data directory: one process at a time, and a way for others to learn which.
+//! Exclusive lock on a data directory. The lock file contains the holder's PID.
 //!
-//! The kernel releases it when the process ends, however it ends, so it never goes stale.
+//! The kernel releases the lock when the process exits for any reason, so it cannot go stale.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
@@ -15,13 +15,15 @@ pub struct DataLock(#[allow(dead_code)] File);
 
 #[derive(Debug)]
 pub enum LockError {
-    /// A living process works in this directory.
+    /// Another running process holds the lock.
     Held {
         pid: Option<u32>,
     },
     Disk(io::Error),
 }
 
+/// Acquires the lock.
+///
 /// # Errors
 /// See [`LockError`]; nothing was changed.
 pub fn acquire(data_dir: &Path) -> Result<DataLock, LockError> {
@@ -60,7 +62,7 @@ pub fn holder(data_dir: &Path) -> Option<u32> {
     }
 }
 
-/// Whether nobody works in this directory, where somebody once did; `None`: that cannot be known.
+/// Whether an existing lock file is unlocked. `None` if it is missing or cannot be checked.
 pub fn is_free(data_dir: &Path) -> Option<bool> {
     let file = File::open(data_dir.join(NAME)).ok()?;
     match file.try_lock_shared() {
@@ -88,10 +90,10 @@ mod tests {
         assert!(matches!(acquire(dir.path()), Err(LockError::Held { pid }) if pid == Some(std::process::id())));
         assert_eq!(holder(dir.path()), Some(std::process::id()));
         drop(lock);
-        // A process that another test forks just now holds a copy of the lock until it has started.
+        // A process forked by a concurrent test inherits the lock until it calls exec.
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);
         while acquire(dir.path()).is_err() {
-            assert!(std::time::Instant::now() < deadline, "free again");
+            assert!(std::time::Instant::now() < deadline, "the lock was not released");
             std::thread::yield_now();
         }
         assert_eq!(holder(dir.path()), None);

@@ -1,5 +1,5 @@
-//! Devices that speak another protocol than MQTT: whoever translates it hands the gateway a pipe with MQTT in it, so
-//! that sessions, rights, quotas and twins are the same for all.
+//! In-memory MQTT connections for protocol bridges. A bridge translates another protocol to MQTT and passes the stream
+//! to the gateway, so that sessions, permissions, quotas and twins work the same for all devices.
 
 use std::fmt::Debug;
 use std::io;
@@ -10,22 +10,22 @@ use std::task::{Context, Poll};
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 
-/// One device's MQTT, and what is known of the connection that it came by.
+/// One device's MQTT stream, with the metadata of its original connection.
 #[derive(Debug)]
 pub struct Pipe {
     pub stream: DuplexStream,
     pub peer: SocketAddr,
-    /// What the client proved to hold the key of, its own certificate first.
+    /// The client's TLS certificate chain, leaf first.
     pub certificates: Vec<CertificateDer<'static>>,
     /// The host name that the client used.
     pub server_name: Option<String>,
-    /// Nobody on the way can read what is sent.
+    /// Whether the original connection is encrypted.
     pub is_encrypted: bool,
 }
 
-/// Takes such pipes.
+/// Accepts bridged connections.
 pub trait PipeAcceptor: Debug + Send + Sync {
-    /// Serves it from now on, or drops it where there is no room.
+    /// Serves the connection, or drops it if the gateway is at capacity.
     fn take(&self, pipe: Pipe);
 }
 

@@ -1,12 +1,12 @@
-//! This very program, to be started once more: also after its file was replaced or removed, as an upgrade
-//! does under a process that runs.
+//! Locates the running binary so that it can be executed again, even after an upgrade has replaced or removed its file.
 
 use std::path::{Path, PathBuf};
 
-/// What the kernel follows to the program of the process that asks, whatever became of its name.
+/// Resolves to the calling process's binary even if the file was renamed or deleted.
 const PROC_SELF_EXE: &str = "/proc/self/exe";
 
-/// What to start. By its name where that is still this program, so that it is listed under it.
+/// The path to execute. Prefers the binary's own path while it is still the same file, so that process listings show
+/// its name.
 pub fn current_binary() -> PathBuf {
     match std::env::current_exe() {
         Ok(program) if is_running_binary(&program) => program,
@@ -26,11 +26,11 @@ mod tests {
 
     #[test]
     fn unchanged_binary_uses_its_own_path() {
-        assert_eq!(current_binary(), std::env::current_exe().expect("this test"));
-        assert!(!is_running_binary(Path::new("/nowhere/holdfast (deleted)")));
-        assert!(
-            !is_running_binary(Path::new("/proc/self/status")),
-            "another file of that name"
+        assert_eq!(
+            current_binary(),
+            std::env::current_exe().expect("path of the test binary")
         );
+        assert!(!is_running_binary(Path::new("/nowhere/holdfast (deleted)")));
+        assert!(!is_running_binary(Path::new("/proc/self/status")), "a different file");
     }
 }

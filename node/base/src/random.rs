@@ -1,30 +1,35 @@
-//! Random bytes of the system, for keys, tokens and secrets: the only place where they come from.
+//! Cryptographically secure random bytes from the operating system. The only source of randomness for keys, tokens and
+//! secrets.
 
 use actors::device::RandomUnavailableError;
 use rand::rngs::OsRng;
 use rand::TryRngCore as _;
 
+/// Fills `buffer` with random bytes.
+///
 /// # Errors
-/// The system has none to give; nothing secret can be made then.
+/// Fails if the operating system's random number generator is unavailable.
 pub fn fill(buffer: &mut [u8]) -> Result<(), RandomUnavailableError> {
     OsRng.try_fill_bytes(buffer).map_err(|error| {
-        tracing::error!(%error, "the system gives no random bytes");
+        tracing::error!(%error, "failed to get random bytes from the operating system");
         RandomUnavailableError
     })
 }
 
+/// Returns `count` random bytes.
+///
 /// # Errors
-/// As [`fill`].
+/// See [`fill`].
 pub fn bytes(count: usize) -> Result<Vec<u8>, RandomUnavailableError> {
     let mut buffer = vec![0; count];
     fill(&mut buffer)?;
     Ok(buffer)
 }
 
-/// As hexadecimal digits, two for each byte.
+/// Returns `count` random bytes, hex-encoded.
 ///
 /// # Errors
-/// As [`fill`].
+/// See [`fill`].
 pub fn hex(count: usize) -> Result<String, RandomUnavailableError> {
     bytes(count).map(|bytes| cluster::catalog::token::hex(&bytes))
 }

@@ -1,30 +1,30 @@
-//! Times as text: RFC 3339 with milliseconds, in UTC. Reads the same, or a number since 1970.
+//! Formats timestamps as RFC 3339 in UTC with milliseconds. Parses RFC 3339 and Unix timestamps.
 
 use actors::time::Timestamp;
 use time::format_description::well_known::Rfc3339;
 use time::macros::format_description;
 use time::OffsetDateTime;
 
-/// The last millisecond that four digits of a year can say; later times are shown as this one.
+/// The last millisecond of the year 9999. Later times are clamped to it.
 const LAST_MS: u64 = 253_402_300_799_999;
 
-/// E.g. `2026-11-23T11:16:02.000Z`.
+/// Formats a timestamp, such as `2026-11-23T11:16:02.000Z`.
 pub fn text(at: Timestamp) -> String {
     let ms = i128::from(at.0.min(LAST_MS));
-    let when = OffsetDateTime::from_unix_timestamp_nanos(ms * 1_000_000).expect("LAST_MS lies within the range");
+    let when = OffsetDateTime::from_unix_timestamp_nanos(ms * 1_000_000).expect("LAST_MS is in range");
     let format = format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
-    when.format(&format).expect("every component is there")
+    when.format(&format).expect("the value has all format components")
 }
 
-/// RFC 3339, also with a space in its middle, or a number since 1970.
+/// Parses RFC 3339, with `T` or a space as the separator, or a Unix timestamp.
 ///
-/// `None` when the text is something else, has no time zone, or lies before 1970.
+/// Returns `None` if the text is invalid, has no time zone, or is before 1970.
 pub fn parse(text: &str) -> Option<Timestamp> {
     let text = text.trim();
     if let Some(at) = Timestamp::from_number(text) {
         return Some(at);
     }
-    // As `date --rfc-3339` and databases write it.
+    // `date --rfc-3339` and databases use a space as the separator.
     let with_t = (text.as_bytes().get(10) == Some(&b' ')).then(|| text.replacen(' ', "T", 1));
     let when = OffsetDateTime::parse(with_t.as_deref().unwrap_or(text), &Rfc3339).ok()?;
     u64::try_from(when.unix_timestamp_nanos() / 1_000_000)

@@ -1,7 +1,7 @@
-//! Routes: which records of a feed a tenant has sent to which destination, and how far each has come.
+//! Route definitions and progress. A route delivers matching records of a tenant's feed to a destination.
 //!
-//! A route is a text that the catalog keeps. How far it has come is the consumer group `route/NAME`; beside each place
-//! stands a [`RouteOffsetMetadata`] of whoever reads that shard.
+//! The catalog stores the definition as text. Progress is stored in the consumer group `route/NAME`, with a
+//! [`RouteOffsetMetadata`] next to each shard's offset.
 
 use actors::expr::{Expr, ExprDialect};
 use actors::feed::FeedTopic;
@@ -10,21 +10,21 @@ use actors::time::Timestamp;
 use cluster::api::{FeedGroupKey, CURSOR_METADATA_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
-/// Routes of all tenants together: every node looks after each of them.
+/// Maximum number of routes across all tenants, because every node runs every route.
 pub const ROUTES_MAX: usize = 1_000;
-/// Characters of a route's name.
+/// Maximum length of a route name.
 pub const NAME_CHARS_MAX: usize = 64;
-/// How often a condition may read through a record: those of all devices pass one thread.
+/// Maximum evaluation cost of a condition, because the records of all devices pass through one thread.
 pub const WEIGHT_MAX: usize = 128;
-/// Of what a destination said, in a [`RouteOffsetMetadata`].
+/// Maximum length of a destination's error in a [`RouteOffsetMetadata`].
 const ERROR_BYTES_MAX: usize = 240;
 
-/// As the catalog keeps it, in JSON.
+/// A route definition, stored as JSON in the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteDefinition {
     /// The name of a feed.
     pub feed: String,
-    /// Only records of which this is true.
+    /// Only records that match this condition are delivered.
     #[serde(rename = "where", default, skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
     /// The name of a destination.
@@ -36,7 +36,7 @@ pub struct RouteDefinition {
     pub body: Option<String>,
 }
 
-/// Where a new route begins.
+/// The starting offset of a new route.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RouteStartOffset {
@@ -54,7 +54,7 @@ impl RouteStartOffset {
     }
 }
 
-/// A route that can be followed.
+/// The validated topic and parsed condition of a route.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ParsedRoute {
     pub topic: FeedTopic,
@@ -63,11 +63,11 @@ pub struct ParsedRoute {
 
 impl RouteDefinition {
     /// # Errors
-    /// Says what is wrong with feed or condition.
+    /// Fails if the feed is unknown or the condition is invalid.
     pub fn read(&self) -> Result<ParsedRoute, String> {
         let names = || FeedTopic::ALL.map(FeedTopic::name).join(" and ");
         let topic = FeedTopic::from_name(&self.feed)
-            .ok_or_else(|| format!("feed: there is no {:?}; there are {}", self.feed, names()))?;
+            .ok_or_else(|| format!("feed: unknown feed {:?}; the feeds are {}", self.feed, names()))?;
         let condition = self
             .condition
             .as_deref()
@@ -78,51 +78,51 @@ impl RouteDefinition {
             .is_some_and(|condition| condition.weight() > WEIGHT_MAX)
         {
             return Err(format!(
-                "where: the condition is too long: names, values and characters of LIKE are {WEIGHT_MAX} at most"
+                "where: the condition is too long: names, values and LIKE characters may total at most {WEIGHT_MAX}"
             ));
         }
         Ok(ParsedRoute { topic, condition })
     }
 }
 
-/// Whether routes may have this name.
+/// Whether `text` is a valid route name.
 pub fn is_valid_name(text: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     (1..=NAME_CHARS_MAX).contains(&text.len()) && text.chars().all(is_allowed)
 }
 
-/// What keeps how far a route has come.
+/// The consumer group that stores a route's offsets.
 pub fn group(tenant: TenantId, name: &str) -> FeedGroupKey {
     let name = format!("route/{name}");
     FeedGroupKey { tenant, name }
 }
 
-/// One run of one node.
+/// Identifies one process run of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteOwner {
     pub node: NodeId,
     pub run: u64,
 }
 
-/// Stands beside a route's place in one shard.
+/// Metadata committed with a route's offset in one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RouteOffsetMetadata {
-    /// Who sends the records of this shard; `None`: whoever leads it next.
+    /// The node that delivers this shard's records. If `None`, the next leader takes over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<RouteOwner>,
     #[serde(flatten)]
     pub told: RouteDeliveryStats,
 }
 
-/// What became of the records.
+/// Delivery statistics.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RouteDeliveryStats {
-    /// The destination has them.
+    /// Records delivered to the destination.
     #[serde(skip_serializing_if = "is_zero")]
     pub sent: u64,
-    /// The feed kept them no longer.
+    /// Records deleted by retention before delivery.
     #[serde(skip_serializing_if = "is_zero")]
     pub missed: u64,
     /// The destination rejected them while it accepted others, and they were skipped.
@@ -131,10 +131,10 @@ pub struct RouteDeliveryStats {
     /// The route's condition could not be evaluated, so they were not sent.
     #[serde(skip_serializing_if = "is_zero")]
     pub unevaluated: u64,
-    /// When the destination last took some.
+    /// Time of the last successful delivery.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub taken_at: Option<u64>,
-    /// Why it takes none, since it does not.
+    /// The current delivery error, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -150,7 +150,7 @@ impl RouteDeliveryStats {
         self.error = None;
     }
 
-    /// Both shards' together.
+    /// Merges the statistics of another shard.
     pub fn add(&mut self, other: &Self) {
         self.sent += other.sent;
         self.missed += other.missed;
@@ -164,22 +164,22 @@ impl RouteDeliveryStats {
 }
 
 impl RouteOffsetMetadata {
-    /// An operator who moves a route writes none.
+    /// Returns the default for empty or invalid text, as after an operator resets the offsets.
     pub fn read(text: &str) -> Self {
         serde_json::from_str(text).unwrap_or_default()
     }
 
     pub fn text(&self) -> String {
-        let text = serde_json::to_string(self).expect("made of strings and numbers");
+        let text = serde_json::to_string(self).expect("strings and numbers always serialize");
         if text.len() <= CURSOR_METADATA_BYTES_MAX {
             return text;
         }
-        // Only an error of many characters that JSON writes at length.
+        // Only possible if JSON escaping greatly expands the error text.
         let stats = RouteDeliveryStats {
-            error: Some("what the destination says cannot be shown; the node's log has it".to_owned()),
+            error: Some("the destination's error is too long to show; see the node's log".to_owned()),
             ..self.told.clone()
         };
-        serde_json::to_string(&Self { told: stats, ..*self }).expect("made of strings and numbers")
+        serde_json::to_string(&Self { told: stats, ..*self }).expect("strings and numbers always serialize")
     }
 }
 
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     fn route(text: &str) -> RouteDefinition {
-        serde_json::from_str(text).expect("a route")
+        serde_json::from_str(text).expect("valid route")
     }
 
     #[test]
@@ -211,7 +211,7 @@ mod tests {
             (
                 "events",
                 "true",
-                "feed: there is no \"events\"; there are telemetry and changes",
+                "feed: unknown feed \"events\"; the feeds are telemetry and changes",
             ),
             ("telemetry", "body.t >", "where: at position"),
             (
@@ -230,7 +230,7 @@ mod tests {
     fn minimal_route_uses_defaults() {
         let route = route(r#"{"feed":"telemetry","to":"pager"}"#);
         assert_eq!((route.from, &route.condition), (RouteStartOffset::End, &None));
-        assert!(route.read().expect("it can be followed").condition.is_none());
+        assert!(route.read().expect("valid route").condition.is_none());
         assert!(
             is_valid_name("a-1.b_2") && !is_valid_name("a/b") && !is_valid_name("") && !is_valid_name(&"a".repeat(65))
         );

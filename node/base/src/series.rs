@@ -1,14 +1,14 @@
-//! Aggregates of numbers over stretches of time, for charts, commands and whoever else asks.
+//! Aggregates numeric values into time buckets for charts and the CLI.
 //!
-//! Pure: values go in as they were stored, points come out. A stretch keeps its lowest and highest value, so nothing
-//! hides between two points, however few there are.
+//! This module performs no I/O. Each bucket retains its minimum and maximum, so that spikes stay visible at any
+//! resolution.
 
 use actors::sums::RunningStats;
 use actors::time::Timestamp;
 
-/// Points of one series.
+/// Maximum points per series.
 pub const POINTS_MAX: u64 = 5_000;
-/// What stretches last where only their number is asked for: people read these.
+/// Round bucket widths, used when only a point count is requested.
 const STEPS_MS: [u64; 22] = [
     1,
     10,
@@ -34,15 +34,15 @@ const STEPS_MS: [u64; 22] = [
     28 * 86_400_000,
 ];
 
-/// What stands where nothing was measured.
+/// How to fill buckets without data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum GapFill {
-    /// No point.
+    /// Omit the point.
     #[default]
     None,
-    /// The last value before.
+    /// Repeat the previous value.
     Previous,
-    /// What lies on the line between the points around it.
+    /// Interpolate between the neighboring points.
     Linear,
 }
 
@@ -57,7 +57,7 @@ impl GapFill {
     }
 }
 
-/// Stretches of one length. They begin at whole multiples of it since 1970, so that two questions agree.
+/// A time range divided into equal buckets. They are aligned to the Unix epoch, so that different queries agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BucketPlan {
     pub from: Timestamp,
@@ -67,14 +67,14 @@ pub struct BucketPlan {
 }
 
 impl BucketPlan {
-    /// With stretches of this length; `None`: there would be none, or more than [`POINTS_MAX`].
+    /// Uses buckets of `step_ms`. `None` if there would be none, or more than [`POINTS_MAX`].
     pub fn by_step(from: Timestamp, to: Timestamp, step_ms: u64) -> Option<Self> {
         let plan = Self { from, to, step_ms };
         let is_valid = step_ms > 0 && from < to && plan.count() <= POINTS_MAX;
         is_valid.then_some(plan)
     }
 
-    /// With so many points at most.
+    /// Chooses a bucket width that yields at most `points` points.
     pub fn by_points(from: Timestamp, to: Timestamp, points: u64) -> Option<Self> {
         let plan = |step_ms: &u64| Self::by_step(from, to, *step_ms).filter(|plan| plan.count() <= points);
         let round = STEPS_MS.iter().find_map(plan);
@@ -88,10 +88,10 @@ impl BucketPlan {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Point {
-    /// When its stretch begins.
+    /// Start of the bucket.
     pub at: Timestamp,
     pub of: RunningStats,
-    /// It stands where nothing was measured.
+    /// Whether the point fills a bucket without data.
     pub is_filled: bool,
 }
 
@@ -104,7 +104,7 @@ impl Point {
         }
     }
 
-    /// Values in it; 0 where it was [filled](Fill).
+    /// Number of values in the bucket; 0 if it was [filled](GapFill).
     pub fn count(&self) -> u64 {
         if self.is_filled {
             0
@@ -114,7 +114,7 @@ impl Point {
     }
 }
 
-/// One series while it is read.
+/// Accumulates the values of one series.
 #[derive(Clone, Debug)]
 pub struct SeriesAggregator {
     plan: BucketPlan,
@@ -170,7 +170,7 @@ impl SeriesAggregator {
             }
             all.push(point);
         }
-        // What was measured last holds on; where it goes from there, nobody knows.
+        // After the last value, only `Previous` can fill; there is no point to interpolate to.
         if let Some(last) = all.last().copied().filter(|_| fill == GapFill::Previous) {
             let mut at = last.at.0 + step;
             while at < self.plan.to.0 {
@@ -254,11 +254,15 @@ mod tests {
             (59_999, 60_001, 2),
             (1, 3 * day, 3),
         ] {
-            let plan = BucketPlan::by_points(Timestamp(from), Timestamp(to), points).expect("there is one");
+            let plan = BucketPlan::by_points(Timestamp(from), Timestamp(to), points).expect("a plan exists");
             assert!(plan.count() <= points, "{plan:?}");
         }
         assert_eq!(BucketPlan::by_points(Timestamp(5), Timestamp(5), 10), None);
-        assert_eq!(BucketPlan::by_step(Timestamp(0), Timestamp(day), 1), None, "too many");
+        assert_eq!(
+            BucketPlan::by_step(Timestamp(0), Timestamp(day), 1),
+            None,
+            "too many points"
+        );
         assert_eq!(BucketPlan::by_step(Timestamp(0), Timestamp(day), 0), None);
     }
 }

@@ -2,8 +2,8 @@
 
 use tokio::signal::unix::{signal, SignalKind};
 
-/// Resolves at the first SIGTERM or SIGINT after the call. Where signals cannot be listened to
-/// it never does, and the default action ends the process.
+/// Resolves on the first SIGTERM or SIGINT after the call. If the handlers cannot be installed, it never resolves and
+/// the default action terminates the process.
 pub async fn stop_requested() {
     let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {

@@ -1,4 +1,4 @@
-//! The version of this program, and the commit of its build.
+//! The version and build commit of this binary.
 
 use std::sync::OnceLock;
 
@@ -6,14 +6,14 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 static COMMIT: OnceLock<&'static str> = OnceLock::new();
 
-/// Says it once, at the very start: only the program's own file is compiled again for another commit.
+/// Sets the commit once at startup. The binary crate passes it in, so that a new commit recompiles only that crate.
 pub fn set_commit(commit: Option<&'static str>) {
     if let Some(commit) = commit {
         let _ = COMMIT.set(commit);
     }
 }
 
-/// The full hash; `None`: it was built from sources that do not say.
+/// The full commit hash, or `None` if it was unknown at build time.
 pub fn commit() -> Option<&'static str> {
     COMMIT.get().copied()
 }

@@ -1,18 +1,18 @@
-//! Devices over WebSocket that come to the port of HTTPS: Azure's SDKs look for those and for the HTTP API behind
-//! one name and one port.
+//! Hands off WebSocket connections that arrive on the HTTPS port. Azure's SDKs expect WebSockets and the HTTP API on
+//! the same host and port.
 
 use std::fmt::Debug;
 use std::net::SocketAddr;
 
 use crate::tls::TlsStream;
 
-/// Takes such connections.
+/// Accepts WebSocket connections from the HTTPS listener.
 pub trait WebSocketAcceptor: Debug + Send + Sync {
-    /// Serves it from now on; `head` is what was read of it.
+    /// Serves the connection. `head` contains the bytes already read.
     fn take(&self, stream: TlsStream, peer: SocketAddr, head: Vec<u8>);
 }
 
-/// Whether a request that begins like this asks for MQTT or AMQP over WebSocket; `None`: more has to be seen of it.
+/// Whether a request that starts with `head` is for MQTT or AMQP over WebSocket. `None` if more bytes are needed.
 pub fn is_websocket_request(head: &[u8]) -> Option<bool> {
     const PREFIXES: [&[u8]; 3] = [b"GET /mqtt", b"GET /$iothub/websocket", b"GET /$servicebus/websocket"];
     let mut undecided = false;

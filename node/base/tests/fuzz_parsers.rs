@@ -1,11 +1,10 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Bytes from outside, mangled from lawful ones, against every parser that is not behind a socket:
-//! tokens, user names, topics and property bags of both dialects, twin patches, configuration,
-//! stored records. Nothing panics, and nothing outgrows its bound.
+//! Mutation fuzzing of the parsers that do not read from a socket: tokens, user names, topics and property bags of both
+//! dialects, twin patches, configuration and stored records. Parsers must not panic or exceed their limits.
 //!
-//! `make fuzz` gives each target a minute (HOLDFAST_FUZZ_SECONDS); otherwise each gets a fixed number
-//! of inputs. Seeded: a failure names its seed and input. MQTT packets and peers' frames are fuzzed
-//! where they are parsed (node/src/gateway/proto/tests.rs, cluster/src/transport/tests/bad_input.rs).
+//! `make fuzz` runs each target for a minute (HOLDFAST_FUZZ_SECONDS); otherwise each gets a fixed number of inputs. A
+//! failure prints its seed and input. MQTT packets and peer frames are fuzzed where they are parsed
+//! (node/src/gateway/proto/tests.rs, cluster/src/transport/tests/bad_input.rs).
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -17,12 +16,12 @@ use node_base::identity::{azure as names, sas};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
-/// Inputs of a target without a time of its own.
+/// Inputs per target when no duration is set.
 const INPUTS: u64 = 20_000;
-/// Longest input, in bytes.
+/// Maximum input length, in bytes.
 const LENGTH_MAX: usize = 8 * 1024;
 
-/// Mangles lawful inputs, one after another, and gives each to `target`.
+/// Passes mutations of the valid `seeds` to `target`.
 fn fuzz(seeds: &[&str], mut target: impl FnMut(&[u8])) {
     let seconds = std::env::var("HOLDFAST_FUZZ_SECONDS")
         .ok()
@@ -52,7 +51,7 @@ fn mutate(seeds: &[&str], rng: &mut SmallRng) -> Vec<u8> {
             1 => input.insert(at, rng.random()),
             2 if at < input.len() => input[at] ^= 1 << rng.random_range(0..8),
             3 if at < input.len() => drop(input.remove(at)),
-            // Pieces of another one, once or very often.
+            // Splice in part of another seed, or repeat a suffix many times.
             4 => {
                 let other = pick(rng);
                 let piece = &other[rng.random_range(0..=other.len())..];
@@ -82,7 +81,7 @@ fn mutate(seeds: &[&str], rng: &mut SmallRng) -> Vec<u8> {
     input
 }
 
-/// What is no UTF-8 is refused before any of these parsers sees it.
+/// Invalid UTF-8 is rejected before it reaches these parsers.
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -128,7 +127,7 @@ fn topics_and_property_bags() {
         let (own, name) = (lamp(), text(input));
         let parsed = [topic::parse_publish(&own, &name), azure::parse_publish(&own, &name)];
         for parsed in parsed.into_iter().flatten() {
-            // Whatever is understood names no other device.
+            // A topic that parses never refers to another device.
             assert!(topic::owner(&name).is_none_or(|owner| owner == own), "{parsed:?}");
         }
         for allowed in [topic::check_filter(&own, &name), azure::check_filter(&own, &name)] {
@@ -171,7 +170,7 @@ fn configuration_files() {
     });
 }
 
-/// Each is sealed: what was not written by us is not read.
+/// Records are checksummed, so any modification is detected.
 #[test]
 fn stored_records() {
     let event = Event::OrdinalAdvanced { ordinal: 7 };

@@ -1,21 +1,21 @@
-//! Whether an API token counts.
+//! Validation of API bearer tokens.
 
 use actors::time::Timestamp;
 use cluster::catalog::access::{AccessControl, ApiToken};
 
 use crate::rfc3339;
 
-/// Why a token does not count.
+/// The reason why a token is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidApiToken {
     #[error("the token is not valid here (it may have been replaced or revoked)")]
     Unknown,
-    /// Only who has the secret is told so much.
+    /// Reported only to a caller that presented the correct secret.
     #[error("the token {id} expired at {}", rfc3339::text(*.at))]
     Expired { id: String, at: Timestamp },
 }
 
-/// The token of this id and secret.
+/// Returns the valid token with this ID and secret.
 ///
 /// # Errors
 /// See [`InvalidApiToken`].

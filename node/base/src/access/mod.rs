@@ -1,4 +1,4 @@
-//! Who may do what, whichever way they come in: permissions, the roles and rights that give them, and tokens.
+//! Protocol-independent authorization: permissions, the roles and rights that grant them, and tokens.
 
 mod bearer;
 pub mod internal_group;

@@ -5,7 +5,7 @@ use super::permission::Permission;
 
 macro_rules! operations {
     ($( $operation:ident $name:literal => $permission:ident; )*) => {
-        /// An operation of a back end, independent of its protocol.
+        /// An application operation, independent of its protocol.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Operation { $( #[doc = $name] $operation, )* }
 

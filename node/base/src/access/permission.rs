@@ -1,19 +1,21 @@
-//! What a request may need, and which role permits it. The one table of both; deny by default.
+//! Role-based access control (RBAC): defines the permissions and the roles that grant them. Access is denied by
+//! default.
 //!
-//! Which route needs what stands beside the route, in `routes`; what other protocols offer too, in [`super::operation`].
+//! Each HTTP route declares its required permission in `routes`. Operations shared with other protocols are in
+//! [`super::operation`].
 
 use actors::id::TenantId;
 
 macro_rules! permissions {
     ($( $(#[$doc:meta])* $permission:ident = $name:literal; )*) => {
-        /// One thing that may be done, as `resource:action`.
+        /// A permitted action, written as `resource:action`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Permission { $( $(#[$doc])* $permission, )* }
 
         impl Permission {
             pub const ALL: &'static [Permission] = &[ $( Permission::$permission, )* ];
 
-            /// As it is written in scopes and errors; stable.
+            /// Stable name used in scopes and error messages.
             pub fn name(self) -> &'static str {
                 match self { $( Permission::$permission => $name, )* }
             }
@@ -22,48 +24,47 @@ macro_rules! permissions {
 }
 
 permissions! {
-    /// Devices, twins, telemetry, messages, receipts, live events, feeds.
+    /// Read devices, twins, telemetry, messages, receipts, live events and feeds.
     DevicesRead = "devices:read";
-    /// Registrations: create, change, delete with everything.
+    /// Create, update and delete devices, including their data.
     DevicesWrite = "devices:write";
-    /// What devices must prove, and groups of those that register themselves: read with their
-    /// secrets, and change.
+    /// Read and update device credentials and enrollment groups, including secrets.
     CredentialsManage = "credentials:manage";
-    /// Tags and desired properties.
+    /// Update tags and desired properties.
     TwinsWrite = "twins:write";
-    /// Telemetry over HTTP, as if the device had sent it.
+    /// Send telemetry over HTTP on behalf of a device.
     TelemetryWrite = "telemetry:write";
-    /// Messages to devices: queue, purge, replay.
+    /// Queue, purge and replay cloud-to-device messages.
     MessagesWrite = "messages:write";
-    /// Methods of connected devices.
+    /// Invoke methods on connected devices.
     MethodsInvoke = "methods:invoke";
-    /// Nodes, shards, placement, join tokens without their secrets, fault leases.
+    /// Read nodes, shards, placement, fault leases and join tokens (without secrets).
     ClusterRead = "cluster:read";
-    /// Drains, nodes that come and go, rebalancing, scrubs, join tokens.
+    /// Drain, add and remove nodes; rebalance; scrub; manage join tokens.
     ClusterWrite = "cluster:write";
-    /// One node: its process, configuration without secrets, log.
+    /// Read a node's process state, log and configuration (without secrets).
     NodeRead = "node:read";
-    /// Reloads and log filters.
+    /// Reload the configuration and change log filters.
     NodeWrite = "node:write";
-    /// Which moments can be restored, and when that was last tried.
+    /// Read restore points and the time of the last restore drill.
     BackupRead = "backup:read";
-    /// New copies of everything in the cluster's own depot; resuming after a restore.
+    /// Start a full backup to the configured backup store; resume after a restore.
     BackupWrite = "backup:write";
-    /// Copies of everything, of all tenants, to wherever whoever asks wants them.
+    /// Export a full backup of all tenants to a location chosen by the caller.
     BackupCopy = "backup:copy";
-    /// Fault leases, where drills are allowed.
+    /// Manage fault leases on nodes that allow drills.
     ChaosWrite = "chaos:write";
-    /// `/metrics` from another machine.
+    /// Read `/metrics` from a remote host.
     MetricsRead = "metrics:read";
-    /// API tokens without their secrets.
+    /// Read API tokens (without secrets).
     TokensRead = "tokens:read";
-    /// API tokens: create, revoke.
+    /// Create and revoke API tokens.
     TokensWrite = "tokens:write";
-    /// Tenants: which there are, and how their devices find them.
+    /// List tenants and the settings that map devices to them.
     TenantsRead = "tenants:read";
-    /// Tenants: create, change, disable.
+    /// Create, update and disable tenants.
     TenantsWrite = "tenants:write";
-    /// The audit log.
+    /// Read the audit log.
     AuditRead = "audit:read";
 }
 
@@ -72,8 +73,7 @@ impl Permission {
         Self::ALL.iter().copied().find(|permission| permission.name() == name)
     }
 
-    /// Whether it is about the things of one tenant, so that a tenant's token may have it. The others
-    /// are about what all tenants share.
+    /// Whether a tenant-scoped token may hold this permission. The other permissions are cluster-wide.
     pub fn is_tenant_scoped(self) -> bool {
         use Permission::*;
         match self {
@@ -96,8 +96,7 @@ impl Permissions {
         Self(list.iter().fold(0, |set, permission| set | 1 << *permission as u32))
     }
 
-    /// What a token of this role permits, narrowed to `scopes` unless there are none. Words that
-    /// are not known here permit nothing.
+    /// Permissions of `role`, narrowed to `scopes` if any are given. Unknown roles and scopes grant nothing.
     pub fn granted(role: &str, scopes: &[String]) -> Self {
         let role = AccessRole::parse(role).map_or(Self::NONE, AccessRole::permissions);
         if scopes.is_empty() {
@@ -107,7 +106,7 @@ impl Permissions {
         Self(role.0 & Self::of(&known).0)
     }
 
-    /// As [`Self::granted`], of a token that is good for that tenant only.
+    /// Like [`Self::granted`], but drops cluster-wide permissions if the token is scoped to a tenant.
     pub fn granted_for_tenant(tenant: Option<TenantId>, role: &str, scopes: &[String]) -> Self {
         let granted = Self::granted(role, scopes);
         match tenant {
@@ -116,7 +115,7 @@ impl Permissions {
         }
     }
 
-    /// Those that are about the things of one tenant.
+    /// The tenant-scoped subset.
     pub fn tenant_scoped(self) -> Self {
         let shared = Permission::ALL
             .iter()
@@ -129,13 +128,13 @@ impl Permissions {
         self.0 & 1 << permission as u32 != 0
     }
 
-    /// Those of either.
+    /// Set union.
     #[must_use]
     pub fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Those of `self` that `other` lacks.
+    /// Set difference.
     pub fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
@@ -152,13 +151,13 @@ impl Permissions {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessRole {
-    /// Everything, tokens included.
+    /// All permissions, including token management.
     Owner,
-    /// Everything but handing out tokens and reading who did what.
+    /// All permissions except creating and revoking tokens, reading the audit log and exporting backups.
     Operator,
-    /// Devices and what is done with them; looks at the cluster and its figures.
+    /// Device operations, and read access to cluster state and metrics.
     Developer,
-    /// Sees everything, changes nothing.
+    /// Read-only access.
     Auditor,
 }
 
@@ -254,7 +253,7 @@ mod tests {
         }
     }
 
-    /// Only an owner hands out tokens; who looks changes nothing.
+    /// Only owners can create tokens, and the viewer role is read-only.
     #[test]
     fn roles_grant_expected_permissions() {
         for role in AccessRole::ALL {
@@ -296,7 +295,6 @@ mod tests {
         }
     }
 
-    /// The table in the documentation is this one.
     #[test]
     fn documented_table_matches_code() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/access.md");
@@ -307,7 +305,7 @@ mod tests {
                 .map(|role| if role.permissions().has(*permission) { "yes" } else { "" })
                 .collect();
             let row = format!("| `{}` | {} |", permission.name(), marks.join(" | "));
-            assert!(text.contains(&row), "docs/reference/access.md lacks {row}");
+            assert!(text.contains(&row), "docs/reference/access.md is missing the row {row}");
         }
     }
 }

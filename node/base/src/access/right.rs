@@ -1,4 +1,4 @@
-//! The rights of shared access policies, in the words of Azure's IoT Hub, and what each permits here.
+//! Maps the rights of Azure IoT Hub shared access policies to Holdfast permissions.
 
 use crate::identity::policy::DEVICE_CONNECT;
 
@@ -6,13 +6,13 @@ use super::permission::{Permission, Permissions};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right {
-    /// Devices as they are registered, without their keys.
+    /// Read device registrations, without keys.
     RegistryRead,
-    /// Devices and their keys: read, create, change, delete.
+    /// Read, create, update and delete devices and their keys.
     RegistryReadWrite,
-    /// What back ends do with devices: twins, methods, messages.
+    /// Application access to twins, methods and messages.
     ServiceConnect,
-    /// Speaks for devices that have keys: they connect by a key of the policy in the place of their own.
+    /// Lets devices that use key authentication connect with the policy's key instead of their own.
     DeviceConnect,
 }
 
@@ -33,7 +33,7 @@ impl Right {
         }
     }
 
-    /// `RegistryWrite` is what Azure's own command line calls the second one.
+    /// Also accepts `RegistryWrite`, the Azure CLI's name for `RegistryReadWrite`.
     pub fn parse(name: &str) -> Option<Self> {
         let name = if name == "RegistryWrite" {
             "RegistryReadWrite"
@@ -53,7 +53,7 @@ impl Right {
         })
     }
 
-    /// Those of the policies that each hub of Azure's begins with.
+    /// Rights of the default policies of an Azure IoT Hub.
     pub fn for_default_policy(policy: &str) -> Option<&'static [Right]> {
         Some(match policy {
             "iothubowner" => &Self::ALL,
@@ -66,7 +66,7 @@ impl Right {
     }
 }
 
-/// What these rights permit together; words that are not known here permit nothing.
+/// Union of the permissions of `rights`. Unknown rights grant nothing.
 pub fn permitted(rights: &[String]) -> Permissions {
     let known = rights.iter().filter_map(|name| Right::parse(name));
     known.fold(Permissions::NONE, |all, right| all.with(right.permissions()))
@@ -83,7 +83,7 @@ mod tests {
         }
     }
 
-    /// No right is about what all tenants share, nor hands out rights.
+    /// No right grants cluster-wide permissions or access to tokens.
     #[test]
     fn rights_grant_only_device_permissions() {
         for right in Right::ALL {
@@ -94,7 +94,6 @@ mod tests {
         }
     }
 
-    /// The table in the documentation is this one.
     #[test]
     fn documented_table_matches_code() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/access.md");
@@ -108,7 +107,7 @@ mod tests {
                 names.join(", ")
             };
             let row = format!("| `{}` | {names} |", right.name());
-            assert!(text.contains(&row), "docs/reference/access.md lacks {row}");
+            assert!(text.contains(&row), "docs/reference/access.md is missing the row {row}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `[artifacts]`: images of firmware, how much of them there may be, and how fast devices get them.
+//! The `[artifacts]` section: storage and download limits for firmware images.
 
 use actors::wire::text::quoted;
 
@@ -11,13 +11,13 @@ const GIB: u64 = 1 << 30;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Artifacts {
-    /// Sent to devices a second, to all of them together; and fetched from other nodes.
+    /// Rate limit for all device downloads combined. Also applies to fetches from other nodes.
     pub bytes_per_sec: u64,
-    /// Of all images together; every node has all of them.
+    /// Maximum total size of all images. Every node stores all images.
     pub bytes_max: u64,
-    /// Devices that are sent something at the same time.
+    /// Maximum concurrent device downloads.
     pub downloads_max: usize,
-    /// What links begin with; `None`: as the node was addressed by whoever asked for the link.
+    /// Base URL of download links. Defaults to the address used by the client that requested the link.
     pub url: Option<String>,
 }
 
@@ -52,8 +52,7 @@ fn url(reader: &mut ConfigReader<'_>) -> Option<String> {
         Ok(url) => Some(url.as_str().trim_end_matches('/').to_owned()),
         Err(_) => {
             let reason = format!(
-                "{} is no address that devices could dial; write SCHEME://HOST:PORT, such as \
-                 \"https://fleet.example.com\"",
+                "{} is not a valid URL for devices; use SCHEME://HOST:PORT, such as \"https://fleet.example.com\"",
                 quoted(&text)
             );
             reader.reject(SECTION, "url", reason);

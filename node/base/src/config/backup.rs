@@ -1,4 +1,4 @@
-//! The section `backup`: where backups lie, how often what is new is written there, and how long it is kept.
+//! The `[backup]` section: backup location, upload interval and retention.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,26 +16,26 @@ const SECTION: &str = "backup";
 const MIB: u64 = 1 << 20;
 const DAY: u64 = 24 * 3600;
 
-/// Backups of this node's part of the cluster.
+/// Backup settings for this node.
 #[derive(Clone, Debug)]
 pub struct Backup {
-    /// `None`: none are made.
+    /// Backup location. `None` disables backups.
     pub url: Option<BackupLocation>,
     pub store: ObjectStoreConfig,
-    /// From one writing of what is new to the next.
+    /// Interval between incremental uploads.
     pub interval: Duration,
-    /// Any moment of this time can be restored.
+    /// Any point in time within this period can be restored.
     pub retention: Duration,
     pub drill: DrillSchedule,
-    /// Of bases, in bytes per second.
+    /// Rate limit for full backups, in bytes per second.
     pub rate_bytes: u64,
-    /// What may wait on this node's disk while the depot takes nothing, in bytes.
+    /// Maximum bytes spooled on local disk while the backup store is unavailable.
     pub spool_bytes: u64,
     /// A new cluster does not report the backup of a stopped cluster in its backup location.
     pub ignore_other_clusters: bool,
 }
 
-/// How often a backup proves that it can be restored.
+/// How often a restore drill verifies the backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DrillSchedule {
     Daily,
@@ -45,7 +45,7 @@ pub enum DrillSchedule {
 }
 
 impl DrillSchedule {
-    /// `None`: never by itself.
+    /// `None` if scheduled drills are disabled.
     pub fn interval(self) -> Option<Duration> {
         match self {
             Self::Daily => Some(secs(DAY)),
@@ -78,7 +78,7 @@ pub fn read(reader: &mut ConfigReader<'_>, directory: &Path, data_dir: &Path) ->
     }
 }
 
-/// A backup beside the data is lost with it, and one within it would be taken for data.
+/// Rejects a location inside the data directory, where the backup would be lost with the data or mistaken for it.
 fn check_outside_data_dir(
     reader: &mut ConfigReader<'_>,
     location: BackupLocation,
@@ -87,9 +87,8 @@ fn check_outside_data_dir(
     if !matches!(&location, BackupLocation::Directory(path) if path.starts_with(data_dir)) {
         return Some(location);
     }
-    let reason = format!(
-        "{location} lies within node.data_dir and would be lost with it; name another disk or another machine's directory"
-    );
+    let reason =
+        format!("{location} is inside node.data_dir and would be lost with it; use another disk or a remote directory");
     reader.reject(SECTION, "url", reason);
     None
 }
@@ -102,7 +101,7 @@ fn drill(reader: &mut ConfigReader<'_>) -> DrillSchedule {
         "off" => DrillSchedule::Off,
         other => {
             let reason = format!(
-                "{} is unknown, \"daily\", \"weekly\", \"monthly\" or \"off\" is allowed",
+                "{} is unknown; use \"daily\", \"weekly\", \"monthly\" or \"off\"",
                 quoted(other)
             );
             reader.reject(SECTION, "drill", reason);
@@ -127,11 +126,15 @@ fn store(reader: &mut ConfigReader<'_>, directory: &Path, is_bucket: bool) -> Ob
     let has_secret = has(reader, "secret_access_key") || has(reader, "secret_access_key_file");
     match (is_bucket, &access_key_id) {
         (true, Some(_)) if !has_secret => {
-            let reason = "needs its secret: name a file with secret_access_key_file";
+            let reason = "requires a secret key; set secret_access_key_file";
             reader.reject(SECTION, "access_key_id", reason);
         }
         (true, None) if has_secret && !has(reader, "access_key_id") => {
-            reader.reject(SECTION, "access_key_id", "is missing: whose secret is it?");
+            reader.reject(
+                SECTION,
+                "access_key_id",
+                "is missing; it is required when a secret access key is set",
+            );
         }
         _ => {}
     }
@@ -139,7 +142,7 @@ fn store(reader: &mut ConfigReader<'_>, directory: &Path, is_bucket: bool) -> Ob
         .optional_text(SECTION, "ca_file")
         .map(|file| resolve(directory, &file));
     if let Some(file) = &ca_file {
-        // The store is asked with the file; one that cannot be used is told of here.
+        // Validate the CA file now, so that an unusable one is reported as a configuration error.
         tls::load_ca_certificates(reader, (SECTION, "ca_file"), file);
     }
     ObjectStoreConfig {
@@ -151,13 +154,15 @@ fn store(reader: &mut ConfigReader<'_>, directory: &Path, is_bucket: bool) -> Ob
     }
 }
 
-/// Whoever runs the store chose it, so it may be shorter than the secrets of a cluster.
+/// Reads the object store's secret key. It is issued externally, so the minimum length of cluster secrets does not
+/// apply.
 fn secret(reader: &mut ConfigReader<'_>, directory: &Path) -> Option<ClusterSecret> {
     let names = ("secret_access_key", "secret_access_key_file");
     let (key, secret) = security::optional_token(reader, SECTION, names, directory)?;
     let is_text = std::str::from_utf8(&secret.0).is_ok_and(|text| !text.is_empty() && text.len() <= SECRET_BYTES_MAX);
     if !is_text {
-        let reason = format!("is no secret of a store; it has 1 to {SECRET_BYTES_MAX} printable characters");
+        let reason =
+            format!("is not a valid secret access key; it must be 1 to {SECRET_BYTES_MAX} printable characters");
         reader.reject(SECTION, key, reason);
         return None;
     }

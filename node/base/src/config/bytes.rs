@@ -1,4 +1,4 @@
-//! Sizes as people write them: `"4GiB"`, `"500 MB"`, or a number of bytes.
+//! Parses and formats byte sizes such as `"4GiB"`, `"500 MB"` or a plain number of bytes.
 
 const UNITS: [(&str, u64); 9] = [
     ("B", 1),
@@ -13,12 +13,12 @@ const UNITS: [(&str, u64); 9] = [
 ];
 
 /// # Errors
-/// Says what is wrong with the text.
+/// Returns a message if `text` is not a valid size.
 pub fn parse(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = (&text[..end], text[end..].trim());
-    let invalid = || format!("{text:?} is no size; write a whole number and a unit, such as \"4GiB\" or \"500MB\"");
+    let invalid = || format!("{text:?} is not a valid size; use an integer and a unit, such as \"4GiB\" or \"500MB\"");
     let number: u64 = number.parse().map_err(|_| invalid())?;
     let known = || UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit));
     let unit = if unit.is_empty() {
@@ -29,7 +29,7 @@ pub fn parse(text: &str) -> Result<u64, String> {
     number.checked_mul(unit).ok_or_else(invalid)
 }
 
-/// In the largest unit that leaves a whole number.
+/// Formats `bytes` in the largest binary unit that divides it exactly.
 pub fn show(bytes: u64) -> String {
     let fits = |(_, unit): &&(&str, u64)| bytes > 0 && bytes.is_multiple_of(*unit);
     let largest = UNITS[..5].iter().rev().find(fits);

@@ -1,4 +1,4 @@
-//! What keys say about each other: contradictions, and what development mode does not allow.
+//! Cross-key validation: detects conflicting settings and enforces the restrictions of each security mode.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -25,7 +25,7 @@ pub fn validate(reader: &mut ConfigReader<'_>, config: &NodeConfig, allow_unsafe
         reader.reject("cluster", "secret", security::EXAMPLE_SECRET_ERROR);
     }
     if config.security.mode == SecurityMode::Production && config.devices.auto_register {
-        let reason = "contradicts security.mode \"production\": a device must have credentials before it connects";
+        let reason = "conflicts with security.mode \"production\": a device must have credentials before it connects";
         reader.reject("devices", "auto_register", reason);
     }
     peer_tls(reader, config);
@@ -39,7 +39,7 @@ pub fn validate(reader: &mut ConfigReader<'_>, config: &NodeConfig, allow_unsafe
     }
 }
 
-/// In production nobody else may read a file with a secret, this one included.
+/// In production, files that contain secrets, including the configuration file, must not be readable by other users.
 fn secret_files(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
     let inline = [
         ("cluster", "secret"),
@@ -47,7 +47,7 @@ fn secret_files(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         ("security", "operator_token"),
         ("backup", "secret_access_key"),
     ];
-    // A text that is in no file yet is nobody's to read.
+    // Skip the permission check if the configuration has not been written to a file yet.
     let permission_error = match config.file.exists() {
         true => check_private(&config.file, 0o037).err(),
         false => None,
@@ -66,7 +66,7 @@ fn secret_files(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
     let directory = config.file.parent().unwrap_or(Path::new("")).to_owned();
     for (section, name) in files {
         let file = reader.optional_text(section, name).map(|file| directory.join(file));
-        // One that is not there was reported where it was read.
+        // A missing file was already reported when it was read.
         let permission_error = file
             .filter(|file| file.exists())
             .and_then(|file| check_private(&file, 0o037).err());
@@ -85,11 +85,11 @@ fn members(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         reader.missing("node", "id");
     }
     if members.is_empty() {
-        return; // reported where it was read
+        return; // already reported by `members::read`
     }
     if usize::from(config.cluster.replication) > members.len() {
         let reason = format!(
-            "{} replicas need as many members, there are {}",
+            "{} replicas need at least as many members, but cluster.members has {}",
             config.cluster.replication,
             members.len()
         );
@@ -102,7 +102,7 @@ fn members(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
     };
     if me.zone != config.node.zone {
         let reason = format!(
-            "{} contradicts {}, which cluster.members says for this node",
+            "{} conflicts with {}, which cluster.members specifies for this node",
             quoted(&config.node.zone),
             quoted(&me.zone)
         );
@@ -114,9 +114,9 @@ fn members(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         ("http", &me.http, config.listen.http),
     ];
     for (name, advertised, listen_address) in pairs {
-        // What is behind a name is known only where the name is looked up.
+        // Host names are not resolved here, so only their ports can be compared.
         let same = match advertised {
-            // Others have the TLS listeners of this machine, and this one alone the plain ones.
+            // Remote clients use the TLS listeners; the plaintext listeners are loopback-only.
             NodeAddress::At(_)
                 if name != "peer"
                     && listen_address.ip().is_loopback()
@@ -128,13 +128,14 @@ fn members(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
             advertised => advertised.port() == listen_address.port(),
         };
         if !same {
-            let reason = format!("{listen_address} contradicts {advertised}, which cluster.members says for this node");
+            let reason =
+                format!("{listen_address} conflicts with {advertised}, which cluster.members specifies for this node");
             reader.reject("listen", name, reason);
         }
     }
 }
 
-/// What a node that joins tells of itself is what it listens on, unless it says otherwise.
+/// Validates a joining node. It advertises its listen addresses unless `cluster.advertised_host` is set.
 fn check_join(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
     let listen = [
         ("mqtt", config.listen.mqtt),
@@ -147,26 +148,26 @@ fn check_join(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         .filter(|(_, address)| no_advertised_host && address.ip().is_unspecified())
     {
         let reason = format!(
-            "{address} cannot be announced to others; say with cluster.advertised_host by which name or IP address they find \
-             this node"
+            "{address} cannot be announced to others; say with cluster.advertised_host by which name or IP address \
+             they find this node"
         );
         reader.reject("listen", name, reason);
     }
     if config.cluster.join_token.is_none() && config.security.operator_token.is_none() {
-        let reason = "is missing, and there is no security.operator_token that could stand in for it; make one with \
-                      `holdfast cluster token create`";
+        let reason = "is missing, and security.operator_token is not set either; create a join token with `holdfast \
+             cluster token create`";
         reader.reject("cluster", "join_token", reason);
     }
     let has_ca = reader.source("cluster", "join_ca_file") != ValueSource::Unset || config.tls.peer_tls_requested;
     if let Some(seed) = config.cluster.join.iter().find(|seed| seed.tls && !has_ca) {
         let reason = format!(
-            "{seed} shows a certificate, and nothing says who vouches for it: name the file with the cluster's roots \
-             with cluster.join_ca_file"
+            "{seed} uses HTTPS, but no CA is configured to verify it; set cluster.join_ca_file to the cluster's CA \
+             certificate file"
         );
         reader.reject("cluster", "join", reason);
     }
     if config.cluster.join.len() > super::members::MEMBERS_MAX {
-        reader.reject("cluster", "join", "names too many nodes; a few are enough");
+        reader.reject("cluster", "join", "lists too many nodes; a few seed nodes are enough");
     }
 }
 
@@ -184,17 +185,18 @@ fn listen(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         }
         if *name == "peer" && !config.tls.peer_tls_requested && is_production {
             let reason = format!(
-                "{address} can be reached from other machines, and security.mode is \"production\": nodes prove \
-                 themselves by certificates there; give each node one (`holdfast cert issue --node`), tls.peer_ca_file, \
-                 and tls.peer_mode = \"require\" (or \"accept\", while a cluster that runs is switched over)"
+                "{address} can be reached from other machines, and security.mode is \"production\", which requires \
+                 mTLS between nodes; issue each node a certificate (`holdfast cert issue --node`), and set \
+                 tls.peer_ca_file and tls.peer_mode = \"require\" (or \"accept\" while migrating a running cluster)"
             );
             reader.reject("listen", name, reason);
             continue;
         }
         if remote != ListenRemote::All {
             let reason = format!(
-                "{address} can be reached from other machines, and everybody on the way can read along; listen on \
-                 127.0.0.1, and give others a TLS listener with listen.remote = \"tls\" (or say \"all\")"
+                "{address} can be reached from other machines and is not encrypted; listen on 127.0.0.1 and serve \
+                 remote clients through a TLS listener with listen.remote = \"tls\" (or set it to \"all\" to allow \
+                 plaintext)"
             );
             reader.reject("listen", name, reason);
         }
@@ -203,12 +205,12 @@ fn listen(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         if !address.ip().is_loopback() && remote == ListenRemote::None {
             reader.reject("listen", name, remote_not_allowed(address));
         }
-        // What is there and cannot be used was reported where it was read.
+        // A configured but unusable certificate was already reported when it was read.
         if !config.tls.is_configured {
             reader.reject(
                 "listen",
                 name,
-                "needs tls.cert_file and tls.key_file; `holdfast cert` makes them",
+                "needs tls.cert_file and tls.key_file; create them with `holdfast cert`",
             );
         }
     }
@@ -218,20 +220,22 @@ fn listen(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
             reader.reject(
                 "listen",
                 name,
-                "port 0 cannot be announced to others; give a port from 1 to 65535",
+                "port 0 cannot be advertised; use a port from 1 to 65535",
             );
         } else if let Some((other, _)) = all[..at].iter().find(|(_, earlier)| earlier == address) {
-            reader.reject("listen", name, format!("{address} is used by listen.{other} already"));
+            reader.reject("listen", name, format!("{address} is already used by listen.{other}"));
         }
     }
 }
 
-/// Of a listener that speaks TLS.
+/// Error message for a non-loopback TLS listener that `listen.remote` does not allow.
 fn remote_not_allowed(address: &SocketAddr) -> String {
-    format!("{address} can be reached from other machines; say so with listen.remote = \"tls\", or listen on 127.0.0.1")
+    format!(
+        "{address} can be reached from other machines; allow this with listen.remote = \"tls\", or listen on 127.0.0.1"
+    )
 }
 
-/// The certificate that other nodes see says who this one is.
+/// Checks that the peer certificate identifies this node.
 fn peer_tls(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
     let (Some(peers), Some(id)) = (&config.tls.peers, config.node.id) else {
         return;
@@ -244,8 +248,8 @@ fn peer_tls(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
             "peer_cert_file"
         };
         let reason = format!(
-            "the certificate does not name this node to the others: it lacks URI:{}, which `holdfast cert issue \
-             --node {id}` of cluster {}'s CA puts there",
+            "the certificate does not identify this node: it lacks URI:{}; issue one with `holdfast cert issue --node \
+             {id}` from the CA of cluster {}",
             node_uri(&config.cluster.id, id),
             config.cluster.id
         );
@@ -253,14 +257,13 @@ fn peer_tls(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
     }
 }
 
-/// What goes to a store can be read on the way unless TLS hides it.
+/// In production, a remote object store must use TLS.
 fn backup(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
     let endpoint = config.backup.store.endpoint.as_ref();
     let plaintext = endpoint.filter(|endpoint| is_remote_plaintext(endpoint));
     if let (Some(endpoint), SecurityMode::Production) = (plaintext, config.security.mode) {
         let reason = format!(
-            "everybody on the way to {endpoint} can read the fleet's data; use https:// (ca_file names who vouches for \
-             the store)"
+            "traffic to {endpoint} is not encrypted; use https:// (set ca_file if the object store uses a private CA)"
         );
         reader.reject("backup", "endpoint", reason);
     }
@@ -286,7 +289,7 @@ fn fsync(reader: &mut ConfigReader<'_>, config: &NodeConfig, allow_unsafe: bool)
     for (name, set) in keys {
         if set && !allow_unsafe {
             let reason =
-                "loses acknowledged data at a power cut; it exists for one test and needs HOLDFAST_ALLOW_UNSAFE=1";
+                "loses acknowledged data on power failure; it is for testing only and requires HOLDFAST_ALLOW_UNSAFE=1";
             reader.reject("storage", name, reason);
         }
     }

@@ -1,4 +1,4 @@
-//! `[destinations.NAME]`: where tenants may have records of feeds and notices of alarms sent to.
+//! The `[destinations.NAME]` sections: external systems that tenants may send feed records and alarm notifications to.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ const FIELDS: [&str; 12] = [
     "headers",
     "header_files",
 ];
-/// Of one destination.
+/// Maximum custom headers per destination.
 const HEADERS_MAX: usize = 16;
 /// Set by the HTTP client or by the signature.
 const RESERVED_HEADERS: [&str; 7] = [
@@ -48,10 +48,10 @@ const RESERVED_HEADERS: [&str; 7] = [
     "webhook-timestamp",
     "webhook-signature",
 ];
-/// Of one destination.
+/// Maximum email recipients per destination.
 const ADDRESSES_MAX: usize = 50;
 
-/// Those that are well-formed; problems of the others are recorded.
+/// Returns the valid destinations and records problems for the others.
 pub fn read(reader: &mut ConfigReader<'_>, directory: &Path, mode: SecurityMode) -> Destinations {
     let rows = reader.tables(SECTION);
     if rows.len() > DESTINATIONS_MAX {
@@ -73,7 +73,7 @@ pub fn read(reader: &mut ConfigReader<'_>, directory: &Path, mode: SecurityMode)
     rows.iter().filter_map(read).collect()
 }
 
-/// As people read them: without paths of webhooks, which may be secrets.
+/// Destinations as displayed settings. Webhook paths are omitted because they may be secret.
 pub fn settings(reader: &ConfigReader<'_>, config: &NodeConfig) -> Vec<ConfigSetting> {
     let setting = |(name, destination): (&String, &Arc<Destination>)| ConfigSetting {
         key: format!("{SECTION}.{name}"),
@@ -106,16 +106,16 @@ impl DestinationParser<'_, '_> {
         let (value, _) = self.row.values.get(field)?;
         let text = value.as_str().map(str::trim).filter(|text| !text.is_empty());
         if text.is_none() {
-            self.reject(field, "must be text in quotes");
+            self.reject(field, "must be a non-empty string");
         }
         text.map(str::to_owned)
     }
 
-    /// `None` beside a recorded problem.
+    /// Returns `None` after recording a problem.
     fn read(&mut self, directory: &Path, mode: SecurityMode) -> Option<Destination> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
         if !(1..=64).contains(&self.name.len()) || !self.name.chars().all(is_allowed) {
-            self.reject("", "is no name; 1 to 64 letters, digits, - and _ are allowed");
+            self.reject("", "is not a valid name; use 1 to 64 letters, digits, - and _");
         }
         let unknown = self.row.values.keys().filter(|name| !FIELDS.contains(&name.as_str()));
         for name in unknown.cloned().collect::<Vec<_>>() {
@@ -141,24 +141,23 @@ impl DestinationParser<'_, '_> {
         };
         if mode == SecurityMode::Production && target.is_remote_plaintext() && !plaintext {
             let reason = format!(
-                "everybody on the way to {target} can read the fleet's data; use TLS (https, kafkas, mqtts), or say \
-                 plaintext = true"
+                "traffic to {target} is not encrypted; use TLS (https, kafkas, mqtts), or set plaintext = true"
             );
             self.reject("url", reason);
         }
         match (&target, &user, &secret) {
             (DestinationTarget::Webhook(_), Some(_), _) => self.reject(
                 "user",
-                "belongs to Kafka and MQTT; a webhook knows none, but header_files can set Authorization",
+                "does not apply to a webhook; use header_files to set an Authorization header",
             ),
             (DestinationTarget::Kafka { .. }, None, Some(_)) => {
-                self.reject("user", "is missing: whose password is it?")
+                self.reject("user", "is missing; it is required when secret_file is set")
             }
             (DestinationTarget::Kafka { .. }, Some(_), None) if !self.row.values.contains_key("secret_file") => {
-                self.reject("secret_file", "is missing: Kafka's users have a password");
+                self.reject("secret_file", "is missing; a Kafka user requires a password");
             }
             (DestinationTarget::Webhook(_), None, Some(secret)) if signing_key(&secret.0).is_none() => {
-                self.reject("secret_file", "holds whsec_, and behind it no base64");
+                self.reject("secret_file", "the value after whsec_ is not valid base64");
             }
             _ => {}
         }
@@ -191,7 +190,10 @@ impl DestinationParser<'_, '_> {
             self.reject("format", "must be slack, teams, pagerduty or alertmanager");
         }
         if format == Some(WebhookFormat::PagerDuty) && !self.row.values.contains_key("secret_file") {
-            self.reject("secret_file", "is missing: it holds PagerDuty's integration key");
+            self.reject(
+                "secret_file",
+                "is missing; it must contain the PagerDuty integration key",
+            );
         }
         format
     }
@@ -209,7 +211,7 @@ impl DestinationParser<'_, '_> {
             };
             for (name, value) in table.iter() {
                 let Some(text) = value.as_str().map(str::trim) else {
-                    self.reject(field, "each value must be text in quotes");
+                    self.reject(field, "each value must be a string");
                     continue;
                 };
                 let value = match field {
@@ -237,12 +239,12 @@ impl DestinationParser<'_, '_> {
         mechanism
     }
 
-    /// Who writes and who is written to; `None` where that makes no sense, or beside a recorded problem.
+    /// Reads the sender and recipients. Returns `None` for other destination types, or after recording a problem.
     fn mail(&mut self, target: &DestinationTarget) -> Option<Mail> {
         if !matches!(target, DestinationTarget::Mail { .. }) {
             for field in ["from", "to"] {
                 if self.row.values.contains_key(field) {
-                    self.reject(field, "belongs to mail: smtps://HOST:465");
+                    self.reject(field, "applies only to an email destination, such as smtps://HOST:465");
                 }
             }
             return None;
@@ -250,7 +252,7 @@ impl DestinationParser<'_, '_> {
         let from = match self.row.values.contains_key("from") {
             true => self.text("from"),
             false => {
-                self.reject("from", "is missing: who writes the mail?");
+                self.reject("from", "is missing; set the sender address");
                 None
             }
         };
@@ -263,7 +265,7 @@ impl DestinationParser<'_, '_> {
         if to.is_empty() || to.len() > ADDRESSES_MAX {
             self.reject(
                 "to",
-                format!("names who gets the mail, 1 to {ADDRESSES_MAX} addresses: [\"ops@example.com\"]"),
+                format!("must list 1 to {ADDRESSES_MAX} recipient addresses, such as [\"ops@example.com\"]"),
             );
         }
         let invalid = |text: &&String| {
@@ -276,7 +278,10 @@ impl DestinationParser<'_, '_> {
         };
         for (field, texts) in [("from", from.as_slice()), ("to", &to)] {
             if let Some(invalid) = texts.iter().find(invalid) {
-                let reason = format!("{} is no address of mail, such as ops@example.com", quoted(invalid));
+                let reason = format!(
+                    "{} is not a valid email address, such as ops@example.com",
+                    quoted(invalid)
+                );
                 self.reject(field, reason);
             }
         }
@@ -295,7 +300,10 @@ impl DestinationParser<'_, '_> {
             return Vec::new();
         };
         if let Some(invalid) = names.iter().find(|name| *name != "*" && !is_valid_name(name)) {
-            let reason = format!("{} is no tenant's name; \"*\" stands for all of them", quoted(invalid));
+            let reason = format!(
+                "{} is not a valid tenant name; use \"*\" for all tenants",
+                quoted(invalid)
+            );
             self.reject("tenants", reason);
         }
         names
@@ -328,7 +336,7 @@ impl DestinationParser<'_, '_> {
             match (1..=SECRET_BYTES_MAX).contains(&token.len()) {
                 true => Ok(ClusterSecret(token.as_bytes().to_vec())),
                 false => Err(format!(
-                    "{} holds no secret; it has 1 to {SECRET_BYTES_MAX} bytes",
+                    "{} does not contain a valid secret; it must be 1 to {SECRET_BYTES_MAX} bytes",
                     file.display()
                 )),
             }

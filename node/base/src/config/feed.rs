@@ -1,4 +1,4 @@
-//! `[feed]`: for how long shards keep what back ends read.
+//! The `[feed]` section: feed retention by age and size.
 
 use cluster::config::FeedLimits;
 

@@ -1,9 +1,9 @@
-//! Where in a text something stands, and what a person probably meant there.
+//! Helpers for configuration error messages: line numbers and suggestions for likely typos.
 
-/// Longest name for which a similar one is looked for.
+/// Maximum length of a name for which a suggestion is computed.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Where the lines of a text begin.
+/// Byte offsets of the line starts in a text.
 pub struct LineIndex(Vec<usize>);
 
 impl LineIndex {
@@ -11,13 +11,13 @@ impl LineIndex {
         Self(text.match_indices('\n').map(|(at, _)| at + 1).collect())
     }
 
-    /// From 1.
+    /// The 1-based line number of `offset`.
     pub fn line_of(&self, offset: usize) -> usize {
         1 + self.0.partition_point(|start| *start <= offset)
     }
 }
 
-/// What a word processor made of a line that would be TOML.
+/// Returns a hint if the line contains typographic quotes or spaces, as inserted by word processors.
 pub fn typography_hint(line: &str) -> Option<String> {
     let (found, expected) = line.chars().find_map(|c| match c {
         '\u{201c}' | '\u{201d}' | '\u{201e}' | '\u{201f}' | '\u{2033}' | '\u{ab}' | '\u{bb}' => Some((c, "\"")),
@@ -26,14 +26,14 @@ pub fn typography_hint(line: &str) -> Option<String> {
         _ => None,
     })?;
     let shown = if found.is_whitespace() || found == '\u{200b}' {
-        format!("a space of another kind (U+{:04X})", u32::from(found))
+        format!("a non-ASCII space (U+{:04X})", u32::from(found))
     } else {
         found.to_string()
     };
-    Some(format!("; the line has {shown} where TOML wants {expected}"))
+    Some(format!("; the line has {shown} where TOML expects {expected}"))
 }
 
-/// What is expected, with the unit that the key's name has.
+/// Describes the expected integer, with the unit implied by the key's name.
 pub fn expected_integer(name: &str) -> &'static str {
     match name {
         name if name.contains("bytes") => "a whole number of bytes without a unit, such as 1048576",
@@ -42,7 +42,7 @@ pub fn expected_integer(name: &str) -> &'static str {
     }
 }
 
-/// `unknown key`, with the most similar known name when one is near enough to be meant.
+/// Builds an "unknown key" message, with a suggestion if a known name is similar.
 pub fn unknown_name_message<'n>(name: &str, known: impl Iterator<Item = &'n str>, kind: &str) -> String {
     match similar(name, known) {
         Some(candidate) => format!("unknown {kind}; did you mean `{candidate}`?"),
@@ -50,7 +50,7 @@ pub fn unknown_name_message<'n>(name: &str, known: impl Iterator<Item = &'n str>
     }
 }
 
-/// The known name that is near enough to be meant.
+/// Returns the most similar known name, if it is close enough to be a likely typo.
 pub fn similar<'n>(name: &str, known: impl Iterator<Item = &'n str>) -> Option<&'n str> {
     if name.len() > NAME_BYTES_MAX {
         return None;
@@ -60,7 +60,7 @@ pub fn similar<'n>(name: &str, known: impl Iterator<Item = &'n str>) -> Option<&
     (distance <= 1 + candidate.len() / 4).then_some(candidate)
 }
 
-/// Edits between two names (Levenshtein).
+/// Levenshtein distance.
 fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();

@@ -1,4 +1,4 @@
-//! The array `cluster.members`: who belongs to the cluster and where each one listens.
+//! The `cluster.members` array: the initial cluster members and their addresses.
 
 use cluster::config::ClusterMember;
 use cluster::NodeAddress;
@@ -6,12 +6,12 @@ use cluster::NodeAddress;
 use super::hints::unknown_name_message;
 use super::reader::{ConfigReader, ConfigTable};
 
-/// Most members a cluster file may name.
+/// Maximum number of members in a configuration.
 pub const MEMBERS_MAX: usize = 256;
 
 const FIELDS: [&str; 5] = ["id", "peer", "mqtt", "http", "zone"];
 
-/// The members that are well-formed; problems of the others are recorded.
+/// Returns the valid members and records problems for the others.
 pub fn read(reader: &mut ConfigReader<'_>) -> Vec<ClusterMember> {
     let rows = reader.rows("cluster", "members");
     if rows.len() > MEMBERS_MAX {
@@ -40,7 +40,7 @@ fn member(reader: &mut ConfigReader<'_>, row: &ConfigTable) -> Option<ClusterMem
     let id = match row.values.get("id").map(|(value, line)| (value.as_integer(), *line)) {
         Some((Some(id), _)) if (1..=i64::from(u32::MAX)).contains(&id) => u64::try_from(id).ok(),
         Some((_, line)) => {
-            reader.reject_line(line, "cluster.members.id", "must be a whole number from 1");
+            reader.reject_line(line, "cluster.members.id", "must be a positive integer");
             None
         }
         None => {
@@ -55,7 +55,7 @@ fn member(reader: &mut ConfigReader<'_>, row: &ConfigTable) -> Option<ClusterMem
         None => Some("zone-1".to_owned()),
         Some((Some(zone), _)) if !zone.is_empty() && zone.len() <= 64 => Some(zone.to_owned()),
         Some((_, line)) => {
-            reader.reject_line(line, "cluster.members.zone", "must be a text of 1 to 64 characters");
+            reader.reject_line(line, "cluster.members.zone", "must be a string of 1 to 64 characters");
             None
         }
     };
@@ -88,7 +88,7 @@ fn address(reader: &mut ConfigReader<'_>, row: &ConfigTable, name: &str) -> Opti
 fn conflict(members: &[ClusterMember], new: &ClusterMember) -> Option<String> {
     for old in members {
         if old.id == new.id {
-            return Some(format!("id {} is there twice; ids are never reused", new.id));
+            return Some(format!("duplicate id {}; node IDs are never reused", new.id));
         }
         let addresses = [&new.peer, &new.mqtt, &new.http];
         if let Some(shared) = [&old.peer, &old.mqtt, &old.http]

@@ -1,4 +1,4 @@
-//! `[messages]`: what a device's queue holds, and for how long.
+//! The `[messages]` section: limits and expiry of cloud-to-device message queues.
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ const YEAR_SECS: u64 = 365 * 24 * 3600;
 
 #[derive(Clone, Debug)]
 pub struct MessagesSection {
-    /// Messages waiting for one device.
+    /// Maximum queued messages per device.
     pub queue_max: usize,
     pub payload_bytes_max: usize,
-    /// Of a message that names none.
+    /// Default time to live.
     pub ttl: Duration,
     pub ttl_max: Duration,
     pub deliveries_max: u16,
-    /// Kept per device.
+    /// Dead letters retained per device.
     pub dead_letters_max: usize,
-    /// Records kept per device.
+    /// Feedback records retained per device.
     pub feedback_max: usize,
 }
 
@@ -45,7 +45,7 @@ pub(super) fn read(reader: &mut ConfigReader<'_>) -> MessagesSection {
         reader.reject(
             SECTION,
             "ttl",
-            "is longer than messages.ttl_max, which bounds every message",
+            "is longer than messages.ttl_max, the limit for all messages",
         );
     }
     MessagesSection {
@@ -60,7 +60,7 @@ pub(super) fn read(reader: &mut ConfigReader<'_>) -> MessagesSection {
 }
 
 impl MessagesSection {
-    /// Puts these bounds into a policy.
+    /// Applies these limits to `policy`.
     pub(super) fn apply_to(&self, policy: Policy) -> Policy {
         let secs = |time: Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
         Policy {

@@ -1,8 +1,8 @@
-//! One node's configuration: a TOML file, overridden by `HOLDFAST_SECTION_KEY` variables.
+//! Node configuration: a TOML file, overridden by `HOLDFAST_SECTION_KEY` environment variables.
 //!
-//! Decides what is acceptable before anything starts: unknown keys, bad ranges and contradictions
-//! are refused with file, line and key. `deploy/config/node.toml` documents every key; a test keeps
-//! that file and this code together. Opens no socket and creates no directory.
+//! The configuration is validated before anything starts. Unknown keys, out-of-range values and conflicting settings
+//! are reported with file, line and key. `deploy/config/node.toml` documents every key, and a test keeps it in sync
+//! with this code. Loading opens no socket and creates no directory.
 
 pub mod aliases;
 mod artifacts;
@@ -53,13 +53,13 @@ pub use seeds::SeedNode;
 pub use settings::{ConfigChange, ConfigSetting};
 pub use variables::OTHERS as OTHER_VARIABLES;
 
-/// Largest configuration file that is read, in bytes.
+/// Maximum size of a configuration file, in bytes.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Everything one node is told, checked.
+/// The validated configuration of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// Where it was read from; relative paths in it start at this file's directory.
+    /// Path of the configuration file. Relative paths are resolved against its directory.
     pub file: PathBuf,
     pub node: NodeSection,
     pub cluster: ClusterSection,
@@ -79,21 +79,21 @@ pub struct NodeConfig {
     pub log: LogSection,
     pub devices: DevicesSection,
     pub chaos: Chaos,
-    /// Every key with its value and where that came from; secrets are not in it.
+    /// Every key with its value and source, excluding secrets.
     pub settings: Vec<ConfigSetting>,
-    /// What is accepted and hardly meant; a person should read it.
+    /// Settings that are valid but probably unintended.
     pub warnings: Vec<ConfigProblem>,
 }
 
 #[derive(Clone, Debug)]
 pub struct NodeSection {
-    /// `None`: a node that joins is given one.
+    /// `None` if the cluster assigns the ID when the node joins.
     pub id: Option<NodeId>,
     pub data_dir: PathBuf,
     pub zone: String,
     /// Arbiter threads that run shards and gateways.
     pub workers: usize,
-    /// How long a graceful stop may take.
+    /// Timeout for graceful shutdown.
     pub stop_deadline: Duration,
 }
 
@@ -101,18 +101,18 @@ pub struct NodeSection {
 pub struct ClusterSection {
     pub id: String,
     pub secret: ClusterSecret,
-    /// The founders; empty for a node that joins.
+    /// The initial members; empty for a joining node.
     pub members: Vec<ClusterMember>,
-    /// Nodes that may let this one in.
+    /// Seed nodes to join through.
     pub join: Vec<SeedNode>,
-    /// Who vouches for those that are asked over HTTPS; empty: the roots for peers.
+    /// CA certificates for seeds reached over HTTPS. If empty, the peer CA certificates are used.
     pub join_roots: Vec<CertificateDer<'static>>,
-    /// Stands for the one time that a founder may begin the cluster; `None`: it may whenever its
-    /// directory is empty.
+    /// One-time marker file that allows an initial member to bootstrap the cluster. If `None`, it may bootstrap
+    /// whenever its data directory is empty.
     pub bootstrap_file: Option<PathBuf>,
-    /// The host by which others find a node that joins; `None`: what it listens on.
+    /// Host that a joining node advertises. Defaults to its listen address.
     pub advertised_host: Option<String>,
-    /// What vouches for it; `None`: the operator's token.
+    /// Token that authenticates the join request. Defaults to the operator token.
     pub join_token: Option<ClusterSecret>,
     pub shards: u16,
     pub replication: u8,
@@ -123,26 +123,26 @@ pub struct Listen {
     pub mqtt: SocketAddr,
     pub http: SocketAddr,
     pub peer: SocketAddr,
-    /// MQTT over WebSocket, if it is spoken.
+    /// MQTT over WebSocket, if enabled.
     pub ws: Option<SocketAddr>,
-    /// The same over TLS: MQTT, HTTP, MQTT over WebSocket.
+    /// TLS listeners for MQTT, HTTP and MQTT over WebSocket.
     pub mqtts: Option<SocketAddr>,
     pub https: Option<SocketAddr>,
     pub wss: Option<SocketAddr>,
-    /// Kafka's protocol for back ends, if it is spoken; the second one over TLS.
+    /// Kafka listener, if enabled. `kafkas` is the TLS variant.
     pub kafka: Option<SocketAddr>,
     pub kafkas: Option<SocketAddr>,
-    /// AMQP for programs written for Azure, if it is spoken; the second one over TLS.
+    /// AMQP listener for Azure clients, if enabled. `amqps` is the TLS variant.
     pub amqp: Option<SocketAddr>,
     pub amqps: Option<SocketAddr>,
-    /// By what back ends find this node, if not by the address that other nodes dial.
+    /// Address advertised to Kafka clients, if different from the one that peers use.
     pub kafka_advertised: Option<NodeAddress>,
     pub remote: ListenRemote,
-    /// Whose pages may open a WebSocket, beside those of this machine.
+    /// Origins allowed to open a WebSocket, in addition to local ones.
     pub ws_origins: Vec<String>,
 }
 
-/// Which listeners may have an address that other machines reach.
+/// Which listeners may bind to a non-loopback address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenRemote {
     None,
@@ -151,7 +151,7 @@ pub enum ListenRemote {
 }
 
 impl Listen {
-    /// Listeners whose bytes anybody on the way can read, by the names of their keys.
+    /// Plaintext listeners, by configuration key.
     pub fn plain(&self) -> Vec<(&'static str, SocketAddr)> {
         let mut all = vec![("mqtt", self.mqtt), ("http", self.http), ("peer", self.peer)];
         all.extend(self.ws.map(|address| ("ws", address)));
@@ -175,34 +175,34 @@ impl Listen {
 
 #[derive(Clone, Debug)]
 pub struct LimitsSection {
-    /// MQTT connections of this node; beyond, CONNECT is answered with "server busy".
+    /// Maximum MQTT connections per node. Further CONNECTs are rejected with "server busy".
     pub connections_max: usize,
     /// Time from accept, or from the end of the TLS handshake, to a complete CONNECT.
     pub connect_timeout: Duration,
     /// Time from accept to the end of a TLS handshake.
     pub tls_handshake_timeout: Duration,
-    /// Largest MQTT packet taken, in bytes.
+    /// Maximum MQTT packet size, in bytes.
     pub packet_bytes_max: usize,
-    /// Unacknowledged publishes one session may hold.
+    /// Maximum unacknowledged publishes per session.
     pub receive_maximum: u16,
-    /// Children that one connection of a gateway device acts for.
+    /// Maximum child devices per gateway device connection.
     pub gateway_children_max: usize,
-    /// Bytes of publishes one node may hold unanswered before it stops reading.
+    /// Maximum bytes of unacknowledged publishes per node. At the limit, the node stops reading.
     pub inflight_bytes_max: usize,
-    /// Bytes all MQTT connections may buffer; beyond, those with most are closed.
+    /// Maximum bytes buffered by all MQTT connections. Above it, the connections with the largest buffers are closed.
     pub buffer_bytes_max: usize,
-    /// How long a client may not read what it must, before it is closed.
+    /// Time after which a client that does not read pending data is disconnected.
     pub slow_reader_timeout: Duration,
-    /// Resident memory; shortly before it, idle devices leave memory, and telemetry is refused.
+    /// Resident memory limit. Near it, idle devices are passivated and telemetry is rejected.
     pub memory_bytes_max: u64,
     /// Largest HTTP request body, in bytes.
     pub http_body_bytes_max: usize,
-    /// Bytes of large HTTP answers that clients have not read.
+    /// Maximum bytes of large HTTP responses that clients have not yet read.
     pub http_response_bytes_max: usize,
-    /// HTTP connections of this node.
+    /// Maximum HTTP connections per node.
     pub http_connections_max: usize,
     pub event_subscribers_max: usize,
-    /// Time one HTTP request may take before its outcome is called unknown.
+    /// HTTP request timeout. After it, the outcome is reported as unknown.
     pub http_request_deadline: Duration,
     pub shard_queue_max: usize,
     pub active_devices_max: usize,
@@ -221,7 +221,7 @@ pub struct LimitsSection {
 pub struct Retention {
     pub telemetry_age: Duration,
     pub telemetry_count: u64,
-    /// Of each chain of the audit log.
+    /// Records retained per audit log chain.
     pub audit_records: u32,
     pub audit_age: Duration,
 }
@@ -236,45 +236,45 @@ pub struct RaftSection {
 #[derive(Clone, Debug)]
 pub struct Storage {
     pub block_cache_bytes: usize,
-    /// Longest time applied state stays in memory only.
+    /// Maximum time before applied state is flushed to disk.
     pub flush_interval: Duration,
     pub scrub_interval: Duration,
     pub unsafe_skip_log_fsync: bool,
     pub unsafe_skip_vote_fsync: bool,
 }
 
-/// Who may come in.
+/// Authentication and key encryption settings.
 #[derive(Clone, Debug)]
 pub struct Security {
     pub mode: SecurityMode,
-    /// `None`: there are API tokens only.
+    /// If `None`, only API tokens are accepted.
     pub operator_token: Option<ClusterSecret>,
-    /// The root keys; `None`: keys are kept as they are.
+    /// The root keys. If `None`, keys are stored unencrypted.
     pub keyring: Option<Arc<Keyring>>,
-    /// Where they were read, if that is a file.
+    /// The file that the root keys were read from, if any.
     pub root_key_file: Option<PathBuf>,
 }
 
-/// What clients of Azure's IoT Hub have to be told apart by.
+/// Settings that identify Azure IoT Hub clients.
 #[derive(Clone, Debug)]
 pub struct Azure {
-    /// Lower case.
+    /// In lowercase.
     pub hub_hosts: Vec<String>,
-    /// Of devices that register themselves; `None`: none do.
+    /// ID scope for device provisioning. `None` disables provisioning.
     pub id_scope: Option<String>,
 }
 
 #[derive(Clone, Debug)]
 pub struct TlsSection {
-    /// What TLS listeners show; there is one wherever there is such a listener.
+    /// Server certificate and key. Always present if a TLS listener is configured.
     pub identity: Option<TlsIdentity>,
-    /// What nodes show to each other, and whom they believe; `None`: peers are plain.
+    /// Peer certificate and trusted CAs. If `None`, peer traffic is plaintext.
     pub peers: Option<PeerSection>,
-    /// Whether any of the listeners' keys was there.
+    /// Whether any listener TLS key was set.
     is_configured: bool,
-    /// Whether they are to be: what cannot be used was reported where it was read.
+    /// Whether peer TLS was requested. Invalid files were already reported when they were read.
     peer_tls_requested: bool,
-    /// Roots of those who issue devices' certificates.
+    /// CA certificates for device certificates.
     pub device_roots: Vec<CertificateDer<'static>>,
 }
 
@@ -282,13 +282,13 @@ pub struct TlsSection {
 #[derive(Clone)]
 pub struct PeerSection {
     pub identity: PeerIdentity,
-    /// Of the certificate this node shows.
+    /// Details of this node's peer certificate.
     pub facts: CertificateInfo,
     pub mode: PeerMode,
 }
 
 impl fmt::Debug for PeerSection {
-    /// Without the key.
+    /// Omits the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("PeerSection")
             .field(&self.facts)
@@ -309,20 +309,20 @@ pub struct DevicesSection {
     pub auto_register: bool,
 }
 
-/// What drills may do to this node.
+/// Fault injection settings.
 #[derive(Clone, Debug)]
 pub struct Chaos {
     pub allow_drills: bool,
 }
 
-/// Why a configuration is refused (exit 65, or 74 when the file cannot be read).
+/// Failure to load a configuration (exit code 65, or 74 if the file cannot be read).
 #[derive(Debug)]
 pub enum ConfigError {
     Unreadable {
         file: PathBuf,
         source: std::io::Error,
     },
-    /// At least one, and how many more there are.
+    /// At least one problem, and the number of further problems not listed.
     Invalid {
         problems: Vec<ConfigProblem>,
         more: usize,
@@ -356,31 +356,31 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// Reads and checks `file`, overridden by this process's environment.
+/// Reads and validates `file`, applying overrides from the environment.
 ///
 /// # Errors
-/// The file cannot be read, or something in it is refused; every problem found is listed.
+/// Fails if the file is unreadable or invalid. The error lists every problem found.
 pub fn load(file: &Path) -> Result<NodeConfig, ConfigError> {
     load_with(file, &[])
 }
 
-/// As [`load`], with variables on top of the environment's.
+/// Like [`load`], with additional variables that override the environment.
 ///
 /// # Errors
-/// As [`load`].
+/// See [`load`].
 pub fn load_with(file: &Path, more: &[(&str, &str)]) -> Result<NodeConfig, ConfigError> {
     let text = read_text(file)?;
-    let mut environment = variables::all()
-        .map_err(|name| invalid(file, ValueSource::Variable(name), "holds bytes that are not UTF-8"))?;
+    let mut environment =
+        variables::all().map_err(|name| invalid(file, ValueSource::Variable(name), "is not valid UTF-8"))?;
     let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
     environment.extend(more.iter().map(owned));
     parse(file, &text, environment).map(|(config, _)| config)
 }
 
-/// The text of a configuration, whichever program saved it.
+/// Reads a configuration file and decodes its text encoding.
 ///
 /// # Errors
-/// It cannot be read, is too large, or is no text.
+/// Fails if the file is unreadable, too large or not text.
 pub fn read_text(file: &Path) -> Result<String, ConfigError> {
     let unreadable = |source| ConfigError::Unreadable {
         file: file.to_owned(),
@@ -393,7 +393,7 @@ pub fn read_text(file: &Path) -> Result<String, ConfigError> {
         .read_to_end(&mut bytes)
         .map_err(unreadable)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        let reason = format!("it has more than {FILE_BYTES_MAX} bytes; that is no configuration of a node");
+        let reason = format!("file is too large for a node configuration (more than {FILE_BYTES_MAX} bytes)");
         return Err(unreadable(std::io::Error::new(std::io::ErrorKind::InvalidData, reason)));
     }
     text::decode(&bytes).map_err(|error| invalid(file, ValueSource::Line(error.line()), &error.to_string()))
@@ -408,10 +408,11 @@ fn invalid(file: &Path, location: ValueSource, reason: &str) -> ConfigError {
     })
 }
 
-/// As [`load`], from text and variables given by the caller; also returns the keys that exist.
+/// Like [`load`], but from the given text and variables. Also returns the known keys. Reads only the files named by
+/// keys ending in `_file`.
 ///
 /// # Errors
-/// As [`load`]; reads no file but the ones that the keys ending in `_file` name.
+/// See [`load`].
 pub fn parse(
     file: &Path,
     text: &str,
@@ -438,17 +439,17 @@ pub fn parse(
     }
 }
 
-/// Which node this is.
+/// The node ID, shard count and initial UUID that a node starts with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeBootstrapInfo {
     pub id: NodeId,
     pub shards: u16,
-    /// What an empty directory is to be called; `None`: by chance.
+    /// UUID for an empty data directory; random if `None`.
     pub fresh_uuid: Option<u128>,
 }
 
 impl NodeConfig {
-    /// What others are told of an address: a node may listen on all of them.
+    /// The address to advertise for a listener, which may be bound to a wildcard address.
     pub fn advertised_address(
         &self,
         listen_address: SocketAddr,
@@ -484,22 +485,22 @@ impl NodeConfig {
         }
     }
 
-    /// As [`Self::policy`], for a node that began with `start`: what waits for a restart stays as it was.
+    /// Like [`Self::policy`], but settings that require a restart keep their values from `start`.
     pub fn reloaded_policy(&self, start: &Policy) -> Policy {
         Policy {
-            // Announced to sessions that are open.
+            // Already advertised to open sessions.
             packet_ids_max: start.packet_ids_max,
-            // Root keys are read at the start.
+            // Root keys are only read at startup.
             keys: start.keys,
-            // So is security.mode. In production nobody comes in unproven or registers by connecting,
-            // whatever the file says by now.
+            // security.mode is also fixed at startup. Production mode never allows unauthenticated devices or
+            // auto-registration, regardless of the current file.
             open_devices: start.open_devices,
             auto_register: self.devices.auto_register && start.open_devices,
             ..self.policy()
         }
     }
 
-    /// Once per process: it lives as long as that.
+    /// Call once per process: the keyring is leaked.
     fn key_protection(&self) -> KeyProtection {
         let Some(keyring) = self.security.keyring.clone() else {
             return KeyProtection::default();
@@ -508,7 +509,7 @@ impl NodeConfig {
         KeyProtection::with_wrapper(&**keyring)
     }
 
-    /// `who` is known from the file, the data directory, or the cluster that let this node in.
+    /// `bootstrap` comes from the configuration file, the data directory or the join response.
     pub fn cluster_config(&self, bootstrap: NodeBootstrapInfo, peer_tls: Option<Arc<PeerTls>>) -> ClusterConfig {
         ClusterConfig {
             seed: rand::random(),

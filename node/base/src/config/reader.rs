@@ -1,8 +1,7 @@
-//! Reads keys out of one TOML text and the environment, and remembers where each one stood.
+//! Reads typed keys from a TOML document and the environment, and records the source of each value.
 //!
-//! Knows syntax, positions, types and ranges. What a key means, and which keys contradict each
-//! other, is decided by [`super::load`]. Every key that was asked for is remembered, so the caller
-//! of this file is the schema: what nobody asked for is unknown.
+//! This module checks syntax, types and ranges. The meaning of keys and cross-key validation belong to [`super::load`].
+//! The calling code acts as the schema: any key that it never reads is reported as unknown.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
@@ -19,28 +18,28 @@ use super::bytes;
 use super::hints::{expected_integer, typography_hint, unknown_name_message, LineIndex};
 use super::variables;
 
-/// Problems that are told; there is no use in more.
+/// Maximum number of problems reported.
 pub const PROBLEMS_MAX: usize = 50;
-/// Longest key that is repeated whole.
+/// Longer keys are truncated in messages.
 const KEY_BYTES_MAX: usize = 128;
 
-/// Where a value came from.
+/// The source of a configuration value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ValueSource {
-    /// A line of the file, from 1.
+    /// A 1-based line of the file.
     Line(usize),
     /// An environment variable.
     Variable(String),
-    /// Nothing set it; the file as a whole is to blame.
+    /// Not set. Problems are reported against the whole file.
     Unset,
 }
 
-/// One thing that is wrong with a configuration.
+/// A configuration error or warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigProblem {
     pub file: PathBuf,
     pub source: ValueSource,
-    /// `section.key`; empty when the text is not TOML at all.
+    /// `section.key`; empty if the text is not valid TOML.
     pub key: String,
     pub reason: String,
 }
@@ -66,21 +65,21 @@ impl fmt::Display for ConfigProblem {
 pub struct KnownKey {
     pub section: &'static str,
     pub name: &'static str,
-    /// As TOML text; `None`: it has none.
+    /// The default value as TOML text, if any.
     pub default: Option<String>,
-    /// What was given, as TOML text, and where; `None`: nothing was.
+    /// The configured value as TOML text and its source, if set.
     pub configured: Option<(String, ValueSource)>,
 }
 
-/// What came of reading a file.
+/// The known keys, errors and warnings of a configuration.
 pub struct ConfigReadResult {
-    /// In the order in which they were asked for.
+    /// In the order in which they were read.
     pub known: Vec<KnownKey>,
-    /// In the order of the file, at most [`PROBLEMS_MAX`].
+    /// In file order, at most [`PROBLEMS_MAX`].
     pub problems: Vec<ConfigProblem>,
-    /// Problems beyond those.
+    /// Number of problems omitted from `problems`.
     pub more: usize,
-    /// What is accepted and hardly meant.
+    /// Settings that are valid but probably unintended.
     pub warnings: Vec<ConfigProblem>,
 }
 
@@ -90,7 +89,7 @@ pub struct ConfigReader<'a> {
     document: Document<&'a str>,
     environment: BTreeMap<String, String>,
     known: Vec<KnownKey>,
-    /// Sections whose tables people name.
+    /// Sections that contain user-named tables.
     named_sections: Vec<&'static str>,
     problems: Vec<ConfigProblem>,
     warnings: Vec<ConfigProblem>,
@@ -104,7 +103,7 @@ pub struct ConfigTable {
 
 impl<'a> ConfigReader<'a> {
     /// # Errors
-    /// The text is not TOML; says where and why.
+    /// Returns the position and reason if `text` is not valid TOML.
     pub fn new(file: &'a Path, text: &'a str, environment: BTreeMap<String, String>) -> Result<Self, ConfigProblem> {
         let lines = LineIndex::new(text);
         match Document::parse(text) {
@@ -133,7 +132,7 @@ impl<'a> ConfigReader<'a> {
         }
     }
 
-    /// A required text, or an empty one beside a recorded problem.
+    /// Reads a required string. If it is missing, records a problem and returns an empty string.
     pub fn text(&mut self, section: &'static str, name: &'static str) -> String {
         match self.optional_text(section, name) {
             Some(text) => text,
@@ -160,7 +159,7 @@ impl<'a> ConfigReader<'a> {
                 None
             }
             None => {
-                self.wrong_type(section, name, source, &value, "text in quotes");
+                self.wrong_type(section, name, source, &value, "a string");
                 None
             }
         }
@@ -177,7 +176,7 @@ impl<'a> ConfigReader<'a> {
         })
     }
 
-    /// Texts of an array; of a variable, separated by commas. Empty when the key is not there.
+    /// Reads an array of strings, or a comma-separated list. Empty if the key is not set.
     pub fn texts(&mut self, section: &'static str, name: &'static str) -> Vec<String> {
         self.register_key(section, name, None);
         let Some((value, source)) = self.find(section, name, true) else {
@@ -198,14 +197,14 @@ impl<'a> ConfigReader<'a> {
                     name,
                     source,
                     &value,
-                    "an array of texts, such as [\"127.0.0.1:8080\"]",
+                    "an array of strings, such as [\"127.0.0.1:8080\"]",
                 );
                 Vec::new()
             }
         }
     }
 
-    /// As [`Self::integer`]; `None` when the key is not there.
+    /// Like [`Self::integer`], but `None` if the key is not set.
     pub fn optional_integer(
         &mut self,
         section: &'static str,
@@ -232,7 +231,7 @@ impl<'a> ConfigReader<'a> {
         Some(*range.start())
     }
 
-    /// A whole number within `range`; `default` beside a recorded problem.
+    /// Reads an integer within `range`. If it is invalid, records a problem and returns `default`.
     pub fn integer(
         &mut self,
         section: &'static str,
@@ -333,14 +332,15 @@ impl<'a> ConfigReader<'a> {
         }
     }
 
-    /// Whether a key that is known here was left out.
+    /// Registers the key as known and returns whether it is unset.
     pub fn is_absent(&mut self, section: &'static str, name: &'static str) -> bool {
         self.register_key(section, name, None);
         !self.environment.contains_key(&variables::name(section, name))
             && self.section(section).and_then(|table| table.get(name)).is_none()
     }
 
-    /// An array of tables (`[[section.name]]` or inline). Required; empty beside a problem.
+    /// Reads a required array of tables (`[[section.name]]` or inline). On error, records a problem and returns no
+    /// rows.
     pub fn rows(&mut self, section: &'static str, name: &'static str) -> Vec<ConfigTable> {
         self.register_key(section, name, None);
         let variable = variables::name(section, name);
@@ -389,7 +389,7 @@ impl<'a> ConfigReader<'a> {
         }
     }
 
-    /// The tables of a section, each under the name that somebody gave it.
+    /// Reads the user-named tables of a section.
     pub fn tables(&mut self, section: &'static str) -> Vec<(String, ConfigTable)> {
         self.named_sections.push(section);
         let (mut rows, mut invalid) = (Vec::new(), Vec::new());
@@ -445,7 +445,7 @@ impl<'a> ConfigReader<'a> {
         }
     }
 
-    /// Where a key was set; the file as a whole when it was not.
+    /// The source of a key's value.
     pub fn source(&self, section: &str, name: &str) -> ValueSource {
         let name = self.name_in_use(section, name);
         let variable = variables::name(section, name);
@@ -468,7 +468,7 @@ impl<'a> ConfigReader<'a> {
         })
     }
 
-    /// Records what is wrong with a key, at the place where it was set.
+    /// Records an error for a key at its source location.
     pub fn reject(&mut self, section: &str, name: &str, reason: impl Into<String>) {
         let source = self.source(section, name);
         self.add_problem(section, name, source, reason.into());
@@ -483,7 +483,7 @@ impl<'a> ConfigReader<'a> {
         });
     }
 
-    /// Tells of something that is accepted, at the place where it was set.
+    /// Records a warning for a key at its source location.
     pub fn warn(&mut self, section: &str, name: &str, reason: impl Into<String>) {
         self.warnings.push(ConfigProblem {
             file: self.file.to_owned(),
@@ -493,7 +493,7 @@ impl<'a> ConfigReader<'a> {
         });
     }
 
-    /// Refuses what nobody asked for, in the file and among the variables.
+    /// Reports unknown keys in the file and the environment, and returns the result.
     pub fn finish(mut self) -> ConfigReadResult {
         for alias in aliases::KEYS {
             self.check_alias_conflict(alias);
@@ -505,7 +505,7 @@ impl<'a> ConfigReader<'a> {
             ValueSource::Unset => usize::MAX - 1,
             ValueSource::Variable(_) => usize::MAX,
         });
-        // A key that serves two ends is read for both.
+        // A key that is read twice reports its problem twice.
         self.problems.dedup();
         self.warnings.dedup();
         let more = (self.problems.len() + unknown).saturating_sub(PROBLEMS_MAX);
@@ -518,7 +518,7 @@ impl<'a> ConfigReader<'a> {
         }
     }
 
-    /// Returns how many there are beyond those that are told.
+    /// Records unknown keys and returns the number omitted because of the limit.
     fn unknown_in_file(&mut self) -> usize {
         let sections = self
             .known
@@ -641,7 +641,7 @@ impl<'a> ConfigReader<'a> {
         let variable = variables::name(section, name_in_use);
         if let Some(text) = self.environment.get(&variable) {
             let value = match as_text {
-                // Every node has to have the same bytes, also those of an earlier version.
+                // Do not trim: all nodes, including those of earlier versions, must use identical bytes.
                 true if (section, name) == ("cluster", "secret") => variables::text(text),
                 true => variables::text(text.trim()),
                 false => variables::value(text.trim()),
@@ -673,7 +673,7 @@ impl<'a> ConfigReader<'a> {
         });
     }
 
-    /// Remembers what was given for a key.
+    /// Records a key's configured value and source.
     fn record_value(&mut self, section: &str, name: &str, text: String, source: ValueSource) {
         let known = self.known.iter_mut().rev();
         for key in known.filter(|key| key.section == section && key.name == name).take(1) {
@@ -688,7 +688,7 @@ impl<'a> ConfigReader<'a> {
     }
 
     pub fn missing(&mut self, section: &str, name: &str) {
-        // A key that is there with a wrong value was reported already.
+        // A key with an invalid value was already reported.
         let key = format!("{section}.{name}");
         if !self.problems.iter().any(|problem| problem.key == key) {
             self.add_problem(
@@ -720,7 +720,7 @@ impl<'a> ConfigReader<'a> {
     }
 }
 
-/// A value as TOML, without the comment beside it.
+/// Formats a value as TOML, without its trailing comment.
 fn to_toml_text(value: &Value) -> String {
     let mut value = value.clone();
     value.decor_mut().clear();

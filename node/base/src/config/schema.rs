@@ -1,6 +1,6 @@
-//! Every key, its type, its default and its range. Mirrors `deploy/config/node.toml`.
+//! Defines every configuration key with its type, default and range. Mirrors `deploy/config/node.toml`.
 //!
-//! Ranges of one key are here; what two keys say about each other is in [`super::check`].
+//! Cross-key validation is in [`super::check`].
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -26,8 +26,7 @@ const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const DAY: u64 = 24 * 3600;
 
-/// Reads every key. Where one is refused, its default stands in, so that all problems of a file
-/// are found in one go.
+/// Reads every key. Invalid values are replaced by their defaults, so that one pass finds all problems.
 pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
     let directory = file.parent().unwrap_or(Path::new("")).to_owned();
     let node = node(reader, &directory);
@@ -122,8 +121,8 @@ fn cluster(reader: &mut ConfigReader<'_>, directory: &Path, me: Option<NodeId>) 
     }
 }
 
-/// The founders, or else whom to ask: one file may serve both those that are listed and those that
-/// join, who are told of the others.
+/// Returns the initial members if this node is one of them, otherwise the seed nodes. This lets initial and joining
+/// nodes share one file.
 fn members_or_seeds(reader: &mut ConfigReader<'_>, me: Option<NodeId>) -> (Vec<ClusterMember>, Vec<SeedNode>) {
     let join = seeds::read(reader);
     if join.is_empty() {
@@ -139,12 +138,12 @@ fn members_or_seeds(reader: &mut ConfigReader<'_>, me: Option<NodeId>) -> (Vec<C
     }
 }
 
-/// The host by which others find this node, where what it listens on does not say.
+/// Reads the host that this node advertises instead of its listen address.
 fn advertised_host(reader: &mut ConfigReader<'_>) -> Option<String> {
     let host = reader.optional_text("cluster", "advertised_host")?;
     if host.parse::<IpAddr>().is_err() && !is_host(&host) {
         let reason = format!(
-            "{} is no host; write a name or an IP address, without a port",
+            "{} is not a valid host; use a host name or an IP address without a port",
             quoted(&host)
         );
         reader.reject("cluster", "advertised_host", reason);
@@ -237,7 +236,7 @@ fn log(reader: &mut ConfigReader<'_>) -> LogSection {
         reader.reject(
             "log",
             "filter",
-            format!("{} is no log filter: {error}", quoted(&filter)),
+            format!("{} is not a valid log filter: {error}", quoted(&filter)),
         );
     }
     let text = reader.text_or("log", "format", "text");
@@ -245,14 +244,14 @@ fn log(reader: &mut ConfigReader<'_>) -> LogSection {
         reader.reject(
             "log",
             "format",
-            format!("{} is unknown, \"text\" or \"json\" is allowed", quoted(&text)),
+            format!("{} is unknown; use \"text\" or \"json\"", quoted(&text)),
         );
         LogFormat::Text
     });
     LogSection { filter, format }
 }
 
-/// Reads a number that fits the machine's memory.
+/// Reads an integer as `usize`.
 pub(super) fn size(
     reader: &mut ConfigReader<'_>,
     section: &'static str,
@@ -262,15 +261,18 @@ pub(super) fn size(
     high: u64,
 ) -> usize {
     let number = reader.integer(section, name, Some(default), low..=high);
-    usize::try_from(number).expect("ranges stay below the address space")
+    usize::try_from(number).expect("configured ranges fit in usize")
 }
 
 fn address(reader: &mut ConfigReader<'_>, name: &'static str, default: &str) -> SocketAddr {
     let text = reader.text_or("listen", name, default);
     text.parse().unwrap_or_else(|_| {
-        let reason = format!("{} is no address; write IP:PORT, such as \"{default}\"", quoted(&text));
+        let reason = format!(
+            "{} is not a valid address; use IP:PORT, such as \"{default}\"",
+            quoted(&text)
+        );
         reader.reject("listen", name, reason);
-        default.parse().expect("defaults are addresses")
+        default.parse().expect("default addresses are valid")
     })
 }
 
@@ -278,19 +280,22 @@ fn optional_address(reader: &mut ConfigReader<'_>, name: &'static str, example: 
     let text = reader.optional_text("listen", name)?;
     let address = text.parse().ok();
     if address.is_none() {
-        let reason = format!("{} is no address; write IP:PORT, such as \"{example}\"", quoted(&text));
+        let reason = format!(
+            "{} is not a valid address; use IP:PORT, such as \"{example}\"",
+            quoted(&text)
+        );
         reader.reject("listen", name, reason);
     }
     address
 }
 
-/// Where clients of Kafka's protocol are sent to.
+/// Reads the address advertised to Kafka clients.
 fn kafka_advertised(reader: &mut ConfigReader<'_>) -> Option<NodeAddress> {
     let text = reader.optional_text("kafka", "advertised")?;
     let address = text.parse().ok();
     if address.is_none() {
         let reason = format!(
-            "{} is no address; write HOST:PORT, such as \"node-1.example.com:9093\"",
+            "{} is not a valid address; use HOST:PORT, such as \"node-1.example.com:9093\"",
             quoted(&text)
         );
         reader.reject("kafka", "advertised", reason);
@@ -298,7 +303,7 @@ fn kafka_advertised(reader: &mut ConfigReader<'_>) -> Option<NodeAddress> {
     address
 }
 
-/// Separated by commas.
+/// Reads the comma-separated list of allowed WebSocket origins.
 fn origins(reader: &mut ConfigReader<'_>) -> Vec<String> {
     let text = reader.optional_text("listen", "ws_origins").unwrap_or_default();
     let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
@@ -307,7 +312,7 @@ fn origins(reader: &mut ConfigReader<'_>) -> Vec<String> {
     let invalid = |origin: &&String| *origin != "*" && !is_origin(origin);
     if let Some(invalid) = origins.iter().find(invalid) {
         let reason = format!(
-            "{} is no origin; write SCHEME://HOST, such as \"https://app.example\", or \"*\"",
+            "{} is not a valid origin; use SCHEME://HOST, such as \"https://app.example\", or \"*\"",
             quoted(invalid)
         );
         reader.reject("listen", "ws_origins", reason);
@@ -315,7 +320,7 @@ fn origins(reader: &mut ConfigReader<'_>) -> Vec<String> {
     origins
 }
 
-/// Names end up in logs, metrics and file names: short, printable, without spaces.
+/// Names appear in logs, metrics and file names, so they must be short, printable and free of spaces.
 fn check_name(reader: &mut ConfigReader<'_>, section: &'static str, name: &'static str, text: &str) {
     let is_valid = text.len() <= 64 && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     if !is_valid {
@@ -323,7 +328,7 @@ fn check_name(reader: &mut ConfigReader<'_>, section: &'static str, name: &'stat
             section,
             name,
             format!(
-                "{} is no name; 1 to 64 letters, digits, - _ . are allowed",
+                "{} is not a valid name; use 1 to 64 letters, digits, - _ and .",
                 quoted(text)
             ),
         );
@@ -338,7 +343,7 @@ fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// A path of the file, relative to the file's directory.
+/// Resolves `path` against the configuration file's directory.
 pub fn resolve(directory: &Path, path: &str) -> PathBuf {
     directory.join(path)
 }

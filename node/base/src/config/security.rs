@@ -1,4 +1,5 @@
-//! Secrets: given in the file, or in a file of their own. Never printed.
+//! The `[security]` and `[azure]` sections, and helpers that read secrets inline or from files. Secrets are never
+//! printed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,12 +13,12 @@ use crate::identity::SecurityMode;
 use crate::keys::Keyring;
 use crate::tls::check_private;
 
-/// Shortest secret or token, in bytes.
+/// Minimum length of a secret or token, in bytes.
 pub const SECRET_BYTES_MIN: usize = 16;
-/// Longest secret or token, in bytes.
+/// Maximum length of a secret or token, in bytes.
 pub const SECRET_BYTES_MAX: usize = 4096;
 
-/// Names of this hub.
+/// Maximum number of `azure.hub_hosts` entries.
 const HUB_HOSTS_MAX: usize = 16;
 
 pub fn read(reader: &mut ConfigReader<'_>, directory: &Path) -> Security {
@@ -26,10 +27,7 @@ pub fn read(reader: &mut ConfigReader<'_>, directory: &Path) -> Security {
         "development" => SecurityMode::Development,
         "production" => SecurityMode::Production,
         _ => {
-            let reason = format!(
-                "{} is unknown, \"development\" or \"production\" is allowed",
-                quoted(&text)
-            );
+            let reason = format!("{} is unknown; use \"development\" or \"production\"", quoted(&text));
             reader.reject("security", "mode", reason);
             SecurityMode::Production
         }
@@ -44,14 +42,14 @@ pub fn read(reader: &mut ConfigReader<'_>, directory: &Path) -> Security {
     }
     if let Some(token) = &operator_token {
         let token = String::from_utf8_lossy(&token.0);
-        // It travels in an HTTP header.
+        // The token must be valid in an HTTP header.
         if let Some(message) = text::token_syntax_error(&token) {
             let key = configured_key(reader, inline, by_file);
             reader.reject("security", key, message);
         } else if text::is_in_quotes(&token) {
             let key = configured_key(reader, inline, by_file);
             let message =
-                "begins and ends with a quotation mark, and whoever sends it has to send those, too; leave them out";
+                "starts and ends with a quotation mark, which clients would have to send too; remove the quotes";
             reader.warn("security", key, message);
         }
     }
@@ -65,7 +63,7 @@ pub fn read(reader: &mut ConfigReader<'_>, directory: &Path) -> Security {
     }
 }
 
-/// The key of the two that says it.
+/// Returns the name of the key that is set: inline or file.
 fn configured_key(reader: &ConfigReader<'_>, inline: &'static str, by_file: &'static str) -> &'static str {
     match reader.source("security", by_file) {
         ValueSource::Unset => inline,
@@ -73,7 +71,7 @@ fn configured_key(reader: &ConfigReader<'_>, inline: &'static str, by_file: &'st
     }
 }
 
-/// From a file or from the environment; development may be without.
+/// Reads the root keys from a file or the environment. They are optional in development mode.
 fn keyring(reader: &mut ConfigReader<'_>, mode: SecurityMode, directory: &Path) -> Option<Arc<Keyring>> {
     let inline = reader.optional_text("security", "root_key");
     let file = reader.optional_text("security", "root_key_file");
@@ -81,28 +79,32 @@ fn keyring(reader: &mut ConfigReader<'_>, mode: SecurityMode, directory: &Path) 
         "wrapped" => mode == SecurityMode::Production,
         "plain" => false,
         other => {
-            let reason = format!("{} is unknown, \"wrapped\" or \"plain\" is allowed", quoted(other));
+            let reason = format!("{} is unknown; use \"wrapped\" or \"plain\"", quoted(other));
             reader.reject("security", "keys_at_rest", reason);
             false
         }
     };
     if matches!(reader.source("security", "root_key"), ValueSource::Line(_)) {
-        let reason = "does not belong into this file: name a file of its own with root_key_file, or give \
-                      HOLDFAST_SECURITY_ROOT_KEY in the environment";
+        let reason = "must not be set in the configuration file; use root_key_file or the environment variable \
+             HOLDFAST_SECURITY_ROOT_KEY";
         reader.reject("security", "root_key", reason);
         return None;
     }
     let (name, text) = match (inline, file) {
         (Some(_), Some(_)) => {
-            reader.reject("security", "root_key_file", "contradicts root_key: give one of them");
+            reader.reject(
+                "security",
+                "root_key_file",
+                "conflicts with root_key; set only one of them",
+            );
             return None;
         }
         (Some(text), None) => ("root_key", Ok(text)),
         (None, Some(file)) => ("root_key_file", read_private(&schema::resolve(directory, &file))),
         (None, None) if required => {
             let reason =
-                "is missing: in production devices' keys are kept wrapped by a root key (`openssl rand -base64 \
-                          32`); without one say security.keys_at_rest = \"plain\"";
+                "is missing: in production, device keys are encrypted with a root key (generate one with `openssl \
+                 rand -base64 32`); to store them unencrypted, set security.keys_at_rest = \"plain\"";
             reader.reject("security", "root_key_file", reason);
             return None;
         }
@@ -115,24 +117,23 @@ fn keyring(reader: &mut ConfigReader<'_>, mode: SecurityMode, directory: &Path) 
         .ok()
 }
 
-/// A file that others cannot read.
+/// Reads a file, failing if other users can read it.
 fn read_private(file: &Path) -> Result<String, String> {
     check_private(file, 0o037)?;
     let bytes = read_small(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     text::decode(&bytes).map_err(|error| format!("{}:{}: it {error}", file.display(), error.line()))
 }
 
-/// The documented file's values begin like this: everybody knows them.
+/// Prefix of the publicly known placeholder secrets in the example file.
 const EXAMPLE: &[u8] = b"change-me";
 pub const EXAMPLE_SECRET_ERROR: &str =
-    "is the value of the example file, which everybody knows; choose one by chance, such as \
-                                   by `openssl rand -hex 24`";
+    "is the value of the example file, which is public; generate a random one, for example with `openssl rand -hex 24`";
 
 pub fn is_example(secret: &ClusterSecret) -> bool {
     secret.0.starts_with(EXAMPLE)
 }
 
-/// Names under which a fleet of Azure's clients knows this hub.
+/// Reads the host names and ID scope used by Azure IoT Hub clients.
 pub fn azure(reader: &mut ConfigReader<'_>) -> Azure {
     let hosts = reader.texts("azure", "hub_hosts");
     let bad = |host: &&String| {
@@ -141,13 +142,13 @@ pub fn azure(reader: &mut ConfigReader<'_>) -> Azure {
     };
     if let Some(host) = hosts.iter().find(bad) {
         let reason = format!(
-            "{} is no host name; write it as devices do, such as \"hub.example.com\"",
+            "{} is not a valid host name; use the name that devices connect to, such as \"hub.example.com\"",
             quoted(host)
         );
         reader.reject("azure", "hub_hosts", reason);
     }
     if hosts.len() > HUB_HOSTS_MAX {
-        reader.reject("azure", "hub_hosts", format!("names more than {HUB_HOSTS_MAX} hosts"));
+        reader.reject("azure", "hub_hosts", format!("lists more than {HUB_HOSTS_MAX} hosts"));
     }
     let id_scope = reader.optional_text("azure", "id_scope");
     let is_allowed = |scope: &String| {
@@ -155,13 +156,13 @@ pub fn azure(reader: &mut ConfigReader<'_>) -> Azure {
     };
     if let Some(scope) = id_scope.as_ref().filter(|scope| !is_allowed(scope)) {
         let reason = format!(
-            "{} is no id scope; it has 1 to 64 letters, digits and '-'",
+            "{} is not a valid ID scope; use 1 to 64 letters, digits and '-'",
             quoted(scope)
         );
         reader.reject("azure", "id_scope", reason);
     }
     if id_scope.is_some() && hosts.is_empty() {
-        let reason = "needs azure.hub_hosts: devices are told the first of them";
+        let reason = "needs azure.hub_hosts: provisioned devices are assigned to the first host";
         reader.reject("azure", "id_scope", reason);
     }
     Azure {
@@ -170,7 +171,7 @@ pub fn azure(reader: &mut ConfigReader<'_>) -> Azure {
     }
 }
 
-/// As [`secret`]; `None` when neither key is there.
+/// Like [`secret`], but `None` if neither key is set.
 pub fn optional_secret(
     reader: &mut ConfigReader<'_>,
     section: &'static str,
@@ -182,7 +183,7 @@ pub fn optional_secret(
     is_set.then(|| secret(reader, section, inline, by_file, directory))
 }
 
-/// Reads the secret that is named either by `inline` or by the path in `by_file`.
+/// Reads a secret from the key `inline`, or from the file named by the key `by_file`.
 pub fn secret(
     reader: &mut ConfigReader<'_>,
     section: &'static str,
@@ -193,18 +194,16 @@ pub fn secret(
     let Some((key, bytes)) = read_raw(reader, section, (inline, by_file), directory) else {
         let is_absent = |name: &&str| reader.source(section, name) == ValueSource::Unset;
         if [inline, by_file].iter().all(is_absent) {
-            reader.reject(
-                section,
-                inline,
-                format!("is missing: give it, or name a file with {by_file}"),
-            );
+            reader.reject(section, inline, format!("is missing; set it or {by_file}"));
         }
         return ClusterSecret(Vec::new());
     };
     let bytes = match inline {
         "secret" => {
             if let Some(invisible_bytes) = anomaly(&bytes) {
-                let message = format!("{invisible_bytes}, which is part of it: every node needs the very same bytes");
+                let message = format!(
+                    "{invisible_bytes}, which counts as part of the secret; all nodes must use identical bytes"
+                );
                 reader.warn(section, key, message);
             }
             bytes
@@ -222,7 +221,8 @@ pub fn secret(
     ClusterSecret(bytes)
 }
 
-/// A token of any length, and the key that gave it; `None` when neither is there, or beside a recorded problem.
+/// Reads a token of any length and returns it with the key that set it. `None` if neither key is set or a problem was
+/// recorded.
 pub fn optional_token(
     reader: &mut ConfigReader<'_>,
     section: &'static str,
@@ -233,7 +233,7 @@ pub fn optional_token(
     Some((key, ClusterSecret(token(bytes))))
 }
 
-/// What stands in the key, or in the file that the other one names.
+/// Reads the raw value from the inline key or from the file.
 fn read_raw(
     reader: &mut ConfigReader<'_>,
     section: &'static str,
@@ -243,7 +243,11 @@ fn read_raw(
     let text = reader.optional_text(section, inline);
     let path = reader.optional_text(section, by_file);
     if text.is_some() && path.is_some() {
-        reader.reject(section, by_file, format!("contradicts {inline}: give one of them"));
+        reader.reject(
+            section,
+            by_file,
+            format!("conflicts with {inline}; set only one of them"),
+        );
         return None;
     }
     if let Some(text) = text {
@@ -259,17 +263,17 @@ fn read_raw(
     }
 }
 
-/// What a person may not know of a secret that nodes compare byte by byte.
+/// Detects invisible bytes in a secret that nodes compare byte for byte.
 fn anomaly(secret: &[u8]) -> Option<&'static str> {
     match secret {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Some("is written as UTF-16"),
-        [0xef, 0xbb, 0xbf, ..] => Some("begins with a byte order mark"),
-        [.., last] if last.is_ascii_whitespace() => Some("ends in white space"),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Some("is encoded as UTF-16"),
+        [0xef, 0xbb, 0xbf, ..] => Some("starts with a byte order mark"),
+        [.., last] if last.is_ascii_whitespace() => Some("ends with whitespace"),
         _ => None,
     }
 }
 
-/// A token as it is sent, whatever was saved around it.
+/// Decodes a token and strips any byte order mark and surrounding whitespace.
 fn token(bytes: Vec<u8>) -> Vec<u8> {
     match text::decode(&bytes) {
         Ok(text) => text::trim_token(&text).as_bytes().to_vec(),
@@ -277,11 +281,11 @@ fn token(bytes: Vec<u8>) -> Vec<u8> {
     }
 }
 
-/// A file's content without the line end that editors leave behind it; at most a little more than is allowed.
+/// Reads a secret file, without trailing whitespace. Stops shortly after the maximum secret length.
 pub(super) fn read_small(path: &Path) -> std::io::Result<Vec<u8>> {
     use std::io::Read;
     let mut bytes = Vec::new();
-    // UTF-16 takes twice the room.
+    // UTF-16 needs twice as many bytes.
     let limit = 2 * SECRET_BYTES_MAX as u64 + 8;
     std::fs::File::open(path)?.take(limit).read_to_end(&mut bytes)?;
     bytes.truncate(bytes.trim_ascii_end().len());

@@ -1,4 +1,4 @@
-//! `cluster.join`: whom a node asks to be let in, and whose certificates it believes while it asks.
+//! The `cluster.join` key: the seed nodes that a new node joins through, and the CA certificates that verify them.
 
 use std::fmt;
 use std::path::Path;
@@ -12,11 +12,11 @@ use rustls::pki_types::CertificateDer;
 use super::reader::ConfigReader;
 use super::{schema, tls};
 
-/// The HTTP API of a node that may let this one in.
+/// The HTTP API address of a seed node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeedNode {
     pub address: NodeAddress,
-    /// It is asked over HTTPS.
+    /// Whether to use HTTPS.
     pub tls: bool,
 }
 
@@ -50,7 +50,7 @@ impl FromStr for SeedNode {
 }
 
 impl fmt::Display for SeedNode {
-    /// As it is written in the file.
+    /// Uses the configuration file's syntax.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.tls { HTTPS } else { "" };
         write!(f, "{scheme}{}", self.address)
@@ -65,7 +65,7 @@ pub fn read(reader: &mut ConfigReader<'_>) -> Vec<SeedNode> {
             Ok(seed) => seeds.push(seed),
             Err(_) => {
                 let reason = format!(
-                    "{} is no address; write HOST:PORT, such as \"127.0.0.1:8080\", or https://HOST:PORT",
+                    "{} is not a valid address; use HOST:PORT, such as \"127.0.0.1:8080\", or https://HOST:PORT",
                     quoted(&text)
                 );
                 reader.reject("cluster", "join", reason);
@@ -75,7 +75,7 @@ pub fn read(reader: &mut ConfigReader<'_>) -> Vec<SeedNode> {
     seeds
 }
 
-/// Who vouches for nodes that are asked over HTTPS; empty: nobody is named.
+/// Reads the CA certificates for HTTPS seeds. Empty if none are configured.
 pub fn roots(reader: &mut ConfigReader<'_>, directory: &Path) -> Vec<CertificateDer<'static>> {
     let name = "join_ca_file";
     let Some(file) = reader.optional_text("cluster", name) else {

@@ -1,5 +1,5 @@
-//! The configuration in force as a person reads it: every key, its value, where that came from,
-//! and whether a running node takes a change of it over. Secrets are shown as `"[secret]"`.
+//! The effective configuration for display: every key with its value, its source and whether it can be reloaded.
+//! Secrets are shown as `"[secret]"`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,11 +13,10 @@ use crate::destinations::Destination;
 use crate::tls::CertificateInfo;
 use cluster::config::ClusterSecret;
 
-/// Stands wherever a secret would.
+/// Placeholder for secret values.
 pub const REDACTED: &str = "\"[secret]\"";
 
-/// Keys that a running node takes over on SIGHUP, in force at once for everything that comes
-/// after it. All others wait for the next start.
+/// Keys that take effect immediately on SIGHUP. All other keys require a restart.
 pub const RELOADABLE: &[&str] = &[
     "artifacts.bytes_max",
     "artifacts.bytes_per_sec",
@@ -55,28 +54,28 @@ pub const RELOADABLE: &[&str] = &[
     "tls.peer_key_file",
 ];
 
-/// One key of a configuration in force.
+/// One key of the effective configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigSetting {
     /// `section.name`.
     pub key: String,
-    /// TOML text; `None`: not set, and there is no default.
+    /// TOML text; `None` if the key is unset and has no default.
     pub value: Option<String>,
     pub origin: ValueSource,
     pub file: PathBuf,
 }
 
-/// What differs between two configurations, for one key.
+/// A key whose value differs between two configurations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigChange {
     pub key: String,
     pub from: String,
     pub to: String,
-    /// Whether a running node takes it over.
+    /// Whether the change applies without a restart.
     pub reloadable: bool,
 }
 
-/// Keys that nobody may read: they hold a secret themselves. Paths of secrets are no secret.
+/// Whether the key's value is a secret. Paths of secret files are not secret.
 pub fn is_secret(name: &str) -> bool {
     let secret_words = ["secret", "token", "password", "private_key", "root_key"];
     !name.ends_with("_file") && secret_words.iter().any(|word| name.contains(word))
@@ -86,7 +85,7 @@ pub fn is_reloadable(key: &str) -> bool {
     RELOADABLE.contains(&key) || is_user_named(key)
 }
 
-/// Whether it is there only where somebody has named it, and goes with a reload.
+/// Whether the key belongs to a user-named table, which a reload can add or remove.
 pub fn is_user_named(key: &str) -> bool {
     key.split('.').next() == Some(destinations::SECTION)
 }
@@ -160,7 +159,7 @@ fn source_parts(origin: &ValueSource) -> (Option<usize>, Option<&str>) {
     }
 }
 
-/// What `new` would change, in the order of the keys.
+/// Lists the differences between `old` and `new`, in key order.
 pub fn changes(old: &NodeConfig, new: &NodeConfig) -> Vec<ConfigChange> {
     let shown = |setting: Option<&ConfigSetting>| {
         let value = setting.and_then(|setting| setting.value.clone());
@@ -175,7 +174,7 @@ pub fn changes(old: &NodeConfig, new: &NodeConfig) -> Vec<ConfigChange> {
         }
     }
     changes.extend(destination_changes(old, new));
-    // A secret is compared by its bytes: it may have changed where its text is hidden, or in its file.
+    // Compare secrets by content, because their displayed value or file path does not change.
     let secrets: [(&str, SecretAccessor); 3] = [
         ("cluster.secret", |config| Some(&config.cluster.secret)),
         ("security.operator_token", |config| {
@@ -190,7 +189,7 @@ pub fn changes(old: &NodeConfig, new: &NodeConfig) -> Vec<ConfigChange> {
         if before.map(|secret| &secret.0) != after.map(|secret| &secret.0)
             && !changes.iter().any(|change| change.key.starts_with(key))
         {
-            changes.push(change(key, REDACTED.to_owned(), "\"[another secret]\"".to_owned()));
+            changes.push(change(key, REDACTED.to_owned(), "\"[changed secret]\"".to_owned()));
         }
     }
     for (key, read) in CERTIFICATES {
@@ -205,8 +204,7 @@ pub fn changes(old: &NodeConfig, new: &NodeConfig) -> Vec<ConfigChange> {
 type SecretAccessor = fn(&NodeConfig) -> Option<&ClusterSecret>;
 type CertificateAccessor = fn(&NodeConfig) -> Option<&CertificateInfo>;
 
-/// Certificates that lie in files, by the key that names the file. The second is often in the same
-/// file as the first.
+/// Certificate accessors, by the key that names the file. Both keys often name the same file.
 pub const CERTIFICATES: [(&str, CertificateAccessor); 2] = [
     ("tls.cert_file", |config| Some(&config.tls.identity.as_ref()?.facts)),
     ("tls.peer_cert_file", |config| Some(&config.tls.peers.as_ref()?.facts)),
@@ -222,7 +220,7 @@ fn certificate_change(
     (before.sha256 != after.sha256).then(|| change(key, shown(before), shown(after)))
 }
 
-/// The file has the same name and holds others, or the same in another order: the first one wraps.
+/// Detects changed or reordered root keys in the same file. Order matters because the first key is used for wrapping.
 fn root_keys_change(old: &NodeConfig, new: &NodeConfig) -> Option<ConfigChange> {
     let (before, after) = (
         old.security.keyring.as_ref()?.ids(),
@@ -235,7 +233,7 @@ fn root_keys_change(old: &NodeConfig, new: &NodeConfig) -> Option<ConfigChange> 
     (before != after).then(|| change("security.root_key_file", shown(&before), shown(&after)))
 }
 
-/// Those that went, and those of which a part has changed that is not shown.
+/// Detects removed destinations and changes to fields that are not displayed.
 fn destination_changes(old: &NodeConfig, new: &NodeConfig) -> Vec<ConfigChange> {
     let differs = |(name, before): (&String, &Arc<Destination>)| {
         let (key, from) = (
@@ -245,7 +243,7 @@ fn destination_changes(old: &NodeConfig, new: &NodeConfig) -> Vec<ConfigChange> 
         match new.destinations.get(name) {
             None => Some(change(&key, from, "not set".to_owned())),
             Some(after) if after != before && after.target.to_string() == before.target.to_string() => {
-                Some(change(&key, from, "\"[the same place, other settings]\"".to_owned()))
+                Some(change(&key, from, "\"[same URL, settings changed]\"".to_owned()))
             }
             Some(_) => None,
         }

@@ -1,5 +1,5 @@
-//! Tables: what is accepted, what is refused and with which words; and that the documented file
-//! and the code say the same.
+//! Tests for accepted and rejected configurations, their error messages, and consistency with the documented example
+//! file.
 
 use super::*;
 use crate::backup_location::BackupLocation as DepotPlace;
@@ -27,7 +27,7 @@ fn read(text: &str, variables: &[(&str, &str)]) -> Result<NodeConfig, String> {
         .map_err(|error| error.to_string())
 }
 
-/// `SMALL` with one more line at the end of a section.
+/// `SMALL` with one line added to a section.
 fn with(section: &str, line: &str) -> String {
     let header = format!("[{section}]\n");
     if SMALL.contains(&header) {
@@ -39,7 +39,7 @@ fn with(section: &str, line: &str) -> String {
 
 #[track_caller]
 fn assert_rejected(text: &str, variables: &[(&str, &str)], expected: &str) {
-    let message = read(text, variables).map(|_| ()).expect_err("must be refused");
+    let message = read(text, variables).map(|_| ()).expect_err("must be rejected");
     assert!(message.contains(expected), "expected {expected:?} in {message:?}");
 }
 
@@ -59,8 +59,7 @@ fn minimal_config_is_accepted() {
     assert!(!cluster.unsafe_skip_log_fsync);
 }
 
-/// Production needs no token of its own, takes none that everybody knows, and lets nobody listen in
-/// between its nodes.
+/// Production mode needs no operator token, rejects the example secrets and requires TLS between remote nodes.
 #[test]
 fn production_has_no_default_secrets_and_no_plain_peers() {
     let production = with("security", "mode = \"production\"\nkeys_at_rest = \"plain\"");
@@ -113,7 +112,7 @@ fn production_has_no_default_secrets_and_no_plain_peers() {
     );
 }
 
-/// The former mode stays in force until a restart, also in what devices meet.
+/// The security mode, including device authentication, only changes on restart.
 #[test]
 fn reload_does_not_change_security_mode() {
     let production = with("security", "mode = \"production\"\nkeys_at_rest = \"plain\"");
@@ -158,7 +157,11 @@ fn production_rejects_secrets_in_world_readable_file() {
         .replace("secret = \"0123456789abcdef\"\n", "")
         .replace("operator_token = \"0123456789abcdef\"\n", "");
     let from_elsewhere = [("HOLDFAST_CLUSTER_SECRET", "0123456789abcdef")];
-    assert_eq!(check(&without, 0o644, &from_elsewhere), Ok(()), "it holds no secret");
+    assert_eq!(
+        check(&without, 0o644, &from_elsewhere),
+        Ok(()),
+        "the file contains no secret"
+    );
 }
 
 #[test]
@@ -244,7 +247,7 @@ fn errors_name_file_line_and_key() {
     assert_rejected(
         &with("listen", "mqtt = \"localhost\""),
         &[],
-        "listen.mqtt: \"localhost\" is no address",
+        "listen.mqtt: \"localhost\" is not a valid address",
     );
     assert_rejected(&with("log", "filter = \"info,=,\""), &[], "log.filter");
     assert_rejected(&with("log", "format = \"xml\""), &[], "log.format: \"xml\" is unknown");
@@ -261,7 +264,7 @@ fn errors_name_file_line_and_key() {
     assert_rejected(
         &SMALL.replace("\"c\"", "\"a b\""),
         &[],
-        "node.toml:5: cluster.id: \"a b\" is no name",
+        "node.toml:5: cluster.id: \"a b\" is not a valid name",
     );
     assert_rejected(
         &SMALL.replace("\"0123456789abcdef\"\nrep", "\"short\"\nrep"),
@@ -301,12 +304,12 @@ fn conflicting_keys_are_rejected() {
     assert_rejected(
         &with("listen", "mqtt = \"127.0.0.1:8080\""),
         &[],
-        "is used by listen.mqtt already",
+        "is already used by listen.mqtt",
     );
     assert_rejected(
         &with("listen", "mqtt = \"127.0.0.1:1884\""),
         &[],
-        "contradicts 127.0.0.1:1883",
+        "conflicts with 127.0.0.1:1883",
     );
     assert_rejected(
         &with("limits", "receive_maximum = 100"),
@@ -316,18 +319,17 @@ fn conflicting_keys_are_rejected() {
     assert_rejected(
         &with("security", "operator_token_file = \"x\""),
         &[],
-        "contradicts operator_token: give one of them",
+        "conflicts with operator_token; set only one of them",
     );
-    assert_rejected(&with("node", "zone = \"b\""), &[], "contradicts \"zone-1\"");
+    assert_rejected(&with("node", "zone = \"b\""), &[], "conflicts with \"zone-1\"");
     let twice = SMALL.replace(
         "members = [",
         "members = [{ id = 1, peer = \"127.0.0.1:1\", mqtt = \"127.0.0.1:2\", http = \"127.0.0.1:3\" }, ",
     );
-    assert_rejected(&twice, &[], "id 1 is there twice");
+    assert_rejected(&twice, &[], "duplicate id 1");
 }
 
-/// Hosts have names where nobody knows their addresses beforehand; what stands behind them is then
-/// not compared with what the node listens on.
+/// Members may use host names. These are not resolved for comparison with the listen addresses.
 #[test]
 fn members_are_found_by_name_or_address() {
     let named = SMALL.replace("\"127.0.0.1:", "\"node-0.peers:");
@@ -340,7 +342,7 @@ fn members_are_found_by_name_or_address() {
     assert_rejected(
         &named.replace("peers:1883", "peers:1884"),
         &[],
-        "contradicts node-0.peers:1884",
+        "conflicts with node-0.peers:1884",
     );
     for wrong in ["10.0.0:7400", "node_0", "node-0:0x1", "http://node-0:7400"] {
         let text = SMALL.replace("127.0.0.1:7400", wrong);
@@ -348,7 +350,7 @@ fn members_are_found_by_name_or_address() {
     }
 }
 
-/// One file serves founders and those that join later: who is listed has founded.
+/// Initial and joining nodes can share one file: a node that is not listed in `cluster.members` joins.
 #[test]
 fn unlisted_node_joins() {
     let both = with("cluster", "join = [\"seed:8080\", \"127.0.0.1:8081\"]");
@@ -358,11 +360,15 @@ fn unlisted_node_joins() {
     assert_eq!((later.cluster.members.len(), later.cluster.join.len()), (0, 2));
     let open = format!("{both}\n[listen]\nremote = \"all\"\npeer = \"0.0.0.0:7400\"\n");
     let (id, announce) = (("HOLDFAST_NODE_ID", "4"), "HOLDFAST_CLUSTER_ANNOUNCE");
-    assert_rejected(&open, &[id], "listen.peer: 0.0.0.0:7400 cannot be announced to others");
+    assert_rejected(
+        &open,
+        &[id],
+        "listen.peer: 0.0.0.0:7400 cannot be advertised to other nodes",
+    );
     assert_rejected(
         &open,
         &[id, (announce, "node-3:7400")],
-        "cluster.announce: \"node-3:7400\" is no host",
+        "cluster.advertised_host: \"node-3:7400\" is not a valid host",
     );
     for (host, found) in [
         ("node-3.peers", "node-3.peers:7400"),
@@ -398,7 +404,7 @@ fn https_seed_requires_ca() {
     for (lines, expected) in [
         (
             "join = [\"https://seed:8443\"]",
-            "cluster.join: https://seed:8443 shows a certificate, and nothing says who vouches for it",
+            "cluster.join: https://seed:8443 uses HTTPS, but no CA is configured to verify it",
         ),
         (
             "join = [\"https://seed:8443\"]\njoin_ca_file = \"good.pem\"",
@@ -406,7 +412,7 @@ fn https_seed_requires_ca() {
         ),
         (
             "join = [\"ftp://seed:8443\"]",
-            "cluster.join: \"ftp://seed:8443\" is no address",
+            "cluster.join: \"ftp://seed:8443\" is not a valid address",
         ),
     ] {
         let message = check(lines).map(|_| ()).expect_err("refused");
@@ -520,7 +526,7 @@ fn secrets_come_from_files_and_are_never_shown() {
         .contains(":10: security.operator_token_file: cannot read"));
 }
 
-/// No text makes the reader panic, and every refusal says something.
+/// No input makes the parser panic, and every error has a message.
 #[test]
 fn arbitrary_input_does_not_panic() {
     use proptest::prelude::*;
@@ -587,7 +593,7 @@ fn changes_report_reloadability() {
         [
             ("limits.connections_max", "18000", "7", true),
             ("limits.packet_bytes_max", "327680", "4096", false),
-            ("security.operator_token", "\"[secret]\"", "\"[another secret]\"", true),
+            ("security.operator_token", "\"[secret]\"", "\"[changed secret]\"", true),
         ]
     );
 }
@@ -600,7 +606,7 @@ fn every_reloadable_key_exists() {
     }
 }
 
-/// A certificate and its key, and others that do not fit.
+/// Writes a valid certificate and key, and several invalid or mismatched files.
 fn certificates(dir: &Path) {
     use crate::tls::ca::{CertificateSubject, RootCa, Validity};
     let validity = |days: u64| Validity {
@@ -648,7 +654,7 @@ fn certificate_errors_point_to_their_key() {
         (
             "[tls]\ncert_file = \"good.pem\"\n".to_owned(),
             14,
-            "tls.cert_file: needs key_file beside it",
+            "tls.cert_file: requires key_file",
         ),
         (pair("gone.pem", "good.key"), 14, "tls.cert_file: cannot read "),
         (pair("text.pem", "good.key"), 14, "holds no certificate in PEM form"),
@@ -691,7 +697,7 @@ fn listen_remote_controls_remote_listeners() {
     for (listen, expected) in [
         (
             mqtts.to_owned(),
-            Some("listen.mqtts: 0.0.0.0:8883 can be reached from other machines; say so"),
+            Some("listen.mqtts: 0.0.0.0:8883 can be reached from other machines; allow this"),
         ),
         (format!("{mqtts}\nremote = \"tls\""), None),
         (
@@ -705,7 +711,7 @@ fn listen_remote_controls_remote_listeners() {
         ),
         (
             "wss = \"127.0.0.1:1883\"".to_owned(),
-            Some("is used by listen.mqtt already"),
+            Some("is already used by listen.mqtt"),
         ),
     ] {
         match (check(&listen), expected) {
@@ -716,7 +722,7 @@ fn listen_remote_controls_remote_listeners() {
     }
 }
 
-/// Another first line wraps, and nobody would know when it does.
+/// The first key is used for wrapping, so reordering is a change that must be reported.
 #[test]
 fn reordered_root_keys_require_restart() {
     use std::os::unix::fs::PermissionsExt as _;
@@ -741,7 +747,7 @@ fn reordered_root_keys_require_restart() {
     assert!(!changes[0].from.contains(first), "{}", changes[0].from);
 }
 
-/// The path stays, the certificate does not: that is a change, and one that needs no restart.
+/// Replacing the certificate at the same path is a reloadable change.
 #[test]
 fn replaced_certificate_is_reloadable_change() {
     let dir = tempfile::tempdir().expect("temp dir");
@@ -793,20 +799,20 @@ fn file_encoding_does_not_affect_parsing() {
         (latin, "node.toml:11: holds the byte 0xFC, which is no UTF-8"),
         (
             SMALL.replace("id = \"c\"", "id = “c”").into_bytes(),
-            "the line has “ where TOML wants \"",
+            "the line has “ where TOML expects \"",
         ),
         (
             SMALL.replace("id = 1\n", "id\u{a0}= 1\n").into_bytes(),
             "node.toml:2: not TOML",
         ),
-        (vec![b'#'; 1 + FILE_BYTES_MAX as usize], "has more than 1048576 bytes"),
+        (vec![b'#'; 1 + FILE_BYTES_MAX as usize], "more than 1048576 bytes"),
     ] {
         let message = load_bytes(dir.path(), &bytes).map(|_| ()).expect_err(expected);
         assert!(message.contains(expected), "expected {expected:?} in {message:?}");
     }
 }
 
-/// A file that is something else altogether is answered with a few lines.
+/// A file with many errors produces a truncated report.
 #[test]
 fn problem_list_is_truncated() {
     let count = 60_000;
@@ -823,7 +829,10 @@ fn problem_list_is_truncated() {
     assert_eq!(reported[50], format!("and {} more", count - 50));
     let long = format!("zone = \"{}\"", "x".repeat(100_000));
     let message = read(&with("node", &long), &[]).map(|_| ()).expect_err("refused");
-    assert!(message.len() < 500 && message.contains("is no name"), "{message}");
+    assert!(
+        message.len() < 500 && message.contains("is not a valid name"),
+        "{message}"
+    );
     let member = "{ id = 1, peer = \"a:1\", mqtt = \"a:2\", http = \"a:3\" }";
     let members = format!("[{}]", [member; 300].join(","));
     assert_rejected(
@@ -847,12 +856,12 @@ fn unknown_variables_produce_warnings() {
     assert_eq!(config.limits.message_ids_max, 20);
     let reported: Vec<String> = config.warnings.iter().map(ConfigProblem::to_string).collect();
     assert_eq!(reported.len(), 1, "{reported:?}");
-    let expected = "environment variable HOLDFAST_LIMIT_CONNECTIONS_MAX: names no section of the configuration and is \
-                    ignored; did you mean `HOLDFAST_LIMITS_CONNECTIONS_MAX`?";
+    let expected = "environment variable HOLDFAST_LIMIT_CONNECTIONS_MAX: matches no configuration section and is \
+         ignored; did you mean `HOLDFAST_LIMITS_CONNECTIONS_MAX`?";
     assert_eq!(reported[0], expected);
 }
 
-/// As secrets managers, PowerShell and editors leave them in their files.
+/// Covers the encodings and whitespace produced by secret managers, PowerShell and editors.
 #[test]
 fn token_files_are_normalized() {
     let dir = tempfile::tempdir().expect("temp dir");
@@ -881,7 +890,7 @@ fn token_files_are_normalized() {
         assert_eq!(config.security.operator_token.expect("given").0, token.as_bytes());
         assert!(config.warnings.is_empty());
     }
-    let quoted = check(b"\"a-token-of-some-length\"").expect("accepted: they may belong to it");
+    let quoted = check(b"\"a-token-of-some-length\"").expect("accepted: the quotes may be part of the token");
     assert!(quoted.warnings[0].reason.contains("quotation mark"));
     let broken = check(b"a-token-of\nsome-length").map(|_| ()).expect_err("refused");
     assert!(
@@ -914,13 +923,13 @@ fn backup_location_is_directory_or_bucket() {
     for (lines, expected) in [
         (
             bucket("access_key_id = \"a\""),
-            "backup.access_key_id: needs its secret",
+            "backup.access_key_id: requires a secret key",
         ),
         (bucket("secret_access_key = \"x\""), "backup.access_key_id: is missing"),
         (bucket("ca_file = \"gone.pem\""), "backup.ca_file: cannot read gone.pem"),
         (
             with_keys("secret_access_key_file = \"x\""),
-            "contradicts secret_access_key",
+            "conflicts with secret_access_key",
         ),
         (
             bucket("access_key_id = \"a\"\nsecret_access_key_file = \"gone\""),
@@ -928,10 +937,10 @@ fn backup_location_is_directory_or_bucket() {
         ),
         (
             with_keys("endpoint = \"store:9000\""),
-            "backup.endpoint: is no address of a store",
+            "backup.endpoint: is not a valid object store endpoint",
         ),
-        ("depot = \"data/backup\"".to_owned(), "lies within node.data_dir"),
-        ("depot = \"ftp://a/b\"".to_owned(), "is no depot"),
+        ("depot = \"data/backup\"".to_owned(), "is inside node.data_dir"),
+        ("depot = \"ftp://a/b\"".to_owned(), "is not a valid backup location"),
         ("drill = \"yearly\"".to_owned(), "backup.drill: \"yearly\" is unknown"),
         ("interval = \"1h\"".to_owned(), "1s..=10m is allowed"),
     ] {
@@ -948,11 +957,7 @@ fn production_requires_tls_to_remote_object_store() {
              endpoint = \"{endpoint}\"\n"
         )
     };
-    assert_rejected(
-        &text("http://store.example:9000"),
-        &[],
-        "backup.endpoint: everybody on the way",
-    );
+    assert_rejected(&text("http://store.example:9000"), &[], "backup.endpoint: traffic to");
     for endpoint in ["https://store.example:9000", "http://127.0.0.1:9000"] {
         let config = read(&text(endpoint), &[]).expect("accepted");
         let shown = format!("{:?} {:?}", config.settings, config.backup);
@@ -1017,7 +1022,7 @@ fn destinations_are_validated() {
         );
     }
 
-    // Each change is named, also where what is shown stays the same.
+    // Every change is reported, even if the displayed value is the same.
     let changes = |before: &NodeConfig, after: &NodeConfig| {
         let changes = settings::changes(before, after).into_iter();
         let shown = changes
@@ -1030,7 +1035,7 @@ fn destinations_are_validated() {
     assert_eq!(changes(&config, &config), []);
     assert_eq!(
         changes(&config, &other),
-        [(key(), "\"[the same place, other settings]\"".into())]
+        [(key(), "\"[same URL, settings changed]\"".into())]
     );
     let without = settings_of(SMALL, &[]);
     assert_eq!(changes(&config, &without), [(key(), "not set".into())]);
@@ -1041,8 +1046,12 @@ fn destinations_are_validated() {
 
     for (more, mode, expected) in [
         ("", "development", "destinations.pager.url: is missing"),
-        ("url = 7", "development", "destinations.pager.url: must be text"),
-        ("url = \"ftp://a/b\"", "development", "\"ftp\", which is not spoken"),
+        (
+            "url = 7",
+            "development",
+            "destinations.pager.url: must be a non-empty string",
+        ),
+        ("url = \"ftp://a/b\"", "development", "unsupported scheme \"ftp\""),
         (
             "url = \"https://a/b\"\nsecrt_file = \"x\"",
             "development",
@@ -1056,12 +1065,12 @@ fn destinations_are_validated() {
         (
             "url = \"https://a/b\"\nsecret_file = \"bad\"",
             "development",
-            "no base64",
+            "not valid base64",
         ),
         (
             "url = \"https://a/b\"\nuser = \"me\"",
             "development",
-            "a webhook knows none",
+            "does not apply to a webhook",
         ),
         (
             "url = \"kafka://a:1/b\"\nuser = \"me\"\nsecret_file = \"secret\"\nsasl_mechanism = \"GSSAPI\"",
@@ -1071,12 +1080,12 @@ fn destinations_are_validated() {
         (
             "url = \"kafka://a:1/b\"\nsecret_file = \"secret\"",
             "development",
-            "whose password",
+            "required when secret_file is set",
         ),
         (
             "url = \"https://a/b\"\ntenants = [\"A B\"]",
             "development",
-            "no tenant's name",
+            "not a valid tenant name",
         ),
         (
             "url = \"https://a/b\"\n[destinations.pager.more]",
@@ -1086,30 +1095,34 @@ fn destinations_are_validated() {
         (
             "url = \"https://a/b\"\n[destinations.\"a b\"]",
             "development",
-            "is no name",
+            "is not a valid name",
         ),
         (
             "url = \"mqtt://broker:1883/a\"",
             "production",
-            "everybody on the way to mqtt://broker:1883/a",
+            "traffic to mqtt://broker:1883/a is not encrypted",
         ),
         (hook, "production", "is open to others"),
         (
             "url = \"smtps://mail:465\"\nto = \"a@b\"",
             "production",
-            "who writes the mail",
+            "set the sender address",
         ),
         (
             "url = \"smtps://mail:465\"\nfrom = \"a@b\"",
             "production",
-            "names who gets the mail",
+            "recipient addresses",
         ),
         (
             "url = \"smtps://mail:465\"\nfrom = \"a@b\"\nto = [\"ops\"]",
             "production",
-            "\"ops\" is no address of mail",
+            "\"ops\" is not a valid email address",
         ),
-        ("url = \"https://a/b\"\nto = \"a@b\"", "production", "belongs to mail"),
+        (
+            "url = \"https://a/b\"\nto = \"a@b\"",
+            "production",
+            "applies only to an email destination",
+        ),
     ] {
         let message = read(more, mode).map(|_| ()).expect_err(more);
         assert!(message.contains(expected), "expected {expected:?} in {message:?}");

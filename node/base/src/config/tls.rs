@@ -1,4 +1,4 @@
-//! The section `tls`, and which listeners may be reached from other machines.
+//! The `[tls]` section and the `listen.remote` key.
 
 use std::path::Path;
 use std::time::SystemTime;
@@ -11,7 +11,7 @@ use super::reader::{ConfigReader, ValueSource};
 use super::{schema, ListenRemote, PeerSection, TlsSection};
 use crate::tls::{self, TlsFileError, TlsFileKind, TlsIdentity};
 
-/// Reads the certificates as well: a file that cannot be used is a mistake of the configuration.
+/// Also loads the certificates, so that unusable files are reported as configuration errors.
 pub fn read(reader: &mut ConfigReader<'_>, directory: &Path) -> TlsSection {
     let listener = cert_key_paths(reader, "cert_file", "key_file");
     let is_configured = listener.is_configured();
@@ -26,7 +26,8 @@ pub fn read(reader: &mut ConfigReader<'_>, directory: &Path) -> TlsSection {
     }
 }
 
-/// Nodes prove themselves with the listeners' certificate unless they have one for that.
+/// Reads the peer TLS settings. Nodes authenticate with the listener certificate unless a peer certificate is
+/// configured.
 fn peers(reader: &mut ConfigReader<'_>, directory: &Path, listener: &CertKeyPaths) -> Option<PeerSection> {
     let roots = reader.optional_text("tls", "peer_ca_file");
     let peer = cert_key_paths(reader, "peer_cert_file", "peer_key_file");
@@ -36,26 +37,20 @@ fn peers(reader: &mut ConfigReader<'_>, directory: &Path, listener: &CertKeyPath
         "off" => {
             if roots.is_some() && reader.source("tls", "peer_mode") == ValueSource::Unset {
                 let reason =
-                    "does nothing while tls.peer_mode is \"off\"; say \"require\" (or \"off\", if that is meant)";
+                    "does nothing while tls.peer_mode is \"off\"; set tls.peer_mode to \"require\" (or explicitly to \
+                     \"off\")";
                 reader.reject("tls", "peer_ca_file", reason);
             }
             return None;
         }
         unknown => {
-            let reason = format!(
-                "{} is unknown, \"require\", \"accept\" or \"off\" is allowed",
-                quoted(unknown)
-            );
+            let reason = format!("{} is unknown; use \"require\", \"accept\" or \"off\"", quoted(unknown));
             reader.reject("tls", "peer_mode", reason);
             return None;
         }
     };
     let Some(roots) = roots else {
-        reader.reject(
-            "tls",
-            "peer_mode",
-            "needs tls.peer_ca_file: whom would this node believe?",
-        );
+        reader.reject("tls", "peer_mode", "needs tls.peer_ca_file to verify other nodes");
         return None;
     };
     let roots = load_ca_certificates(reader, ("tls", "peer_ca_file"), &schema::resolve(directory, &roots));
@@ -64,7 +59,7 @@ fn peers(reader: &mut ConfigReader<'_>, directory: &Path, listener: &CertKeyPath
         reader.reject(
             "tls",
             "peer_ca_file",
-            "needs a certificate to show: peer_cert_file and peer_key_file, or cert_file and key_file",
+            "needs a node certificate: set peer_cert_file and peer_key_file, or cert_file and key_file",
         );
         return None;
     }
@@ -79,7 +74,7 @@ fn peers(reader: &mut ConfigReader<'_>, directory: &Path, listener: &CertKeyPath
     })
 }
 
-/// The roots in the file that a key names.
+/// Loads the CA certificates from the file named by a key.
 pub fn load_ca_certificates(
     reader: &mut ConfigReader<'_>,
     (section, name): (&'static str, &'static str),
@@ -92,7 +87,7 @@ pub fn load_ca_certificates(
     roots.map_err(|reason| reader.reject(section, name, reason)).ok()
 }
 
-/// A certificate and its key, as far as they were named.
+/// The configured paths of a certificate and its private key.
 struct CertKeyPaths {
     names: (&'static str, &'static str),
     certificate: Option<String>,
@@ -117,11 +112,11 @@ impl CertKeyPaths {
         let (certificate, key) = match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => (certificate, key),
             (Some(_), None) => {
-                reader.reject("tls", certificate_name, format!("needs {key_name} beside it"));
+                reader.reject("tls", certificate_name, format!("requires {key_name}"));
                 return None;
             }
             (None, Some(_)) => {
-                reader.reject("tls", key_name, format!("needs {certificate_name} beside it"));
+                reader.reject("tls", key_name, format!("requires {certificate_name}"));
                 return None;
             }
             (None, None) => return None,
@@ -150,7 +145,7 @@ impl CertKeyPaths {
     }
 }
 
-/// Roots of those who issue devices' certificates; empty: nobody does.
+/// CA certificates for device certificates. Empty if none are configured.
 fn device_roots(reader: &mut ConfigReader<'_>, directory: &Path) -> Vec<CertificateDer<'static>> {
     let Some(file) = reader.optional_text("tls", "device_roots_file") else {
         return Vec::new();
@@ -164,7 +159,7 @@ pub fn remote(reader: &mut ConfigReader<'_>) -> ListenRemote {
         "tls" => ListenRemote::TlsSection,
         "all" => ListenRemote::All,
         other => {
-            let reason = format!("{} is unknown, \"none\", \"tls\" or \"all\" is allowed", quoted(other));
+            let reason = format!("{} is unknown; use \"none\", \"tls\" or \"all\"", quoted(other));
             reader.reject("listen", "remote", reason);
             ListenRemote::None
         }

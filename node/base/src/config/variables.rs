@@ -1,5 +1,4 @@
-//! The environment's side of a configuration: which variables there are, what their texts mean, and which of them
-//! were meant to be keys and are none.
+//! Configuration overrides from environment variables: naming, value parsing and detection of misspelled names.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -10,7 +9,7 @@ use super::hints::similar;
 /// Prefix of the variables that override keys: `HOLDFAST_RAFT_HEARTBEAT_MS=200`.
 pub const ENV_PREFIX: &str = "HOLDFAST_";
 
-/// Variables that other parts of the program read.
+/// `HOLDFAST_` variables that are not configuration keys.
 pub const OTHERS: [&str; 10] = [
     "HOLDFAST_ALLOW_UNSAFE",
     "HOLDFAST_CA",
@@ -29,10 +28,10 @@ pub fn name(section: &str, name: &str) -> String {
     format!("{ENV_PREFIX}{}_{}", section.to_uppercase(), name.to_uppercase())
 }
 
-/// The variables of this process that may override keys.
+/// Returns this process's variables that may override keys.
 ///
 /// # Errors
-/// The name of one whose value is no text.
+/// Returns the name of a variable whose value is not valid UTF-8.
 pub fn all() -> Result<BTreeMap<String, String>, String> {
     let mut found = BTreeMap::new();
     for (name, value) in std::env::vars_os() {
@@ -52,8 +51,7 @@ pub fn all() -> Result<BTreeMap<String, String>, String> {
     Ok(found)
 }
 
-/// The value of a key that is a text or a list of texts: quotation marks around it are TOML's, or were
-/// taken over from a file of variables.
+/// Parses a string or string array value. Surrounding quotes, from TOML syntax or an environment file, are removed.
 pub fn text(text: &str) -> Value {
     match text.parse::<Value>() {
         Ok(value) if value.is_str() || value.is_array() => value,
@@ -61,7 +59,7 @@ pub fn text(text: &str) -> Value {
     }
 }
 
-/// The value of a key that is a number or a truth.
+/// Parses a number or boolean value.
 pub fn value(text: &str) -> Value {
     let parsed = text.parse::<Value>().ok();
     let bare = parsed.as_ref().and_then(Value::as_str).unwrap_or(text).trim();
@@ -71,14 +69,14 @@ pub fn value(text: &str) -> Value {
         .unwrap_or_else(|_| Value::from(bare))
 }
 
-/// What becomes of a variable.
+/// Classification of an environment variable.
 #[derive(Debug, PartialEq, Eq)]
 pub enum EnvVarStatus {
-    /// It overrides a key, or is somebody else's.
+    /// A known key, or an unrelated variable.
     Accepted,
-    /// It names a section of ours, and no key in it.
+    /// An unknown key in a known section. This is an error.
     Rejected(String),
-    /// It may be anybody's, and looks as if it were meant for us.
+    /// Possibly a misspelled key. This is a warning.
     Ignored(String),
 }
 
@@ -103,7 +101,7 @@ impl KnownEnvVars {
         }
         let upper = name.to_ascii_uppercase().replace(['-', '.'], "_").replace("__", "_");
         let bare = |name: &str| name.get(ENV_PREFIX.len()..).unwrap_or_default().to_owned();
-        // Compared without the prefix, which makes everything alike.
+        // Compare without the common prefix, which would make all names look similar.
         let near = |name: &str| {
             let names: Vec<String> = self.names.iter().map(|name| bare(name)).collect();
             let found = similar(&bare(name), names.iter().map(String::as_str));
@@ -112,7 +110,7 @@ impl KnownEnvVars {
         if self.sections.iter().any(|section| name.starts_with(section.as_str())) {
             return EnvVarStatus::Rejected(format!("unknown key{}", near(&upper).unwrap_or_default()));
         }
-        // The key alone, without its section.
+        // Try the name as a key without its section.
         let end = format!("_{}", bare(&upper));
         let suggest_full_name = || {
             let mut suggest_full_name: Vec<&String> = self.names.iter().filter(|name| name.ends_with(&end)).collect();
@@ -122,18 +120,18 @@ impl KnownEnvVars {
                 .map(|name| format!("; did you mean `{name}`?"))
         };
         let hint = near(&upper).or_else(suggest_full_name);
-        // Words alone are no section with a key, and everybody may have some.
+        // A single word cannot be a section and key, so it is treated as unrelated.
         if hint.is_none() && !bare(name).contains('_') {
             return EnvVarStatus::Accepted;
         }
         EnvVarStatus::Ignored(format!(
-            "names no section of the configuration and is ignored{}",
+            "matches no configuration section and is ignored{}",
             hint.unwrap_or_default()
         ))
     }
 }
 
-/// What Kubernetes and Docker tell containers of a service whose name begins with `holdfast`.
+/// Whether Kubernetes or Docker injected the variable for a service whose name starts with `holdfast`.
 fn is_service_link(name: &str, value: &str) -> bool {
     let is_address = ["tcp://", "udp://", "sctp://"]
         .iter()
@@ -188,7 +186,7 @@ mod tests {
             ("HOLDFAST_SERVER_THREADS", "ignored"),
         ] {
             let EnvVarStatus::Ignored(reason) = known.classify(name, "1") else {
-                panic!("{name} is not told of");
+                panic!("expected a warning for {name}");
             };
             assert!(reason.contains(expected), "{name}: {reason}");
         }

@@ -1,7 +1,7 @@
-//! What is known of one run: the files in its folder.
+//! The directory that holds the state of one drill run.
 //!
-//! The drill's process holds the lock of `running` as its standard input. The kernel releases the lock however the
-//! process ends, so any node can tell whether the run goes on.
+//! The drill process holds the locked `running` file as its standard input. The kernel releases the lock when the
+//! process exits for any reason, so any node can check whether the run is in progress.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -17,16 +17,16 @@ const METADATA_FILE: &str = "run.json";
 const RUNNING: &str = "running";
 const STOPPED: &str = "stopped";
 const LOG_FILE: &str = "drill.log";
-/// The end of what a drill has said.
+/// Maximum bytes read from the end of the drill's log.
 const LOG_TAIL_BYTES_MAX: u64 = 32 * 1024;
-/// A larger result counts as none.
+/// Larger result files are ignored.
 const RESULT_BYTES_MAX: u64 = 4 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RunState {
     Running,
-    /// It was asked to end, and undoes its faults.
+    /// The drill was asked to stop and is reverting its faults.
     Stopping,
     Stopped,
     Ended,
@@ -43,23 +43,23 @@ pub struct DrillRun {
     pub by: String,
     pub started_at: String,
     pub state: RunState,
-    /// `pass`, `violation` or `harness_failure`; null until the end, and where the drill could not begin.
+    /// `pass`, `violation` or `harness_failure`. Null while the drill runs, or if it failed to start.
     pub verdict: Option<String>,
 }
 
-/// A run with all that it has told.
+/// A drill run with its output and result.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct RunDetail {
     #[serde(flatten)]
     pub run: DrillRun,
-    /// The last lines that the drill has printed.
+    /// The last lines of the drill's output.
     pub lines: Vec<String>,
     /// `result.json`; null without a verdict.
     #[schema(value_type = Option<Object>)]
     pub result: Option<Value>,
 }
 
-/// Written once, when the process is there.
+/// Run metadata, written once after the process is spawned.
 #[derive(Serialize, Deserialize)]
 pub struct RunMetadata {
     pub wish: DrillRequest,
@@ -80,7 +80,7 @@ impl RunDirectory {
         Self { id, path }
     }
 
-    /// Makes the folder. Returns what the process has to hold while it runs, and where it prints.
+    /// Creates the directory. Returns the lock file that the process must hold, and its log file.
     pub fn create(&self) -> io::Result<(File, File)> {
         fs::create_dir(&self.path)?;
         let running = File::create(self.path.join(RUNNING))?;
@@ -154,7 +154,7 @@ impl RunDirectory {
         let mut bytes = Vec::new();
         file.take(LOG_TAIL_BYTES_MAX).read_to_end(&mut bytes)?;
         let text = String::from_utf8_lossy(&bytes);
-        // The first line may have lost its beginning.
+        // The first line may be truncated.
         Ok(text.lines().skip(usize::from(from > 0)).map(str::to_owned).collect())
     }
 }

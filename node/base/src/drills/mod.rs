@@ -1,7 +1,7 @@
-//! Drills that a node starts for an operator: `holdfast chaos run`, as a process of its own.
+//! Runs drills on an operator's request by spawning `holdfast chaos run` as a separate process.
 //!
-//! The drill may kill the node that started it, so the node remembers nothing. All that is known of a run lies in its
-//! [`folder`], and the nodes of a local cluster share those. What a drill does is the `chaos` crate's.
+//! A drill may kill the node that started it, so the node keeps no run state in memory. All state is in the run's
+//! [`folder`], which the nodes of a local cluster share. The drills themselves are implemented in the `chaos` crate.
 
 mod folder;
 mod process;
@@ -19,71 +19,74 @@ use folder::RunDirectory;
 pub use folder::{DrillRun, RunDetail, RunState};
 pub use process::builtin_drills;
 
-/// Runs that are kept; beyond, the oldest is deleted.
+/// Number of runs retained. The oldest are deleted first.
 const RETAINED_RUNS_MAX: usize = 10;
-/// With fewer nodes, one fault takes the majority.
+/// With fewer nodes, a single fault loses quorum.
 const NODES_MIN: usize = 3;
 
-/// A drill that ships with the program.
+/// A built-in drill.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ShippedDrill {
     pub name: String,
     pub title: String,
     pub teaches: String,
-    /// It changes no file, certificate or member, so it may run on a cluster that stays.
+    /// Whether the drill is safe for a permanent cluster: it changes no files, certificates or members.
     pub anywhere: bool,
 }
 
-/// Which cluster a drill breaks.
+/// The cluster that a drill injects faults into.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DrillTarget {
-    /// One that the drill starts on the node's machine, and removes afterwards.
+    /// A temporary cluster that the drill starts on the node's host and removes afterwards.
     #[default]
     Own,
-    /// The local cluster of the node.
+    /// The local cluster that the node belongs to.
     This,
 }
 
-/// Which drill somebody wants, and how.
+/// A request to run a drill.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = DrillWish)]
 pub struct DrillRequest {
-    /// The name of a drill that ships.
+    /// Name of a built-in drill.
     pub drill: String,
     /// Default: `own`.
     #[serde(default)]
     pub on: DrillTarget,
-    /// The phase of faults shrinks to 12 s.
+    /// Shortens the fault phase to 12 s.
     #[serde(default)]
     pub brief: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum DrillStartError {
-    #[error("no drill of this name ships with the program")]
+    #[error("unknown drill: no built-in drill has this name")]
     Unknown,
     #[error("this drill needs a cluster of its own")]
     NeedsOwnCluster,
-    #[error("only a cluster of `holdfast cluster up` with at least three nodes is drilled from within")]
+    #[error(
+        "a node can only drill its own cluster if it was started with `holdfast cluster up` and has at least \
+         three nodes"
+    )]
     NotLocal,
-    #[error("run {0} has not ended, and drills run one at a time")]
+    #[error("run {0} is still in progress; drills run one at a time")]
     Busy(u64),
     #[error(transparent)]
     System(#[from] io::Error),
 }
 
-/// The runs that a node knows of. Every method reads or writes the disk.
+/// The drill runs visible to a node. All methods perform blocking disk I/O.
 #[derive(Clone, Debug)]
 pub struct DrillRunStore {
     dir: PathBuf,
-    /// The directory of the node's cluster, if a drill can work on it.
+    /// Directory of the node's local cluster, if drills can target it.
     cluster: Option<PathBuf>,
 }
 
 impl DrillRunStore {
-    /// Of the node that works in this directory.
+    /// Opens the runs of the node with this data directory.
     pub fn for_data_dir(data_dir: &Path) -> Self {
         let local = local_cluster(data_dir);
         Self {
@@ -92,12 +95,12 @@ impl DrillRunStore {
         }
     }
 
-    /// Whether [`DrillTarget::This`] is within reach.
+    /// Whether [`DrillTarget::This`] is available.
     pub fn can_target_this_cluster(&self) -> bool {
         self.cluster.is_some()
     }
 
-    /// The newest first.
+    /// Lists runs, newest first.
     pub fn list(&self) -> Vec<DrillRun> {
         self.folders().iter().filter_map(RunDirectory::run).collect()
     }
@@ -106,10 +109,10 @@ impl DrillRunStore {
         RunDirectory::at(&self.dir, id).detail()
     }
 
-    /// Returns once the drill's process is there. `by`: who asks, for people to read.
+    /// Starts a drill and returns once its process is spawned. `by` is the requester's display name.
     ///
     /// # Errors
-    /// Nothing was started.
+    /// No drill was started.
     pub fn start(&self, request: DrillRequest, by: String) -> Result<DrillRun, DrillStartError> {
         let drill = builtin_drills()?.iter().find(|drill| drill.name == request.drill);
         let drill = drill.ok_or(DrillStartError::Unknown)?;
@@ -119,7 +122,7 @@ impl DrillRunStore {
             DrillTarget::This => Some(self.cluster.as_deref().ok_or(DrillStartError::NotLocal)?),
         };
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        // Two that ask at the same moment, also at two nodes, see each other.
+        // The directory lock serializes concurrent requests, including those on other nodes.
         let lock_file = File::open(&self.dir)?;
         lock_file.lock()?;
         let folders = self.folders();
@@ -134,17 +137,17 @@ impl DrillRunStore {
         Ok(process::start(&folder, request, by, cluster)?)
     }
 
-    /// Asks the drill to undo its faults and to end, as Ctrl-C does. `None`: there is no such run.
+    /// Asks the drill to revert its faults and exit, like Ctrl-C. Returns `None` if the run does not exist.
     ///
     /// # Errors
-    /// The drill could not be told.
+    /// Fails if the process cannot be signalled.
     pub fn stop(&self, id: u64) -> io::Result<Option<DrillRun>> {
         let folder = RunDirectory::at(&self.dir, id);
         process::stop(&folder)?;
         Ok(folder.run())
     }
 
-    /// The newest first.
+    /// Run directories, newest first.
     fn folders(&self) -> Vec<RunDirectory> {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let mut ids: Vec<u64> = entries
@@ -158,7 +161,7 @@ impl DrillRunStore {
     }
 }
 
-/// Directory and number of nodes of the local cluster whose node works in `DIR/node-N/data`.
+/// Directory and node count of the local cluster that contains the data directory `DIR/node-N/data`.
 fn local_cluster(data_dir: &Path) -> Option<(PathBuf, usize)> {
     let data_dir = data_dir.canonicalize().ok()?;
     let dir = data_dir.parent()?.parent()?;

@@ -1,4 +1,4 @@
-//! This very program as `holdfast chaos`: asked for its drills, started for one, told to end.
+//! Runs this binary as `holdfast chaos` to list, start and stop drills.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -17,18 +17,19 @@ use super::{DrillRequest, ShippedDrill};
 use crate::clock::now;
 use crate::{program, rfc3339};
 
-/// A drill ends by its plan within minutes. One that has not ended after this is stopped.
+/// A drill normally finishes within minutes. It is stopped after this timeout.
 const RUN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// How long it may take to heal then; afterwards it is killed, and its warden heals.
+/// Time allowed for cleanup after a stop. The drill is then killed, and its fault agent cleans up.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// All that a cluster of the drill's own learns of the node's variables: others name the node's data and depot.
+/// The only environment variables passed to a drill with its own cluster. Others could point to this node's data and
+/// backup store.
 const INHERITED_ENV_VARS: [&str; 5] = ["PATH", "HOME", "TMPDIR", "XDG_STATE_HOME", "HOLDFAST_WARDEN_STATE"];
 
-/// The drills that ship, in the order in which one would try them.
+/// Lists the built-in drills in their recommended order.
 ///
 /// # Errors
-/// The program cannot be started again.
+/// Fails if the binary cannot be executed.
 pub fn builtin_drills() -> io::Result<&'static [ShippedDrill]> {
     #[derive(Deserialize)]
     struct DrillListOutput {
@@ -44,7 +45,7 @@ pub fn builtin_drills() -> io::Result<&'static [ShippedDrill]> {
     Ok(KNOWN.get_or_init(|| listed.drills).as_slice())
 }
 
-/// `cluster`: the directory of the cluster to break; `None`: the drill starts one.
+/// Spawns the drill. `cluster` is the directory of the target cluster; if `None`, the drill starts its own.
 pub fn start(folder: &RunDirectory, request: DrillRequest, by: String, cluster: Option<&Path>) -> io::Result<DrillRun> {
     let (running, log_file) = folder.create()?;
     let mut command = Command::new(program::current_binary());
@@ -61,7 +62,7 @@ pub fn start(folder: &RunDirectory, request: DrillRequest, by: String, cluster: 
             .filter_map(|name| Some((name, std::env::var_os(name)?)));
         command.env_clear().envs(passed);
     }
-    // In its own folder no file has the drill's name, which would be taken instead of the one that ships.
+    // Run in the drill's directory, where no file can shadow the built-in drill of the same name.
     command.current_dir(&folder.path).process_group(0);
     let mut child = command.stdin(running).stdout(Stdio::null()).stderr(log_file).spawn()?;
     let metadata = RunMetadata {
@@ -71,7 +72,7 @@ pub fn start(folder: &RunDirectory, request: DrillRequest, by: String, cluster: 
         pid: child.id(),
     };
     if let Err(error) = folder.write_metadata(&metadata) {
-        // Nobody could find it to stop it.
+        // Without metadata, the process could not be stopped later.
         let _ = child.kill();
         let _ = child.wait();
         return Err(error);
@@ -79,12 +80,14 @@ pub fn start(folder: &RunDirectory, request: DrillRequest, by: String, cluster: 
     let watched = folder.clone();
     let watcher = std::thread::Builder::new().name("drill".into());
     watcher.spawn(move || watch(child, &watched))?;
-    folder.run().ok_or_else(|| io::Error::other("its folder is gone"))
+    folder
+        .run()
+        .ok_or_else(|| io::Error::other("the run directory no longer exists"))
 }
 
-/// Does nothing to a run that has ended.
+/// Sends SIGTERM to the drill. Does nothing if the run has finished.
 pub fn stop(folder: &RunDirectory) -> io::Result<()> {
-    // While the lock is held, the pid is still the drill's.
+    // While the lock is held, the PID still belongs to the drill.
     let Some(metadata) = folder.run_metadata().filter(|_| folder.is_running()) else {
         return Ok(());
     };
@@ -99,7 +102,7 @@ fn watch(mut child: Child, folder: &RunDirectory) {
     if wait_for_exit(&mut child, RUN_TIMEOUT) {
         return;
     }
-    tracing::warn!(run = folder.id, "a drill takes too long and is stopped");
+    tracing::warn!(run = folder.id, "drill timed out; stopping it");
     if stop(folder).is_err() || !wait_for_exit(&mut child, STOP_TIMEOUT) {
         let _ = child.kill();
         let _ = child.wait();

@@ -1,4 +1,4 @@
-//! Reasons why a client is refused, for logs and audit. The client itself gets the same answer for all of them.
+//! Authentication failure reasons for logs and the audit log. The client receives the same response for all of them.
 
 use std::fmt;
 
@@ -7,30 +7,30 @@ use actors::time::Timestamp;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuthFailure {
-    /// In development, only clients of this very machine are let in.
+    /// The client is remote, and development mode only accepts local clients.
     RemoteClient,
-    /// The user name names a host that is no hub here.
+    /// The host in the user name is not a configured hub host.
     UnknownHost,
-    /// The names that were dialled mean no tenant, a disabled one, or two.
+    /// The names identify an unknown or disabled tenant, or several tenants.
     UnknownTenant,
-    /// It begins as a token and is none.
+    /// The password has the token prefix but is malformed.
     MalformedToken,
-    /// A good token for another device or host.
+    /// The token is for another device or host.
     WrongTokenScope,
-    /// A key that others could have read on its way.
+    /// A raw key was sent without TLS.
     PlaintextKey,
-    /// The token has ended, by this node's clock; whether its key is right does not matter any more.
+    /// The token has expired according to this node's clock, regardless of its signature.
     TokenExpired,
-    /// The client certificate's validity period is over.
+    /// The client certificate has expired.
     CertificateExpired,
-    /// The client certificate's validity period has not begun.
+    /// The client certificate is not yet valid.
     CertificateNotYetValid,
-    /// Nothing that is presented proves who it is, or there is nobody of that name, or it is disabled.
+    /// The credentials are wrong, or the device is unknown or disabled.
     InvalidCredentials,
 }
 
 impl AuthFailure {
-    /// Of a proof that was refused at `now`, with what clocks may differ.
+    /// Classifies credentials that were rejected at `now`, allowing for clock skew.
     pub fn classify(proof: &AuthProof, now: Timestamp, tolerance_secs: u32) -> Self {
         match proof {
             AuthProof::Signature { expires_at, .. } if has_expired(*expires_at, now, tolerance_secs) => {
@@ -40,7 +40,7 @@ impl AuthFailure {
         }
     }
 
-    /// For programs that read the audit log.
+    /// Stable code used in the audit log.
     pub fn name(self) -> &'static str {
         match self {
             Self::RemoteClient => "not-from-this-machine",
@@ -60,23 +60,21 @@ impl AuthFailure {
 impl fmt::Display for AuthFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::RemoteClient => "in development only clients of this machine are let in",
-            Self::UnknownHost => "the host in its user name is no hub here (azure.hub_hosts, or a tenant's hosts)",
-            Self::UnknownTenant => "the names that it used mean no tenant that is enabled, or two",
+            Self::RemoteClient => "development mode only accepts local clients",
+            Self::UnknownHost => "the host in its user name is unknown (see azure.hub_hosts and the tenants' hosts)",
+            Self::UnknownTenant => "its user name and host names do not identify exactly one enabled tenant",
             Self::MalformedToken => "its token is malformed",
             Self::WrongTokenScope => "its token is for another device or host",
-            Self::PlaintextKey => "it sent its key as it is, and not over TLS",
-            Self::TokenExpired => "its token has ended: is the device's clock right?",
+            Self::PlaintextKey => "it sent its raw key without TLS",
+            Self::TokenExpired => "its token has expired; check the device's clock",
             Self::CertificateExpired => "its certificate has expired",
-            Self::CertificateNotYetValid => "its certificate is not valid yet: is the issuer's clock right?",
-            Self::InvalidCredentials => {
-                "no such device, or it is disabled, or its key or certificate is not the right one"
-            }
+            Self::CertificateNotYetValid => "its certificate is not valid yet; check the issuer's clock",
+            Self::InvalidCredentials => "the device is unknown or disabled, or its key or certificate is wrong",
         })
     }
 }
 
-/// As [`actors::device::Credentials::prove`] sees it.
+/// Uses the same expiry check as [`actors::device::Credentials::prove`].
 pub fn has_expired(expires_at: Timestamp, now: Timestamp, tolerance_secs: u32) -> bool {
     expires_at.plus_millis(u64::from(tolerance_secs) * 1000) <= now
 }

@@ -1,4 +1,4 @@
-//! Authenticates a CONNECT as far as a node can alone; the actor of the device checks the proof.
+//! Performs the node-local part of authenticating a CONNECT. The device actor then verifies the credentials.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -16,38 +16,38 @@ use super::tenant::{self, ClaimedTenant, RequestedHosts};
 use super::{azure, sas, AuthFailure, Dialect, HubHosts};
 use crate::tls::{CertificateIdentity, CertificateInfo, DeviceTrustStore};
 
-/// How much is asked of devices.
+/// The security mode, which determines whether devices must authenticate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SecurityMode {
-    /// Loopback; a device without credentials proves nothing.
+    /// Loopback clients only. Devices without credentials connect unauthenticated.
     Development,
-    /// Every device proves who it is.
+    /// Every device must authenticate.
     Production,
 }
 
-/// Which identities a node accepts.
+/// Resolves a CONNECT to a tenant, a device and its credentials.
 #[derive(Clone, Debug)]
 pub struct Authenticator {
     pub mode: SecurityMode,
-    /// Under which names Azure's clients dial.
+    /// Host names accepted from Azure clients.
     pub hub: HubHosts,
-    /// Who issues certificates for devices.
+    /// The CAs that issue device certificates.
     pub authority: DeviceTrustStore,
 }
 
-/// The client certificate of a TLS connection, whose key the client has proved to hold.
+/// The client certificate of a TLS connection. The handshake has verified possession of its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     pub sha1: [u8; 20],
     pub sha256: [u8; 32],
-    /// The device for which an authority of the cluster issued it, if one did and it is valid now.
+    /// The device that the certificate identifies, if a trusted CA issued it and it is currently valid.
     pub issued_for: Option<CertificateIdentity>,
     /// The validity period. Empty if it cannot be read.
     pub validity: Range<Timestamp>,
 }
 
 impl Certificate {
-    /// The first of a chain; `None` without one.
+    /// Parses the leaf certificate of a chain. `None` if the chain is empty.
     pub fn from_chain(chain: &[CertificateDer<'static>], authority: &DeviceTrustStore) -> Option<Self> {
         let der = chain.first()?;
         let at = |secs: i64| Timestamp(u64::try_from(secs).unwrap_or(0).saturating_mul(1000));
@@ -77,7 +77,7 @@ impl Certificate {
     }
 }
 
-/// What a CONNECT says about the client.
+/// The client information in a CONNECT and its connection.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectClaim<'a> {
     pub peer: SocketAddr,
@@ -86,37 +86,37 @@ pub struct ConnectClaim<'a> {
     pub password: Option<&'a [u8]>,
     pub certificate: Option<&'a Certificate>,
     pub dialled: RequestedHosts<'a>,
-    /// Nobody on the way can read what is sent.
+    /// Whether the connection is encrypted.
     pub is_encrypted: bool,
 }
 
-/// Who it says it is, and what is to prove it.
+/// A claimed identity and its unverified credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimedIdentity {
     pub tenant: TenantId,
     pub device: DeviceId,
     pub dialect: Dialect,
     pub proof: AuthProof,
-    /// When the proof ends, if it does: so does the connection.
+    /// Expiry of the credentials, if any. The connection is closed at that time.
     pub expires_at: Option<Timestamp>,
-    /// The shared access policy whose key is to have made the proof; `None`: the device's own.
+    /// The shared access policy whose key signed the token; `None` for the device's own key.
     pub policy: Option<String>,
-    /// The model after which it says that it is built.
+    /// The model ID announced by the device.
     pub model: Option<String>,
 }
 
-/// Why a CONNECT is rejected before any device is asked. Each reason is certain.
+/// The reason for rejecting a CONNECT before the device actor is contacted. All rejections are definitive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IdentityRejection {
-    /// It is no id of a device, or contradicts the user name.
+    /// The client ID is not a valid device ID, or conflicts with the user name.
     ClientId,
-    /// For a reason that only operators are told.
+    /// The reason is shown only to operators.
     NotAuthorised(AuthFailure),
 }
 
 impl Authenticator {
     /// # Errors
-    /// There is nobody who could be meant, or nothing that could prove it.
+    /// Fails if the CONNECT does not identify a device, or its credentials are unusable.
     pub fn identify(&self, claim: &ConnectClaim<'_>, tenants: &Tenants) -> Result<ClaimedIdentity, IdentityRejection> {
         let loopback = claim.peer.ip().to_canonical().is_loopback();
         if self.mode == SecurityMode::Development && !loopback {
@@ -125,7 +125,7 @@ impl Authenticator {
         let name = claim.username.and_then(|name| azure::parse(name, claim.client_id));
         let (dialect, host, claimed_tenant) = match &name {
             Some(name) => {
-                // Parts of a device have no identity of their own yet.
+                // Module identities are not supported yet.
                 if name.module.is_some() || name.device != claim.client_id {
                     return Err(IdentityRejection::ClientId);
                 }
@@ -160,7 +160,7 @@ impl Authenticator {
     }
 }
 
-/// A certificate that names no tenant is of the default one.
+/// Whether the certificate belongs to `tenant`. A certificate that names no tenant belongs to the default tenant.
 fn belongs_to_tenant(issued: &CertificateIdentity, tenant: TenantId, tenants: &Tenants) -> bool {
     let named = issued
         .tenant
@@ -169,7 +169,7 @@ fn belongs_to_tenant(issued: &CertificateIdentity, tenant: TenantId, tenants: &T
     named.unwrap_or(Some(TenantId::DEFAULT)) == Some(tenant)
 }
 
-/// What is to prove who somebody is.
+/// The credentials presented by a client.
 struct PresentedCredentials {
     proof: AuthProof,
     expires_at: Option<Timestamp>,
@@ -186,7 +186,7 @@ impl From<AuthProof> for PresentedCredentials {
     }
 }
 
-/// A password counts before a certificate: a client that sends one means it.
+/// Extracts the credentials. A password takes precedence over a certificate.
 fn presented_credentials(
     claim: &ConnectClaim<'_>,
     device: &DeviceId,
@@ -223,19 +223,19 @@ fn presented_credentials(
             policy: token.policy,
         });
     }
-    // The key itself goes over no wire that others can read.
+    // Raw keys are only accepted over TLS or loopback.
     if !(claim.is_encrypted || loopback) {
         return Err(IdentityRejection::NotAuthorised(AuthFailure::PlaintextKey));
     }
     let key = base64::engine::general_purpose::STANDARD.decode(text);
     let key = key.ok().filter(|key| key.len() <= KEY_BYTES_MAX);
-    // What is no key proves nothing, and the device says what that is worth.
+    // An invalid key counts as no credentials; the device actor decides whether to accept that.
     Ok(key
         .map_or(AuthProof::Nothing, |key| AuthProof::Password(SecretKey(key)))
         .into())
 }
 
-/// A native client may leave the host out.
+/// Whether the token covers the device. Native clients may omit the host.
 fn token_covers_device(token: &sas::SasToken, device: &DeviceId, host: Option<&str>) -> bool {
     match host {
         Some(host) => token.covers(&format!("{host}/devices/{device}")),
@@ -287,7 +287,7 @@ mod tests {
                 AuthProof::Nothing => "nothing",
                 AuthProof::Signature { .. } if identity.policy.is_some() => "signature of a policy",
                 AuthProof::Signature { .. } => "signature",
-                AuthProof::Policy(_) => "nobody says so here",
+                AuthProof::Policy(_) => "unexpected policy proof",
                 AuthProof::Password(_) => "password",
                 AuthProof::Certificate { authorised: true, .. } => "authority",
                 AuthProof::Certificate { .. } => "certificate",
@@ -338,7 +338,7 @@ mod tests {
             resolve(&named, &claim(Some(&own), Some(&by_policy))),
             Ok((Dialect::Azure, "signature of a policy"))
         );
-        // A token for another hub or for another device, also by a policy.
+        // Tokens for another hub or device are rejected, even if a policy signed them.
         for (token, reason) in [
             (
                 "sr=other.test%2Fdevices%2Flamp&sig=aGk%3D&se=4102444800",
@@ -427,7 +427,7 @@ mod tests {
         }
     }
 
-    /// `acme` dials acme.test, `zeta` dials zeta.test; `off` is disabled.
+    /// `acme` has the host acme.test and `zeta` has zeta.test; `off` is disabled.
     fn tenants() -> Tenants {
         let mut tenants = Tenants::default();
         for name in ["acme", "zeta", "off"] {
@@ -446,7 +446,7 @@ mod tests {
         tenants
     }
 
-    /// `user name, SNI, Host -> tenant`, of a client `lamp`; `no`: turned away.
+    /// Checks the tenant that `[user name, SNI, Host]` resolves to for the client `lamp`. `no` means rejected.
     fn check_tenant(row: [&str; 3], expected: &str) {
         let (named, tenants) = (authenticator(SecurityMode::Production, &["hub.test"]), tenants());
         let [user, server_name, web_host] = row.map(|text| Some(text).filter(|text| !text.is_empty()));
@@ -469,9 +469,9 @@ mod tests {
         check_tenant(["lamp@default", "", ""], "default");
         check_tenant(["acme.test/lamp/?api-version=1", "", ""], "acme");
         check_tenant(["hub.test/lamp/?api-version=1", "", ""], "default");
-        // A name that all share says nothing.
+        // A shared host name does not select a tenant.
         check_tenant(["lamp@acme", "hub.test", "hub.test"], "acme");
-        // Of another device's name, or with something behind it: it is no name of a tenant.
+        // A prefix other than the client ID does not select a tenant.
         check_tenant(["desk@acme", "", ""], "default");
         check_tenant(["lampx@acme", "", ""], "default");
     }
@@ -496,7 +496,7 @@ mod tests {
         }
     }
 
-    /// A device of the same name in another tenant is another device.
+    /// Devices with the same ID in different tenants are distinct.
     #[test]
     fn certificate_is_valid_only_in_its_tenant() {
         let (production, tenants) = (authenticator(SecurityMode::Production, &[]), tenants());

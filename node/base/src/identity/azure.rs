@@ -1,23 +1,24 @@
-//! The user name of a client of Azure's IoT Hub: `{host}/{device}/?api-version=…&…`.
+//! Parses the MQTT user name of an Azure IoT Hub client: `{host}/{device}/?api-version=…&…`.
 
 use percent_encoding::percent_decode_str;
 
-/// What stands behind the device, in any order; firmware of 2016 to 2018 leaves the `?` out.
+/// Query parameters that may follow the device ID, in any order. Firmware from 2016 to 2018 omits the `?`.
 const PARTS: [&str; 4] = ["/api-version=", "/DeviceClientType=", "/model-id=", "/auth-chain="];
-/// Longest id of a model, as Azure has it.
+/// Maximum length of a model ID, as in Azure.
 const MODEL_LEN_MAX: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserName {
     pub host: String,
     pub device: String,
-    /// A part of a device with an identity of its own.
+    /// The module identity, if any.
     pub module: Option<String>,
-    /// Of the model after which the device is built (Plug and Play), if it says so.
+    /// The Plug and Play model ID, if announced.
     pub model: Option<String>,
 }
 
-/// `None`: it is of another dialect. `client_id` tells a name without a query from any other name.
+/// Returns `None` if `text` is not an Azure user name. A name without a query is only recognized if it matches
+/// `client_id`.
 pub fn parse(text: &str, client_id: &str) -> Option<UserName> {
     let (name, query) = split_query(text);
     if query.is_none() && !client_id.split('/').eq(name.split('/').skip(1)) {
@@ -37,7 +38,7 @@ pub fn parse(text: &str, client_id: &str) -> Option<UserName> {
     })
 }
 
-/// The name and what is asked behind it, if anything is.
+/// Splits a user name into its name and optional query.
 fn split_query(text: &str) -> (&str, Option<&str>) {
     if let Some((name, query)) = text.rsplit_once("/?") {
         return (name, Some(query));
@@ -48,7 +49,7 @@ fn split_query(text: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// One that is no text or longer than any is passed over: it keeps no device out.
+/// Extracts the model ID. An invalid or oversized ID is ignored, so that the device can still connect.
 fn model(query: &str) -> Option<String> {
     let encoded = query.split('&').find_map(|part| part.strip_prefix("model-id="))?;
     let model = percent_decode_str(encoded).decode_utf8().ok()?;
@@ -60,7 +61,7 @@ fn model(query: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// `user name -> host device module`, of a client `dev1`.
+    /// Checks the parsed `(host, device, module)` for the client `dev1`.
     fn check(text: &str, expected: Option<(&str, &str, Option<&str>)>) {
         let got = parse(text, "dev1");
         let got = got
@@ -102,7 +103,7 @@ mod tests {
             "hub.test/dev1/mod/?api-version=1",
             Some(("hub.test", "dev1", Some("mod"))),
         );
-        // The client id is compared where both are known.
+        // The caller compares the client ID.
         check("hub.test/dev2/?api-version=1", Some(("hub.test", "dev2", None)));
     }
 

@@ -1,7 +1,7 @@
-//! The words of a client's dialect: which topics mean what, and how answers are put.
+//! Translates topics and response payloads for each MQTT dialect.
 //!
-//! What is asked of the device is the same in all of them. Another dialect is another arm here and
-//! a module of names in `actors::wire`.
+//! The device commands are the same in all dialects. To add a dialect, add a match arm here and a topic module in
+//! `actors::wire`.
 
 use std::collections::BTreeMap;
 
@@ -13,25 +13,25 @@ use actors::wire::topic::{self, PublishTopic, TopicError};
 use serde_json::json;
 use serde_json::value::RawValue;
 
-/// Where the answer to a twin request goes.
+/// The destination of a twin response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResponseTarget {
     Topic(String),
-    /// To the request with this id; the topic depends on the answer.
+    /// The request ID. The topic depends on the response.
     Request(String),
 }
 
 /// The outcome of a twin request.
 pub enum TwinOutcome<'a> {
     Twin(&'a TwinView),
-    /// `None`: done before, and the version is not at hand.
+    /// `None` for a duplicate request whose version is not available.
     Reported(Option<u64>),
     Refused(u16, String),
 }
 
 impl Dialect {
     /// # Errors
-    /// The topic means nothing in this dialect, or nothing for this device.
+    /// Fails if the topic is not valid for this dialect and device.
     pub fn parse_publish(self, own: &DeviceId, name: &str) -> Result<PublishTopic, TopicError> {
         match self {
             Dialect::Native => topic::parse_publish(own, name),
@@ -53,7 +53,7 @@ impl Dialect {
         self == Dialect::Native
     }
 
-    /// Where the answer to the request `rid` goes.
+    /// The response destination for the request `rid`.
     pub fn response_target(self, device: &DeviceId, rid: String) -> ResponseTarget {
         match self {
             Dialect::Native => ResponseTarget::Topic(topic::twin_response(device, &rid)),
@@ -61,7 +61,7 @@ impl Dialect {
         }
     }
 
-    /// Where a change to this version goes.
+    /// The topic for the desired property update to `version`.
     pub fn desired(self, device: &DeviceId, version: u64) -> String {
         match self {
             Dialect::Native => topic::twin_desired(device),
@@ -69,12 +69,12 @@ impl Dialect {
         }
     }
 
-    /// The patch that tells of a change to this version.
+    /// The payload for the desired property update to `version`.
     pub fn desired_patch(self, json: String, version: u64) -> String {
         if self != Dialect::Azure {
             return json;
         }
-        // Numbers stay as they are written.
+        // `RawValue` preserves the formatting of numbers.
         let Ok(mut patch) = serde_json::from_str::<BTreeMap<String, Box<RawValue>>>(&json) else {
             return json;
         };
@@ -87,7 +87,7 @@ impl Dialect {
         serde_json::to_string(&patch).unwrap_or(json)
     }
 
-    /// Why a twin request is refused, with versions as the client knows them.
+    /// Formats the rejection of a twin request, using the client's version numbering.
     pub fn rejection(self, rejection: &Refusal) -> String {
         match (self, rejection) {
             (Dialect::Azure, Refusal::StaleVersion { expected, current }) => Refusal::StaleVersion {
@@ -119,7 +119,7 @@ impl Dialect {
         azure::message(device, system.chain(own))
     }
 
-    /// Topic and payload of the answer to a twin request.
+    /// Topic and payload of a twin response.
     pub fn twin_response(self, to: ResponseTarget, outcome: &TwinOutcome<'_>) -> (String, String) {
         match to {
             ResponseTarget::Topic(topic) => (topic, native_body(outcome)),
@@ -151,8 +151,7 @@ fn native_body(outcome: &TwinOutcome<'_>) -> String {
     }
 }
 
-/// Status and version stand in the topic. A refusal has a body, because some clients look nowhere
-/// else.
+/// Azure puts status and version in the topic. Errors also have a body, because some clients only check the body.
 fn azure_response(outcome: &TwinOutcome<'_>) -> (u16, Option<u64>, String) {
     match outcome {
         TwinOutcome::Twin(view) => {
@@ -186,7 +185,7 @@ mod tests {
     use super::*;
 
     fn lamp() -> DeviceId {
-        DeviceId::parse("lamp").expect("a lawful id")
+        DeviceId::parse("lamp").expect("valid device ID")
     }
 
     fn twin(desired: &str) -> TwinView {
@@ -244,7 +243,7 @@ mod tests {
         assert_eq!(patch(Dialect::Native), r#"{"$version":5,"a":null}"#);
     }
 
-    /// What a client was told is what it means in its next request, and what a refusal speaks of.
+    /// Responses, conditional requests and errors use the same version numbering.
     #[test]
     fn azure_versions_round_trip() {
         let report = |version| format!("$iothub/twin/PATCH/properties/reported/?$rid=7&$version={version}");

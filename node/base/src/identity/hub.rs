@@ -1,25 +1,25 @@
-//! The names under which Azure's clients know this hub, be they devices or programs.
+//! Maps the IoT Hub host names used by Azure devices and applications to tenants.
 
 use actors::id::TenantId;
 use cluster::catalog::Tenants;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HubHosts {
-    /// Those of the default tenant, lower case; other tenants have their own.
+    /// Host names of the default tenant, in lowercase. Other tenants configure their own.
     pub hosts: Vec<String>,
-    /// Without any, every name is the default tenant's. Development only.
+    /// If `hosts` is empty, maps any host to the default tenant. Development mode only.
     pub is_open: bool,
 }
 
 impl HubHosts {
-    /// Whose hub has this name, with or without a port. `None`: nobody's.
+    /// The tenant for a host name, with or without a port.
     pub fn tenant_for_host(&self, host: &str, tenants: &Tenants) -> Option<TenantId> {
         let is_any = self.is_open && self.hosts.is_empty();
         let any = || is_any.then_some(TenantId::DEFAULT);
         self.tenant_for_configured_host(host, tenants).or_else(any)
     }
 
-    /// As [`Self::tenant_for_host`], where somebody gave a hub this very name.
+    /// Like [`Self::tenant_for_host`], but only matches explicitly configured names.
     pub fn tenant_for_configured_host(&self, host: &str, tenants: &Tenants) -> Option<TenantId> {
         let host = host.to_ascii_lowercase();
         let name = without_port(&host);
@@ -30,7 +30,7 @@ impl HubHosts {
         self.hosts.iter().any(is_own).then_some(TenantId::DEFAULT)
     }
 
-    /// What the clients of this tenant have as host name; `None`: it has none.
+    /// The primary host name of a tenant, if it has one.
     pub fn host_for_tenant(&self, tenant: TenantId, tenants: &Tenants) -> Option<String> {
         let own = tenants.get(tenant).and_then(|tenant| tenant.hosts.first());
         let first = || self.hosts.first().filter(|_| tenant == TenantId::DEFAULT);

@@ -1,6 +1,6 @@
-//! The identity that a client claims, and the proof that it brings; the device's actor checks the proof.
+//! Parses the identity and credentials that a client presents. The device actor verifies the credentials.
 //!
-//! Pure: texts in, names and proofs out. The tenant comes from here and from nowhere else.
+//! This module performs no I/O. It is the only place that determines a device client's tenant.
 
 mod auth_failure;
 mod authenticator;
@@ -16,7 +16,7 @@ pub use authenticator::{Authenticator, Certificate, ClaimedIdentity, ConnectClai
 pub use hub::HubHosts;
 pub use tenant::RequestedHosts;
 
-/// The dialect a connection speaks; fixed by its CONNECT.
+/// The MQTT dialect of a connection, determined by its CONNECT.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Dialect {
     #[default]

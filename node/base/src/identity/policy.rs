@@ -1,4 +1,4 @@
-//! Whether a shared access policy signed a token, and which of its keys did.
+//! Verifies tokens signed with a key of a shared access policy.
 
 use actors::device::{AuthProof, DeviceCredentials, KeyProtection, Refusal, SecretKey, VerifiedCredential};
 use actors::id::TenantId;
@@ -7,10 +7,10 @@ use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use cluster::catalog::{AccessControl, AccessPolicy};
 
-/// The right by which whoever has the policy's key speaks for devices.
+/// The right that lets holders of a policy's key connect as devices.
 pub const DEVICE_CONNECT: &str = "DeviceConnect";
 
-/// A key of a policy that vouches for somebody, for as long as it is the policy's.
+/// The policy key that authenticated a client. It stays valid while the policy has that key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedPolicyKey {
     pub policy: String,
@@ -25,10 +25,12 @@ impl VerifiedPolicyKey {
     }
 }
 
-/// The policy of this name and the key that made the proof; a token may be `tolerance_secs` past its end.
+/// Verifies `proof` against the named policy and returns the matching key and the policy. Tokens are accepted up to
+/// `tolerance_secs` after expiry.
 ///
 /// # Errors
-/// `NotProven`: there is no such policy, or it did not sign this; `KeyOutOfReach`: nobody here can tell.
+/// `NotProven` if the policy does not exist or did not sign the token; `KeyOutOfReach` if this node cannot unwrap the
+/// keys.
 pub fn verify<'a>(
     access: &'a AccessControl,
     (tenant, name): (TenantId, &str),
@@ -40,8 +42,7 @@ pub fn verify<'a>(
     let AccessPolicy { primary, secondary, .. } = policy.with_plaintext_keys((tenant, name), protection)?;
     let keys = [primary, secondary];
     let proven = verify_with_keys(keys.clone(), proof, (now, tolerance_secs)).or_else(|refusal| {
-        // SDKs of event hubs sign with the key's text as it stands in a connection string, those of IoT hubs with what it
-        // encodes.
+        // Event Hubs SDKs sign with the base64 text of the key, whereas IoT Hub SDKs sign with the decoded bytes.
         let texts = keys.clone().map(|key| SecretKey(STANDARD.encode(&key.0).into_bytes()));
         let proven = verify_with_keys(texts.clone(), proof, (now, tolerance_secs)).map_err(|_| refusal)?;
         let signed = texts
@@ -102,7 +103,7 @@ mod tests {
             verify(access, of, &signed(byte), KeyProtection::default(), (Timestamp(now), 0))
                 .map(|(verified, _)| verified)
         };
-        let verified = by(&access, 2, "device", 2, 0).expect("it signed this");
+        let verified = by(&access, 2, "device", 2, 0).expect("signed by the policy");
         let text = SecretKey(STANDARD.encode([2; 32]).into_bytes());
         let by_text = AuthProof::Signature {
             signed: "sb%3a%2f%2fhub.test\n5".into(),
@@ -112,7 +113,11 @@ mod tests {
         let of = (TenantId(2), "device");
         let result =
             verify(&access, of, &by_text, KeyProtection::default(), (Timestamp(0), 0)).map(|(verified, _)| verified);
-        assert_eq!(result.as_ref(), Ok(&verified), "the same key, whichever way it signs");
+        assert_eq!(
+            result.as_ref(),
+            Ok(&verified),
+            "both signing methods resolve to the same key"
+        );
         assert!(by(&access, 2, "device", 1, 0).is_ok());
         for (tenant, name, byte, now) in [
             (1, "device", 1, 0),

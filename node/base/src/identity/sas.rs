@@ -1,8 +1,7 @@
-//! Shared access signatures: `SharedAccessSignature sr={resource}&sig={signature}&se={end}[&skn={policy}]`.
+//! Parses shared access signatures: `SharedAccessSignature sr={resource}&sig={signature}&se={end}[&skn={policy}]`.
 //!
-//! What is signed are the very characters of `sr` and `se` as they came: clients encode them
-//! differently, so that nothing may be decoded and encoded again. Tokens come out of files and of programs of
-//! many hands: spaces around them, an `&` too many and fields of other kinds are passed over.
+//! The signature covers `sr` and `se` exactly as received. Clients encode them differently, so they must not be decoded
+//! and re-encoded. Surrounding whitespace, extra `&` separators and unknown fields are ignored.
 
 use actors::device::SIGNED_BYTES_MAX;
 use actors::id::DeviceId;
@@ -10,15 +9,15 @@ use actors::time::Timestamp;
 use base64::Engine as _;
 use percent_encoding::percent_decode_str;
 
-/// Longest token, in bytes.
+/// Maximum token length, in bytes.
 pub const TOKEN_BYTES_MAX: usize = 4096;
 const PREFIX: &str = "SharedAccessSignature ";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SasToken {
-    /// Decoded: what it gives access to.
+    /// The decoded resource that the token grants access to.
     pub resource: String,
-    /// What was signed.
+    /// The string to sign.
     pub signed: String,
     pub signature: Vec<u8>,
     pub expires_at: Timestamp,
@@ -26,12 +25,12 @@ pub struct SasToken {
     pub policy: Option<String>,
 }
 
-/// Whether this text claims to be a token.
+/// Whether `text` has the token prefix.
 pub fn is_token(text: &str) -> bool {
     text.trim_start().starts_with(PREFIX)
 }
 
-/// `None`: it is none.
+/// Returns `None` if the token is malformed.
 pub fn parse(text: &str) -> Option<SasToken> {
     if text.len() > TOKEN_BYTES_MAX {
         return None;
@@ -55,7 +54,7 @@ pub fn parse(text: &str) -> Option<SasToken> {
     let policy = decoded(policy.unwrap_or_default())?;
     Some(SasToken {
         resource: decoded(raw)?,
-        // Some programs encode the line break that their base64 ends with.
+        // Some clients encode a trailing newline after the base64 value.
         signature: base64::engine::general_purpose::STANDARD
             .decode(decoded(signature?)?.trim())
             .ok()?,
@@ -65,7 +64,7 @@ pub fn parse(text: &str) -> Option<SasToken> {
     })
 }
 
-/// Seconds since 1970; some programs write them with a fraction.
+/// Parses the expiry in Unix seconds. Some clients add a fraction.
 fn parse_expiry(text: &str) -> Option<Timestamp> {
     let (secs, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -74,11 +73,12 @@ fn parse_expiry(text: &str) -> Option<Timestamp> {
 }
 
 impl SasToken {
-    /// Whether it gives access to `target`, segment by segment: to itself and to what lies below
-    /// it. The first segment is a host name, which has no case.
+    /// Whether `target` is the token's resource or below it, compared by path segment. The first segment is a
+    /// case-insensitive host name.
     ///
-    /// Azure's SDK for .NET encodes a device's id twice. In a token by the device's own key its id has no
-    /// case, either, because Azure's documents ask for a resource in lower case: the key says which device it is.
+    /// Azure's .NET SDK encodes the device ID twice. If the device's own key signed the token, the ID is also
+    /// case-insensitive: Azure's documentation asks for a lowercase resource, and the key already identifies the
+    /// device.
     pub fn covers(&self, target: &str) -> bool {
         let mut requested = target.split('/');
         let mut granted = self.path().split('/');
@@ -99,7 +99,7 @@ impl SasToken {
         host.eq_ignore_ascii_case(own) && granted.all(covered)
     }
 
-    /// The host, if it names one, and the device that it gives access to; `None`: it is for anything else.
+    /// The optional host and the device ID of a device token. `None` for any other resource.
     pub fn device(&self) -> Option<(Option<&str>, DeviceId)> {
         let (host, id) = match self.path().strip_prefix("devices/") {
             Some(id) => (None, id),
@@ -111,7 +111,7 @@ impl SasToken {
         Some((host, DeviceId::parse(id).ok()?))
     }
 
-    /// The resource without what Azure's documents show behind it: `/api-version=…` and a last `/`.
+    /// The resource without the suffixes shown in Azure's documentation: `/api-version=…` and a trailing `/`.
     fn path(&self) -> &str {
         let path = match self.resource.rsplit_once('/') {
             Some((path, last)) if last.trim_start_matches('?').starts_with("api-version=") => path,
@@ -259,7 +259,7 @@ mod tests {
         }
     }
 
-    /// The key of a policy does not say which device it speaks for: only the resource does.
+    /// A policy key does not identify the device, so the resource must match exactly.
     #[test]
     fn id_is_case_insensitive_only_with_device_key() {
         for (policy, covers) in [(None, true), (Some("device".to_owned()), false)] {

@@ -1,7 +1,7 @@
-//! Which tenant a client means, by the names that it used; known before anything is proven.
+//! Resolves a client's tenant from its user name and host names, before authentication.
 //!
-//! What is proven is proven to a device of that tenant, so that naming another tenant gains nobody
-//! anything. Names that contradict each other mean nobody.
+//! Credentials are verified against a device of that tenant, so claiming another tenant grants no access. Conflicting
+//! names are rejected.
 
 use actors::id::TenantId;
 use cluster::catalog::Tenants;
@@ -9,28 +9,27 @@ use cluster::catalog::Tenants;
 use super::auth_failure::AuthFailure;
 use super::authenticator::IdentityRejection;
 
-/// The host names that a client used on its way here.
+/// The host names that a client connected to.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RequestedHosts<'a> {
-    /// Asked for in the TLS handshake (SNI).
+    /// The TLS server name (SNI).
     pub server_name: Option<&'a str>,
-    /// In the `UnknownHost` header of a WebSocket's request, without port.
+    /// The `UnknownHost` header of a WebSocket request, without the port.
     pub web_host: Option<&'a str>,
 }
 
 /// The tenant that a user name claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimedTenant {
-    /// Nothing.
+    /// The user name does not name a tenant.
     Unspecified,
-    /// It names this one.
     Tenant(TenantId),
 }
 
-/// `{device}@{tenant}`, the tenant by its name or one of its host names; anything else says nothing.
+/// Parses `{device}@{tenant}`, where the tenant is given by name or host name. Other user names claim no tenant.
 ///
 /// # Errors
-/// There is no such tenant.
+/// Fails if the tenant does not exist.
 pub fn claimed(username: Option<&str>, client_id: &str, tenants: &Tenants) -> Result<ClaimedTenant, IdentityRejection> {
     let named = username.and_then(|name| name.strip_prefix(client_id)?.strip_prefix('@'));
     let Some(named) = named else {
@@ -41,10 +40,10 @@ pub fn claimed(username: Option<&str>, client_id: &str, tenants: &Tenants) -> Re
     Ok(ClaimedTenant::Tenant(tenant.id))
 }
 
-/// The one tenant that all names which say something agree on; the default if none does.
+/// Returns the tenant identified by the user name and host names, or the default tenant if they identify none.
 ///
 /// # Errors
-/// They contradict each other, or the tenant is disabled.
+/// Fails if the names conflict or the tenant is disabled.
 pub fn resolve(
     claim: ClaimedTenant,
     requested: RequestedHosts<'_>,

@@ -1,4 +1,4 @@
-//! Shares, rates and times as people write them in a job.
+//! Parses the percentages, rates and times in a job specification.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use serde_json::Value;
 
 use crate::rfc3339;
 
-/// `1%`, `0.5 %`, or a part of one, as 0.01; in millionths.
+/// Parses a percentage (`1%`, `0.5 %`) or a fraction (0.01) into parts per million.
 ///
 /// # Errors
-/// Says what a share looks like; 1 is not guessed to be one or the other.
+/// Describes the expected format. The number 1 is rejected as ambiguous.
 pub fn fraction_ppm(input: &Value) -> Result<u32, String> {
     let parts = match input {
         Value::String(text) => text.trim().strip_suffix('%').and_then(|number| {
@@ -25,13 +25,13 @@ pub fn fraction_ppm(input: &Value) -> Result<u32, String> {
     let parts = parts.map(|parts| (parts * f64::from(PPM_SCALE)).round() as u32);
     parts
         .filter(|parts| *parts > 0)
-        .ok_or_else(|| format!("{input} is no share of the devices; write \"10%\""))
+        .ok_or_else(|| format!("{input} is not a valid percentage of devices; use a value such as \"10%\""))
 }
 
-/// `500/min`, `10/s`, `10/h`.
+/// Parses a rate such as `500/min`, `10/s` or `10/h`.
 ///
 /// # Errors
-/// Says what a rate looks like.
+/// Describes the expected format.
 pub fn rate(text: &str) -> Result<Rate, String> {
     let per_hour = text.split_once('/').and_then(|(number, unit)| {
         let number = number.trim().parse::<u64>().ok()?;
@@ -44,11 +44,13 @@ pub fn rate(text: &str) -> Result<Rate, String> {
     });
     per_hour
         .and_then(Rate::from_per_hour)
-        .ok_or_else(|| format!("{text:?} is no rate of 1/h to 10000/s; write \"500/min\""))
+        .ok_or_else(|| format!("{text:?} is not a valid rate between 1/h and 10000/s; use a value such as \"500/min\""))
 }
 
+/// Parses a duration into seconds.
+///
 /// # Errors
-/// Says what a duration looks like, or which are allowed.
+/// Describes the expected format or the allowed range.
 pub fn secs(name: &str, text: &str, allowed: std::ops::RangeInclusive<u64>) -> Result<u32, String> {
     let secs = duration::parse(text.trim())
         .map_err(|error| format!("{name}: {error}"))?
@@ -57,7 +59,7 @@ pub fn secs(name: &str, text: &str, allowed: std::ops::RangeInclusive<u64>) -> R
     match u32::try_from(secs) {
         Ok(fits) if allowed.contains(&secs) => Ok(fits),
         _ => Err(format!(
-            "{name} is {}, and may be {} to {}",
+            "{name} is {}, but must be {} to {}",
             text.trim(),
             show(allowed.start()),
             show(allowed.end())
@@ -65,10 +67,10 @@ pub fn secs(name: &str, text: &str, allowed: std::ops::RangeInclusive<u64>) -> R
     }
 }
 
-/// A moment, or how long from now.
+/// Parses a timestamp, or a duration from `now`.
 ///
 /// # Errors
-/// Says what it looks like, or that it lies too near or too far.
+/// Describes the expected format or the allowed range.
 pub fn until(text: &str, now: Timestamp) -> Result<Timestamp, String> {
     const ALLOWED_MS: std::ops::RangeInclusive<u64> = 60_000..=90 * 86_400_000;
     let at = match duration::parse(text.trim()) {
@@ -76,12 +78,15 @@ pub fn until(text: &str, now: Timestamp) -> Result<Timestamp, String> {
         Err(_) => rfc3339::parse(text),
     };
     let at = at.ok_or_else(|| {
-        format!("until: {text:?} is no time; write how long, as \"14d\", or when, as \"2027-01-31T18:00:00Z\"")
+        format!(
+            "until: {text:?} is not a valid time; use a duration such as \"14d\" or a timestamp such as \
+             \"2027-01-31T18:00:00Z\""
+        )
     })?;
     match ALLOWED_MS.contains(&at.0.saturating_sub(now.0)) {
         true => Ok(at),
         false => Err(format!(
-            "until is {}, and has to lie 1m to 90d from now",
+            "until is {}, but must be 1m to 90d from now",
             rfc3339::text(at)
         )),
     }

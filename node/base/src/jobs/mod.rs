@@ -1,4 +1,4 @@
-//! Jobs as people and rules write them, checked and turned into plans. Knows nothing of who asks.
+//! Validates job specifications from users and rules and converts them to plans. Callers handle authorization.
 
 pub mod amounts;
 mod rule_job;
@@ -10,7 +10,7 @@ use actors::time::Timestamp;
 pub use rule_job::job_for_rule;
 pub use spec::{condition, required_permission, waves, JobSpec, WaveSpec};
 
-/// Why something is no job.
+/// The reason why a job specification is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidJob {
     #[error("{0}")]
@@ -21,17 +21,17 @@ pub enum InvalidJob {
     DeviceId(String),
     #[error("{0}")]
     MethodName(String),
-    /// The tenant has no such image.
+    /// The firmware image does not exist in the tenant.
     #[error("{0}")]
     Image(String),
 }
 
-/// Where devices fetch an image, and its bytes.
+/// Download URL and size of a firmware image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageLinkInfo {
     pub url: String,
     pub size: u64,
 }
 
-/// Makes a link that is good until that moment.
+/// Creates a download link that is valid until the given time.
 pub type ImageLinkFn<'a> = dyn Fn(ImageId, Timestamp) -> Result<ImageLinkInfo, InvalidJob> + 'a;

@@ -1,4 +1,4 @@
-//! The job that a rule makes when it has raised alarms: the keys of any job, but for those that say whom it addresses.
+//! Builds the job that a rule creates when it raises alarms. It accepts all job keys except those that select devices.
 
 use actors::id::TenantId;
 use actors::time::Timestamp;
@@ -8,13 +8,13 @@ use serde_json::{json, Map, Value};
 
 use super::{ImageLinkFn, InvalidJob, JobSpec};
 
-/// Shorter than that of other jobs: later alarms wait while too many jobs of rules run.
+/// Shorter than the default for other jobs, because later alarms wait while too many rule jobs are running.
 const UNTIL: &str = "1d";
 
-/// The job as it would be if it began `now`. It addresses nobody yet: its target is the caller's to set.
+/// Builds the job as if it started at `now`. The caller must set its target.
 ///
 /// # Errors
-/// Says what is wrong with `text`, which is that of [`actors::rules::Way::Job`].
+/// Fails if `text`, the content of [`actors::rules::Way::Job`], is not a valid job.
 pub fn job_for_rule(
     (tenant, rule): (TenantId, &str),
     text: &str,
@@ -25,13 +25,14 @@ pub fn job_for_rule(
     let mut spec: Map<String, Value> = serde_json::from_str(text).map_err(invalid)?;
     if let Some(key) = ["where", "devices"].into_iter().find(|key| spec.contains_key(*key)) {
         return Err(InvalidJob::Invalid(format!(
-            "leave out {key}: a rule's job is for the device that has the alarm, or with per for those of the group"
+            "remove {key}: a rule's job targets the device that raised the alarm, or the devices of its group if per \
+             is set"
         )));
     }
     for key in ["until", "start"] {
         let text = spec.get(key).and_then(Value::as_str);
         if text.is_some_and(|text| duration::parse(text.trim()).is_err()) {
-            let reason = format!("{key} says how long after the job was made, as \"1d\"");
+            let reason = format!("{key} must be a duration from the job's creation, such as \"1d\"");
             return Err(InvalidJob::Invalid(reason));
         }
     }
@@ -53,13 +54,13 @@ mod tests {
     const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
     fn read(job: &Value) -> Result<CreateJob, InvalidJob> {
-        let link = |_, _| Err(InvalidJob::Image("there is no image".to_owned()));
+        let link = |_, _| Err(InvalidJob::Image("image not found".to_owned()));
         job_for_rule((TenantId::DEFAULT, "hot"), &job.to_string(), NOW, &link)
     }
 
     #[test]
     fn only_the_action_is_required() {
-        let job = read(&json!({ "do": { "desired": { "fan": "on" } } })).expect("a job");
+        let job = read(&json!({ "do": { "desired": { "fan": "on" } } })).expect("valid job");
         assert_eq!((job.name.as_str(), job.plan.until.0 - NOW.0), ("rule hot", 86_400_000));
     }
 
@@ -68,14 +69,17 @@ mod tests {
         let work = json!({ "delete": true });
         for (job, expected) in [
             (json!({}), "missing field `do`"),
-            (json!({ "do": work, "where": "true" }), "leave out where"),
-            (json!({ "do": work, "devices": ["a"] }), "leave out devices"),
-            (json!({ "do": work, "until": "2027-01-16T08:00:00Z" }), "how long after"),
+            (json!({ "do": work, "where": "true" }), "remove where"),
+            (json!({ "do": work, "devices": ["a"] }), "remove devices"),
+            (
+                json!({ "do": work, "until": "2027-01-16T08:00:00Z" }),
+                "must be a duration",
+            ),
             (json!({ "do": work, "until": "100d" }), "1m to 90d"),
             (json!({ "do": work, "wavs": [] }), "unknown field `wavs`"),
-            (json!({ "do": { "explode": true } }), "a job cannot do"),
+            (json!({ "do": { "explode": true } }), "unknown job action"),
         ] {
-            let reason = read(&job).expect_err("no job").to_string();
+            let reason = read(&job).expect_err("invalid job").to_string();
             assert!(reason.contains(expected), "{job}: {reason}");
         }
     }

@@ -1,4 +1,4 @@
-//! A job as somebody writes it, checked and turned into a plan. A mistake is found here, and not by 7,000 devices.
+//! Validates a job specification and converts it to a plan, so that errors are found before any device is affected.
 
 use actors::device::jobs::JobAction;
 use actors::device::{
@@ -30,19 +30,20 @@ const NAME_CHARS_MAX: usize = 128;
 pub struct JobSpec {
     /// 1 to 128 characters.
     name: String,
-    /// A condition, as in lists of devices; `true`: all of them. Or `devices`.
+    /// Condition that selects devices, as in device queries; `true` selects all. Mutually exclusive with `devices`.
     #[serde(rename = "where")]
     #[schema(value_type = Option<String>)]
     condition: Option<Value>,
-    /// At most 100,000 ids.
+    /// Device IDs, at most 100,000.
     devices: Option<Vec<String>>,
-    /// When its time is up: `14d`, or a moment. Default `7d`; 1m..=90d.
+    /// Deadline, as a duration (`14d`) or a timestamp. Default `7d`; 1m..=90d.
     until: Option<String>,
-    /// Nothing begins before: `2h`, or a moment.
+    /// Earliest start, as a duration (`2h`) or a timestamp.
     start: Option<String>,
-    /// What shows that a device has done it: a condition, `true`, or `seen`. Otherwise it reports what was desired.
+    /// Success criterion for a device: a condition, `true` or `seen`. By default, the device must report the desired
+    /// values.
     done_when: Option<String>,
-    /// Who has heard of it and says nothing for so long has failed. Default `1h`; 1m..=30d.
+    /// An execution fails if the device was notified and does not respond within this time. Default `1h`; 1m..=30d.
     silence: Option<String>,
     waves: Option<Vec<WaveSpec>>,
     next: Option<NextWaveSpec>,
@@ -58,37 +59,37 @@ pub struct JobSpec {
 #[serde(deny_unknown_fields)]
 #[schema(as = WaveGiven)]
 pub struct WaveSpec {
-    /// Of all devices, the waves before it included: `10%`.
+    /// Cumulative percentage of all devices, including earlier waves: `10%`.
     #[schema(value_type = String)]
     share: Value,
-    /// … but at least so many.
+    /// Minimum number of devices, regardless of `share`.
     #[serde(default)]
     min: u64,
     /// How fast devices start: `500/min`, `10/s` or `10/h`.
     rate: Option<String>,
 }
 
-/// When the next wave begins.
+/// Criteria for starting the next wave.
 #[derive(Clone, Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = NextGiven)]
 pub struct NextWaveSpec {
-    /// So much of what has begun must be done. Default `100%`.
+    /// Percentage of started executions that must be done. Default `100%`.
     #[schema(value_type = Option<String>)]
     done: Option<Value>,
-    /// … for so long. Default `0s`; at most 30d.
+    /// Time for which `done` must hold. Default `0s`; at most 30d.
     soak: Option<String>,
 }
 
-/// When the job stops by itself.
+/// Criteria for stopping the job automatically.
 #[derive(Clone, Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = StopGiven)]
 pub struct StopCriteriaSpec {
-    /// More of those that have begun than this have failed.
+    /// Stops the job when more than this percentage of started executions have failed.
     #[schema(value_type = String)]
     bad: Value,
-    /// … and at least so many. Default 1.
+    /// Minimum number of failures required to stop. Default 1.
     at_least: Option<u64>,
 }
 
@@ -96,12 +97,12 @@ pub struct StopCriteriaSpec {
 #[serde(deny_unknown_fields)]
 #[schema(as = WindowGiven)]
 pub struct JobWindowSpec {
-    /// When it opens: minute, hour, day, month, weekday.
+    /// Cron expression for when the window opens: minute, hour, day, month, weekday.
     cron: String,
-    /// How long it stays open; 1m..=7d.
+    /// Duration of the window; 1m..=7d.
     #[serde(rename = "for")]
     lasts: String,
-    /// `Europe/Berlin`, or where devices have theirs, as `tags.timezone`. Default `UTC`.
+    /// Time zone: a name such as `Europe/Berlin`, or a twin path such as `tags.timezone`. Default `UTC`.
     zone: Option<String>,
 }
 
@@ -109,11 +110,11 @@ fn invalid(detail: impl Into<String>) -> InvalidJob {
     InvalidJob::Invalid(detail.into())
 }
 
-/// A condition of devices as text that reads back; empty: all of them.
+/// Parses a device condition and returns its canonical text. Empty means all devices.
 pub fn condition(text: &str) -> Result<String, InvalidJob> {
     match text.trim() {
         "" => Err(invalid(
-            "the condition is empty; where = \"true\" means all devices, if that is what you want",
+            "the condition is empty; use where = \"true\" to select all devices",
         )),
         "true" | "TRUE" => Ok(String::new()),
         text => {
@@ -124,11 +125,11 @@ pub fn condition(text: &str) -> Result<String, InvalidJob> {
 }
 
 impl JobSpec {
-    /// Checks all of it, but not whether whoever asks may do it: see [`required_permission`].
+    /// Validates the specification. Does not check permissions; see [`required_permission`].
     pub fn read(self, tenant: TenantId, now: Timestamp, link: &ImageLinkFn<'_>) -> Result<CreateJob, InvalidJob> {
         let summary = self.summary();
         if !(1..=NAME_CHARS_MAX).contains(&self.name.trim().chars().count()) {
-            return Err(invalid("a job's name has 1 to 128 characters"));
+            return Err(invalid("a job's name must have 1 to 128 characters"));
         }
         let until = amounts::until(self.until.as_deref().unwrap_or("7d"), now).map_err(invalid)?;
         let (target, devices) = target(&self.condition, self.devices)?;
@@ -140,7 +141,7 @@ impl JobSpec {
         let start = self.start.as_deref().map(|text| amounts::until(text, now)).transpose();
         let start = start.map_err(|error| invalid(error.replace("until", "start")))?;
         if start.is_some_and(|start| start >= until) {
-            return Err(invalid("the job's time is up before it starts; give a later `until`"));
+            return Err(invalid("the job would expire before it starts; set a later `until`"));
         }
         let silence = self.silence.as_deref().unwrap_or("1h");
         Ok(CreateJob {
@@ -164,7 +165,7 @@ impl JobSpec {
         })
     }
 
-    /// What people are shown of it later.
+    /// The JSON summary shown in job details.
     fn summary(&self) -> String {
         json!({ "where": self.condition, "devices": self.devices.as_ref().map(Vec::len), "do": self.work }).to_string()
     }
@@ -179,13 +180,13 @@ fn target(
         (Some(Value::String(text)), None) => Ok((JobTarget::Where(condition(text)?), Vec::new())),
         (None, Some(spec)) => {
             if spec.is_empty() || spec.len() > LISTED_MAX {
-                let detail = format!("devices names {} of them; 1 to {LISTED_MAX} are allowed", spec.len());
+                let detail = format!("devices lists {} IDs; 1 to {LISTED_MAX} are allowed", spec.len());
                 return Err(invalid(detail));
             }
             if spec.iter().map(String::len).sum::<usize>() > LISTED_BYTES_MAX {
                 let mib = LISTED_BYTES_MAX >> 20;
                 return Err(invalid(format!(
-                    "the ids in devices have more than {mib} MiB together; split the list, or select with `where`"
+                    "the IDs in devices total more than {mib} MiB; split the list, or select with `where`"
                 )));
             }
             let read = spec.iter().map(|id| {
@@ -200,9 +201,9 @@ fn target(
                 devices,
             ))
         }
-        (Some(_), Some(_)) => Err(invalid("name the devices, or say which by `where`, not both")),
+        (Some(_), Some(_)) => Err(invalid("set either `devices` or `where`, not both")),
         _ => Err(invalid(
-            "say for whom: where = \"tags.site = 'north'\", or devices = [\"pump-1\"]",
+            "the job has no target; set where = \"tags.site = 'north'\" or devices = [\"pump-1\"]",
         )),
     }
 }
@@ -219,7 +220,7 @@ pub fn waves(spec: Option<Vec<WaveSpec>>) -> Result<Vec<Wave>, InvalidJob> {
     let mut waves = read.collect::<Result<Vec<_>, String>>().map_err(invalid)?;
     if waves.len() > 20 || !waves.windows(2).all(|pair| pair[0].share < pair[1].share) {
         return Err(invalid(
-            "at most 20 waves, each with a larger share than the one before: 1%, 10%, 100%",
+            "at most 20 waves are allowed, each with a larger share than the one before, such as 1%, 10%, 100%",
         ));
     }
     if waves.last().is_none_or(|last| last.share < PPM_SCALE) {
@@ -260,7 +261,7 @@ fn window(spec: &JobWindowSpec, now: Timestamp) -> Result<WindowPlan, InvalidJob
     Ok(window)
 }
 
-/// Who makes or steers a job needs whatever one needs to do the same by hand.
+/// Creating or controlling a job requires the same permission as performing its action directly.
 pub fn required_permission(work: &JobAction) -> Permission {
     match work {
         JobAction::Twin { .. } | JobAction::Firmware { .. } | JobAction::Configure => Permission::TwinsWrite,
@@ -279,7 +280,7 @@ const KNOWN_ACTIONS: &str = "twin, method, message, status, delete or firmware";
 
 impl ActionParser<'_> {
     fn work(&self, mut spec: Map<String, Value>) -> Result<JobAction, InvalidJob> {
-        // The parts of a twin may stand there directly.
+        // `desired` and `tags` are shorthand for a `twin` action.
         if spec.contains_key("desired") || spec.contains_key("tags") {
             let sections = ["desired", "tags"].into_iter();
             let twin = sections.filter_map(|name| Some((name.to_owned(), spec.remove(name)?)));
@@ -288,7 +289,7 @@ impl ActionParser<'_> {
         }
         let mut all = spec.into_iter();
         let (Some((name, value)), None) = (all.next(), all.next()) else {
-            return Err(invalid(format!("do says exactly one thing: {KNOWN_ACTIONS}")));
+            return Err(invalid(format!("do must contain exactly one action: {KNOWN_ACTIONS}")));
         };
         match name.as_str() {
             "twin" => twin(&parse_action("twin", value)?),
@@ -297,23 +298,26 @@ impl ActionParser<'_> {
             "status" => match value.as_str() {
                 Some("enabled") => Ok(JobAction::Status(RegistrationStatus::Enabled)),
                 Some("disabled") => Ok(JobAction::Status(RegistrationStatus::Disabled)),
-                _ => Err(invalid("do.status is \"enabled\" or \"disabled\"")),
+                _ => Err(invalid("do.status must be \"enabled\" or \"disabled\"")),
             },
             "delete" if value == Value::Bool(true) => Ok(JobAction::Delete),
-            "delete" => Err(invalid("do.delete is true, or not there")),
+            "delete" => Err(invalid("do.delete must be true or omitted")),
             "firmware" => self.firmware(parse_action("firmware", value)?),
-            other => Err(invalid(format!("a job cannot do {other:?}; it can do {KNOWN_ACTIONS}"))),
+            other => Err(invalid(format!("unknown job action {other:?}; use {KNOWN_ACTIONS}"))),
         }
     }
 
     fn firmware(&self, spec: FirmwareActionSpec) -> Result<JobAction, InvalidJob> {
         let id = ImageId::parse(&spec.artifact.trim().to_ascii_lowercase());
         let id = id.ok_or_else(|| {
-            invalid("do.firmware.artifact is sha256: and 64 digits, as `holdfast artifact list` has it")
+            invalid(
+                "do.firmware.artifact must be sha256: followed by 64 hex digits, as shown by `holdfast artifact list`",
+            )
         })?;
         if spec.version.trim().is_empty() || spec.version.len() > 128 {
             return Err(invalid(
-                "do.firmware.version is what devices report once it runs; 1 to 128 characters",
+                "do.firmware.version must have 1 to 128 characters; it is the version that devices report after the \
+                 update",
             ));
         }
         let (url, size) = match (spec.url, spec.size) {
@@ -344,7 +348,7 @@ struct FirmwareActionSpec {
     version: String,
     soak: Option<String>,
     signature: Option<String>,
-    /// Of a store of one's own.
+    /// URL of an externally hosted image.
     url: Option<String>,
     size: Option<u64>,
 }
@@ -395,19 +399,19 @@ fn twin(spec: &JobTwinSpec) -> Result<JobAction, InvalidJob> {
         desired: section(TwinSection::Desired, &spec.desired)?,
     };
     match spec.tags.is_none() && spec.desired.is_none() {
-        true => Err(invalid("do.twin names tags, desired or both")),
+        true => Err(invalid("do.twin must contain tags, desired or both")),
         false => Ok(work),
     }
 }
 
 fn method(spec: JobMethodSpec) -> Result<JobAction, InvalidJob> {
     if !is_method_name(&spec.name) {
-        let detail = "do.method.name has 1 to 128 of the characters of device ids and is not `res`";
+        let detail = "do.method.name must have 1 to 128 characters that are valid in device IDs, and must not be `res`";
         return Err(InvalidJob::MethodName(detail.to_owned()));
     }
     let payload = spec.payload.unwrap_or_default().to_string();
     if payload.len() > 16 * 1024 {
-        return Err(invalid("do.method.payload has more than 16 KiB"));
+        return Err(invalid("do.method.payload is larger than 16 KiB"));
     }
     let timeout = spec.timeout.as_deref().unwrap_or("30s");
     Ok(JobAction::Method {

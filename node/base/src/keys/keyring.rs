@@ -1,7 +1,7 @@
-//! The root keys of a cluster, and the wrapping of devices' and groups' keys by them.
+//! The cluster's root keys, which wrap device and enrollment group keys.
 //!
-//! AES-256-GCM with a nonce of chance for each key that is wrapped. The first root wraps, all
-//! unwrap, so that one can take another's place. Never printed.
+//! Uses AES-256-GCM with a random nonce per wrapped key. The first root key wraps and all of them unwrap, which allows
+//! rotation. Key material is never printed.
 
 use std::fmt;
 
@@ -12,12 +12,12 @@ use ring::hmac;
 
 use crate::random;
 
-/// Bytes of a root key.
+/// Length of a root key.
 const ROOT_BYTES: usize = 32;
-/// Roots of one cluster: the one in use, and those that still unwrap.
+/// Maximum number of root keys: the active one plus those retained for unwrapping.
 const ROOTS_MAX: usize = 8;
 
-/// At least one root.
+/// A non-empty list of root keys.
 pub struct Keyring(Vec<RootKey>);
 
 struct RootKey {
@@ -26,24 +26,27 @@ struct RootKey {
 }
 
 impl fmt::Debug for Keyring {
-    /// Their names only.
+    /// Shows only the key IDs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Keyring").field(&self.ids()).finish()
     }
 }
 
 impl Keyring {
-    /// Base64 of 32 bytes each, one a line or separated by commas or spaces; the first wraps. Lines that begin
-    /// with `#` are passed over.
+    /// Parses base64-encoded 32-byte keys, separated by newlines, commas or spaces. The first key is used for wrapping.
+    /// Lines that start with `#` are ignored.
     ///
     /// # Errors
-    /// What is wrong, without the text.
+    /// Describes the problem without quoting the input.
     pub fn parse(text: &str) -> Result<Self, String> {
         let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
         let words = lines.flat_map(|line| line.split([',', ' ', '\t']));
         let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
         if words.is_empty() || words.len() > ROOTS_MAX {
-            return Err(format!("holds {} root keys, 1 to {ROOTS_MAX} are allowed", words.len()));
+            return Err(format!(
+                "contains {} root keys; 1 to {ROOTS_MAX} are allowed",
+                words.len()
+            ));
         }
         let mut roots: Vec<RootKey> = Vec::new();
         for (number, word) in (1..).zip(words) {
@@ -55,12 +58,12 @@ impl Keyring {
                 .and_then(|bytes| RootKey::new(&bytes))
                 .ok_or_else(|| {
                     format!(
-                        "root key {number} is not base64 of {ROOT_BYTES} bytes, or all its bytes are alike; make one \
-                         with `openssl rand -base64 32`"
+                        "root key {number} is not base64 of {ROOT_BYTES} bytes, or all its bytes are identical; \
+                         generate one with `openssl rand -base64 32`"
                     )
                 })?;
             if roots.iter().any(|known| known.id == root.id) {
-                return Err(format!("root key {number} is there twice"));
+                return Err(format!("root key {number} is listed twice"));
             }
             roots.push(root);
         }
@@ -82,7 +85,7 @@ impl Keyring {
 
 impl RootKey {
     fn new(bytes: &[u8; ROOT_BYTES]) -> Option<Self> {
-        // Zeros are what a file holds that was never written.
+        // Rejects degenerate keys, such as the zeros of an uninitialized file.
         if bytes.iter().all(|byte| *byte == bytes[0]) {
             return None;
         }
@@ -144,7 +147,7 @@ mod tests {
     }
 
     fn protection(text: &str) -> KeyProtection {
-        KeyProtection::with_wrapper(Box::leak(Box::new(Keyring::parse(text).expect("a keyring"))))
+        KeyProtection::with_wrapper(Box::leak(Box::new(Keyring::parse(text).expect("valid keyring"))))
     }
 
     const GROUP: KeyOwner<'_> = KeyOwner::EnrollmentGroup {
@@ -155,15 +158,15 @@ mod tests {
     #[test]
     fn invalid_keyring_is_rejected_without_leaking_keys() {
         for (bad, expected) in [
-            (String::new(), "holds 0"),
-            ("# none\n".into(), "holds 0"),
+            (String::new(), "contains 0"),
+            ("# none\n".into(), "contains 0"),
             ("c2hvcnQ=".into(), "root key 1 is not base64"),
             (format!("{}\nnot-base-64-at-all", text(1)), "root key 2"),
             (format!("{}\n{}", text(1), text(1)), "twice"),
             (base64::engine::general_purpose::STANDARD.encode([0; 32]), "root key 1"),
-            ((1..=9).map(text).collect::<Vec<_>>().join("\n"), "holds 9"),
+            ((1..=9).map(text).collect::<Vec<_>>().join("\n"), "contains 9"),
         ] {
-            let reason = Keyring::parse(&bad).expect_err("is refused");
+            let reason = Keyring::parse(&bad).expect_err("must be rejected");
             assert!(reason.contains(expected) && !reason.contains("at-all"), "{reason}");
         }
         let two = Keyring::parse(&format!("# in use\n{}\n\n# former\n{}\n", text(1), text(2))).expect("two");
@@ -185,7 +188,7 @@ mod tests {
         assert_ne!(
             stored,
             care.for_storage(&key, &GROUP).expect("wrapped"),
-            "another nonce"
+            "nonces must differ"
         );
         assert_eq!(care.to_plaintext(&stored, &GROUP).expect("unwrapped"), key);
         assert!(!stored.0.windows(8).any(|bytes| bytes == [7; 8]));
@@ -193,7 +196,7 @@ mod tests {
             let mut changed = stored.clone();
             changed.0[at] ^= 1;
             let opened = care.to_plaintext(&changed, &GROUP);
-            // One whose mark is damaged is no wrapped key; nobody's plain key is as long.
+            // A corrupt prefix makes the value look unwrapped, but no valid plaintext key is that long.
             assert!(opened.is_err() || (at < 4 && opened == Ok(changed)), "byte {at}");
         }
     }
@@ -205,7 +208,7 @@ mod tests {
         let key = SecretKey(vec![7; 16]);
         let stored = old.for_storage(&key, &GROUP).expect("wrapped");
         assert_eq!(both.to_plaintext(&stored, &GROUP).expect("unwrapped"), key);
-        let rewrapped = both.for_storage(&stored, &GROUP).expect("wrapped anew");
+        let rewrapped = both.for_storage(&stored, &GROUP).expect("rewrapped");
         assert!(old.to_plaintext(&rewrapped, &GROUP).is_err());
         assert_eq!(both.to_plaintext(&rewrapped, &GROUP).expect("unwrapped"), key);
         assert!(protection(&text(3)).to_plaintext(&stored, &GROUP).is_err());

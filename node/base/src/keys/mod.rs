@@ -1,5 +1,5 @@
-//! Keys at rest: what devices and enrollment groups prove themselves by is wrapped before it leaves
-//! the node that was given it, and unwrapped where somebody may read it.
+//! Encryption at rest for the keys of devices, enrollment groups and policies. Keys are wrapped on the node that
+//! receives them, and unwrapped only in responses to callers that may read them.
 
 mod derived;
 mod keyring;
@@ -11,10 +11,10 @@ use cluster::admin::{AnyAdminResponse, AdminRejection, AdminRejectionKind, AnyAd
 pub use derived::derive_key;
 pub use keyring::Keyring;
 
-/// The command as the device's shard is to have it.
+/// Wraps the keys in a command before it is sent to the device's shard.
 ///
 /// # Errors
-/// A key is none.
+/// Fails if a key is invalid.
 pub fn wrap_command(protection: KeyProtection, device: &DeviceKey, command: Command) -> Result<Command, Refusal> {
     if let Command::Audited { by, command } = command {
         let command = Box::new(wrap_command(protection, device, *command)?);
@@ -40,10 +40,10 @@ pub fn wrap_command(protection: KeyProtection, device: &DeviceKey, command: Comm
     Ok(command)
 }
 
-/// The answer as whoever asked is to have it.
+/// Unwraps the keys in a response.
 ///
 /// # Errors
-/// A key in it is wrapped by a root key that is not here.
+/// Fails if this node lacks the root key that wrapped one of them.
 pub fn unwrap_response(
     protection: KeyProtection,
     device: &DeviceKey,
@@ -66,10 +66,10 @@ pub fn unwrap_response(
     })
 }
 
-/// As [`kept`], for enrollment groups and shared access policies.
+/// Like [`wrap_command`], for enrollment groups and shared access policies.
 ///
 /// # Errors
-/// A key is none.
+/// Fails if a key is invalid.
 pub fn wrap_admin_request(protection: KeyProtection, request: AnyAdminRequest) -> Result<AnyAdminRequest, Refusal> {
     Ok(match request {
         AnyAdminRequest::PutEnrollment(put) => {
@@ -82,7 +82,7 @@ pub fn wrap_admin_request(protection: KeyProtection, request: AnyAdminRequest) -
     })
 }
 
-/// Whose keys the answer will hold: the tenant, and the policy if it is one.
+/// The tenant and, if applicable, the policy name that own the keys in the response.
 pub fn key_owner(request: &AnyAdminRequest) -> (TenantId, String) {
     match request {
         AnyAdminRequest::PutEnrollment(put) => (put.tenant, String::new()),
@@ -96,10 +96,10 @@ pub fn key_owner(request: &AnyAdminRequest) -> (TenantId, String) {
     }
 }
 
-/// As [`plain`], for enrollment groups of a tenant, and one policy of it.
+/// Like [`unwrap_response`], for a tenant's enrollment groups or one of its policies.
 ///
 /// # Errors
-/// A key of one is wrapped by a root key that is not here.
+/// Fails if this node lacks the root key that wrapped one of the keys.
 pub fn unwrap_admin_response(
     protection: KeyProtection,
     (tenant, name): (TenantId, &str),

@@ -1,7 +1,6 @@
-//! The log filter of a running node: the configured one, or another one for a while.
+//! The log filter of a running node: the configured filter or a temporary override.
 //!
-//! Another filter falls back by itself when its time is over, so that nobody forgets a node that
-//! writes gigabytes of debug lines.
+//! An override can expire automatically, so that a forgotten debug filter does not write gigabytes of logs.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
@@ -10,9 +9,9 @@ use tracing::info;
 
 use super::logs::{self, LogError, LogHandle};
 
-/// Longest filter, in bytes.
+/// Maximum filter length, in bytes.
 pub const FILTER_BYTES_MAX: usize = 1024;
-/// Longest time another filter may be in force.
+/// Maximum duration of an override.
 pub const OVERRIDE_DURATION_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Clones share one filter.
@@ -25,7 +24,7 @@ pub struct LogLevel {
 struct LogFilterState {
     configured: String,
     temporary: Option<FilterOverride>,
-    /// Counts changes, so that a timer knows whether it still speaks of the present one.
+    /// Change counter that lets an expiry timer detect that its override was replaced.
     change: u64,
 }
 
@@ -35,14 +34,13 @@ struct FilterOverride {
     until: Option<SystemTime>,
 }
 
-/// What is in force.
+/// The current log filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogView {
     pub filter: String,
-    /// What the configuration says.
+    /// The filter in the configuration.
     pub configured: String,
-    /// When the configured one is in force again; `None`: it is, or nothing but a reset or a
-    /// restart ends the other one.
+    /// When the override expires. `None` if there is none, or if it lasts until a reset or restart.
     pub until: Option<SystemTime>,
 }
 
@@ -75,11 +73,11 @@ impl LogLevel {
         }
     }
 
-    /// Puts another filter in force, for `lasts` or until [`Self::reset`]. Must be called inside a
-    /// runtime when it has an end.
+    /// Overrides the filter for `duration`, or until [`Self::reset`]. With a duration, it must be called inside a Tokio
+    /// runtime.
     ///
     /// # Errors
-    /// `Filter` when it cannot be read; what was in force stays.
+    /// `Filter` if the filter is invalid; the current one stays in effect.
     pub fn set(&self, filter: &str, duration: Option<Duration>) -> Result<LogView, LogError> {
         if filter.trim().is_empty() || filter.len() > FILTER_BYTES_MAX {
             return Err(LogError::Filter {
@@ -88,8 +86,8 @@ impl LogLevel {
             });
         }
         logs::parse(filter)?;
-        // Before it does: a quieter filter would hide this line.
-        info!(filter, lasts = ?duration, "log filter changes");
+        // Log first, because the new filter may suppress this line.
+        info!(filter, lasts = ?duration, "changing the log filter");
         let change = {
             let mut state = self.state();
             self.handle.set_filter(filter)?;
@@ -110,16 +108,16 @@ impl LogLevel {
         Ok(self.view())
     }
 
-    /// Puts the configured filter in force.
+    /// Restores the configured filter.
     pub fn reset(&self) -> LogView {
         self.clear_override(None);
         self.view()
     }
 
-    /// Takes the configured filter from now on; another one that is in force stays for its time.
+    /// Sets the configured filter. An active override stays in effect until it expires.
     ///
     /// # Errors
-    /// `Filter` when it cannot be read; the former one stays.
+    /// `Filter` if the filter is invalid; the previous one stays in effect.
     pub fn configure(&self, filter: &str) -> Result<(), LogError> {
         let mut state = self.state();
         match state.temporary {
@@ -130,7 +128,7 @@ impl LogLevel {
         Ok(())
     }
 
-    /// `change`: only if nothing has changed since that one.
+    /// Removes the override. If `change` is given, does so only if the filter has not changed since.
     fn clear_override(&self, change: Option<u64>) {
         let mut state = self.state();
         if change.is_some_and(|change| change != state.change) || state.temporary.is_none() {
@@ -139,13 +137,13 @@ impl LogLevel {
         state.temporary = None;
         state.change += 1;
         let filter = state.configured.clone();
-        // It was accepted before, so it is now.
+        // The filter was validated earlier.
         let _ = self.handle.set_filter(&filter);
         drop(state);
-        info!(filter, "the configured log filter is in force again");
+        info!(filter, "restored the configured log filter");
     }
 
     fn state(&self) -> MutexGuard<'_, LogFilterState> {
-        self.state.lock().expect("no holder of this lock panics")
+        self.state.lock().expect("log filter lock is not poisoned")
     }
 }

@@ -1,5 +1,4 @@
-//! Where log lines go and which ones: text or JSON, to stderr or a file, with a filter that can
-//! change while the program runs.
+//! Logging setup: text or JSON output to stderr or a file, with a filter that can be changed at runtime.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -13,17 +12,17 @@ use tracing_subscriber::{fmt, reload, EnvFilter, Layer as _, Registry};
 
 use super::recent::RecentLines;
 
-/// What is logged when nothing else was asked for.
+/// The default log filter.
 pub const FILTER_DEFAULT: &str = "info,openraft=error";
 
-/// Starts the last line of a node that ended itself; `cluster status` looks for it.
+/// Prefix of the final log line of a node that exits on a fatal error. `cluster status` searches for it.
 pub const FATAL_MARK: &str = "holdfast ends:";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
     #[default]
     Text,
-    /// One object per line, for machines.
+    /// One JSON object per line.
     Json,
 }
 
@@ -41,9 +40,9 @@ impl std::str::FromStr for LogFormat {
 #[derive(Clone, Debug)]
 pub struct LogConfig {
     pub format: LogFormat,
-    /// As `RUST_LOG`: `info,cluster::raft=debug`.
+    /// Uses `RUST_LOG` syntax: `info,cluster::raft=debug`.
     pub filter: String,
-    /// Appended to; stderr without one.
+    /// File to append to. Defaults to stderr.
     pub file: Option<PathBuf>,
 }
 
@@ -63,12 +62,12 @@ pub enum LogError {
     Filter { filter: String, reason: String },
     #[error("log file {path}: {source}")]
     File { path: PathBuf, source: io::Error },
-    /// Only one part of a process may set logging up.
-    #[error("logging is set up already")]
+    /// Logging can only be initialized once per process.
+    #[error("logging is already initialized")]
     AlreadyInitialized,
 }
 
-/// Changes the filter of a running program, and shows what it logged last.
+/// Changes the filter at runtime and provides recent log lines.
 #[derive(Clone)]
 pub struct LogHandle {
     filter: reload::Handle<EnvFilter, Registry>,
@@ -82,10 +81,10 @@ impl LogHandle {
     }
 
     /// # Errors
-    /// `Filter` when it cannot be read; the old one stays.
+    /// `Filter` if the filter is invalid; the previous one stays in effect.
     pub fn set_filter(&self, filter: &str) -> Result<(), LogError> {
         let parsed = parse(filter)?;
-        // Fails only once the subscriber is gone, which lives as long as the process.
+        // Only fails if the subscriber was dropped, and it lives as long as the process.
         self.filter.reload(parsed).map_err(|e| LogError::Filter {
             filter: filter.to_owned(),
             reason: e.to_string(),
@@ -93,14 +92,14 @@ impl LogHandle {
     }
 }
 
-/// Sets logging up for the whole process.
+/// Initializes logging for the process.
 ///
 /// # Errors
-/// Nothing is set up in any of the cases of [`LogError`].
+/// See [`LogError`]; logging stays unchanged.
 pub fn init(config: &LogConfig) -> Result<LogHandle, LogError> {
     let (filter, handle) = reload::Layer::new(parse(&config.filter)?);
     let file = config.file.as_ref().map(open).transpose()?;
-    // Colours are for eyes; a file or a pipe gets none.
+    // Use colors only on a terminal.
     let colours = file.is_none() && io::IsTerminal::is_terminal(&io::stderr());
     let writer = match file {
         Some(file) => fmt::writer::BoxMakeWriter::new(Mutex::new(file)),
@@ -118,7 +117,7 @@ pub fn init(config: &LogConfig) -> Result<LogHandle, LogError> {
 }
 
 /// # Errors
-/// `Filter`, with the reason.
+/// `Filter` if the filter is invalid.
 pub fn parse(filter: &str) -> Result<EnvFilter, LogError> {
     let bad = |reason: String| LogError::Filter {
         filter: filter.to_owned(),
@@ -139,7 +138,7 @@ pub fn parse(filter: &str) -> Result<EnvFilter, LogError> {
     Ok(parsed)
 }
 
-/// Under which names parts of the program wrote their lines in 0.1: filters that name them go on working.
+/// Maps the log targets of version 0.1 to their current names, so that old filters keep working.
 const LEGACY_TARGETS: [(&str, &str); 12] = [
     ("node::gateway", "node_mqtt"),
     ("node::http", "node_http"),
@@ -155,8 +154,8 @@ const LEGACY_TARGETS: [(&str, &str); 12] = [
     ("node::tls", "node_base::tls"),
 ];
 
-/// Libraries that write an error or a warning for each bad byte of a stranger, who could fill the
-/// log with them. What is refused is counted; a filter that names the library hears it all.
+/// Libraries that log every malformed input, which would let a remote client flood the log. They are muted unless the
+/// filter names them; rejections are counted in metrics instead.
 const MUTED_LIBRARIES: [(&str, &str); 2] = [
     ("actix_http", "actix_http::h1::dispatcher=off"),
     ("rustls", "rustls::msgs=off"),
@@ -204,7 +203,7 @@ mod tests {
             .contains("node_http=debug"));
     }
 
-    /// The only test that sets logging up: it counts for the whole process.
+    /// The only test that initializes logging, which is process-wide.
     #[test]
     fn lines_are_json_carry_their_trace_and_follow_the_filter() {
         let dir = tempfile::tempdir().unwrap();

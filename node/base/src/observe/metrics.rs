@@ -1,8 +1,8 @@
-//! The names of all figures, and their rendering for Prometheus.
+//! Defines all metrics and renders them for Prometheus.
 //!
-//! [`ALL`] is the contract: `docs/reference/metrics.md` is checked against it, and whoever emits a
-//! figure takes its name from [`names`] (crates below `node` repeat the text; the test of the
-//! rendering finds names that are not in the table).
+//! [`ALL`] is the source of truth, and `docs/reference/metrics.md` is checked against it. Code that emits a metric
+//! takes its name from [`names`]. Crates below `node` repeat the name as a literal; the rendering test detects names
+//! that are missing from the table.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -31,24 +31,24 @@ impl MetricKind {
     }
 }
 
-/// One figure.
+/// The definition of a metric.
 #[derive(Clone, Copy, Debug)]
 pub struct Metric {
     pub name: &'static str,
     pub kind: MetricKind,
     pub labels: &'static [&'static str],
-    /// `1` for plain numbers.
+    /// `1` for dimensionless values.
     pub unit: &'static str,
     pub description: &'static str,
 }
 
 macro_rules! metrics_table {
     ($( $constant:ident $kind:ident $name:literal [$($label:literal),*] $unit:literal $meaning:literal; )*) => {
-        /// The names, for those who emit.
+        /// Metric name constants.
         pub mod names {
             $( #[doc = $meaning] pub const $constant: &str = $name; )*
         }
-        /// Every figure there is.
+        /// All metric definitions.
         pub const ALL: &[Metric] = &[ $( Metric {
             name: $name, kind: MetricKind::$kind, labels: &[$($label),*], unit: $unit, description: $meaning,
         }, )* ];
@@ -57,91 +57,98 @@ macro_rules! metrics_table {
 
 metrics_table! {
     INGEST_MESSAGES Counter "holdfast_ingest_messages_total" ["outcome"] "messages"
-        "Telemetry messages taken in, by what became of them: acknowledged, repeated, refused, overloaded, not_leader or unknown.";
+        "Telemetry messages received, by outcome: acknowledged, repeated, refused, overloaded, not_leader or unknown.";
     STAGE_SECONDS Histogram "holdfast_stage_seconds" ["stage"] "seconds"
-        "Time a write spends in each stage of its way: admission, route, decide, replicate, fsync, apply.";
+        "Write latency by stage: admission, route, decide, replicate, fsync, apply.";
     RAFT_LEADER Gauge "holdfast_raft_leader" ["shard"] "1"
-        "1 where this node leads the shard and hears a majority of its replicas, else 0.";
+        "1 if this node leads the shard and is in contact with a quorum, else 0.";
     RAFT_TERM Gauge "holdfast_raft_term" ["shard"] "1"
-        "Term of the shard's group.";
+        "Current Raft term of the shard.";
     RAFT_APPLIED Gauge "holdfast_raft_applied" ["shard"] "entries"
-        "Index this node has applied. NaN once its replica has moved away.";
+        "Last log index applied on this node. NaN after the replica has moved to another node.";
     RAFT_RESTING Gauge "holdfast_raft_resting" [] "replicas"
-        "Replicas of this node without heartbeats and timers of their own, because those between the nodes vouch for them.";
+        "Quiescent replicas on this node. They rely on node heartbeats instead of their own heartbeats and timers.";
     RAFT_ELECTIONS Counter "holdfast_raft_elections_total" ["shard"] "elections"
-        "Times this node became the leader of the shard.";
+        "Leader elections that this node has won for the shard.";
     BATCH_ITEMS Histogram "holdfast_batch_items" [] "items"
-        "Commands in one proposal of a shard.";
+        "Commands per shard proposal.";
     LOG_FSYNCS Counter "holdfast_log_fsyncs_total" [] "fsyncs"
         "Syncs of the log store, shared by all shards.";
     LOG_BYTES Counter "holdfast_log_bytes_total" [] "bytes"
         "Bytes written to the log store.";
     LOG_SYNC_SECONDS Histogram "holdfast_log_sync_seconds" [] "seconds"
-        "Time of one write and sync of the log store.";
+        "Latency of one write and sync of the log store.";
     LOG_UNSYNCED_AGE Gauge "holdfast_log_unsynced_age_seconds" [] "seconds"
-        "Age of the oldest write of the log store that the disk has not completed; 0 if there is none.";
+        "Age of the oldest log store write that is not yet synced to disk; 0 if there is none.";
     STATE_UNFLUSHED_BYTES Gauge "holdfast_state_unflushed_bytes" [] "bytes"
-        "Bytes of state in memory that a flush would write.";
+        "Bytes of in-memory state not yet flushed to disk.";
     STATE_FLUSHES Counter "holdfast_state_flushes_total" [] "flushes"
         "Flushes of the state store.";
     DISK_FREE Gauge "holdfast_disk_free_bytes" [] "bytes"
-        "Bytes free on the data directory's disk; see docs/operations.md for what is refused when.";
+        "Free bytes on the data directory's disk; see docs/operations.md for the thresholds at which writes are \
+         rejected.";
     DISK_WAITS Counter "holdfast_disk_waits_total" ["store"] "waits"
-        "Waits of a store for room on a full disk; nothing is written meanwhile.";
+        "Times a store paused writes because the disk was full.";
     MEMORY_LIMIT Gauge "holdfast_memory_limit_bytes" [] "bytes"
-        "Resident memory that limits.memory_bytes_max allows; at seven eighths of it devices are let go, at fifteen sixteenths telemetry is refused.";
+        "Resident memory limit (limits.memory_bytes_max). Devices are passivated at 7/8 of it, and telemetry is \
+         rejected at 15/16.";
     MQTT_CONNECTIONS Gauge "holdfast_mqtt_connections" [] "connections"
-        "Open device connections of this node.";
+        "Open device connections on this node.";
     DEVICES_ACTIVE Gauge "holdfast_devices_active" ["shard"] "devices"
         "Devices in memory on this node.";
     DEVICES_REGISTERED Gauge "holdfast_devices_registered" ["shard"] "devices"
-        "Registered devices, told by the shard's leader; others say 0.";
+        "Registered devices, reported by the shard's leader. Other replicas report 0.";
     STORED_BYTES Gauge "holdfast_stored_bytes" ["store"] "bytes"
-        "Bytes of the data directory's files: log, state, or other.";
+        "Size of the data directory by store: log, state or other.";
     QUEUE_DEPTH Gauge "holdfast_queue_depth" ["queue", "shard"] "items"
-        "Items that wait in a bounded queue.";
+        "Items waiting in a bounded queue.";
     DEVICE_PANICS Counter "holdfast_device_panics_total" [] "panics"
-        "Panics contained in one device or shard host. Any is a fault of the program.";
+        "Panics isolated to one device or shard host. Any panic indicates a bug.";
     APPLY_MISMATCH Counter "holdfast_apply_mismatch_total" [] "items"
-        "Log items that did not fit the device's version and changed nothing.";
+        "Log items skipped because they did not match the device's version.";
     DEVICES_QUARANTINED Counter "holdfast_devices_quarantined_total" [] "devices"
-        "Devices put into quarantine because an event could not be applied. Any needs a person.";
+        "Devices quarantined because an event could not be applied. Each requires operator action.";
     DEVICES_PURGED Counter "holdfast_devices_purged_total" [] "devices"
-        "Deleted devices whose last rows this node purged as the leader of their shard.";
+        "Deleted devices whose remaining rows this node purged as shard leader.";
     PEER_CONNECTED Gauge "holdfast_peer_connected" ["peer"] "1"
-        "1 while this node is connected to the peer directly, else 0. NaN once that one has left the cluster.";
+        "1 while this node is connected to the peer directly, else 0. NaN after the peer has left the cluster.";
     PEER_RELAYED Gauge "holdfast_peer_relayed" ["peer"] "1"
         "1 while the direct link to the peer is down and a third node relays the traffic, else 0.";
     PEER_ROUND_TRIP Gauge "holdfast_peer_round_trip_seconds" ["peer"] "seconds"
         "Estimated round-trip time to the peer, at most 1. NaN while the peer is unreachable.";
     PEER_REJECTED Counter "holdfast_peer_rejected_total" ["reason"] "connections"
-        "Peer connections or frames refused, by reason.";
+        "Peer connections or frames rejected, by reason.";
     DAMAGE_FOUND Counter "holdfast_damage_found_total" ["store"] "findings"
-        "Damage this process found in its directory, or was told of by an earlier one: state, peers, or promises (log, identity, the whole directory). Any needs a look at the disk.";
+        "Corruption in the data directory, detected by this process or recorded by an earlier one: state, peers, or \
+         promises (log, identity or the whole directory). Check the disk if this increases.";
     NODE_QUARANTINED Gauge "holdfast_node_quarantined" [] "1"
-        "1 while this node takes no part in anything because what it promised is lost or in doubt, else 0.";
+        "1 while this node is quarantined because its durable Raft state is lost or unreliable, else 0.";
     NODE_UNFIT Gauge "holdfast_node_unfit" ["reason"] "1"
-        "1 while this holds the node back from leading shards or from being sent devices, else 0; the reasons are in docs/operations.md under HoldfastNodeUnfit.";
+        "1 while this reason prevents the node from leading shards or receiving devices, else 0; see \
+         HoldfastNodeUnfit in docs/operations.md.";
     CLOCK_OFFSET Gauge "holdfast_clock_offset_seconds" [] "seconds"
-        "What this machine's clock is ahead of the cluster's time; beyond 10 s either way the node is unfit (clock).";
+        "Offset of this host's clock from cluster time; positive if ahead. Beyond 10 s in either direction, the node \
+         is unhealthy (reason clock).";
     FEATURE_LEVEL Gauge "holdfast_feature_level" [] "levels"
         "The feature level that this node uses; see docs/upgrade.md.";
     BACKUP_RESTORABLE_AGE Gauge "holdfast_backup_restorable_age_seconds" [] "seconds"
-        "Age of the newest moment that can be restored, by what lies in the depot; +Inf while there is none.";
+        "Age of the latest restore point in the backup store; +Inf if there is none.";
     BACKUP_FAILURES Counter "holdfast_backup_failures_total" [] "failures"
-        "Times the depot of the backups did not take or give something.";
+        "Failed backup store operations.";
     BACKUP_PROBLEMS Gauge "holdfast_backup_problems" ["kind"] "problems"
-        "Problems of the backup that this node sees: store, gap, stalled, incomplete, retention, root_key or unrestored.";
+        "Backup problems detected by this node: store, gap, stalled, incomplete, retention, root_key or unrestored.";
     BACKUP_REPAIRS Counter "holdfast_backup_repairs_total" [] "repairs"
-        "Repairs of missing or damaged backup objects by this node: new full backups and rewritten erasure records.";
+        "Repairs of missing or corrupt backup objects by this node: new full backups and rewritten erasure records.";
     BACKUP_OBJECTS Counter "holdfast_backup_objects_total" ["kind"] "objects"
-        "Objects this node has written into the depot: log, base, or reached (how far it came).";
+        "Objects that this node has uploaded to the backup store: log, base (full backup) or reached (progress \
+         marker).";
     BACKUP_BYTES Counter "holdfast_backup_bytes_total" ["kind"] "bytes"
-        "Bytes of those objects; a log object counts each time it is written anew.";
+        "Bytes uploaded to the backup store. A log object counts each time it is rewritten.";
     RESTORE_PAUSED Gauge "holdfast_restore_paused" [] "1"
-        "1 from a restore until `holdfast backup resume`: jobs, routes, notifications and the actions of rules are paused.";
+        "1 from a restore until `holdfast backup resume`: jobs, routes, notifications and the actions of rules are \
+         paused.";
     BACKUP_SPOOL_BYTES Gauge "holdfast_backup_spool_bytes" [] "bytes"
-        "Bytes that wait in files because the depot takes none.";
+        "Bytes spooled on local disk because uploads to the backup store are failing.";
     BACKUP_DRILL_FAILED Gauge "holdfast_backup_drill_failed" [] "1"
         "1 if the last restore drill failed.";
     BACKUP_DRILL_OVERDUE Gauge "holdfast_backup_drill_overdue" [] "1"
@@ -149,33 +156,35 @@ metrics_table! {
     ARTIFACTS_BYTES Counter "holdfast_artifacts_bytes_total" ["way"] "bytes"
         "Bytes of firmware images that this node sent to devices (http, mqtt) or fetched from other nodes (peer).";
     ARTIFACTS_DOWNLOADS Gauge "holdfast_artifacts_downloads" [] "devices"
-        "Devices that are being sent a firmware image, against artifacts.downloads_max.";
+        "Firmware downloads in progress, limited by artifacts.downloads_max.";
     ARTIFACTS_REFUSED Counter "holdfast_artifacts_refused_total" [] "requests"
-        "Requests for firmware images that were told to come back because of artifacts.downloads_max.";
+        "Firmware download requests throttled because of artifacts.downloads_max.";
     ARTIFACTS_MISSING Gauge "holdfast_artifacts_missing" [] "images"
-        "Firmware images that this node has still to fetch from other nodes.";
+        "Firmware images that this node has not yet fetched from other nodes.";
     FEED_TRIMMED Counter "holdfast_feed_trimmed_bytes_total" [] "bytes"
-        "Records of feeds that were too old or too many, and went.";
+        "Bytes of feed records deleted by retention.";
     CONSUMER_LAG Gauge "holdfast_consumer_group_lag" ["tenant", "group", "topic"] "records"
-        "Records after a consumer group's committed offsets, in all shards. The group's coordinator reports it; for an Event Hubs reader without an epoch, the node that serves it.";
+        "Records after a consumer group's committed offsets, in all shards. The group's coordinator reports it; for \
+         an Event Hubs reader without an epoch, the node that serves it.";
     CONSUMER_EXPIRED Gauge "holdfast_consumer_group_expired_records" ["tenant", "group", "topic"] "records"
         "Records after a consumer group's committed offsets that retention has deleted.";
     KAFKA_CONNECTIONS Gauge "holdfast_kafka_connections" [] "connections"
-        "Clients that speak Kafka's protocol with this node.";
+        "Open Kafka connections on this node.";
     KAFKA_RECORDS Counter "holdfast_kafka_records_total" [] "records"
-        "Records of feeds that Kafka clients were told.";
+        "Feed records sent to Kafka clients.";
     KAFKA_BYTES Counter "holdfast_kafka_bytes_total" [] "bytes"
-        "Bytes of those, as they were sent.";
+        "Bytes of feed records sent to Kafka clients.";
     AMQP_CONNECTIONS Gauge "holdfast_amqp_connections" [] "connections"
-        "Clients that speak AMQP with this node.";
+        "Open AMQP connections on this node.";
     AMQP_EVENTS Counter "holdfast_amqp_events_total" [] "records"
-        "Records of feeds that AMQP clients were told.";
+        "Feed records sent to AMQP clients.";
     ROUTE_RECORDS Counter "holdfast_route_records_total" ["tenant", "route", "outcome"] "records"
-        "Records of a route: sent, missed (removed by feed retention before delivery), refused (rejected by the destination and skipped) or unevaluated (the condition failed, for example on a wrong type).";
+        "Records of a route: sent, missed (removed by feed retention before delivery), refused (rejected by the \
+         destination and skipped) or unevaluated (the condition failed, for example on a wrong type).";
     ROUTE_FAILURES Counter "holdfast_route_failures_total" ["tenant", "route"] "failures"
-        "Times a route's destination took nothing.";
+        "Failed delivery attempts to a route's destination.";
     ROUTE_BEHIND Gauge "holdfast_route_behind" ["tenant", "route"] "records"
-        "Records that the route has still to look at, in the shards that this node leads.";
+        "Route lag: records not yet processed, in the shards that this node leads.";
     ROUTE_BLOCKED_SHARDS Gauge "holdfast_route_blocked_shards" ["tenant", "route"] "shards"
         "Shards that this node leads in which the route's last delivery attempt failed.";
     ROUTE_DEAD_LETTERS Gauge "holdfast_route_dead_letters" ["tenant", "route"] "records"
@@ -185,65 +194,73 @@ metrics_table! {
     ROUTE_DEAD_LETTERS_UNSTORED Counter "holdfast_route_dead_letters_unstored_total" ["tenant", "route"] "records"
         "Skipped records that were not stored as dead letters: the device is deleted, or an upgrade is not finished.";
     NOTICES Counter "holdfast_notices_total" ["outcome"] "notices"
-        "Notices of alarms: sent, dead (nobody took them, or nobody ever will) or failed (the destination was away).";
+        "Alarm notifications by outcome: sent, dead (dead-lettered) or failed (the destination was unreachable).";
     RULE_UNEVALUATED Counter "holdfast_rule_unevaluated_total" ["tenant", "rule", "reason"] "readings"
-        "Readings that a rule could not evaluate on this node: late, unreadable_time, wrong_type, missing_value, missing_table, missing_row, arithmetic or too_many_rules.";
+        "Readings that a rule could not evaluate on this node: late, unreadable_time, wrong_type, missing_value, \
+         missing_table, missing_row, arithmetic or too_many_rules.";
     DESTINATION_FAILING Gauge "holdfast_destination_failing" ["tenant", "destination", "code"] "1"
-        "1 while notifications to a destination fail, on the catalog's leader. The code is the receiver's HTTP or SMTP status, or none.";
+        "1 while notifications to a destination fail, on the catalog's leader. The code is the receiver's HTTP or \
+         SMTP status, or none.";
     REPLICAS_REBUILDING Gauge "holdfast_replicas_rebuilding" [] "replicas"
-        "Replicas of this node that lost their state and are being given it by others.";
+        "Replicas on this node that lost their state and are recovering it from other replicas.";
     REPLICAS_REBUILT Counter "holdfast_replicas_rebuilt_total" [] "replicas"
-        "Replicas of this node that were given their state by others.";
+        "Replicas on this node that recovered their state from other replicas.";
     SCRUB_PASSES Counter "holdfast_scrub_passes_total" [] "passes"
-        "Readings of everything this node has stored that found it whole.";
+        "Completed scrubs of this node's data that found no corruption.";
     SCRUB_BYTES Counter "holdfast_scrub_bytes_total" [] "bytes"
-        "Bytes read by them.";
+        "Bytes read by scrubs.";
     CATALOG_LEASE_AGE Gauge "holdfast_catalog_lease_age_seconds" [] "seconds"
-        "Time since the catalog's leader last confirmed this node's catalog. Shards led here may lack later changes of rules, configurations and tenants.";
+        "Time since the catalog's leader last confirmed this node's catalog. Shards led here may lack later changes \
+         of rules, configurations and tenants.";
     TENANT_QUOTA Gauge "holdfast_tenant_quota" ["tenant", "quota"] "1"
-        "What a tenant may use, on all nodes together: devices, connections or messages_per_sec. +Inf once the quota was taken away.";
+        "Cluster-wide tenant quota: devices, connections or messages_per_sec. +Inf after the quota is removed.";
     TENANT_USED Gauge "holdfast_tenant_used" ["tenant", "quota"] "1"
-        "What a tenant with that quota uses of it, on all nodes together, as this node heard last.";
+        "Cluster-wide usage of a tenant quota, as last reported to this node.";
     TENANT_REFUSALS Counter "holdfast_tenant_refusals_total" ["tenant", "quota"] "refusals"
-        "What this node refused, or let wait, because of the quota.";
+        "Operations that this node rejected or delayed because of the quota.";
     TENANT_SHARE_REFUSALS Counter "holdfast_tenant_share_refusals_total" ["tenant", "resource"] "refusals"
-        "Attempts that this node refused or delayed because the tenant had used its share of a common limit.";
+        "Operations that this node rejected or delayed because the tenant had used its share of a common limit.";
     AUDIT_NOTES Counter "holdfast_audit_notes_total" ["kind"] "notes"
-        "What this node noted for the audit log beside the changes that commands record: refused, or changed (at this very node).";
+        "Audit events on this node that do not result from commands: refused (rejected requests) or changed (changes \
+         to this node).";
     AUDIT_UNTOLD Counter "holdfast_audit_untold_total" ["kind"] "notes"
-        "Of those, the ones that only count towards a record of others, because too many different ones came within a minute.";
+        "Audit events counted only in the overflow record because too many distinct events occurred within a minute.";
     HTTP_REQUESTS Counter "holdfast_http_requests_total" ["method", "route", "status"] "requests"
-        "HTTP requests answered.";
+        "HTTP requests completed.";
     ARBITER_LATE Histogram "holdfast_arbiter_late_seconds" [] "seconds"
-        "How much later than meant an arbiter's beat came: above 0.1, the node stands for no election against a leader it is connected to.";
+        "Delay of an arbiter's periodic tick. Above 0.1, the node does not start elections against a leader that it \
+         is connected to.";
     HTTP_REQUEST_SECONDS Histogram "holdfast_http_request_seconds" ["route"] "seconds"
-        "Time from the head of an HTTP request to its answer.";
+        "Time from receiving the HTTP request headers to the response.";
     TLS_HANDSHAKES Counter "holdfast_tls_handshakes_total" ["listener", "result"] "handshakes"
         "TLS handshakes of clients at mqtts, wss and https: full, resumed, failed, closed (by the client) or timeout.";
     CERTIFICATE_EXPIRY Gauge "holdfast_certificate_expiry_days" ["role"] "days"
-        "Days until the certificate in use expires, negative afterwards; role `listeners`: what clients see, `peers`: what other nodes see.";
+        "Days until the active certificate expires, negative after expiry. Role `listeners` is the certificate for \
+         clients, `peers` the one for other nodes.";
     CONFIG_RELOADS Counter "holdfast_config_reloads_total" ["result"] "reloads"
-        "Reloads of the configuration: taken, or refused as a whole.";
+        "Configuration reloads by result: taken (applied) or refused (rejected).";
     CONFIG_RESTART_KEYS Gauge "holdfast_config_restart_keys" [] "keys"
-        "Keys of the configuration file whose change waits for a restart, as of the last reload.";
+        "Changed configuration keys that require a restart, as of the last reload.";
     METHOD_CALLS Counter "holdfast_method_calls_total" ["outcome"] "calls"
-        "Method calls begun on this node, by what became of them: answered, refused, not_connected, not_subscribed, overloaded, not_delivered, unknown or bad_answer.";
+        "Method calls started on this node, by outcome: answered, refused, not_connected, not_subscribed, overloaded, \
+         not_delivered, unknown or bad_answer.";
     METHOD_SECONDS Histogram "holdfast_method_seconds" [] "seconds"
-        "Round trip of an answered method call.";
+        "Round-trip time of method calls that received a response.";
     MESSAGES Counter "holdfast_messages_total" ["event"] "messages"
-        "What leaders decided of messages to devices: queued, sent, completed, expired, rejected, max-deliveries, purged, replayed or dropped.";
+        "Cloud-to-device message events on shard leaders: queued, sent, completed, expired, rejected, max-deliveries, \
+         purged, replayed or dropped.";
     LIVE_SUBSCRIBERS Gauge "holdfast_live_subscribers" [] "subscribers"
         "Subscribers of live events on this node.";
     LIVE_EVENTS Counter "holdfast_live_events_total" [] "events"
-        "Events and markers put into the outboxes of subscribers.";
+        "Events and markers queued for subscribers.";
     LIVE_MISSED Counter "holdfast_live_missed_total" [] "events"
-        "Events and markers left out because a subscriber did not keep up; it was told how many.";
+        "Events and markers dropped because a subscriber was too slow. The subscriber is notified of the count.";
     LIVE_GAPS Counter "holdfast_live_gaps_total" [] "gaps"
-        "Times the log did not reach back as far as a subscriber or a feed had come.";
+        "Times the log no longer contained the position of a subscriber or a feed.";
     CHAOS_LEASES Gauge "holdfast_chaos_leases" [] "leases"
-        "Fault leases in force on this node. Above 0, somebody is drilling.";
+        "Active fault leases on this node. Above 0, faults are being injected.";
     CHAOS_HITS Counter "holdfast_chaos_hits_total" ["kind"] "hits"
-        "Times a fault lease has acted, by its kind.";
+        "Times a fault lease took effect, by kind.";
     PROCESS_RESIDENT_MEMORY Gauge "process_resident_memory_bytes" [] "bytes"
         "Resident memory of the process.";
     PROCESS_CPU Counter "process_cpu_seconds_total" [] "seconds"
@@ -251,13 +268,13 @@ metrics_table! {
     PROCESS_OPEN_FDS Gauge "process_open_fds" [] "descriptors"
         "Open file descriptors of the process.";
     PROCESS_MAX_FDS Gauge "process_max_fds" [] "descriptors"
-        "File descriptors that the process may open.";
+        "Maximum number of open file descriptors.";
     PROCESS_THREADS Gauge "process_threads" [] "threads"
         "Threads of the process.";
     PROCESS_START Gauge "process_start_time_seconds" [] "seconds"
-        "When the process started, in seconds since 1970.";
+        "Start time of the process, in seconds since the Unix epoch.";
     BUILD_INFO Gauge "holdfast_build_info" ["version"] "1"
-        "Always 1; the label says which version runs.";
+        "Always 1; the label contains the running version.";
 }
 
 /// Upper bounds of the latency histograms, in seconds: 100 µs to 30 s.
@@ -270,7 +287,7 @@ pub const ITEMS_BUCKETS: &[f64] = &[
     1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0,
 ];
 
-/// Reads all figures of the process.
+/// Renders the metrics of the process.
 #[derive(Clone)]
 pub struct MetricsExporter {
     handle: PrometheusHandle,
@@ -281,7 +298,7 @@ pub struct MetricsExporter {
 /// One series of a gauge.
 #[derive(Clone, Debug)]
 pub struct GaugeSample {
-    /// Values, in the order of [`Metric::labels`].
+    /// Label values, in the order of [`Metric::labels`].
     pub labels: Vec<String>,
     pub value: f64,
 }
@@ -290,16 +307,16 @@ pub struct GaugeSample {
 pub enum MetricsInstallError {
     #[error("metrics buckets: {0}")]
     Buckets(#[from] BuildError),
-    /// Only one part of a process may set metrics up.
-    #[error("metrics are set up already")]
+    /// The recorder can only be installed once per process.
+    #[error("the metrics recorder is already installed")]
     AlreadyInstalled,
 }
 
 impl MetricsExporter {
-    /// Sets metrics up for the whole process.
+    /// Installs the global metrics recorder.
     ///
     /// # Errors
-    /// `AlreadyInstalled` for the second call in a process.
+    /// `AlreadyInstalled` on the second call in a process.
     pub fn install() -> Result<Self, MetricsInstallError> {
         let (metrics, recorder) = Self::detached()?;
         metrics::set_global_recorder(recorder).map_err(|_| MetricsInstallError::AlreadyInstalled)?;
@@ -310,7 +327,7 @@ impl MetricsExporter {
         Ok(metrics)
     }
 
-    /// Metrics that only those see who use the recorder; for tests.
+    /// Creates a recorder without installing it globally, for tests.
     ///
     /// # Errors
     /// Never in practice: the buckets are constant.
@@ -343,7 +360,7 @@ impl MetricsExporter {
         replaced.insert(name, text);
     }
 
-    /// Everything in the Prometheus text format.
+    /// Renders all metrics in the Prometheus text format.
     pub fn render(&self) -> String {
         let mut text = self.handle.render();
         for series in self.replaced.lock().unwrap_or_else(PoisonError::into_inner).values() {
@@ -369,7 +386,7 @@ impl MetricsExporter {
         text
     }
 
-    /// Folds what histograms have collected; to be called every few seconds.
+    /// Aggregates buffered histogram samples. Call it every few seconds.
     pub fn upkeep(&self) {
         self.handle.run_upkeep();
     }
@@ -387,15 +404,15 @@ fn escape_label(value: &str) -> String {
     visible.replace('\\', "\\\\").replace('"', "\\\"")
 }
 
-/// The row of a name.
+/// Looks up a metric definition by name.
 pub fn find(name: &str) -> Option<&'static Metric> {
     ALL.iter().find(|metric| metric.name == name)
 }
 
-/// Tells the recorder in force what each figure means.
+/// Registers the metric descriptions with the current recorder.
 fn describe() {
     for metric in ALL {
-        // The names carry their units already, as Prometheus wants it.
+        // The names already include their units, following Prometheus conventions.
         match metric.kind {
             MetricKind::Counter => metrics::describe_counter!(metric.name, Unit::Count, metric.description),
             MetricKind::Gauge => metrics::describe_gauge!(metric.name, Unit::Count, metric.description),
@@ -404,7 +421,7 @@ fn describe() {
     }
 }
 
-/// A counter that appears with its first event shows no increase then, and no alert sees it.
+/// Initializes unlabelled counters to zero. Otherwise their first increment is invisible to alerts.
 fn init_counters() {
     let own = ALL
         .iter()
@@ -441,7 +458,7 @@ pub fn markdown() -> String {
         )
         .expect("writing to memory cannot fail");
     }
-    // The gateway keeps the list of its own.
+    // The MQTT gateway has its own metric list.
     for (name, kind, labels, description) in mqtt::METRICS {
         if find(name).is_some() {
             continue;
@@ -493,7 +510,7 @@ mod tests {
             );
             assert_eq!(
                 metric.name.ends_with("_seconds") || metric.name.ends_with("_items"),
-                // The first name is Prometheus' own, and so is the form of the others.
+                // Gauges in seconds. The first is a standard Prometheus name, and the others follow its form.
                 metric.kind == MetricKind::Histogram
                     || [
                         names::PROCESS_START,

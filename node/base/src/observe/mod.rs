@@ -1,4 +1,4 @@
-//! Seeing what the program does: logs, traces and metrics. Device data is telemetry, not this.
+//! Observability of the node itself: logs, traces and metrics. Unrelated to device telemetry.
 
 pub mod level;
 pub mod logs;

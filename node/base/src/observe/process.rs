@@ -1,4 +1,4 @@
-//! What the operating system says of this process, from /proc/self.
+//! Resource usage of this process, read from /proc/self.
 
 use nix::sys::resource::{getrlimit, getrusage, Resource, UsageWho};
 
@@ -7,12 +7,12 @@ pub struct ProcessStats {
     pub resident_bytes: u64,
     pub cpu_seconds: f64,
     pub open_fds: u64,
-    /// How many it may open.
+    /// Soft limit on open file descriptors.
     pub max_fds: u64,
     pub threads: u64,
 }
 
-/// As [`ProcessStats::resident_bytes`], cheaper than all of them.
+/// Reads only [`ProcessStats::resident_bytes`], which is cheaper than [`read`].
 pub fn resident_bytes() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let resident: u64 = pages
@@ -24,7 +24,7 @@ pub fn resident_bytes() -> u64 {
     resident * page.and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or(4096)
 }
 
-/// What cannot be read is 0.
+/// Reads all statistics. Unreadable values are 0.
 pub fn read() -> ProcessStats {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     ProcessStats {
@@ -36,7 +36,7 @@ pub fn read() -> ProcessStats {
     }
 }
 
-/// As [`ProcessStats::open_fds`], cheaper where the system counts them.
+/// Reads only [`ProcessStats::open_fds`], using the kernel's count if it provides one.
 pub fn open_files() -> u64 {
     let counted = std::fs::metadata("/proc/self/fd").map_or(0, |listing| listing.len());
     match counted {
@@ -58,7 +58,7 @@ fn cpu_seconds() -> Option<f64> {
 
 fn open_fds() -> Option<u64> {
     let listed = std::fs::read_dir("/proc/self/fd").ok()?.count() as u64;
-    // The listing holds a descriptor itself.
+    // Exclude the descriptor used for the listing.
     Some(listed.saturating_sub(1))
 }
 

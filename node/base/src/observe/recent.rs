@@ -1,5 +1,5 @@
-//! The last log lines, kept in memory, so that whoever can reach the API can read them: the log
-//! itself goes to wherever stderr leads, which only the machine's owner knows.
+//! In-memory buffer of recent log lines. It makes them available through the API, because stderr may only be accessible
+//! on the host.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Bytes of lines that are kept.
+/// Capacity of the buffer, in bytes.
 pub const RECENT_BYTES_MAX: usize = 1 << 20;
 
-/// Clones share the lines.
+/// Clones share the buffer.
 #[derive(Clone, Default)]
 pub struct RecentLines(Arc<Mutex<LogLineBuffer>>);
 
@@ -22,7 +22,7 @@ struct LogLineBuffer {
 
 impl RecentLines {
     fn push(&self, line: &[u8]) {
-        // A log that panics because a logger panicked helps nobody.
+        // Logging must not panic on a poisoned lock.
         let Ok(mut buffer) = self.0.lock() else { return };
         let line = &line[..line.len().min(RECENT_BYTES_MAX)];
         buffer.bytes += line.len();
@@ -33,7 +33,7 @@ impl RecentLines {
         }
     }
 
-    /// The last whole lines that fit into `bytes_max`, oldest first.
+    /// The most recent complete lines that fit in `bytes_max`, oldest first.
     pub fn text(&self, bytes_max: usize) -> String {
         let Ok(buffer) = self.0.lock() else {
             return String::new();
@@ -50,7 +50,7 @@ impl RecentLines {
     }
 }
 
-/// Text without the escape sequences that a terminal's lines carry.
+/// Removes ANSI color sequences.
 fn strip_ansi(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     let mut rest = text;
@@ -70,7 +70,7 @@ impl<'a> MakeWriter<'a> for RecentLines {
     }
 }
 
-/// Takes one line; the formatter writes a line in one go.
+/// Appends each write as one line. The formatter writes a whole line per call.
 pub struct RecentLinesWriter<'a>(&'a RecentLines);
 
 impl Write for RecentLinesWriter<'_> {
@@ -98,7 +98,11 @@ mod tests {
         let text = recent.text(usize::MAX);
         assert_eq!(text.len(), RECENT_BYTES_MAX);
         assert!(text.starts_with("0976") && text.lines().last().is_some_and(|last| last.starts_with("1999")));
-        assert_eq!(recent.text(2 * 1024 + 5).lines().count(), 2, "whole lines only");
+        assert_eq!(
+            recent.text(2 * 1024 + 5).lines().count(),
+            2,
+            "only complete lines are returned"
+        );
         assert_eq!(recent.text(0), "");
         recent.push(&vec![b'y'; 3 * RECENT_BYTES_MAX]);
         assert_eq!(recent.text(usize::MAX).len(), RECENT_BYTES_MAX);

@@ -1,11 +1,11 @@
-//! Reads from the metrics, every ten seconds, what people look back at.
+//! Samples the node's metrics every ten seconds for the metrics history.
 
 use actors::time::Timestamp;
 use cluster::metrics_history::MetricsSample;
 
 use super::metrics::names;
 
-/// Counts grow for as long as the process runs: what happened is the difference to the time before.
+/// Derives rates from the difference between consecutive counter snapshots.
 #[derive(Debug, Default)]
 pub struct MetricsSampler {
     before: Option<(Timestamp, CounterSnapshot)>,
@@ -16,19 +16,19 @@ struct CounterSnapshot {
     messages: f64,
     refused: f64,
     cpu_secs: f64,
-    /// Writes that took no longer than so many seconds.
+    /// Cumulative write latency histogram, as (upper bound in seconds, count).
     latency_buckets: Vec<(f64, f64)>,
 }
 
-/// Refused, and told to come back.
+/// Outcomes that count as rejected, including throttling.
 const REFUSED: [&str; 2] = ["outcome=\"refused\"", "outcome=\"overloaded\""];
 const ACKNOWLEDGED: &str = "outcome=\"acknowledged\"";
-/// From the proposal to the majority's disks.
+/// The stage from proposal to commit on a quorum.
 const REPLICATE_STAGE: &str = "stage=\"replicate\"";
 const P99_QUANTILE: f64 = 0.99;
 
 impl MetricsSampler {
-    /// `text`: as Prometheus is told. `None`: nothing is known yet to compare with.
+    /// Takes a sample from `text` in the Prometheus format. Returns `None` on the first call, which has no baseline.
     pub fn take_sample(&mut self, text: &str, now: Timestamp) -> Option<MetricsSample> {
         let (mut counts, mut point) = (CounterSnapshot::default(), MetricsSample::default());
         for (name, labels, value) in text.lines().filter_map(parse_line) {
@@ -62,7 +62,7 @@ impl MetricsSampler {
     }
 }
 
-/// `name{labels} value`.
+/// Parses a `name{labels} value` line.
 fn parse_line(line: &str) -> Option<(&str, &str, f64)> {
     let (series, value) = line.rsplit_once(' ').filter(|_| !line.starts_with('#'))?;
     let (name, labels) = series.split_once('{').unwrap_or((series, ""));
@@ -74,7 +74,7 @@ fn bucket_bound(labels: &str) -> Option<f64> {
     rest.split_once('"')?.0.parse().ok()
 }
 
-/// The time within which 99 of 100 new ones lie, as if they lay evenly between two bounds.
+/// p99 of the observations between two snapshots, interpolated linearly within a bucket.
 fn p99(now: &[(f64, f64)], before: &[(f64, f64)]) -> Option<f64> {
     let known = |bucket_bound: f64| {
         before
@@ -91,7 +91,7 @@ fn p99(now: &[(f64, f64)], before: &[(f64, f64)]) -> Option<f64> {
     let (mut low, mut below) = (0.0, 0.0);
     for (high, count) in new {
         if count >= rank {
-            // Beyond the last bound there is no other.
+            // For the +Inf bucket, use its lower bound.
             let part = (rank - below) / (count - below).max(f64::MIN_POSITIVE);
             return Some(if high.is_finite() {
                 low + (high - low) * part
@@ -132,7 +132,7 @@ mod tests {
             (point.connections, point.messages, point.refused, point.cpu),
             (12, 30.0, 0.0, 0.0)
         );
-        // All hundred new ones took between 10 and 100 ms.
+        // All 100 new writes took between 10 and 100 ms.
         let p99 = point.slowest_secs.unwrap();
         assert!((0.098..0.1).contains(&p99), "{p99}");
         let quiet = sampler.take_sample(&text(400, 50, 150), Timestamp(21_000)).unwrap();

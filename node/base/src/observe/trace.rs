@@ -1,10 +1,10 @@
-//! Which request a piece of work belongs to, as W3C trace context. Crosses nodes as text.
+//! W3C trace context, propagated between nodes as text.
 //!
-//! Nothing here exports spans; the ids tie log lines of several nodes together.
+//! Spans are not exported; the IDs only correlate log lines across nodes.
 
 use std::future::Future;
 
-/// One trace, and the span within it that is ours.
+/// A trace ID and the current span ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceContext {
     pub trace_id: u128,
@@ -16,18 +16,18 @@ tokio::task_local! {
     static CURRENT: TraceContext;
 }
 
-/// Runs `work` as part of a trace: [`current`] answers with it inside.
+/// Runs `work` with `context` as the [`current`] trace.
 pub async fn scope<F: Future>(context: TraceContext, work: F) -> F::Output {
     CURRENT.scope(context, work).await
 }
 
-/// The trace of the task that runs. `None` outside of [`scope`].
+/// The current task's trace. `None` outside of [`scope`].
 pub fn current() -> Option<TraceContext> {
     CURRENT.try_with(|context| *context).ok()
 }
 
 impl TraceContext {
-    /// A new trace.
+    /// Starts a new trace.
     pub fn start() -> Self {
         Self {
             trace_id: rand::random::<u128>().max(1),
@@ -36,14 +36,14 @@ impl TraceContext {
         }
     }
 
-    /// A new span within the trace a caller sent; a new trace if it sent none, or nonsense.
+    /// Creates a child span of the caller's trace, or a new trace if the header is missing or invalid.
     pub fn from_headers(traceparent: Option<&str>) -> Self {
         traceparent
             .and_then(Self::parse)
             .map_or_else(Self::start, |caller| caller.child())
     }
 
-    /// Another span of the same trace.
+    /// Creates a new span in the same trace.
     #[must_use]
     pub fn child(self) -> Self {
         Self {
@@ -52,7 +52,7 @@ impl TraceContext {
         }
     }
 
-    /// Reads `version-traceid-spanid-flags`; ids of zero and version ff are not allowed.
+    /// Parses `version-traceid-spanid-flags`. Zero IDs and version ff are invalid.
     pub fn parse(traceparent: &str) -> Option<Self> {
         let mut parts = traceparent.trim().split('-');
         let version = hex(parts.next()?, 2)?;
@@ -70,7 +70,7 @@ impl TraceContext {
         })
     }
 
-    /// As the header `traceparent` carries it.
+    /// Formats the `traceparent` header value.
     pub fn to_traceparent(self) -> String {
         format!(
             "00-{:032x}-{:016x}-{:02x}",
@@ -85,7 +85,7 @@ impl TraceContext {
     }
 }
 
-/// Lower-case hexadecimal of exactly `digits` digits.
+/// Parses exactly `digits` lowercase hexadecimal digits.
 fn hex(text: &str, digits: usize) -> Option<u128> {
     let fits = text.len() == digits && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     fits.then(|| u128::from_str_radix(text, 16).ok())?

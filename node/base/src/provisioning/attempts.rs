@@ -1,4 +1,5 @@
-//! How many attempts to register a node takes of each tenant: each tries the keys of all its groups.
+//! Per-tenant rate limit for registration attempts on a node. Attempts are expensive because each tries the keys of all
+//! enrollment groups.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -6,17 +7,17 @@ use std::time::Instant;
 
 use actors::id::TenantId;
 
-/// Attempts a second, in the long run.
+/// Sustained attempts per second.
 const PER_SEC: f64 = 100.0;
-/// Attempts at once after a quiet time.
+/// Maximum burst size.
 const BURST: f64 = 500.0;
 
-/// What is left of each tenant, and since when; no more of them than there are tenants.
+/// One token bucket per tenant: remaining tokens and the time of the last refill.
 #[derive(Debug, Default)]
 pub struct RegistrationRateLimiter(Mutex<HashMap<TenantId, (f64, Instant)>>);
 
 impl RegistrationRateLimiter {
-    /// Whether there is room for one more now.
+    /// Takes one token. Returns `false` if the tenant is over its rate limit.
     pub fn try_acquire(&self, tenant: TenantId) -> bool {
         self.try_acquire_at(tenant, Instant::now())
     }
@@ -50,7 +51,7 @@ mod tests {
         };
         assert_eq!(granted(1, now), 500);
         assert_eq!(granted(1, now), 0);
-        assert_eq!(granted(2, now), 500, "another tenant has its own");
+        assert_eq!(granted(2, now), 500, "each tenant has its own bucket");
         assert_eq!(granted(1, now + Duration::from_millis(105)), 10);
     }
 }

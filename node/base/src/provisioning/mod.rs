@@ -1,10 +1,9 @@
-//! Devices that register themselves: whoever proves to know a key that an enrollment group derives,
-//! or shows a certificate that one of its authorities issued, becomes a device with that key or
-//! certificate, and is told where it belongs.
+//! Device provisioning. A device registers itself by proving possession of a key derived from an enrollment group, or
+//! of a certificate issued by one of the group's CAs. It is created with that credential and assigned a hub.
 //!
-//! Two faces, MQTT (`gateway::registrant`) and HTTP (`http::dps`), speak Azure's Device Provisioning
-//! Service; what happens is decided here. Each step may be repeated: a device whose registration
-//! broke off half-way is finished by its next attempt.
+//! The MQTT (`gateway::registrant`) and HTTP (`http::dps`) endpoints implement Azure's Device Provisioning Service
+//! protocol and share this logic. Every step is idempotent, so a device's next attempt completes an interrupted
+//! registration.
 
 mod attempts;
 mod outcome;
@@ -36,29 +35,29 @@ use crate::tls::{verify_with_ca, DeviceTrustStore};
 pub use attempts::RegistrationRateLimiter;
 pub use outcome::{DeviceAssignment, RegistrationError, Substatus};
 
-/// Longest registration id.
+/// Maximum length of a registration ID.
 const ID_LEN_MAX: usize = 128;
-/// How long one attempt may take.
+/// Timeout of one registration attempt.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Under which registrations come in, and whose devices they make.
+/// An ID scope and the tenant that its devices are created in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProvisioningScope {
     pub tenant: TenantId,
     pub id: String,
-    /// The host name under which the devices then find it.
+    /// The host name assigned to registered devices.
     pub hub: String,
 }
 
 /// Registers devices.
 pub struct Registrar {
-    /// The one of this node's configuration, beside those of the tenants.
+    /// The scope from this node's configuration, in addition to the tenants' scopes.
     own: Option<ProvisioningScope>,
     backend: Arc<dyn Backend>,
     attempts: RegistrationRateLimiter,
     clock: Arc<dyn Clock>,
     tolerance_secs: u32,
-    /// Receives the audit records of refused certificates.
+    /// Receives the audit records of rejected certificates.
     audit: Arc<AuditBuffer>,
 }
 
@@ -68,35 +67,35 @@ impl std::fmt::Debug for Registrar {
     }
 }
 
-/// Who asks, and what it brings.
+/// A device that requests registration, with its credentials.
 #[derive(Clone, Debug)]
 pub struct Registrant {
     scope: ProvisioningScope,
-    /// As the device writes it: its key was derived from these very letters.
+    /// The registration ID exactly as sent, because the device's key is derived from it.
     pub id: String,
     pub proof: AuthProof,
-    /// The client certificate whose key it holds and those above it; empty where it brings a token.
+    /// The client certificate chain; empty for token authentication.
     pub chain: Vec<CertificateDer<'static>>,
-    /// For the audit log: the address it came from, and by which door.
+    /// Remote address and protocol, for the audit log.
     origin: (String, &'static str),
-    /// Likewise: the `payload` that it sent along, as JSON; empty without one.
+    /// The request's `payload` as JSON, for the audit log; empty if there is none.
     request_payload: String,
 }
 
-/// A group that vouches for a registrant.
+/// The enrollment group that authenticated a registrant.
 struct EnrollmentMatch {
     id: String,
     group: EnrollmentGroup,
-    /// What the device then has to prove.
+    /// The credentials to assign to the device.
     credentials: DeviceCredentials,
-    /// In whose name the device is changed.
+    /// The actor recorded in the audit log.
     by: AuditOrigin,
-    /// What the device said of itself.
+    /// The payload of the registration request.
     request_payload: String,
 }
 
 impl Registrant {
-    /// It came from this address, by this door.
+    /// Sets the remote address and protocol.
     #[must_use]
     pub fn origin(mut self, from: Option<SocketAddr>, protocol: &'static str) -> Self {
         let from = from.map(|from| from.ip().to_canonical().to_string());
@@ -104,7 +103,7 @@ impl Registrant {
         self
     }
 
-    /// The body of its request.
+    /// Extracts the payload from the request body.
     #[must_use]
     pub fn with_payload(mut self, body: &[u8]) -> Self {
         let body: Value = serde_json::from_slice(body).unwrap_or_default();
@@ -115,8 +114,8 @@ impl Registrant {
         self
     }
 
-    /// Without a token the certificate is what it brings. `None`: it is no registration id, or it brings
-    /// neither.
+    /// Uses the token if there is one, otherwise the certificate. `None` if the registration ID is invalid or there are
+    /// no usable credentials.
     pub fn new(scope: ProvisioningScope, id: &str, token: &str, chain: &[CertificateDer<'static>]) -> Option<Self> {
         if !token.is_empty() {
             return Self::read(scope, id, token);
@@ -136,7 +135,7 @@ impl Registrant {
         })
     }
 
-    /// `None`: it is no registration id, or the token is none, or not for it.
+    /// `None` if the registration ID is invalid, or the token is malformed or for another resource.
     fn read(scope: ProvisioningScope, id: &str, token: &str) -> Option<Self> {
         let token = sas::parse(token)?;
         let named = token.policy.as_deref().is_none_or(|policy| policy == "registration");
@@ -156,23 +155,23 @@ impl Registrant {
         })
     }
 
-    /// Ids of devices have case, registration ids have none.
+    /// Registration IDs are case-insensitive and device IDs are not, so the ID is lowercased.
     fn device(&self) -> Result<DeviceKey, RegistrationError> {
         let id = DeviceId::parse(&self.id.to_ascii_lowercase()).map_err(|_| RegistrationError::BadId)?;
         Ok(DeviceKey::new(self.scope.tenant, id))
     }
 }
 
-/// What is asked for a device that is registered already.
+/// The operation requested for an already registered device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegistrationOperation {
-    /// To be registered again, as its group says.
+    /// Register again, following the group's reprovisioning policy.
     Register,
-    /// What came of it.
+    /// Query the registration status.
     QueryStatus,
 }
 
-/// Letters, digits and `-._:`, the last one a letter, a digit or `-`.
+/// Allows letters, digits and `-._:`. The last character must be a letter, a digit or `-`.
 fn is_registration_id(id: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b':');
     let last = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'-';
@@ -196,13 +195,13 @@ impl Registrar {
         }
     }
 
-    /// Writes refused certificates to this audit buffer.
+    /// Writes rejected certificates to this audit buffer.
     #[must_use]
     pub fn with_audit(self, audit: Arc<AuditBuffer>) -> Self {
         Self { audit, ..self }
     }
 
-    /// The scope of this id: a tenant's, or the configuration's. `None`: nobody registers under it.
+    /// Resolves an ID scope from the tenants or the configuration. `None` if it is unknown or its tenant is disabled.
     pub fn scope(&self, id: &str) -> Option<ProvisioningScope> {
         let tenants = self.backend.tenants().borrow().clone();
         let of_tenant = |tenant: &TenantRecord| {
@@ -224,10 +223,10 @@ impl Registrar {
         self.backend.caught_up()
     }
 
-    /// Registers the device if it is new, and says where it belongs.
+    /// Registers the device if it is new, and returns its assignment.
     ///
     /// # Errors
-    /// Why it is not registered.
+    /// See [`RegistrationError`].
     pub async fn register(
         &self,
         registrant: &Registrant,
@@ -239,7 +238,7 @@ impl Registrar {
         }
         if result == Err(RegistrationError::Unauthenticated) {
             let reason = AuthFailure::classify(&registrant.proof, self.clock.now(), self.tolerance_secs);
-            tracing::debug!(registration = registrant.id, why = %reason, "registration refused");
+            tracing::debug!(registration = registrant.id, why = %reason, "registration rejected");
         }
         result
     }
@@ -252,7 +251,7 @@ impl Registrar {
         if !self.is_available() {
             return Err(RegistrationError::Unavailable);
         }
-        // The scope may have been taken away since the connection began.
+        // The scope may have been removed since the connection was opened.
         if self.scope(&registrant.scope.id).as_ref() != Some(&registrant.scope) {
             return Err(RegistrationError::Unauthenticated);
         }
@@ -289,7 +288,7 @@ impl Registrar {
         let Some(Err(reason)) = certificate.map(|certificate| certificate.check_validity(now)) else {
             return Ok(());
         };
-        tracing::debug!(registration = registrant.id, why = %reason, "registration refused");
+        tracing::debug!(registration = registrant.id, why = %reason, "registration rejected");
         let (from, protocol) = &registrant.origin;
         let by = AuditOrigin {
             who: "nobody".into(),
@@ -308,8 +307,8 @@ impl Registrar {
         Err(RegistrationError::CertificateNotValid)
     }
 
-    /// What the device must prove already; `None`: there is no such device, or nobody gave it anything
-    /// to prove, as when its registration was never finished.
+    /// The device's current credentials. `None` if the device does not exist or has none, as after an interrupted
+    /// registration.
     async fn stored_credentials(
         &self,
         device: &DeviceKey,
@@ -343,8 +342,8 @@ impl Registrar {
         };
         match self.call(device, enrollment.audited(put), deadline).await {
             Ok(_) => {}
-            // An operator made it, or its first attempt broke off. In quarantine it is disabled, and finished
-            // all the same.
+            // An operator or an interrupted attempt created the device. In quarantine it is disabled, but registration
+            // is still completed.
             Err(CallError::Refused(Refusal::AlreadyRegistered)) if enrollment.group.quarantine => {}
             Err(CallError::Refused(Refusal::AlreadyRegistered)) => self.check_enabled(device, deadline).await?,
             Err(CallError::Refused(Refusal::TenantFull { .. })) => return Err(RegistrationError::QuotaExceeded),
@@ -353,7 +352,7 @@ impl Registrar {
         }
         self.init_twin(device, &enrollment, deadline).await?;
         self.record_enrollment(device, &enrollment, deadline).await?;
-        // Last: until then it cannot connect, and the next attempt does all of it again.
+        // Set credentials last: until then the device cannot connect, and its next attempt repeats all steps.
         self.set_credentials(device, &enrollment, deadline).await?;
         if enrollment.group.quarantine {
             self.check_enabled(device, deadline).await?;
@@ -361,8 +360,8 @@ impl Registrar {
         Ok(self.assignment(registrant, device, Substatus::InitialAssignment, now))
     }
 
-    /// A device proves by what it has; no group takes a device over that has something else. A renewed
-    /// certificate counts where the authority that vouches for it is the one that vouched before.
+    /// Authenticates an existing device with its stored credentials, so that a group cannot take over a device that has
+    /// different ones. A renewed certificate is accepted if the same CA issued it.
     async fn authenticated(
         &self,
         registrant: &Registrant,
@@ -391,7 +390,7 @@ impl Registrar {
         }
     }
 
-    /// What the group says of a device that registers once more.
+    /// Applies the group's reprovisioning policy to a device that registers again.
     async fn reprovision(
         &self,
         registrant: &Registrant,
@@ -415,8 +414,9 @@ impl Registrar {
         Ok(self.assignment(registrant, device, substatus, now))
     }
 
-    /// The tenant's group that vouches for it, and what it then has to prove: one of the group's keys,
-    /// derived for this id, made the proof, or one of its authorities issued the certificate for this id.
+    /// Finds the tenant's enrollment group that authenticates the registrant, and the credentials to assign. Either a
+    /// key derived from the group's key for this ID signed the token, or one of the group's CAs issued the certificate
+    /// for this ID.
     fn enrollment(&self, registrant: &Registrant, now: Timestamp) -> Option<EnrollmentMatch> {
         let (catalog, protection) = (self.backend.catalog(), self.backend.key_protection());
         let tenant = registrant.scope.tenant;
@@ -424,7 +424,7 @@ impl Registrar {
         groups.find_map(|(id, group)| {
             let group = group
                 .with_plaintext_keys((tenant, id), protection)
-                .map_err(|error| tracing::warn!(group = id, %error, "this group vouches for nobody here"))
+                .map_err(|error| tracing::warn!(group = id, %error, "failed to unwrap the enrollment group's keys; skipping the group"))
                 .ok()?;
             let credentials = match group.derive(&registrant.id) {
                 Some(keys) => {
@@ -452,9 +452,8 @@ impl Registrar {
         })
     }
 
-    /// Gives the device what the group has for its twin. A section that holds something stays: an operator
-    /// wrote it, or an attempt that broke off. Where one is written at this very moment, the next attempt sees
-    /// what is still missing.
+    /// Writes the group's initial twin. Non-empty sections, written by an operator or an interrupted attempt, are
+    /// preserved. After a concurrent write, the next attempt fills in what is still missing.
     async fn init_twin(
         &self,
         device: &DeviceKey,
@@ -529,10 +528,10 @@ impl Registrar {
     async fn execute(&self, device: &DeviceKey, command: Command, deadline: Instant) -> Result<(), RegistrationError> {
         match self.call(device, command, deadline).await {
             Ok(_) => Ok(()),
-            // A standing configuration says more than what a device begins with.
+            // A configuration that manages the twin takes precedence over its initial values.
             Err(CallError::Refused(Refusal::Managed { .. })) => Ok(()),
             Err(error) => {
-                tracing::warn!(%device, %error, "a registration broke off; the device's next attempt finishes it");
+                tracing::warn!(%device, %error, "failed to complete a registration; the device's next attempt resumes it");
                 Err(RegistrationError::Unavailable)
             }
         }
@@ -567,7 +566,7 @@ impl Registrar {
 }
 
 impl EnrollmentMatch {
-    /// The sections of a twin that begins.
+    /// The writes that set the initial twin.
     fn twin(&self) -> Vec<SectionWrite> {
         let sections = [
             (TwinSection::Desired, &self.group.desired),
@@ -581,7 +580,7 @@ impl EnrollmentMatch {
         sections.into_iter().map(write).collect()
     }
 
-    /// Recorded as the group's doing.
+    /// Attributes the command to the group in the audit log.
     fn audited(&self, command: Command) -> Command {
         Command::Audited {
             by: Box::new(self.by.clone()),
@@ -590,8 +589,8 @@ impl EnrollmentMatch {
     }
 }
 
-/// The certificate, and beside it the authority, by which a renewed one is known later. A certificate
-/// that names another tenant is not for this one, though both trust who issued it.
+/// Returns thumbprints of the certificate and of its CA; the latter identifies renewals. A certificate that names
+/// another tenant is rejected even if both tenants trust its issuer.
 fn certificate_credentials(
     group: &EnrollmentGroup,
     registrant: &Registrant,

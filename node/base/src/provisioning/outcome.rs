@@ -6,7 +6,7 @@ use serde_json::{json, Value};
 
 use crate::rfc3339;
 
-/// A device that is registered.
+/// A successful registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeviceAssignment {
     pub registration: String,
@@ -22,25 +22,24 @@ pub enum Substatus {
     DeviceDataReset,
 }
 
-/// Why a device is not registered.
+/// The reason why a registration failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegistrationError {
     BadId,
-    /// No group and no device has the key that was used. One word for all, so that nobody learns
-    /// which ids there are.
+    /// No group or device has the key. All such cases share one error, to prevent device ID enumeration.
     Unauthenticated,
     /// The client certificate has expired or is not valid yet.
     CertificateNotValid,
     Disabled,
     RateLimited,
-    /// Its tenant has as many devices as it may.
+    /// The tenant has reached its device quota.
     QuotaExceeded,
-    /// It could not be done now; another attempt finishes it.
+    /// A transient failure; a retry completes the registration.
     Unavailable,
 }
 
 impl DeviceAssignment {
-    /// An id for the operation, which is over: all that there is to know comes with it.
+    /// The operation ID. The operation has already completed, so the response contains its full result.
     pub fn operation(&self) -> String {
         format!("5.{}", self.at.0)
     }
@@ -69,7 +68,7 @@ impl DeviceAssignment {
 }
 
 impl RegistrationError {
-    /// From 429 on, clients send the same again after a while.
+    /// The HTTP status. Clients retry on 429 and above.
     pub fn status(self) -> u16 {
         match self {
             Self::BadId => 400,
@@ -80,20 +79,20 @@ impl RegistrationError {
         }
     }
 
-    /// Seconds after which it may be tried again.
+    /// Seconds to wait before retrying.
     pub fn retry_after(self) -> Option<u32> {
         (self.status() >= 429).then_some(3)
     }
 
     pub fn body(self) -> Value {
         let (code, message) = match self {
-            Self::BadId => (400_004, "the registration id is not lawful"),
-            Self::Unauthenticated => (401_002, "the registration could not be proven"),
+            Self::BadId => (400_004, "the registration id is invalid"),
+            Self::Unauthenticated => (401_002, "failed to authenticate the registration"),
             Self::CertificateNotValid => (401_002, "the certificate has expired or is not valid yet"),
             Self::Disabled => (403_003, "the device is disabled"),
-            Self::RateLimited => (429_001, "too many registrations at once; try again"),
-            Self::QuotaExceeded => (429_002, "the tenant has as many devices as its quota allows"),
-            Self::Unavailable => (503_001, "the registration could not be finished now; try again"),
+            Self::RateLimited => (429_001, "too many registration attempts; try again"),
+            Self::QuotaExceeded => (429_002, "the tenant has reached its device quota"),
+            Self::Unavailable => (503_001, "failed to complete the registration; try again"),
         };
         json!({ "errorCode": code, "trackingId": "", "message": message })
     }

@@ -1,4 +1,4 @@
-//! One handshake, bounded in time and number; what came of it is counted.
+//! Accepts TLS connections with a handshake timeout and a concurrency limit, and counts the results.
 
 use std::future::Future;
 use std::io;
@@ -16,12 +16,12 @@ use crate::observe::metrics::names;
 
 pub type TlsStream = tokio_rustls::server::TlsStream<TcpStream>;
 
-/// Bytes that rustls may hold of what a client does not read, beside what the caller counts.
+/// Maximum unsent bytes that rustls buffers, in addition to the caller's own buffers.
 const UNSENT_BYTES_MAX: usize = 16 * 1024;
-/// How long a client that was refused may take to read why.
+/// Time allowed for a rejected client to read the TLS alert.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Which listener, in metrics.
+/// The listener label in metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsListenerKind {
     Mqtts,
@@ -43,17 +43,17 @@ impl TlsListenerKind {
     }
 }
 
-/// What the handshakes of some listeners share.
+/// Handshake limits shared by several listeners.
 #[derive(Clone)]
 pub struct TlsHandshakeLimiter {
-    /// From the connection to the end of the handshake.
+    /// Time allowed from accept to the end of the handshake.
     pub timeout: Duration,
-    /// Handshakes that were begun; whoever waits for a place costs its socket only.
+    /// Limits concurrent handshakes. A connection that waits for a permit only uses its socket.
     pub permits: Arc<Semaphore>,
 }
 
 impl TlsHandshakeLimiter {
-    /// `None`: there is no TLS with this client; it is counted, and the connection closed.
+    /// Performs the handshake. On failure, counts it, closes the connection and returns `None`.
     pub async fn accept(
         &self,
         config: &Arc<ServerConfig>,
@@ -64,7 +64,7 @@ impl TlsHandshakeLimiter {
         Some(stream)
     }
 
-    /// As above, with the bytes of data that a record to this client may carry, if it says so.
+    /// Like [`Self::accept`], but also returns the client's maximum record size, if it announced one.
     pub async fn accept_sized(
         &self,
         config: &Arc<ServerConfig>,
@@ -94,7 +94,7 @@ impl TlsHandshakeLimiter {
         config: &Arc<ServerConfig>,
         stream: TcpStream,
     ) -> Result<(TlsStream, Option<usize>), TlsHandshakeFailure> {
-        // A client that says nothing gets no buffers.
+        // Allocate no buffers until the client sends data.
         if let Err(error) = stream.readable().await {
             return Err(TlsHandshakeFailure { error, stream: None });
         }
@@ -124,7 +124,7 @@ fn is_disconnect(error: &io::Error) -> bool {
     matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
-/// The alert is written; a reset must not overtake it.
+/// Closes gracefully, so that a TCP reset does not discard the alert.
 async fn close_gracefully(mut stream: TcpStream) {
     if stream.shutdown().await.is_err() {
         return;

@@ -1,4 +1,4 @@
-//! Whether an authority that is trusted for devices issued a client's certificate, and for whom.
+//! Verifies client certificates against the trusted device CAs and extracts the device identity.
 
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -10,7 +10,7 @@ use rustls::RootCertStore;
 
 use super::{provider, CertificateInfo};
 
-/// The roots that are trusted for devices; others may take their place at any time.
+/// The trusted device CAs. They can be replaced at runtime.
 #[derive(Clone, Default)]
 pub struct DeviceTrustStore(Arc<RwLock<Option<Arc<dyn ClientCertVerifier>>>>);
 
@@ -22,7 +22,7 @@ impl fmt::Debug for DeviceTrustStore {
 }
 
 /// # Errors
-/// One of them can be nobody's root.
+/// Fails if a certificate is not usable as a CA certificate.
 pub fn check_roots(roots: &[CertificateDer<'static>]) -> Result<(), String> {
     verifier(roots).map(drop)
 }
@@ -31,23 +31,25 @@ fn verifier(roots: &[CertificateDer<'static>]) -> Result<Arc<dyn ClientCertVerif
     let mut store = RootCertStore::empty();
     for root in roots {
         if !CertificateInfo::read(root)?.is_ca {
-            return Err("holds a certificate that may not issue others".to_owned());
+            return Err("contains a certificate that is not a CA certificate".to_owned());
         }
         store
             .add(root.clone())
-            .map_err(|error| format!("holds a certificate that is no root: {error}"))?;
+            .map_err(|error| format!("contains an unusable CA certificate: {error}"))?;
     }
     let built = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider()).build();
     built.map_err(|error| error.to_string())
 }
 
 impl DeviceTrustStore {
-    /// From now on these are trusted; an empty list trusts nobody.
+    /// Replaces the trusted CAs. An empty list trusts none.
     pub fn replace(&self, roots: &[CertificateDer<'static>]) {
         let verifier = (!roots.is_empty()).then(|| verifier(roots)).transpose();
         match verifier {
             Ok(verifier) => *self.0.write().unwrap_or_else(PoisonError::into_inner) = verifier,
-            Err(error) => tracing::warn!(%error, "the roots for devices stay as they were"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to replace the device CA certificates; keeping the previous ones")
+            }
         }
     }
 
@@ -55,7 +57,7 @@ impl DeviceTrustStore {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whom a certificate names that is valid now, for clients, and below one of the roots.
+    /// The identity in a certificate, if it is currently valid for client authentication and chains to a trusted CA.
     pub fn issued_for(&self, chain: &[CertificateDer<'static>]) -> Option<CertificateIdentity> {
         issued(self.get()?.as_ref(), chain)
     }
@@ -67,7 +69,7 @@ fn issued(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'static>]) 
     let facts = CertificateInfo::read(leaf).ok()?;
     let mut tenants = facts.names.iter().filter_map(|name| name.strip_prefix(TENANT_URI));
     let tenant = tenants.next().map(str::to_owned);
-    // One that names two tenants names nobody.
+    // A certificate that names two tenants is rejected.
     let is_valid = !facts.common_name.is_empty() && tenants.next().is_none();
     is_valid.then_some(CertificateIdentity {
         tenant,
@@ -75,13 +77,13 @@ fn issued(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'static>]) 
     })
 }
 
-/// For whom `authority`, a certificate that may issue others, issued a certificate that is valid now
-/// and for clients. Whose authority it is, the caller knows.
+/// The identity in a certificate, if it is currently valid for client authentication and chains to `authority`. The
+/// caller must check which tenant the CA belongs to.
 pub fn verify_with_ca(
     authority: &CertificateDer<'static>,
     chain: &[CertificateDer<'static>],
 ) -> Option<CertificateIdentity> {
-    // Most authorities had nothing to do with it: signatures are looked at where the names fit.
+    // Most CAs are unrelated, so compare names before verifying signatures.
     let subject = CertificateInfo::read(authority).ok()?.subject;
     let has_issuer =
         |one: &CertificateDer<'static>| CertificateInfo::read(one).is_ok_and(|facts| facts.issuer == subject);
@@ -92,15 +94,15 @@ pub fn verify_with_ca(
     issued(verifier.as_ref(), chain)
 }
 
-/// What stands before a tenant's name in the certificate of one of its devices.
+/// Prefix of the subject alternative name that carries a device's tenant.
 const TENANT_URI: &str = "URI:holdfast://tenant/";
 
-/// Whom an authority's certificate is for.
+/// The device identity in a CA-issued certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateIdentity {
-    /// By name, from its URI `holdfast://tenant/{name}`; `None`: it names none.
+    /// The tenant name from the URI `holdfast://tenant/{name}`, if present.
     pub tenant: Option<String>,
-    /// Its common name.
+    /// The certificate's common name.
     pub device: String,
 }
 
@@ -140,7 +142,7 @@ mod tests {
         };
         let lamp = issued(&ours, CertificateSubject::Device("lamp"), days(-1, 5));
         let authority = DeviceTrustStore::default();
-        assert_eq!(authority.issued_for(&lamp), None, "nobody is trusted");
+        assert_eq!(authority.issued_for(&lamp), None, "no CA is trusted");
         authority.replace(&[der(ours.certificate_pem())]);
         let lamps = CertificateIdentity {
             tenant: None,
@@ -154,7 +156,7 @@ mod tests {
         };
         let of_acme = authority.issued_for(&issued(&ours, of_acme, days(-1, 5)));
         assert_eq!(of_acme.and_then(|issued| issued.tenant).as_deref(), Some("acme"));
-        // Another root's, one that has ended, one that has not begun, and a node's.
+        // Certificates from another CA, expired, not yet valid, or issued for a node.
         let node = CertificateSubject::Node {
             id: 3,
             names: &["lamp".to_owned()],
@@ -169,11 +171,14 @@ mod tests {
         }
         let node = authority.issued_for(&issued(&ours, node, days(-1, 5)));
         assert!(node.is_none_or(|issued| issued.device != "lamp"));
-        // While roots are exchanged both are trusted; afterwards the new one alone is.
+        // During CA rotation both are trusted; afterwards only the new one is.
         authority.replace(&[der(ours.certificate_pem()), der(theirs.certificate_pem())]);
         assert_eq!(authority.issued_for(&lamp), Some(lamps));
         authority.replace(&[der(theirs.certificate_pem())]);
         assert_eq!(authority.issued_for(&lamp), None);
-        assert!(check_roots(&lamp).is_err(), "a device's certificate is no root");
+        assert!(
+            check_roots(&lamp).is_err(),
+            "a device certificate is not a CA certificate"
+        );
     }
 }

@@ -1,7 +1,7 @@
-//! A small certificate authority: one root that signs nodes and devices directly.
+//! A small certificate authority: one root that signs node and device certificates directly.
 //!
-//! ECDSA on P-256 throughout: every SDK verifies it, and signing costs tens of microseconds. Opens
-//! no file.
+//! All keys are ECDSA P-256, which every SDK supports and which signs in tens of microseconds. This module performs no
+//! file I/O.
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -19,10 +19,10 @@ use cluster::transport::tls::node_uri;
 
 use super::CertificateInfo;
 
-/// Clocks of devices and nodes are never quite right.
+/// Certificates are backdated to tolerate clock skew.
 const BACKDATED: Duration = Duration::from_secs(3600);
 
-/// A root with its key.
+/// A root certificate and its private key.
 pub struct RootCa {
     certificate: CertificateDer<'static>,
     certificate_pem: String,
@@ -30,29 +30,29 @@ pub struct RootCa {
     facts: CertificateInfo,
 }
 
-/// Whom a certificate is for.
+/// The subject of a certificate to issue.
 #[derive(Clone, Copy, Debug)]
 pub enum CertificateSubject<'a> {
-    /// Its number in the cluster, and the names and addresses that clients dial.
+    /// A node ID, and the host names and addresses that clients connect to.
     Node {
         id: u64,
         names: &'a [String],
         addresses: &'a [IpAddr],
     },
-    /// Its id, which becomes the common name.
+    /// A device ID, used as the common name.
     Device(&'a str),
-    /// … of a tenant other than the default.
+    /// A device of a tenant other than the default.
     TenantDevice { tenant: &'a str, device: &'a str },
 }
 
-/// A certificate that was just made, with its key; both PEM.
+/// A newly issued certificate and its key, both in PEM.
 pub struct IssuedCertificate {
     pub certificate_pem: String,
     pub key_pem: String,
     pub facts: CertificateInfo,
 }
 
-/// From `start` for `life`.
+/// A validity period.
 #[derive(Clone, Copy, Debug)]
 pub struct Validity {
     pub start: SystemTime,
@@ -61,26 +61,26 @@ pub struct Validity {
 
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
-    #[error("{0:?} cannot stand in a certificate")]
+    #[error("{0:?} is not a valid name for a certificate")]
     BadName(String),
-    #[error("the root is valid until {until}, the new certificate would be longer")]
+    #[error("the new certificate would outlive the root, which is valid until {until}")]
     OutlivesRoot { until: String },
-    #[error("this is no root with its key: {0}")]
+    #[error("not a valid CA certificate and key: {0}")]
     InvalidRoot(String),
-    #[error("the cryptography refused: {0}")]
+    #[error("cryptographic operation failed: {0}")]
     Crypto(#[from] rcgen::Error),
 }
 
 impl RootCa {
-    /// A new root for the cluster of this name.
+    /// Creates a root for the named cluster.
     ///
     /// # Errors
-    /// The name cannot stand in a certificate, or there is no randomness.
+    /// Fails if the name is not valid in a certificate, or no randomness is available.
     pub fn new(cluster: &str, validity: Validity) -> Result<Self, CaError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let serial = serial();
         let mut params = params(validity, &serial);
-        // Two roots of one cluster must not have one name, or verifiers mix them up.
+        // Root names must be unique within a cluster, or verifiers confuse them.
         let name = format!("Holdfast root {}", short(&serial));
         params.distinguished_name = distinguished(cluster, &name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -89,15 +89,15 @@ impl RootCa {
         Self::from_parts(certificate.der().clone(), certificate.pem(), key)
     }
 
-    /// Reads what [`Self::pem`] wrote.
+    /// Parses the output of [`Self::pem`].
     ///
     /// # Errors
-    /// `InvalidRoot`: it is something else.
+    /// `InvalidRoot` if the text is not a CA certificate with its key.
     pub fn parse(pem: &str) -> Result<Self, CaError> {
         let invalid = |reason: &str| CaError::InvalidRoot(reason.to_owned());
         let certificate = CertificateDer::from_pem_slice(pem.as_bytes())
-            .map_err(|_| invalid("it holds no certificate in PEM form"))?;
-        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| invalid("it holds no private key"))?;
+            .map_err(|_| invalid("it contains no certificate in PEM form"))?;
+        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| invalid("it contains no private key"))?;
         let key = KeyPair::from_der_and_sign_algo(&key, &PKCS_ECDSA_P256_SHA256)
             .map_err(|_| invalid("its key is not an ECDSA key on P-256"))?;
         let pem = &pem[pem.find("-----BEGIN CERTIFICATE-----").unwrap_or_default()..];
@@ -114,7 +114,9 @@ impl RootCa {
     ) -> Result<Self, CaError> {
         let facts = CertificateInfo::read(&certificate).map_err(CaError::InvalidRoot)?;
         if !facts.is_ca {
-            return Err(CaError::InvalidRoot("its certificate is not a CA's".to_owned()));
+            return Err(CaError::InvalidRoot(
+                "its certificate is not a CA certificate".to_owned(),
+            ));
         }
         Ok(Self {
             certificate,
@@ -124,12 +126,12 @@ impl RootCa {
         })
     }
 
-    /// Certificate and key, to be kept where nobody else reads them.
+    /// The certificate and private key. Store them securely.
     pub fn pem(&self) -> String {
         format!("{}{}", self.certificate_pem, self.key.serialize_pem())
     }
 
-    /// What may be given to everybody.
+    /// The public certificate.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
@@ -138,13 +140,13 @@ impl RootCa {
         &self.facts
     }
 
-    /// The cluster that this root was made for.
+    /// The cluster that this root was created for.
     pub fn cluster(&self) -> &str {
         &self.facts.organisation
     }
 
     /// # Errors
-    /// A name cannot stand in a certificate, or it would outlive the root.
+    /// Fails if a name is not valid in a certificate, or the certificate would outlive the root.
     pub fn issue(&self, subject: CertificateSubject<'_>, validity: Validity) -> Result<IssuedCertificate, CaError> {
         let until = OffsetDateTime::from(validity.start + validity.lifetime).unix_timestamp();
         if until > self.facts.not_after {
@@ -217,7 +219,7 @@ fn distinguished(cluster: &str, name: &str) -> DistinguishedName {
     distinguished
 }
 
-/// 16 random bytes that read as a positive number.
+/// 16 random bytes that form a positive integer.
 fn serial() -> [u8; 16] {
     let mut bytes: [u8; 16] = rand::random();
     bytes[0] = bytes[0] & 0x7f | 0x40;

@@ -1,4 +1,4 @@
-//! What a certificate says, for people, metrics and comparisons.
+//! Extracts certificate fields for display, metrics and comparison.
 
 use std::net::IpAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -12,35 +12,36 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 const DAY_SECS: f64 = 86_400.0;
 
-/// Read from the certificate's bytes; nothing of it has been verified.
+/// Fields parsed from a certificate, without verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateInfo {
     pub subject: String,
     /// The subject's common name; empty without one.
     pub common_name: String,
-    /// The subject's organisation; in certificates of our CA the cluster. Empty without one.
+    /// The subject's organization, or empty. The built-in CA puts the cluster ID here.
     pub organisation: String,
     pub issuer: String,
-    /// `DNS:…`, `IP:…`, `URI:…`.
+    /// Subject alternative names: `DNS:…`, `IP:…`, `URI:…`.
     pub names: Vec<String>,
     pub is_ca: bool,
     /// Hexadecimal.
     pub serial: String,
-    /// Seconds since 1970.
+    /// Unix seconds.
     pub not_before: i64,
     pub not_after: i64,
-    /// Of the whole certificate, in upper-case hexadecimal, as Azure writes them.
+    /// Thumbprints in uppercase hexadecimal, as in Azure.
     pub sha1: String,
     pub sha256: String,
 }
 
 impl CertificateInfo {
     /// # Errors
-    /// The bytes are no X.509 certificate.
+    /// Fails if `der` is not an X.509 certificate.
     pub fn read(der: &[u8]) -> Result<Self, String> {
-        let (rest, certificate) = X509Certificate::from_der(der).map_err(|_| "is no X.509 certificate".to_owned())?;
+        let (rest, certificate) =
+            X509Certificate::from_der(der).map_err(|_| "is not an X.509 certificate".to_owned())?;
         if !rest.is_empty() {
-            return Err("has bytes behind its certificate".to_owned());
+            return Err("has trailing bytes after the certificate".to_owned());
         }
         let subject = certificate.subject();
         let first = |mut found: Box<dyn Iterator<Item = &x509_parser::x509::AttributeTypeAndValue<'_>> + '_>| {

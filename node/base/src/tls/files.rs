@@ -1,7 +1,7 @@
-//! A certificate and its key from two files, judged before anybody uses them.
+//! Loads and validates a certificate and its private key from files.
 //!
-//! Takes what other tools write: PEM with anything between its blocks, DER, a chain in any order. What
-//! would make a client refuse the node later is said now.
+//! Accepts PEM with arbitrary text between blocks, DER, and chains in any order. Problems that would later make clients
+//! reject the node are reported at load time.
 
 use std::fmt;
 use std::fs::File;
@@ -18,29 +18,29 @@ use rustls::{Error, InconsistentKeys};
 
 use super::{provider, CertificateInfo};
 
-/// Bytes of a file with certificates or a key.
+/// Maximum size of a certificate or key file.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
-/// Certificates in one file.
+/// Maximum certificates per file.
 const CERTIFICATES_MAX: usize = 16;
 
-/// Who we are to a client: a certificate, the chain below its root, and the key.
+/// A server certificate with its intermediates and private key.
 #[derive(Clone)]
 pub struct TlsIdentity {
     pub key: Arc<CertifiedKey>,
-    /// Of the first certificate, ours.
+    /// Details of the leaf certificate.
     pub facts: CertificateInfo,
-    /// What clients may stumble over, in words.
+    /// A warning about a problem that may make clients reject the chain.
     pub warning: Option<String>,
 }
 
 impl fmt::Debug for TlsIdentity {
-    /// Without the key.
+    /// Omits the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Identity").field(&self.facts).finish()
     }
 }
 
-/// Which of the two files is to blame.
+/// The file that caused an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsFileKind {
     Certificate,
@@ -54,8 +54,7 @@ pub struct TlsFileError {
 }
 
 /// # Errors
-/// One of the files cannot be read or is not what it should be, they do not belong together, or
-/// others can read the key.
+/// Fails if a file is unreadable or invalid, the key does not match the certificate, or other users can read the key.
 pub fn load(certificate_file: &Path, key_file: &Path) -> Result<TlsIdentity, TlsFileError> {
     let error_in = |file_kind| move |reason| TlsFileError { file_kind, reason };
     let loaded = certificates(certificate_file).map_err(error_in(TlsFileKind::Certificate))?;
@@ -102,8 +101,8 @@ fn is_mismatch(error: &Error) -> bool {
     matches!(error, Error::InconsistentKeys(InconsistentKeys::KeyMismatch))
 }
 
-/// The order in which clients expect a chain: ours, who issued it, who issued that one. What has no
-/// place in it comes last. Also says what is missing.
+/// Orders a chain as clients expect: the leaf, then each issuer in turn, then unrelated certificates. Also returns a
+/// warning if the issuer is missing.
 fn order_chain(facts: &[CertificateInfo], leaf: usize) -> (Vec<usize>, Option<String>) {
     let mut order = vec![leaf];
     let mut rest: Vec<usize> = (0..facts.len())
@@ -118,8 +117,8 @@ fn order_chain(facts: &[CertificateInfo], leaf: usize) -> (Vec<usize>, Option<St
     }
     let warning = (last == leaf && !rest.is_empty() && facts[leaf].issuer != facts[leaf].subject).then(|| {
         format!(
-            "none of the other certificates in it is that of {}, which issued ours: clients that do not have it \
-             refuse this node; put the issuer's certificate there",
+            "the file lacks the certificate of the issuer {}, so clients that do not have it will reject this node; \
+             add the issuer's certificate",
             facts[leaf].issuer
         )
     });
@@ -127,15 +126,15 @@ fn order_chain(facts: &[CertificateInfo], leaf: usize) -> (Vec<usize>, Option<St
     (order, warning)
 }
 
-/// The certificates of a file, in its order; at least one.
+/// Reads at least one certificate from a file, in file order.
 ///
 /// # Errors
-/// Says what is wrong with the file, by name.
+/// Names the file and describes the problem.
 pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = bundle(file, FILE_BYTES_MAX)?;
     if found.len() > CERTIFICATES_MAX {
         return Err(format!(
-            "{} holds {} certificates, at most {CERTIFICATES_MAX} are allowed",
+            "{} contains {} certificates; at most {CERTIFICATES_MAX} are allowed",
             file.display(),
             found.len()
         ));
@@ -146,10 +145,10 @@ pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String>
     Ok(found)
 }
 
-/// As [`certificates`], for roots of a whole system: as many as there are, and nobody looked into them.
+/// Like [`certificates`], for system CA bundles: has no count limit and does not validate each certificate.
 ///
 /// # Errors
-/// As [`certificates`].
+/// See [`certificates`].
 pub fn bundle(file: &Path, bytes_max: u64) -> Result<Vec<CertificateDer<'static>>, String> {
     let bytes = read(file, bytes_max)?;
     if is_der(&bytes) {
@@ -175,10 +174,10 @@ pub fn bundle(file: &Path, bytes_max: u64) -> Result<Vec<CertificateDer<'static>
     }
 }
 
-/// The certificates in a text that came without a file.
+/// Parses the certificates in a PEM string.
 ///
 /// # Errors
-/// There is none, or a block is damaged.
+/// Fails if there are none, or a block is malformed.
 pub fn certificates_in(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = blocks(text).map_err(|bad| bad.to_string())?;
     let found = found.into_iter().filter(|block| block.label == "CERTIFICATE");
@@ -189,9 +188,9 @@ pub fn certificates_in(text: &str) -> Result<Vec<CertificateDer<'static>>, Strin
     }
 }
 
-/// The keys of a file; at least one.
+/// Reads at least one private key from a file.
 fn private_keys(file: &Path) -> Result<Vec<PrivateKeyDer<'static>>, String> {
-    // Group: how secrets are handed into containers.
+    // Group read access is allowed, because containers receive secrets that way.
     check_private(file, 0o037)?;
     let bytes = read(file, FILE_BYTES_MAX)?;
     let none = || {
@@ -210,8 +209,8 @@ fn private_keys(file: &Path) -> Result<Vec<PrivateKeyDer<'static>>, String> {
     for block in pem(file, &bytes)? {
         if block.is_encrypted {
             return Err(format!(
-                "{}:{}: the key is protected by a passphrase, and nobody types it when a node starts; write it without \
-                 one with `openssl pkey -in {} -out node.key`",
+                "{}:{}: the key is protected by a passphrase, which is not supported; decrypt it with `openssl pkey \
+                 -in {} -out node.key`",
                 file.display(),
                 block.line,
                 file.display()
@@ -236,23 +235,23 @@ fn pem(file: &Path, bytes: &[u8]) -> Result<Vec<PemBlock>, String> {
     blocks(&text).map_err(|bad| format!("{}:{}: {}", file.display(), bad.line, bad.reason))
 }
 
-/// Every certificate and key in DER is an ASN.1 sequence with a length of two bytes, or of one.
+/// DER certificates and keys start with an ASN.1 sequence that has a long-form or short-form length.
 fn is_der(bytes: &[u8]) -> bool {
     matches!(bytes, [0x30, 0x80..=0xff, ..] | [0x30, 0x20..=0x7f, 0x02, ..])
 }
 
 fn not_pem_error(file: &Path, kind: &str) -> String {
     format!(
-        "{} holds no {kind} in PEM form; what Windows exports as .pfx, .p12 or .p7b is made PEM with `openssl pkcs12 \
-         -nodes -in FILE` or `openssl pkcs7 -inform DER -print_certs -in FILE`",
+        "{} holds no {kind} in PEM form; convert .pfx, .p12 or .p7b files with `openssl pkcs12 -nodes -in FILE` or \
+         `openssl pkcs7 -inform DER -print_certs -in FILE`",
         file.display()
     )
 }
 
-/// Whether nobody has the permissions in `mask`.
+/// Checks that none of the permission bits in `mask` is set.
 ///
 /// # Errors
-/// Somebody has; says what to do.
+/// Fails with advice on fixing the permissions.
 pub fn check_private(file: &Path, mask: u32) -> Result<(), String> {
     let found = std::fs::metadata(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let mode = found.permissions().mode() & 0o777;
@@ -260,8 +259,8 @@ pub fn check_private(file: &Path, mask: u32) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{} is open to others (mode {mode:04o}) and holds a secret; `chmod 600` it, and make another if somebody may \
-         have read it",
+        "{} is open to others (mode {mode:04o}) and contains a secret; `chmod 600` it, and rotate the secret if it \
+         may have been exposed",
         file.display()
     ))
 }
@@ -273,7 +272,7 @@ fn read(file: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
     opened.take(bytes_max + 1).read_to_end(&mut bytes).map_err(read_error)?;
     if bytes.len() as u64 > bytes_max {
         return Err(format!(
-            "{} is larger than {bytes_max} bytes; that is no certificate or key",
+            "{} is larger than {bytes_max} bytes, which is too large for a certificate or key",
             file.display()
         ));
     }
@@ -286,7 +285,7 @@ mod tests {
 
     use super::*;
 
-    /// A chain of three: root, intermediate, ours with its key; and a certificate that is none of them.
+    /// A root, an intermediate, a leaf with its key, and an unrelated certificate.
     struct TestChain {
         dir: tempfile::TempDir,
         root: String,
@@ -334,7 +333,7 @@ mod tests {
             std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).expect("set");
         }
 
-        /// Common names of the chain that clients are sent.
+        /// Common names of the chain sent to clients, and whether there is a warning.
         fn sent(&self, certificate: &str, key: &str) -> Result<(Vec<String>, bool), String> {
             let identity = load(&self.dir.path().join(certificate), &self.dir.path().join(key));
             let identity = identity.map_err(|problem| problem.reason)?;

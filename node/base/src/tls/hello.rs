@@ -1,19 +1,20 @@
-//! What the first message of a client says of the records it has room for. The library reads neither extension.
+//! Reads the record size limit from a ClientHello. rustls supports neither the `max_fragment_length` nor the
+//! `record_size_limit` extension.
 
 use std::io;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
 
-/// Bytes of a first message that are looked at; one that is larger comes from no small device.
+/// Maximum bytes of a ClientHello to inspect. Constrained devices send smaller ones.
 const PEEK_BYTES_MAX: usize = 2048;
-/// Pause before a message that is not whole is looked at again.
+/// Delay before peeking again at an incomplete message.
 const PEEK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Bytes of data that a record to this client may carry, if it says so. Reads nothing: the handshake does.
+/// The client's maximum record payload, if announced. Only peeks, so the handshake still reads the whole message.
 ///
 /// # Errors
-/// The connection has failed.
+/// Fails if the connection fails.
 pub(super) async fn record_max(stream: &TcpStream) -> io::Result<Option<usize>> {
     let mut hello = vec![0; PEEK_BYTES_MAX];
     loop {
@@ -26,7 +27,7 @@ pub(super) async fn record_max(stream: &TcpStream) -> io::Result<Option<usize>> 
     }
 }
 
-/// `None`: not all of the message is there.
+/// Returns `None` if the message is incomplete.
 fn parse_record_limit(bytes: &[u8]) -> Option<Option<usize>> {
     const HANDSHAKE: u8 = 0x16;
     match bytes {
@@ -42,7 +43,7 @@ fn parse_record_limit(bytes: &[u8]) -> Option<Option<usize>> {
 fn parse_client_hello(message: &[u8]) -> Option<usize> {
     const MAX_FRAGMENT_LENGTH: u16 = 1;
     const RECORD_SIZE_LIMIT: u16 = 28;
-    // Type, length, version, random; then session, cipher suites and compression.
+    // Skip type, length, version and random; then session ID, cipher suites and compression methods.
     let rest = message.get(1 + 3 + 2 + 32..)?;
     let (_, rest) = split_field(rest, 1)?;
     let (_, rest) = split_field(rest, 2)?;
@@ -53,7 +54,7 @@ fn parse_client_hello(message: &[u8]) -> Option<usize> {
         let (body, rest) = split_field(rest, 2)?;
         let max = match (u16::from_be_bytes([*high, *low]), body) {
             (MAX_FRAGMENT_LENGTH, [power @ 1..=4]) => Some(256 << power),
-            // One byte of it is the record's kind.
+            // The limit includes one byte for the content type.
             (RECORD_SIZE_LIMIT, [high, low]) => Some(usize::from(u16::from_be_bytes([*high, *low])).max(64) - 1),
             _ => None,
         };
@@ -63,7 +64,7 @@ fn parse_client_hello(message: &[u8]) -> Option<usize> {
     found
 }
 
-/// What stands behind a length of so many bytes, and the rest.
+/// Splits off a length-prefixed field and returns it with the remainder.
 fn split_field(bytes: &[u8], length_bytes: usize) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_at_checked(length_bytes)?;
     let length = length.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));

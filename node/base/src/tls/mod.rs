@@ -1,8 +1,7 @@
-//! TLS: certificates and keys from files, the handshake at the outward doors, a small CA, and what
-//! a certificate says.
+//! TLS support: loading certificates and keys, handshakes on client listeners, a small CA, and certificate inspection.
 //!
-//! Knows neither MQTT nor HTTP, and judges no client: whoever proves that it holds the key of the
-//! certificate it shows gets through the handshake.
+//! This module is protocol-independent and does not authenticate clients. The handshake accepts any client certificate
+//! whose private key the client holds.
 
 mod accept;
 mod authority;
@@ -23,13 +22,13 @@ use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 
-/// A certificate as text.
+/// Encodes a certificate as PEM.
 pub fn pem(der: &[u8]) -> String {
     let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
     pem::encode_config(&pem::Pem::new("CERTIFICATE", der), config)
 }
 
-/// The cryptography that everything here uses.
+/// The crypto provider used for all TLS.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -1,8 +1,9 @@
-//! Client certificates: asked for, not required, and believed only as far as their key is held.
+//! Client certificate verifier that only checks possession of the private key. Client certificates are requested but
+//! optional.
 //!
-//! Whom a certificate belongs to is not known during the handshake. Self-signed ones pass too;
-//! they are judged by their thumbprint, others by their chain, once the client said who it is. So here a
-//! certificate is what holds a key: one of version 1, as `openssl x509 -req` writes it, will do.
+//! The device is not known during the handshake, so trust is checked later: by thumbprint for self-signed certificates,
+//! otherwise by chain. Any certificate with a public key is accepted here, including the version 1 certificates that
+//! `openssl x509 -req` creates.
 
 use std::sync::Arc;
 
@@ -14,9 +15,9 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use webpki::{EndEntityCert, RawPublicKeyEntity};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// Certificates a client may show: its own and those between it and its root.
+/// Maximum length of a client's chain, including the leaf.
 pub const CHAIN_MAX: usize = 8;
-/// Bytes of all of them. They are kept as long as the connection, and in session tickets.
+/// Maximum total size of the chain. It is retained for the connection's lifetime and in session tickets.
 pub const CHAIN_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Debug)]
@@ -35,7 +36,7 @@ impl ClientCertVerifier for ProofOfPossession {
         false
     }
 
-    /// None, so that a client shows whatever it has.
+    /// Empty, so that clients present any certificate they have.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -69,7 +70,7 @@ impl ClientCertVerifier for ProofOfPossession {
         let mut fitting = known
             .filter(|(scheme, _)| *scheme == signed.scheme)
             .flat_map(|(_, all)| *all);
-        // In TLS 1.2 a scheme does not say which curve is meant: the key does.
+        // In TLS 1.2, the key determines the curve rather than the signature scheme.
         match fitting.any(|one| key.verify_signature(*one, message, signed.signature()).is_ok()) {
             true => Ok(HandshakeSignatureValid::assertion()),
             false => Err(CertificateError::BadSignature.into()),
@@ -91,7 +92,7 @@ impl ClientCertVerifier for ProofOfPossession {
     }
 }
 
-/// The public key of a certificate, also of one that could never be part of a chain.
+/// Extracts the public key, even from a certificate that webpki rejects.
 fn key_of(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
     if let Ok(known) = EndEntityCert::try_from(certificate) {
         return Ok(known.subject_public_key_info());

@@ -1,4 +1,4 @@
-//! The server's side of all outward TLS listeners: one certificate, exchanged while they run.
+//! Server TLS configuration for all client listeners, with one certificate that can be replaced at runtime.
 
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -10,8 +10,8 @@ use rustls::{Error, ServerConfig};
 use super::proof::ProofOfPossession;
 use super::{provider, TlsIdentity};
 
-/// Sessions of TLS 1.2 clients that take no tickets, remembered for resumption. Each holds the
-/// chain that its client showed.
+/// Size of the session cache for TLS 1.2 clients without ticket support. Each entry holds the client's certificate
+/// chain.
 const SESSIONS_MAX: usize = 1_024;
 
 /// Shared by all listeners of a node.
@@ -23,7 +23,7 @@ pub struct ServerTls {
 
 impl ServerTls {
     /// # Errors
-    /// The cryptography gives no ticket keys.
+    /// Fails if session ticket keys cannot be generated.
     pub fn new(identity: TlsIdentity) -> Result<Self, Error> {
         let current = Arc::new(ReloadableCertResolver(RwLock::new(identity)));
         let provider = provider();
@@ -32,7 +32,7 @@ impl ServerTls {
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(current.clone());
-        // Nothing has to be kept per session, and a reload leaves the keys alone.
+        // Tickets need no per-session state, and their keys survive a reload.
         config.ticketer = rustls::crypto::ring::Ticketer::new()?;
         config.send_tls13_tickets = 1;
         config.session_storage = ServerSessionMemoryCache::new(SESSIONS_MAX);
@@ -40,13 +40,13 @@ impl ServerTls {
         http.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self {
             current,
-            // No ALPN: clients that name a protocol (`mqtt`, `x-amzn-mqtt-ca`) are let in as well.
+            // No ALPN, so that clients that request a protocol (`mqtt`, `x-amzn-mqtt-ca`) are also accepted.
             mqtt: Arc::new(config),
             http: Arc::new(http),
         })
     }
 
-    /// Whoever connects from now on meets this certificate.
+    /// Replaces the certificate for new connections.
     pub fn replace(&self, identity: TlsIdentity) {
         *self.current.0.write().unwrap_or_else(PoisonError::into_inner) = identity;
     }
@@ -55,17 +55,17 @@ impl ServerTls {
         self.current.get()
     }
 
-    /// For MQTT, bare or in a WebSocket.
+    /// For MQTT and MQTT over WebSocket.
     pub fn mqtt(&self) -> Arc<ServerConfig> {
         self.mqtt.clone()
     }
 
-    /// For Kafka's protocol, whose clients name none.
+    /// For Kafka, which does not use ALPN.
     pub fn kafka(&self) -> Arc<ServerConfig> {
         self.mqtt.clone()
     }
 
-    /// For AMQP; likewise.
+    /// For AMQP, which does not use ALPN.
     pub fn amqp(&self) -> Arc<ServerConfig> {
         self.mqtt.clone()
     }
@@ -82,8 +82,7 @@ impl fmt::Debug for ServerTls {
     }
 }
 
-/// The certificate of the next handshake, whatever name the client asks for: who asks for another
-/// one finds out that it is not there.
+/// Serves the current certificate regardless of SNI. Clients detect a name mismatch themselves.
 struct ReloadableCertResolver(RwLock<TlsIdentity>);
 
 impl ReloadableCertResolver {

@@ -1,4 +1,4 @@
-//! One alarm as people and programs read it: over HTTP, among live events, in feeds and in notices.
+//! The JSON representation of an alarm in the HTTP API, live events, feeds and notifications.
 
 use actors::id::DeviceKey;
 use actors::rules::{Alarm, AlarmHistoryEntry, PendingNotification};
@@ -11,16 +11,16 @@ use crate::rfc3339;
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AlarmItem {
     pub rule: String,
-    /// Tells the alarms of one rule and device apart.
+    /// Distinguishes the alarms of the same rule and device.
     pub number: u64,
     /// `pending`, `active`, `acknowledged`, `snoozed`, `latched` or `cleared`.
     pub state: &'static str,
     /// `info`, `warning` or `critical`.
     pub severity: &'static str,
-    /// The value that the devices have in common, if the rule looks at many together. `device` stands for all of them then.
+    /// The grouping value, if the rule evaluates a group of devices. `device` then represents the whole group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// Its rule only tries what it would do: nobody is told, and nothing is done.
+    /// The rule runs in shadow mode: no notifications are sent and no actions run.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shadow: bool,
     /// When the condition became true. If the rule has `time`, this, `raised_at` and `ended_at` are event times.
@@ -30,27 +30,27 @@ pub struct AlarmItem {
     pub acknowledged_at: Option<String>,
     pub acknowledged_by: Option<String>,
     pub snoozed_until: Option<String>,
-    /// What the rule saw.
+    /// The values that the rule evaluated.
     #[schema(value_type = Object)]
     pub values: Box<RawValue>,
 }
 
-/// What somebody is told of an alarm.
+/// An alarm notification.
 #[derive(Debug, Serialize)]
 pub struct AlarmNotification {
-    /// The same however often it comes.
+    /// The notification ID. It is the same for every redelivery.
     pub notice: String,
     pub device: String,
     /// `raised`, `cleared`, `woke` or `reminded`.
     pub change: &'static str,
-    /// Earlier notices of the same alarm in whose place it stands, because too many waited.
+    /// Number of earlier notifications of this alarm that were merged into this one because too many were pending.
     #[serde(skip_serializing_if = "is_zero")]
     pub merged: u32,
     #[serde(flatten)]
     pub alarm: AlarmItem,
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref)] // as serde wants it
+#[allow(clippy::trivially_copy_pass_by_ref)] // serde requires a reference
 fn is_zero(count: &u32) -> bool {
     *count == 0
 }
@@ -67,14 +67,14 @@ impl AlarmNotification {
     }
 }
 
-/// What has happened to an alarm.
+/// An entry in an alarm's history.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AlarmStep {
     pub at: String,
     /// `began`, `passed`, `raised`, `latched`, `returned`, `acknowledged`, `snoozed`, `woke`, `edited`, `cleared`,
     /// `refused` or `reminded`.
     pub change: &'static str,
-    /// Who did it; empty: the rule.
+    /// The actor that made the change; empty if it was the rule.
     pub by: String,
     pub note: String,
 }
@@ -96,7 +96,7 @@ impl AlarmItem {
             acknowledged_at: acknowledged.map(|(at, _)| rfc3339::text(*at)),
             acknowledged_by: acknowledged.map(|(_, by)| by.clone()),
             snoozed_until: alarm.snoozed_until.map(rfc3339::text),
-            // It has none where a pending one has passed.
+            // A pending alarm that ended without being raised has no values.
             values: values.unwrap_or_else(|_| RawValue::from_string("{}".to_owned()).expect("JSON")),
         }
     }

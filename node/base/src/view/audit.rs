@@ -1,4 +1,4 @@
-//! Chains of the audit log as they are told, kept in files, and checked.
+//! Audit log hash chains as returned by the API, exported to files and verified.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -8,17 +8,17 @@ use utoipa::ToSchema;
 pub struct ChainView {
     /// `TENANT-SHARD`, `TENANT-catalog` or `TENANT-refusals`; tenant 0 is the cluster itself.
     pub chain: String,
-    /// Number of the oldest record that is kept.
+    /// Sequence number of the oldest retained record.
     pub first: u64,
-    /// Hash of the record before that one; zeros if there was none.
+    /// Hash of the record before `first`; zeros if there was none.
     pub anchor: String,
-    /// Number of the newest record.
+    /// Sequence number of the newest record.
     pub last: u64,
-    /// Its hash.
+    /// Hash of the newest record.
     pub hash: String,
 }
 
-/// A record as it is hashed; see docs/reference/formats.md.
+/// An audit record with the fields that are hashed; see docs/reference/formats.md.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChainItem {
@@ -38,7 +38,7 @@ pub struct ChainItem {
     pub count: u64,
     pub since_ms: u64,
     pub until_ms: u64,
-    /// Hash of the record before it.
+    /// Hash of the previous record.
     pub previous: String,
     pub hash: String,
 }

@@ -1,8 +1,8 @@
-//! What the HTTP API shows of things, for all who write it or read it.
+//! HTTP API types shared by the server and its clients.
 
 pub mod alarm;
 pub mod audit;
 pub mod telemetry;
 
-/// By which the cluster's own tokens name the tenant that is meant.
+/// Header that selects the tenant for a cluster-wide token.
 pub const TENANT_HEADER: &str = "Holdfast-Tenant";

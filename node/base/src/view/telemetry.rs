@@ -1,4 +1,4 @@
-//! One telemetry message as people and programs read it: over HTTP, and among live events.
+//! The JSON representation of a telemetry message in the HTTP API and live events.
 
 use std::collections::BTreeMap;
 
@@ -15,30 +15,30 @@ use crate::rfc3339;
 /// Payloads that nest deeper are shown as base64.
 const BODY_DEPTH_MAX: usize = 64;
 
-/// One message as it was stored. Either `body` or `body_base64` is there.
+/// A stored telemetry message. Exactly one of `body` and `body_base64` is present.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TelemetryItem {
-    /// From 1, without gaps, in the order of commitment.
+    /// Sequence number in commit order, starting at 1 and without gaps.
     pub seq: u64,
     pub enqueued_at: String,
     /// Empty for the default stream.
     pub stream: String,
-    /// A value is a string, or an array of strings for a name that came several times.
+    /// Each value is a string, or an array of strings if the name was repeated.
     #[schema(value_type = Object)]
     pub properties: BTreeMap<String, Property>,
     pub content_type: Option<String>,
-    /// The payload as it came, when it is JSON (by its content type, or because it parses), at most
-    /// 64 levels deep and with numbers that fit 64 bits.
+    /// The original payload if it is JSON (by content type, or because it parses), at most 64 levels deep and with
+    /// numbers that fit 64 bits.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Value>)]
     pub body: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body_base64: Option<String>,
-    /// Where the message stands in its shard's log.
+    /// The message's position in its shard's log.
     pub receipt: String,
     pub device_time: Option<String>,
     pub message_id: Option<String>,
-    /// The will of a connection that broke off, rather than something the device sent.
+    /// Whether this is the MQTT will message of a lost connection.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub will: bool,
 }
@@ -70,9 +70,8 @@ impl TelemetryItem {
     }
 }
 
-/// The payload as JSON, if it promises or seems to be JSON and every reader of the page can be
-/// expected to read it: one device must not make a page unreadable with a number of a thousand
-/// digits or with brackets ten thousand deep.
+/// Returns the payload as JSON if it is JSON that common parsers accept. Huge numbers and deep nesting are excluded, so
+/// that one device cannot make a whole page unparsable.
 pub fn json_body(content_type: Option<&str>, body: &[u8]) -> Option<Box<RawValue>> {
     if !content_type.is_none_or(is_json_type) {
         return None;
@@ -84,7 +83,7 @@ pub fn json_body(content_type: Option<&str>, body: &[u8]) -> Option<Box<RawValue
     serde_json::from_slice(body).ok()
 }
 
-/// Levels of nesting; 0 for a scalar. The parser has bounded it.
+/// Nesting depth; 0 for a scalar. The parser limits the recursion.
 fn depth(value: &Value) -> usize {
     match value {
         Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
@@ -108,7 +107,7 @@ pub fn properties_object(properties: Vec<(String, String)>) -> BTreeMap<String, 
     }
     object
 }
-/// Whether a content type promises JSON.
+/// Whether a content type denotes JSON.
 pub fn is_json_type(content_type: &str) -> bool {
     let essence = content_type
         .split(';')
@@ -134,8 +133,8 @@ mod tests {
         let nested = |levels| format!("{}{}", "[".repeat(levels), "]".repeat(levels));
         assert!(json(None, &nested(64)).is_some() && json(None, &nested(65)).is_none());
         assert_eq!(json(None, &nested(100_000)), None);
-        assert_eq!(json(None, &"1".repeat(1000)), None, "no number that readers know");
-        assert_eq!(json(None, r#""\ud800""#), None, "no text that readers know");
+        assert_eq!(json(None, &"1".repeat(1000)), None, "number out of range");
+        assert_eq!(json(None, r#""\ud800""#), None, "invalid Unicode escape");
         assert_eq!(json(None, ""), None);
     }
 
