@@ -1,14 +1,14 @@
-//! What the section `backup` of a node's configuration means to a depot and a keeper.
+//! Converts the `[backup]` configuration section to backup store and backup writer settings.
 
 use node_base::config::NodeConfig;
 use node_base::identity::SecurityMode;
 
 use crate::settings::{BackupWriterSettings, BlobStoreSettings, RedactedString, S3Settings};
 
-/// Beside the data: what waits for a depot that takes nothing.
+/// Subdirectory of the data directory that spools uploads while the backup store is unavailable.
 const SPOOL: &str = "backup";
 
-/// `None`: the node makes no backups.
+/// `None` if backups are disabled.
 pub fn store_settings(config: &NodeConfig) -> Option<BlobStoreSettings> {
     let location = config.backup.url.as_ref()?;
     let store = &config.backup.store;

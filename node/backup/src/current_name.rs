@@ -13,12 +13,12 @@ pub const FILE: &str = ".backup-name";
 
 pub fn read(data_dir: &Path) -> Option<String> {
     let text = fs::read_to_string(data_dir.join(FILE)).ok()?;
-    // A file without the line end was cut short.
+    // A file without a trailing newline is truncated.
     text.strip_suffix('\n').map(str::to_owned)
 }
 
 /// # Errors
-/// The disk failed.
+/// Fails if the file cannot be written.
 pub fn write(data_dir: &Path, history: &BackupHistory) -> io::Result<()> {
     fs::write(data_dir.join(FILE), format!("{}\n", history.folder))
 }

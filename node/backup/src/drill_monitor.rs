@@ -29,7 +29,7 @@ const REFRESH_MAX: Duration = Duration::from_secs(30);
 const STORE_TIMEOUT: Duration = Duration::from_secs(20);
 const STARTUP_POLL: Duration = Duration::from_millis(200);
 
-/// What a node knows about the drills of its cluster.
+/// The restore drill status of a cluster, as known to one node.
 #[derive(Clone, Debug, Default)]
 pub struct DrillStatus {
     /// `None`: drills are not scheduled.

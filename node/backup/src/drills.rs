@@ -1,4 +1,4 @@
-//! How drills went: a document in the depot for each, so that every node and every restored cluster can tell.
+//! Restore drill reports. Each is a document in the backup store, so that all nodes and restored clusters can read it.
 
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -6,26 +6,26 @@ use serde::{Deserialize, Serialize};
 use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::layout::BackupHistory;
 
-/// Documents that are looked at for one that passed.
+/// Maximum number of reports scanned for a passed drill.
 const SCANNED_REPORTS_MAX: usize = 20;
 
-/// One restore on trial.
+/// The result of one restore drill.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DrillReport {
-    /// When it began; names the document.
+    /// Start time; also determines the document name.
     pub at: Timestamp,
-    /// The moment that was restored.
+    /// The restore point.
     pub moment: Option<Timestamp>,
     pub passed: bool,
-    /// Why it did not pass.
+    /// Reasons for the failure.
     #[serde(default)]
     pub problems: Vec<String>,
-    /// From the begin until the restored cluster answered.
+    /// Time from the start until the restored cluster responded.
     pub seconds_to_answer: f64,
     /// Bytes of rows that were restored.
     #[serde(default)]
     pub bytes: u64,
-    /// Receipts that were looked up.
+    /// Number of receipts checked.
     #[serde(default)]
     pub receipts: u64,
 }
@@ -36,7 +36,7 @@ pub async fn write(store: &BlobStore, history: &BackupHistory, report: &DrillRep
     store.put_json(&history.drill(report.at), report).await
 }
 
-/// The last drill, and the last one that passed.
+/// The latest drill and the latest passed drill.
 ///
 /// # Errors
 /// See [`BlobStoreError`].
@@ -49,7 +49,7 @@ pub async fn last(
     for listed in listed.iter().rev().take(SCANNED_REPORTS_MAX) {
         let report = match store.get_json::<DrillReport>(&listed.name).await {
             Ok(Some(report)) => report,
-            // A damaged report proves nothing, and must not hide the others.
+            // Skip a corrupt report, so that it does not hide the others.
             Ok(None) | Err(BlobStoreError::Damaged { .. }) => continue,
             Err(error) => return Err(error),
         };

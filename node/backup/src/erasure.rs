@@ -1,4 +1,4 @@
-//! Devices that a person asked to erase: no restore brings them back.
+//! Erasure records for devices whose data was erased on request. A restore never recreates these devices.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +14,15 @@ use crate::lineage::{are_related, last_write, unless_foreign, Lineage};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Erasure {
     pub device: DeviceKey,
-    /// A device of this name that was registered later is another one.
+    /// Time of the erasure. A device registered later under the same ID is not affected.
     pub at: Timestamp,
-    /// Of the erasing cluster, so that the erasure applies even if its manifest is lost.
+    /// Lineage of the erasing cluster, so that the erasure applies even if its manifest is lost.
     #[serde(default)]
     pub lineage: Lineage,
 }
 
 impl Erasure {
-    /// The name of its object, within the folder of those.
+    /// The record's file name within the erasure folder.
     pub fn file(&self) -> String {
         file_name(&self.device, self.at)
     }
@@ -46,7 +46,7 @@ pub struct Erasures {
     pub damaged: Vec<BlobStoreError>,
     /// The times of erasures that the backup's catalog lists and whose records are missing.
     unrecorded: Vec<Timestamp>,
-    /// Why that catalog could not be read.
+    /// The error from reading that catalog, if any.
     pub(crate) catalog_error: Option<String>,
     by_hash: BTreeMap<u64, Timestamp>,
 }
@@ -69,7 +69,7 @@ impl Erasures {
         self.devices = listed.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect();
     }
 
-    /// What a restore to `point` had to work around.
+    /// Warnings about corrupt or missing erasure records for a restore to `point`.
     pub(crate) fn warnings(&self, point: Timestamp) -> Vec<String> {
         let damaged = self.damaged.iter();
         let mut warnings: Vec<String> = damaged
@@ -79,7 +79,8 @@ impl Erasures {
         let missing = self.unrecorded.iter().filter(|at| **at > point).count();
         if missing > 0 {
             warnings.push(format!(
-                "erasure records are missing in the store ({missing}); the erasures were applied from the backup's catalog"
+                "erasure records are missing in the store ({missing}); the erasures were applied from the backup's \
+                 catalog"
             ));
         }
         if let Some(error) = &self.catalog_error {
@@ -95,7 +96,7 @@ impl Erasures {
 /// that have replaced it.
 ///
 /// # Errors
-/// See [`BlobStoreError`]. Without this list nothing may be restored.
+/// See [`BlobStoreError`]. A restore must not proceed without this list.
 pub async fn erasures(store: &BlobStore, history: &BackupHistory) -> Result<Erasures, BlobStoreError> {
     let lineage = Lineage::read(store, history).await?;
     let last_write = last_write(store, history).await?;
@@ -151,7 +152,8 @@ pub(crate) fn parse_name(object: &str) -> Option<(Timestamp, u64)> {
     Some((parse_time(time)?, u64::from_str_radix(hash, 16).ok()?))
 }
 
-/// Writes an erasure into the depot at once. A running node has [`crate::keeper::BackupWriter::erase`].
+/// Writes an erasure record to the store immediately. A running node uses [`crate::keeper::BackupWriter::erase`]
+/// instead.
 ///
 /// # Errors
 /// See [`BlobStoreError`].

@@ -1,5 +1,5 @@
-//! What a node gives to a command that writes a backup itself, and how the command reads it: for clusters without a
-//! depot of their own.
+//! Backup export for clusters without a configured backup store. A node serves its shards' data, and the CLI decodes it
+//! and writes the backup itself.
 
 use std::fmt;
 use std::io;
@@ -18,16 +18,16 @@ use crate::format::log::{decode_span, encode_entries, LogEntrySpan};
 use crate::roots::RootKeyFileInfo;
 use crate::writer::{BackupShardSource, ShardRowSnapshot};
 
-/// Views of whole shards that are sent at the same time; each costs disk and memory while it is.
+/// Maximum concurrent shard snapshots. Each uses disk space and memory while it is open.
 const CONCURRENT_SNAPSHOTS_MAX: usize = 2;
-/// Bytes of rows that become one frame.
+/// Target bytes of rows per frame.
 const FRAME_BYTES: usize = 1 << 20;
-/// Frames between the reader and the connection.
+/// Frames buffered between the reader and the connection.
 const FRAMES_MAX: usize = 2;
-/// Bytes of entries in one answer, and at least one entry.
+/// Target bytes of entries per response. At least one entry is always sent.
 const ENTRIES_BYTES: usize = 1 << 20;
 
-/// The groups that a node leads, for those who may copy them.
+/// Exports the shards that a node leads.
 #[derive(Clone)]
 pub struct BackupExporter {
     groups: Arc<dyn BackupShardSource>,
@@ -39,19 +39,19 @@ pub struct BackupExporter {
 
 impl fmt::Debug for BackupExporter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Origin")
+        f.write_str("BackupExporter")
     }
 }
 
-/// What a writer has to know of the cluster.
+/// The cluster metadata needed to write a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupExportInfo {
-    /// The folder of its backup.
+    /// The cluster's backup folder.
     pub history: String,
     pub shards: u16,
-    /// By the cluster's clock.
+    /// Current cluster time.
     pub now: Timestamp,
-    /// Where the node has its root keys.
+    /// The node's root key file.
     pub key_file: Option<RootKeyFileInfo>,
 }
 
@@ -65,7 +65,7 @@ impl BackupExporter {
         }
     }
 
-    /// `None` until the node knows the cluster.
+    /// `None` until the cluster's identity is known.
     pub fn info(&self) -> Option<BackupExportInfo> {
         Some(BackupExportInfo {
             history: self.groups.history()?.folder,
@@ -79,15 +79,15 @@ impl BackupExporter {
         self.groups.led_shards().contains(&shard)
     }
 
-    /// As [`BackupShardSource::reached`].
+    /// See [`BackupShardSource::reached`].
     pub async fn reached(&self, shard: ShardId) -> Option<RaftPosition> {
         self.groups.committed_position(shard).await
     }
 
-    /// Entries behind `after`, for [`entries`]; empty when there are none. Blocks.
+    /// Encodes the entries after index `after`, for [`entries`] to decode. Empty if there are none. Blocks.
     ///
     /// # Errors
-    /// As [`BackupShardSource::entries`].
+    /// See [`BackupShardSource::entries`].
     pub fn entries(&self, shard: ShardId, after: u64) -> io::Result<Bytes> {
         let entries = self.groups.entries(shard, after, ENTRIES_BYTES)?;
         let Some((first, last)) = entries.first().zip(entries.last()) else {
@@ -98,7 +98,7 @@ impl BackupExporter {
         Ok([&ends[..], &frame].concat().into())
     }
 
-    /// The object of a shard's base, frame by frame; `None`: others are being sent. An error ends it.
+    /// Streams a shard's full backup frame by frame, until the end or an error. `None` if too many are in progress.
     pub fn base(&self, shard: ShardId) -> Option<mpsc::Receiver<io::Result<Bytes>>> {
         let permit = self.bases.clone().try_acquire_owned().ok()?;
         let (sender, frames) = mpsc::channel(FRAMES_MAX);
@@ -107,7 +107,7 @@ impl BackupExporter {
             let _permit = permit;
             let sent = groups.base(shard).and_then(|snapshot| send(snapshot, &sender));
             if let Err(error) = sent {
-                // Nobody hears it who has gone.
+                // The receiver may be gone.
                 let _ = sender.blocking_send(Err(error));
             }
         });
@@ -115,7 +115,7 @@ impl BackupExporter {
     }
 }
 
-/// Blocks. Ends early when nobody takes the frames any more.
+/// Blocks. Stops early if the receiver is dropped.
 fn send(mut snapshot: Box<dyn ShardRowSnapshot>, sender: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<()> {
     let frame = |frame: Result<Bytes, _>| {
         let frame =
@@ -138,10 +138,10 @@ fn send(mut snapshot: Box<dyn ShardRowSnapshot>, sender: &mpsc::Sender<io::Resul
     last.into_iter().try_for_each(|part| frame(Ok(part)))
 }
 
-/// What [`BackupExporter::entries`] gave.
+/// Decodes the output of [`BackupExporter::entries`].
 ///
 /// # Errors
-/// It did not arrive whole.
+/// Fails if the data is truncated or corrupt.
 pub fn entries(shard: ShardId, response: &Bytes) -> io::Result<Vec<PlainLogEntry>> {
     if response.is_empty() {
         return Ok(Vec::new());
@@ -162,17 +162,17 @@ pub fn entries(shard: ShardId, response: &Bytes) -> io::Result<Vec<PlainLogEntry
     decode_span(&span, &frame).map_err(|corruption| io::Error::new(io::ErrorKind::InvalidData, corruption.to_string()))
 }
 
-/// A base that was copied into a depot of its own, read as [`ShardRowSnapshot`] by somebody who may not wait asynchronously.
+/// A downloaded full backup, read synchronously through [`ShardRowSnapshot`].
 pub struct DownloadedFullBackup {
     reader: Option<FullBackupReader>,
     head: FullBackupHeader,
     runtime: tokio::runtime::Handle,
-    /// Kept as long as it is read.
+    /// Keeps the underlying storage alive while it is read.
     _guard: Box<dyn Send>,
 }
 
 impl DownloadedFullBackup {
-    /// `place` holds what the depot needs, such as a temporary directory.
+    /// `guard` owns the store's resources, such as a temporary directory.
     ///
     /// # Errors
     /// See [`BlobStoreError`].
@@ -197,7 +197,7 @@ impl ShardRowSnapshot for DownloadedFullBackup {
         let (reply, read) = std::sync::mpsc::sync_channel(1);
         self.runtime.spawn(async move {
             let rows = reader.rows().await;
-            // Whoever asked waits.
+            // The caller is blocked on the receiver.
             let _ = reply.send((reader, rows));
         });
         let (reader, rows) = read.recv().map_err(io::Error::other)?;

@@ -1,4 +1,4 @@
-//! Asks all nodes for new bases, through the depot.
+//! Requests new full backups from all nodes through an object in the backup store.
 
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ struct FullBackupRequest {
     at: Timestamp,
 }
 
-/// From `at` on, by the cluster's clock, every shard shall have a new base.
+/// Requests a full backup of every shard, taken at or after `at` by the cluster clock.
 ///
 /// # Errors
 /// See [`BlobStoreError`].
@@ -27,7 +27,7 @@ pub(crate) async fn read(store: &BlobStore, history: &BackupHistory) -> Result<O
     Ok(request.map(|request| request.at))
 }
 
-/// How many groups have a base from `at` on, of how many.
+/// Returns the number of groups with a full backup taken at or after `at`, and the total number of groups.
 pub fn progress(all: &[NodeBackupProgress], at: Timestamp) -> (usize, usize) {
     let shard_count = all.iter().map(|reached| reached.shard_count).max().unwrap_or(0);
     let groups: Vec<_> = progress_file::all_shards(shard_count).collect();

@@ -1,17 +1,17 @@
-//! The names of a backup's objects. Names in one folder sort by time or by index.
+//! Object names in a backup store. Names within a folder sort by time or by index.
 //!
 //! ```text
-//! CLUSTER-HISTORY/                       a restored cluster begins another history
-//!   base/SHARD/INDEX-TERM-TIME.rows      the rows of a shard
+//! CLUSTER-HISTORY/                       a restored cluster starts a new backup history
+//!   base/SHARD/INDEX-TERM-TIME.rows      full backup of a shard
 //!   log/TIME-NODE-BOOT-NUMBER.log        committed entries
-//!   reached/NODE.json                    how far the groups that a node leads, or led, are backed up
-//!   erased/TIME-HASH.json                a device that a person asked to erase
-//!   drills/TIME.json                     how a drill went
-//!   roots/NODE.json                      which file has the root key of a node
-//!   manifest.json                        the cluster, its retention period and the backups it descends from
-//!   damaged.json                         objects that failed the background checksum verification
+//!   reached/NODE.json                    backup progress of the shards that a node leads or has led
+//!   erased/TIME-HASH.json                erasure record of a device
+//!   drills/TIME.json                     restore drill report
+//!   roots/NODE.json                      path of a node's root key file
+//!   manifest.json                        the cluster, its retention period and its ancestor backups
+//!   damaged.json                         objects that failed background checksum verification
 //!   retention.json                       the error of the last retention run, if it failed
-//!   wanted.json                          somebody wants new bases
+//!   wanted.json                          request for new full backups
 //! ```
 
 use actors::id::{NodeId, ShardId};
@@ -21,15 +21,16 @@ use cluster::catalog::{Catalog, NodeRecord, NodeStage};
 use time::macros::format_description;
 use time::{OffsetDateTime, PrimitiveDateTime};
 
-/// One cluster from its first start on, until it is restored.
+/// The backup history of one cluster, from its first start. A restore starts a new one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BackupHistory {
-    /// Its folder in the depot.
+    /// Its folder in the backup store.
     pub folder: String,
 }
 
 impl BackupHistory {
-    /// `None` until the first node has started: were another one taken meanwhile, a new cluster would begin two of them.
+    /// Derives the name from the first node's UUID. `None` until that node has started, because using another node
+    /// could give a new cluster two histories.
     pub fn from_catalog(cluster_id: &str, catalog: &Catalog) -> Option<Self> {
         let never_joined = |node: &&NodeRecord| node.uuid == 0 && node.stage == NodeStage::Removed;
         let first = catalog.nodes.values().find(|node| !never_joined(node));
@@ -45,7 +46,7 @@ impl BackupHistory {
         }
     }
 
-    /// Whether it is one of this cluster's.
+    /// Whether this history belongs to the cluster ID.
     pub fn belongs_to(&self, cluster_id: &str) -> bool {
         let rest = self
             .folder
@@ -121,12 +122,12 @@ impl BackupHistory {
     }
 }
 
-/// What a base's name says.
+/// The parsed name of a full backup object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FullBackupName {
     pub shard: ShardId,
     pub position: RaftPosition,
-    /// Nothing in it is younger.
+    /// The backup contains nothing newer than this time.
     pub at: Timestamp,
 }
 
@@ -146,14 +147,14 @@ impl FullBackupName {
     }
 }
 
-/// What a log object's name says.
+/// The parsed name of a log object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogObjectName {
-    /// When it was begun.
+    /// When the object was started.
     pub started: Timestamp,
     pub node: NodeId,
     pub boot: u64,
-    /// Counts those of one run of the node.
+    /// Sequence number within one run of the node.
     pub number: u64,
 }
 
@@ -183,7 +184,7 @@ impl LogObjectName {
     }
 }
 
-/// E.g. `20261123T111602.000Z`.
+/// Formats a time for object names, such as `20261123T111602.000Z`.
 pub fn time_text(at: Timestamp) -> String {
     let text = node_base::rfc3339::text(at);
     text.replace(['-', ':'], "")
@@ -200,7 +201,7 @@ pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {
 mod tests {
     use super::*;
 
-    /// Whichever node of a new cluster is the quickest.
+    /// The name does not depend on which node of a new cluster starts first.
     #[test]
     fn a_cluster_has_one_history() {
         let mut catalog = Catalog::default();
@@ -223,7 +224,7 @@ mod tests {
         }
         let first = Some("c-10000000".to_owned());
         assert_eq!(names, [None, first.clone(), first]);
-        // One that never came and was removed is waited for no longer.
+        // A node that was removed without ever joining is skipped.
         let gone = catalog.nodes.get_mut(&1).unwrap();
         (gone.uuid, gone.stage) = (0, NodeStage::Removed);
         assert_eq!(BackupHistory::from_catalog("c", &catalog).unwrap().folder, "c-20000000");

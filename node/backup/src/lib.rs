@@ -1,8 +1,9 @@
-//! Backups of a cluster: where they lie, how they get there, and what is in them (`docs/adr/0055`).
+//! Cluster backups: storage, upload and object formats (`docs/adr/0055`).
 //!
-//! [`BlobStore`] is the place, a directory or a bucket. [`writer`] is the task of a node that fills it, [`inventory`] finds
-//! what can be restored and checks it. Opens no door and makes no cluster: that is the restore's.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // depots live in real time
+//! [`BlobStore`] is the backup store, a directory or a bucket. [`writer`] is the per-node task that uploads to it, and
+//! [`inventory`] finds and verifies restore points. This crate opens no listeners and starts no cluster; the restore
+//! command does that.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // backup stores use real time
 
 pub mod blob_store;
 pub mod configured;

@@ -16,7 +16,7 @@ pub struct Manifest {
     pub cluster_id: String,
     /// Without the catalog.
     pub shards: u16,
-    /// `backup.keep` of the cluster.
+    /// The cluster's `backup.retention`.
     pub keep_seconds: u64,
     pub lineage: Lineage,
     /// The check values of the root keys that the backup needs, each with the time at which it was replaced.
@@ -38,7 +38,7 @@ pub struct HistoryLoss {
 const HISTORY_LOSS_REPORTED_MS: u64 = 24 * 3600 * 1000;
 
 impl Manifest {
-    /// `None`: it is missing or damaged.
+    /// `None` if it is missing or corrupt.
     ///
     /// # Errors
     /// See [`BlobStoreError`].
@@ -83,7 +83,10 @@ mod tests {
         let mut manifest = Manifest::default();
         manifest.update_history_loss(None, None, Timestamp(0));
         manifest.update_history_loss(at(20), at(20), Timestamp(30));
-        assert_eq!(manifest.history_loss, None, "a new backup and retention are no loss");
+        assert_eq!(
+            manifest.history_loss, None,
+            "neither a new backup nor retention counts as a loss"
+        );
         manifest.update_history_loss(at(20), None, Timestamp(40));
         manifest.update_history_loss(at(50), at(50), Timestamp(60));
         assert_eq!(manifest.history_loss.map(|loss| loss.detected), at(40));

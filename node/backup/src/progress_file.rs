@@ -1,4 +1,4 @@
-//! How far a node has backed up the groups it leads: what nodes tell one another through the depot.
+//! Progress files, through which nodes share the backup progress of their shards in the backup store.
 
 use actors::id::{NodeId, ShardId};
 use actors::time::Timestamp;
@@ -9,47 +9,47 @@ use serde::{Deserialize, Serialize};
 use crate::blob_store::{BlobMetadata, BlobStore, BlobStoreError};
 use crate::layout::BackupHistory;
 
-/// The document of one node.
+/// The progress file of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeBackupProgress {
     pub node: NodeId,
-    /// Of the node's run.
+    /// The node's boot ID.
     pub boot: u64,
-    /// By the cluster's clock.
+    /// Write time, by the cluster clock.
     pub written: Timestamp,
-    /// Shards of the cluster, without the catalog.
+    /// Number of shards, excluding the catalog.
     pub shard_count: u16,
-    /// Also of shards that others lead now.
+    /// Includes shards that other nodes now lead.
     pub shards: Vec<ShardBackupCheckpoint>,
 }
 
-/// How far one shard is backed up.
+/// The backup progress of one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardBackupCheckpoint {
     pub shard: ShardId,
-    /// The last entry that lies in the depot.
+    /// The last uploaded entry.
     pub position: RaftPosition,
-    /// When this was true.
+    /// When this checkpoint was recorded.
     pub at: Timestamp,
-    /// Everything that was acknowledged until then can be restored.
+    /// All writes acknowledged before this time can be restored.
     pub vouched: Option<Timestamp>,
-    /// Since when the log has no gap behind the last base. `None`: it needs another one.
+    /// Time since which the log is complete after the last full backup. `None` if a new full backup is needed.
     pub whole: Option<Timestamp>,
     pub base: Option<FullBackupRef>,
-    /// Bytes of log objects behind the base.
+    /// Bytes of log objects since the full backup.
     pub log_bytes: u64,
 }
 
-/// A base that lies in the depot.
+/// A reference to an uploaded full backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FullBackupRef {
     pub position: RaftPosition,
     pub at: Timestamp,
-    /// Of its object.
+    /// Size of the object.
     pub bytes: u64,
 }
 
-/// The groups of a cluster with so many shards.
+/// All shard IDs of a cluster, including the catalog.
 pub fn all_shards(shard_count: u16) -> impl Iterator<Item = ShardId> {
     (0..shard_count).map(ShardId).chain([ShardId::CATALOG])
 }
@@ -68,7 +68,7 @@ pub async fn list(store: &BlobStore, history: &BackupHistory) -> Result<Vec<Blob
     Ok(listed)
 }
 
-/// The documents of all nodes that ever wrote one. Damaged documents are skipped.
+/// Reads the progress files of all nodes, skipping corrupt ones.
 ///
 /// # Errors
 /// See [`BlobStoreError`].
@@ -80,7 +80,7 @@ pub async fn read_all(store: &BlobStore, history: &BackupHistory) -> Result<Vec<
     Ok(all)
 }
 
-/// The documents of these nodes, as far as they have written one: asks for no list, which stores charge more for.
+/// Reads the existing progress files of `nodes`. Avoids a list request, which stores charge more for.
 ///
 /// # Errors
 /// See [`BlobStoreError`].
@@ -94,14 +94,14 @@ pub async fn read_for_nodes(
     Ok(all.into_iter().flatten().collect())
 }
 
-/// What is known last of a shard.
+/// The most recent checkpoint of a shard.
 pub fn newest(all: &[NodeBackupProgress], shard: ShardId) -> Option<ShardBackupCheckpoint> {
     let checkpoints = all.iter().flat_map(|reached| &reached.shards);
     let of_shard = checkpoints.filter(|checkpoint| checkpoint.shard == shard);
     of_shard.max_by_key(|checkpoint| checkpoint.at).copied()
 }
 
-/// The newest moment for which every shard vouches.
+/// The latest restore point that all shards' watermarks cover.
 pub fn restorable(all: &[NodeBackupProgress]) -> Option<Timestamp> {
     let shard_count = all.iter().map(|reached| reached.shard_count).max()?;
     let watermark = |shard| {
@@ -109,7 +109,7 @@ pub fn restorable(all: &[NodeBackupProgress]) -> Option<Timestamp> {
         let of_shard = checkpoints.filter(|checkpoint| checkpoint.shard == shard);
         of_shard.filter_map(|checkpoint| checkpoint.vouched).max()
     };
-    // `None` is the least: one shard without is none for all.
+    // `None` sorts first, so one shard without a watermark makes the result `None`.
     all_shards(shard_count).map(watermark).min().flatten()
 }
 
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(
             restorable(std::slice::from_ref(&first)),
             None,
-            "nobody vouches for a shard"
+            "one shard has no watermark"
         );
         let second = of(2, vec![checkpoint(two, 60, Some(60)), checkpoint(one, 65, Some(65))]);
         let all = [first, second];

@@ -1,4 +1,4 @@
-//! Deletes what no moment needs that is kept. The catalog's leader does it, now and then.
+//! Backup retention: the catalog's leader periodically deletes objects that no retained restore point needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::writer::BackupShardSource;
 use crate::{erasure, progress_file};
 
 const RUN_INTERVAL: Duration = Duration::from_secs(3600);
-/// After a start, until the node knows what there is.
+/// Delay before the first run, so that the node has caught up.
 const INITIAL_DELAY: Duration = Duration::from_secs(60);
 
 /// The result of the last run. It is in the store so that every node can report a failure.
@@ -51,8 +51,8 @@ pub(crate) async fn run_once(store: &BlobStore, history: &BackupHistory, retenti
     let result = delete_expired(store, history, retention, now).await;
     match &result {
         Ok(0) => {}
-        Ok(objects) => tracing::info!(objects, "deleted backups that are older than backup.keep"),
-        Err(error) => tracing::warn!(%error, "old backups were not deleted; the next hour tries again"),
+        Ok(objects) => tracing::info!(objects, "deleted backups that are older than backup.retention"),
+        Err(error) => tracing::warn!(%error, "failed to delete expired backups; retrying in an hour"),
     }
     let error = result.err().map(|error| error.to_string());
     if last_error(store, history).await.as_ref() != Ok(&error) {
@@ -65,23 +65,23 @@ pub(crate) async fn run_once(store: &BlobStore, history: &BackupHistory, retenti
     }
 }
 
-/// Why the last run failed, if it did.
+/// The error of the last run, if it failed.
 pub(crate) async fn last_error(store: &BlobStore, history: &BackupHistory) -> Result<Option<String>, BlobStoreError> {
     let report: Option<RetentionReport> = store.get_json_if_valid(&history.retention_report()).await?;
     Ok(report.and_then(|report| report.error))
 }
 
-/// Deletes what has expired in this backup and in related ones; returns the number of deleted objects.
+/// Deletes the expired objects of this backup and of related ones, and returns their number.
 ///
 /// # Errors
-/// See [`BlobStoreError`]; some may be deleted.
+/// See [`BlobStoreError`]; some objects may already be deleted.
 pub async fn delete_expired(
     store: &BlobStore,
     current: &BackupHistory,
     retention: Duration,
     now: Timestamp,
 ) -> Result<usize, BlobStoreError> {
-    // The store has a clock of its own: a wrong one here shall not delete everything.
+    // Cap the time by the store's clock, so that a wrong local clock cannot delete everything.
     let progress_files = store.list(&current.progress_folder()).await?;
     let Some(store_time) = progress_files.iter().map(|listed| listed.modified).max() else {
         return Ok(0);
@@ -110,7 +110,8 @@ pub async fn delete_expired(
 }
 
 /// Erasures before this time have expired: neither this backup nor a related one has a full backup from before them.
-/// Never earlier than the limit by which [`delete_expired`] has deleted their records, unless there is no full backup at all.
+/// Never earlier than the limit by which [`delete_expired`] has deleted their records, unless there is no full backup
+/// at all.
 pub(crate) async fn erasure_cutoff(store: &BlobStore, current: &BackupHistory) -> Result<Timestamp, BlobStoreError> {
     let lineage = Lineage::read(store, current).await?;
     let mut oldest: Vec<Timestamp> = Vec::new();
@@ -209,14 +210,14 @@ struct RetentionCandidates {
     /// By shard, oldest first.
     bases: BTreeMap<ShardId, Vec<(Timestamp, String)>>,
     logs: Vec<(Timestamp, String)>,
-    /// A damaged full backup does not replace the one before it.
+    /// A corrupt full backup does not replace the one before it.
     damaged: BTreeSet<String>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct ExpiredBackupObjects {
     objects: Vec<String>,
-    /// When the oldest base was made that stays; 0 where that is not known.
+    /// Time of the oldest retained full backup; 0 if unknown.
     oldest_retained: Timestamp,
 }
 
@@ -243,7 +244,7 @@ impl RetentionCandidates {
         }
     }
 
-    /// Everything, once nothing in it is young enough.
+    /// Expires all objects once all of them are older than the cutoff; otherwise none.
     fn expire_all(self, all: &[BlobMetadata], cutoff: Timestamp) -> ExpiredBackupObjects {
         let is_expired = all.iter().all(|listed| listed.modified < cutoff);
         let firsts = self.bases.values().filter_map(|of_shard| Some(of_shard.first()?.0));
@@ -259,7 +260,7 @@ impl RetentionCandidates {
         }
     }
 
-    /// Of each shard stays the newest base from before the oldest moment, and everything behind it.
+    /// Retains, per shard, the newest full backup before the cutoff and everything after it.
     fn expired(self, shards: &BTreeSet<ShardId>, cutoff: Timestamp) -> ExpiredBackupObjects {
         if self.bases.is_empty() || shards.iter().any(|shard| !self.bases.contains_key(shard)) {
             return NOTHING;
@@ -273,7 +274,7 @@ impl RetentionCandidates {
                 .first()
                 .map_or(oldest_retained, |(at, _)| oldest_retained.min(*at));
         }
-        // An object that was begun so long before is over, and was read before the base was.
+        // A log object started this long before was already closed when the full backup was taken.
         let started_before = oldest_retained.minus_millis(LOG_OPEN_MAX_MS);
         let logs = self.logs.into_iter().filter(|(started, _)| *started < started_before);
         objects.extend(logs.map(|(_, name)| name));
@@ -341,14 +342,14 @@ mod tests {
         assert_eq!(
             expired.oldest_retained,
             Timestamp(10 * HOUR),
-            "its successor is damaged"
+            "its successor is corrupt"
         );
 
         let incomplete = [ShardId(0), ShardId(1), ShardId(2)].into();
         let expired = RetentionCandidates::from_listing(&all).expired(&incomplete, Timestamp(25 * HOUR));
-        assert_eq!(expired, NOTHING, "a shard has no base yet");
+        assert_eq!(expired, NOTHING, "a shard has no full backup yet");
 
-        // Of a cluster that was given up.
+        // The backup of a replaced cluster.
         let young = RetentionCandidates::from_listing(&all).expire_all(&all, Timestamp(40 * HOUR));
         assert_eq!((young.objects.len(), young.oldest_retained), (0, Timestamp(10 * HOUR)));
         assert_eq!(

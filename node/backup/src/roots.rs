@@ -1,4 +1,5 @@
-//! Where the root keys of a cluster's nodes lie: files, never what is in them. After a disaster somebody has to find one.
+//! Records the path of each node's root key file in the backup store, so that operators can find the keys during
+//! disaster recovery. The keys themselves are never stored.
 
 use actors::id::NodeId;
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,7 @@ use crate::layout::BackupHistory;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootKeyFileInfo {
     pub node: NodeId,
-    /// As the node calls it.
+    /// The path on the node.
     pub file: String,
     /// The check values of the keys in it.
     pub roots: Vec<String>,
@@ -27,7 +28,7 @@ pub async fn write_key_file(
         .await
 }
 
-/// What every node told.
+/// Reads the records of all nodes.
 ///
 /// # Errors
 /// See [`BlobStoreError`].

@@ -1,6 +1,8 @@
-//! A node's backup as people see it: how it is, new bases, and that a device is gone from every restore.
+//! The backup service of a node: reports backup status, requests full backups, and records device erasures so that
+//! every restore omits the device.
 //!
-//! A depot that cannot be opened, as on a disk that is not mounted, keeps no node from serving: it is tried again.
+//! If the backup store cannot be opened (for example, its disk is not mounted), the node keeps serving and the service
+//! retries.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,27 +25,28 @@ use crate::settings::{BackupWriterSettings, BlobStoreSettings};
 use crate::writer::{BackupShardSource, BackupStoreFailure, BackupWriter, BackupWriterStatus};
 use crate::{full_backup_request, progress_file};
 
-/// For what is read of the depot while a person waits.
+/// Timeout for backup store operations made on behalf of an API request.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Between attempts to open a depot.
+/// Interval between attempts to open the backup store.
 const OPEN_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A node's keeper, from the moment on that the depot could be opened, and the depot as those see it who ask.
+/// Owns the node's backup writer, which starts once the backup store is open, and gives API requests access to the
+/// store.
 pub struct BackupService {
     pub drills: DrillMonitor,
     location: String,
     interval: Duration,
     retention: Duration,
     running: OnceLock<RunningBackup>,
-    /// Why there is no keeper yet.
+    /// The failure that prevents the backup writer from starting.
     failure: Mutex<Option<BackupStoreFailure>>,
     faults: Arc<Faults>,
 }
 
 struct RunningBackup {
     writer: BackupWriter,
-    /// Of its own: the keeper's belongs to the keeper's thread.
+    /// A separate client, because the writer's client belongs to the writer's thread.
     store: BlobStore,
 }
 
@@ -53,21 +56,21 @@ impl fmt::Debug for BackupService {
     }
 }
 
-/// How the backup of a cluster is.
+/// Backup status of the cluster.
 #[derive(Clone, Debug)]
 pub struct BackupOverview {
     pub state: BackupWriterStatus,
-    /// From one writing of what is new to the next.
+    /// Interval between incremental backups.
     pub interval: Duration,
     /// The retention period.
     pub retention: Duration,
     pub store: Result<BackupStoreStatus, BlobStoreError>,
 }
 
-/// What lies in the depot, beside what the keeper knows.
+/// Status read from the backup store, in addition to the writer's state.
 #[derive(Clone, Debug, Default)]
 pub struct BackupStoreStatus {
-    /// The oldest moment for which every shard has a base.
+    /// The oldest restore point for which every shard has a full backup.
     pub oldest: Option<Timestamp>,
     /// Since when no shard has needed a new full backup because of a gap.
     pub continuous_since: Option<Timestamp>,
@@ -76,7 +79,7 @@ pub struct BackupStoreStatus {
     pub last_passed: Option<DrillReport>,
 }
 
-/// New bases that somebody wants.
+/// Progress of a request for new full backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FullBackupProgress {
     pub since: Timestamp,
@@ -85,7 +88,7 @@ pub struct FullBackupProgress {
 }
 
 impl BackupService {
-    /// `faults`: what drills may do to the depot as this node sees it.
+    /// `faults` holds the faults that drills inject into this node's access to the backup store.
     pub fn new(store: &BlobStoreSettings, writer: &BackupWriterSettings, faults: Arc<Faults>) -> Self {
         Self {
             drills: DrillMonitor::default(),
@@ -98,7 +101,7 @@ impl BackupService {
         }
     }
 
-    /// Starts the keeper; returns once that is done.
+    /// Starts the backup writer. Retries until it succeeds.
     pub async fn start(
         &self,
         groups: Arc<dyn BackupShardSource>,
@@ -109,13 +112,13 @@ impl BackupService {
         loop {
             let (groups, store, writer) = (groups.clone(), store.clone(), writer.clone());
             let (now, faults) = (groups.now(), self.faults.clone());
-            // Directories may be on disks that take their time.
+            // Directory operations can block on a slow disk.
             let running =
                 tokio::task::spawn_blocking(move || RunningBackup::new(groups, (&store, &faults), writer)).await;
             let error = match running {
                 Ok(Ok(running)) => {
                     *self.failure() = None;
-                    // There is one start.
+                    // `start` is called only once.
                     let _ = self.running.set(running);
                     return;
                 }
@@ -124,7 +127,11 @@ impl BackupService {
             };
             let before = self.failure().take();
             if before.as_ref().is_none_or(|before| before.error != error) {
-                tracing::warn!(error, place = self.location, "no backup is made; trying again");
+                tracing::warn!(
+                    error,
+                    place = self.location,
+                    "failed to start the backup writer; retrying"
+                );
             }
             let since = before.map_or(now, |before| before.since);
             *self.failure() = Some(BackupStoreFailure { since, error });
@@ -154,7 +161,7 @@ impl BackupService {
         let state = writer.state();
         let store = match self.store_and_history() {
             Ok((store, history)) => with_timeout(read_store_status(store, &history)).await,
-            // It has just begun.
+            // The writer has just started and has no backup history yet.
             Err(_) => Ok(BackupStoreStatus::default()),
         };
         BackupOverview {
@@ -165,19 +172,19 @@ impl BackupService {
         }
     }
 
-    /// Every shard shall have a new base from `now` on.
+    /// Requests a full backup of every shard, taken at or after `now`.
     ///
     /// # Errors
-    /// See [`BlobStoreError`]; nobody was asked then.
+    /// See [`BlobStoreError`]. The request was not recorded.
     pub async fn request_full_backups(&self, now: Timestamp) -> Result<(), BlobStoreError> {
         let (store, history) = self.store_and_history()?;
         with_timeout(full_backup_request::submit(store, &history, now)).await
     }
 
-    /// Whoever restores finds that the device is erased. Returns once this lies in the depot.
+    /// Records a device erasure so that every restore omits the device. Returns once the record is in the backup store.
     ///
     /// # Errors
-    /// `Spooled`: it lies on this node's disk, and is sent as soon as the depot answers.
+    /// `Spooled`: the record is on this node's disk and is uploaded as soon as the store is reachable.
     pub async fn erase(&self, device: DeviceKey, at: Timestamp) -> Result<(), ErasureRecordError> {
         let written = match (self.store_and_history(), self.running.get()) {
             (Ok((store, history)), Some(running)) => {
@@ -206,13 +213,13 @@ impl BackupService {
         }
     }
 
-    /// The backups that the cluster descends from, as far as this node knows them.
+    /// The backup histories that this cluster was restored from, as far as this node knows.
     pub fn ancestors(&self) -> Vec<String> {
         let lineage = self.running.get().map(|running| running.writer.lineage());
         lineage.unwrap_or_default().ancestors
     }
 
-    /// Writes what is new, and ends. Blocks for some seconds at most.
+    /// Writes a final incremental backup and stops. Blocks for a few seconds at most.
     pub fn stop(&self) {
         if let Some(running) = self.running.get() {
             running.writer.stop();
@@ -283,22 +290,22 @@ async fn read_store_status(store: &BlobStore, history: &BackupHistory) -> Result
     })
 }
 
-/// Why the depot does not know of an erasure.
+/// Failure to write an erasure record to the backup store.
 #[derive(Debug, thiserror::Error)]
 pub enum ErasureRecordError {
     #[error("{0}")]
     Spooled(BlobStoreError),
-    #[error("{0}; and this node's disk does not take it either: {1}")]
+    #[error("{0}; also failed to write to this node's disk: {1}")]
     Lost(BlobStoreError, std::io::Error),
 }
 
 fn still_starting() -> String {
-    "this node has only just begun".to_owned()
+    "this node is still starting".to_owned()
 }
 
 async fn with_timeout<T>(
     operation: impl std::future::Future<Output = Result<T, BlobStoreError>>,
 ) -> Result<T, BlobStoreError> {
     let result = timeout(STORE_TIMEOUT, operation).await;
-    result.unwrap_or_else(|_| Err(BlobStoreError::Unreachable("it takes too long to answer".to_owned())))
+    result.unwrap_or_else(|_| Err(BlobStoreError::Unreachable("the request timed out".to_owned())))
 }

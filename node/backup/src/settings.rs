@@ -1,13 +1,13 @@
-//! What backups have to be told: the configuration fills these types, and knows their keys.
+//! Backup settings. The configuration module maps its keys to these types.
 
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The default of `backup.keep`.
+/// The default of `backup.retention`.
 pub const RETENTION_DEFAULT: Duration = Duration::from_secs(35 * 24 * 3600);
 
-/// Text that is in no log.
+/// A string that is redacted in logs.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RedactedString(pub String);
 
@@ -17,7 +17,7 @@ impl fmt::Debug for RedactedString {
     }
 }
 
-/// Where backups lie.
+/// Location of the backup store and how to access it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BlobStoreSettings {
     /// An absolute path, `file:///path`, or `s3://bucket/prefix`.
@@ -26,39 +26,40 @@ pub struct BlobStoreSettings {
     pub s3: S3Settings,
 }
 
-/// How to reach a bucket. Credentials that are not here come from the environment, and from nowhere else.
+/// Connection settings for an S3 bucket. Credentials that are not set here are read from environment variables only.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct S3Settings {
-    /// URL of the store. `None`: Amazon's of the region.
+    /// URL of the object store. `None` selects the AWS endpoint of the region.
     pub endpoint: Option<String>,
-    /// Default `us-east-1`, which stores without regions expect.
+    /// Defaults to `us-east-1`, which object stores without regions expect.
     pub region: Option<String>,
-    /// Else `AWS_ACCESS_KEY_ID`.
+    /// Defaults to `AWS_ACCESS_KEY_ID`.
     pub access_key_id: Option<String>,
-    /// Else `AWS_SECRET_ACCESS_KEY`.
+    /// Defaults to `AWS_SECRET_ACCESS_KEY`.
     pub secret_access_key: Option<RedactedString>,
-    /// Else `AWS_SESSION_TOKEN`, if there is one.
+    /// Defaults to `AWS_SESSION_TOKEN`, if set.
     pub session_token: Option<RedactedString>,
-    /// PEM file with the roots that the store's certificate is checked against. `None`: the system's.
+    /// PEM file with the CA certificates that verify the store's certificate. `None` uses the system's.
     pub ca_file: Option<PathBuf>,
-    /// Whether an endpoint on another machine may be `http://`.
+    /// Whether a remote endpoint may use `http://`.
     pub allow_http: bool,
-    /// Whether the endpoint's name already contains the bucket's.
+    /// Whether the endpoint's host name already contains the bucket name.
     pub virtual_hosted: bool,
 }
 
-/// How a node writes its part of the backup.
+/// Settings of a node's backup writer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupWriterSettings {
-    /// Between two writes of what is new. Default 10 s.
+    /// Interval between incremental backups. Default 10 s.
     pub interval: Duration,
-    /// How far back every moment can be restored. Default 35 days.
+    /// Retention period for point-in-time restore. Default 35 days.
     pub retention: Duration,
-    /// Where objects wait for a depot that takes none.
+    /// Directory that buffers objects while uploads fail.
     pub spool_dir: PathBuf,
-    /// Bytes that may wait there; then the oldest go, and new bases are made. Default 1 GiB.
+    /// Size limit of the spool. Beyond it, the oldest objects are dropped and new full backups are taken. Default 1
+    /// GiB.
     pub spool_bytes_max: u64,
-    /// Bytes a second of a base that is sent. Default 32 MiB.
+    /// Upload rate limit for full backups. Default 32 MiB per second.
     pub full_backup_bytes_per_second: u64,
     /// The backups that this node's state was restored from; see [`crate::lineage`].
     pub ancestors: Vec<String>,

@@ -1,4 +1,4 @@
-//! What the tests of this crate share: a cluster without Raft, and a depot that fails when it is told to.
+//! Test fixtures for this crate: a fake cluster without Raft, and a backup store that fails on demand.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -31,11 +31,11 @@ use crate::writer::{BackupShardSource, ShardRowSnapshot};
 
 pub const HISTORY: &str = "plant-0a1b2c3d";
 
-/// The logs of all groups, and who leads them. A shard's rows are its entries.
+/// A fake cluster: the log and leader of every group. A shard's rows are its log entries.
 pub struct FakeBackupCluster {
     pub shard_count: u16,
     inner: Mutex<FakeGroupLogs>,
-    /// Milliseconds by which the clock is ahead.
+    /// Offset added to the clock, in milliseconds.
     pub ahead_ms: AtomicU64,
 }
 
@@ -45,12 +45,12 @@ pub struct FakeGroupLogs {
     purged: BTreeMap<ShardId, u64>,
     pub leaders: BTreeMap<ShardId, NodeId>,
     pub term: u64,
-    /// The catalog's list.
+    /// The erasure list stored in the catalog.
     pub erasures: BTreeSet<ErasedDevice>,
 }
 
 impl FakeBackupCluster {
-    /// Node 1 leads everything.
+    /// Node 1 leads all groups.
     pub fn new(shard_count: u16) -> Arc<Self> {
         let cluster = Self {
             shard_count,
@@ -86,12 +86,12 @@ impl FakeBackupCluster {
         });
     }
 
-    /// What a complete restore of now brings back.
+    /// The rows that a complete restore to the current time must produce.
     pub fn rows(&self, shard: ShardId) -> Vec<BackupRow> {
         self.lock().entries[&shard].iter().map(row).collect()
     }
 
-    /// Entries so far are in the state only.
+    /// Purges the logs, so that existing entries remain only in the state.
     pub fn purge(&self) {
         let mut logs = self.lock();
         logs.purged = logs
@@ -112,7 +112,7 @@ pub fn row(entry: &PlainLogEntry) -> BackupRow {
     (entry.index.to_be_bytes().to_vec(), payload.to_vec())
 }
 
-/// One node of the plant.
+/// One node of a `FakeBackupCluster`.
 pub struct FakeBackupNode {
     pub cluster: Arc<FakeBackupCluster>,
     pub node: NodeId,
@@ -226,7 +226,7 @@ impl ShardRowSnapshot for FakeSnapshot {
     }
 }
 
-/// A store in memory that can be out of reach.
+/// An in-memory object store that can be made unreachable.
 #[derive(Debug, Default)]
 pub struct FlakyStore {
     store: InMemory,
@@ -320,7 +320,7 @@ impl ObjectStore for FlakyStore {
     }
 }
 
-/// Waits until something holds; fails with what was seen last.
+/// Polls until `check` succeeds. Panics with the last error after 30 s.
 pub async fn eventually<T: fmt::Debug>(
     what: &str,
     mut check: impl AsyncFnMut() -> std::result::Result<T, String>,

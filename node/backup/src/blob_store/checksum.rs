@@ -14,7 +14,7 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
-/// Two clients of one bucket.
+/// Switches between two clients of one bucket: without and with checksums.
 #[derive(Debug)]
 pub struct ChecksumNegotiator {
     plain: AmazonS3,

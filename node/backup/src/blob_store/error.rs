@@ -1,4 +1,4 @@
-//! Why a depot did not do what it was asked, in words that name the cause.
+//! Backup store errors, classified by cause.
 
 use std::error::Error as _;
 use std::io;
@@ -6,43 +6,43 @@ use std::io;
 use object_store::client::{HttpError, HttpErrorKind};
 use object_store::Error;
 
-/// Bytes of a store's own words that are repeated.
+/// Maximum length of a store's error message that is quoted.
 const MESSAGE_BYTES_MAX: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlobStoreError {
-    /// What was configured cannot work.
+    /// The settings are invalid.
     #[error("{0}")]
     Settings(String),
-    /// Try again later.
-    #[error("the depot cannot be reached: {0}")]
+    /// A transient failure.
+    #[error("the backup store cannot be reached: {0}")]
     Unreachable(String),
-    #[error("the depot's bucket does not exist")]
+    #[error("the backup bucket does not exist")]
     NoBucket,
-    #[error("the depot refuses the credentials: {0}")]
+    #[error("the backup store rejected the credentials: {0}")]
     Credentials(String),
-    #[error("the depot does not permit this: {0}")]
+    #[error("the backup store denied access: {0}")]
     Permission(String),
-    #[error("the depot is full: {0}")]
+    #[error("the backup store is full: {0}")]
     Full(String),
-    #[error("{0} is not in the depot")]
+    #[error("{0} is missing from the backup store")]
     Missing(String),
-    /// It was written anew while it was read.
-    #[error("{0} has changed meanwhile")]
+    /// The object was overwritten while it was being read.
+    #[error("{0} changed while it was being read")]
     Changed(String),
-    /// Bytes that were never written like this.
-    #[error("{object} is damaged at byte {offset}: {reason}")]
+    /// The object's content is corrupt.
+    #[error("{object} is corrupt at byte {offset}: {reason}")]
     Damaged {
         object: String,
         offset: u64,
         reason: String,
     },
-    #[error("the depot failed: {0}")]
+    #[error("backup store request failed: {0}")]
     Failed(String),
 }
 
 impl BlobStoreError {
-    /// What `object`'s store said, without its URLs and headers.
+    /// Classifies the error of a request for `object`, omitting URLs and headers.
     pub(crate) fn classify(object: &str, error: Error) -> Self {
         let detail = message(&error);
         if let Some(kind) = io_error_kind(&error) {
@@ -74,7 +74,7 @@ impl BlobStoreError {
         }
     }
 
-    /// The object that is damaged or missing; `None` for errors of the store as a whole.
+    /// The corrupt or missing object; `None` for errors of the store as a whole.
     pub fn lost_object(&self) -> Option<&str> {
         match self {
             Self::Damaged { object, .. } | Self::Missing(object) => Some(object),
@@ -117,7 +117,7 @@ fn from_io_kind(object: &str, kind: io::ErrorKind, message: String) -> BlobStore
     }
 }
 
-/// The kind of the disk's error, if this is one.
+/// The I/O error kind, if this is a file system error.
 fn io_error_kind(error: &Error) -> Option<io::ErrorKind> {
     let mut next = error.source();
     while let Some(found) = next {
@@ -143,7 +143,7 @@ fn is_unreachable(error: &Error) -> bool {
     false
 }
 
-/// The store's own message, or else the innermost cause.
+/// The store's error message, or else the innermost cause.
 fn message(error: &Error) -> String {
     let text = error.to_string();
     let raw_message = between(&text, "<Message>", "</Message>").map(str::to_owned);

@@ -1,4 +1,4 @@
-//! The depot as a drill lets this node see it: every request asks the node's fault leases first.
+//! Fault injection for the backup store. Every request first checks the node's fault leases.
 
 use std::fmt;
 use std::io;
@@ -19,7 +19,7 @@ use object_store::{
 use super::BlobStore;
 
 impl BlobStore {
-    /// Where drills are allowed, they may stand between this node and the depot.
+    /// Adds fault injection if the node allows drills.
     pub fn with_faults(self, faults: &Arc<Faults>) -> Self {
         if !faults.allowed() {
             return self;
@@ -59,12 +59,12 @@ struct FaultInjectingStore {
 
 impl fmt::Display for FaultInjectingStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, under drill", self.store)
+        write!(f, "{}, with fault injection", self.store)
     }
 }
 
 impl FaultInjectingStore {
-    /// What `ask` makes, once the leases let it.
+    /// Starts the stream from `request` once the fault leases allow it.
     fn stream<T: Send + 'static>(
         &self,
         request: impl FnOnce(&dyn ObjectStore) -> BoxStream<'static, Result<T>> + Send + 'static,
@@ -134,7 +134,7 @@ impl ObjectStore for FaultInjectingStore {
     }
 }
 
-/// An upload is many requests, and a fault may begin between two.
+/// Checks the leases for each part, because a fault can start during an upload.
 #[derive(Debug)]
 struct FaultyUpload {
     parts: Box<dyn MultipartUpload>,
@@ -184,7 +184,7 @@ mod tests {
         }
     }
 
-    /// Rows: the lease, and what a write, a read, a list and a large upload come to.
+    /// Each row has a fault and the expected results of a put, a get, a list and a multipart upload.
     #[tokio::test]
     async fn faults_apply_only_while_lease_is_active() {
         let faults = Faults::new(1, true, Arc::new(clock::SystemClock::new()));
@@ -224,7 +224,7 @@ mod tests {
         faults.install("x", LeaseRequest::parse(&slow).unwrap()).unwrap();
         let mut pending = std::pin::pin!(blob_store.list(""));
         let early = tokio::time::timeout(Duration::from_millis(50), &mut pending).await;
-        assert!(early.is_err(), "it was not held up");
+        assert!(early.is_err(), "the request was not delayed");
         faults.heal("x");
         pending.await.unwrap();
     }

@@ -1,4 +1,4 @@
-//! Carries the requests of an S3 client with the HTTP and TLS that the rest of the program uses.
+//! HTTP transport for the S3 client, using the same HTTP and TLS libraries as the rest of the binary.
 
 use std::error::Error;
 use std::io;
@@ -12,7 +12,7 @@ use object_store::client::{
 use object_store::ClientOptions;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Without a byte of the answer.
+/// Maximum time without receiving a response byte.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The slowest uplink on which an upload succeeds: 128 kbit/s.
@@ -28,7 +28,7 @@ pub struct S3HttpConnector {
 
 impl S3HttpConnector {
     /// # Errors
-    /// Says what is wrong with the certificates.
+    /// Fails if the CA certificates are unusable.
     pub fn new(roots: Option<&std::path::Path>, encrypted: bool) -> Result<Self, String> {
         let build = |builder: reqwest::ClientBuilder| -> Result<reqwest::Client, String> {
             let mut builder = builder
@@ -86,7 +86,7 @@ impl HttpService for S3HttpConnector {
     }
 }
 
-/// Sorts an error by whether the request may be tried again.
+/// Classifies an error, which determines whether the request is retried.
 fn to_http_error(error: reqwest::Error) -> HttpError {
     let kind = if error.is_timeout() {
         HttpErrorKind::Timeout
@@ -111,7 +111,7 @@ fn interruption_kind(error: &reqwest::Error) -> HttpErrorKind {
         }
         next = found.source();
     }
-    // A connection that the store had closed while it waited for its next request.
+    // The store closed an idle keep-alive connection.
     HttpErrorKind::Request
 }
 

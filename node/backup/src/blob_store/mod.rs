@@ -1,6 +1,6 @@
-//! The place where backups lie: objects by name, in a directory or a bucket.
+//! The backup store: named objects in a directory or an S3 bucket.
 //!
-//! An object is there whole or not at all. Knows nothing of what is in them.
+//! Writes are atomic: an object is either complete or absent. This module does not interpret object contents.
 
 mod checksum;
 mod error;
@@ -31,14 +31,14 @@ pub use upload::BlobUpload;
 
 use crate::settings::BlobStoreSettings;
 
-/// Bytes of one piece that is read; two are in memory at a time.
+/// Size of a read chunk. Two chunks are in memory at a time.
 const CHUNK_BYTES: u64 = 4 << 20;
-/// Bytes of a document that is read whole.
+/// Maximum size of an object that is read into memory at once.
 const DOCUMENT_BYTES_MAX: u64 = 16 << 20;
-/// Objects that are deleted at the same time.
+/// Maximum concurrent deletes.
 const DELETES_MAX: usize = 8;
 
-/// Cheap to clone.
+/// A handle to a backup store. Cheap to clone.
 #[derive(Clone)]
 pub struct BlobStore {
     store: Arc<dyn ObjectStore>,
@@ -52,29 +52,29 @@ impl fmt::Debug for BlobStore {
     }
 }
 
-/// An object as it is listed.
+/// Metadata of a listed object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlobMetadata {
     pub name: String,
     pub bytes: u64,
-    /// By the store's clock.
+    /// Modification time according to the store's clock.
     pub modified: Timestamp,
 }
 
 impl BlobStore {
-    /// Like [`Self::open`], for writers: a missing directory is created.
+    /// Like [`Self::open`], but creates a missing directory. For writers.
     ///
     /// # Errors
-    /// `Settings` says what is wrong with them.
+    /// `Settings` if the settings are invalid.
     pub fn create(settings: &BlobStoreSettings) -> Result<Self, BlobStoreError> {
         open::create_directory(settings)?;
         Self::open(settings)
     }
 
-    /// Opens an existing directory, or prepares to ask a bucket.
+    /// Opens an existing directory, or creates a bucket client without sending a request.
     ///
     /// # Errors
-    /// `Settings` says what is wrong with them.
+    /// `Settings` if the settings are invalid.
     pub fn open(settings: &BlobStoreSettings) -> Result<Self, BlobStoreError> {
         let opened = open::open(settings)?;
         Ok(Self {
@@ -84,7 +84,7 @@ impl BlobStore {
         })
     }
 
-    /// Any other store, as for tests.
+    /// Wraps an arbitrary object store, for example in tests.
     pub fn from_store(store: Arc<dyn ObjectStore>, location: &str) -> Self {
         Self {
             store,
@@ -93,43 +93,44 @@ impl BlobStore {
         }
     }
 
-    /// As it was configured: without secrets.
+    /// The configured location. It contains no secrets.
     pub fn location(&self) -> &str {
         &self.location
     }
 
-    /// Whether reading a little costs little.
+    /// Whether the store is a directory, where small reads are cheap.
     pub(crate) fn is_directory(&self) -> bool {
         self.directory.is_some()
     }
 
-    /// Deletes what uploads left in a directory that ended with their process. Of a bucket the store's own rules do it.
+    /// Deletes the temporary files of interrupted uploads in a directory. Buckets rely on their lifecycle rules
+    /// instead.
     pub(crate) async fn delete_incomplete_uploads(&self) {
         let Some(directory) = self.directory.clone() else {
             return;
         };
         let deleted = tokio::task::spawn_blocking(move || unfinished::delete(&directory));
         if let Ok(Err(error)) = deleted.await {
-            tracing::warn!(%error, "unfinished uploads were not deleted");
+            tracing::warn!(%error, "failed to delete incomplete uploads");
         }
     }
 
-    /// Writes an object, in place of one of the same name.
+    /// Writes an object, replacing any object of the same name.
     ///
     /// # Errors
-    /// Nothing of it is there, or a former one still is.
+    /// On failure, no partial object is visible and any previous version remains.
     pub async fn put(&self, name: &str, parts: Vec<Bytes>) -> Result<(), BlobStoreError> {
         let payload: PutPayload = parts.into_iter().collect();
         let put = self.store.put(&Path::from(name), payload).await;
         put.map(|_| ()).map_err(|error| BlobStoreError::classify(name, error))
     }
 
-    /// Begins a large object. It is there once [`BlobUpload::finish`] has returned.
+    /// Starts uploading a large object. It becomes visible when [`BlobUpload::finish`] returns.
     pub fn upload(&self, name: &str) -> BlobUpload {
         BlobUpload::new(self.store.clone(), name)
     }
 
-    /// A document of at most 16 MiB; `None`: it is not there.
+    /// Reads an object of at most 16 MiB. `None` if it does not exist.
     ///
     /// # Errors
     /// See [`BlobStoreError`].
@@ -144,7 +145,7 @@ impl BlobStore {
             }
         };
         if found.meta.size > DOCUMENT_BYTES_MAX {
-            let reason = format!("{} bytes are too many for this document", found.meta.size);
+            let reason = format!("the document is too large ({} bytes)", found.meta.size);
             return Err(BlobStoreError::damaged(name, 0, reason));
         }
         let bytes = found.bytes().await;
@@ -152,7 +153,7 @@ impl BlobStore {
     }
 
     /// # Errors
-    /// As [`Self::get`]; `Damaged`: it holds something else.
+    /// Like [`Self::get`]; also `Damaged` if the content cannot be parsed.
     pub async fn get_json<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, BlobStoreError> {
         let Some(bytes) = self.get(name).await? else {
             return Ok(None);
@@ -161,10 +162,10 @@ impl BlobStore {
         read.map(Some).map_err(|error| BlobStoreError::damaged(name, 0, error))
     }
 
-    /// Like [`Self::get_json`], but a damaged document counts as missing.
+    /// Like [`Self::get_json`], but treats a corrupt document as missing.
     ///
     /// # Errors
-    /// As [`Self::get`].
+    /// See [`Self::get`].
     pub async fn get_json_if_valid<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, BlobStoreError> {
         match self.get_json(name).await {
             Err(BlobStoreError::Damaged { .. }) => Ok(None),
@@ -173,13 +174,13 @@ impl BlobStore {
     }
 
     /// # Errors
-    /// As [`Self::put`].
+    /// See [`Self::put`].
     pub async fn put_json<T: Serialize>(&self, name: &str, value: &T) -> Result<(), BlobStoreError> {
         let text = serde_json::to_vec(value).map_err(|error| BlobStoreError::Failed(error.to_string()))?;
         self.put(name, vec![text.into()]).await
     }
 
-    /// What lies in a folder and the folders in it, in the order of the names.
+    /// Lists a folder recursively, sorted by name.
     ///
     /// # Errors
     /// See [`BlobStoreError`].
@@ -187,7 +188,7 @@ impl BlobStore {
         self.list_after(folder, None).await
     }
 
-    /// … behind the name `after`.
+    /// Like [`Self::list`], but only returns names that sort after `after`.
     ///
     /// # Errors
     /// See [`BlobStoreError`].
@@ -200,7 +201,7 @@ impl BlobStore {
         let found: Result<Vec<ObjectMeta>, _> = found.try_collect().await;
         let found = match found.map_err(|error| BlobStoreError::classify(folder, error)) {
             Ok(found) => found,
-            // A directory whose files went while it was read.
+            // The directory was removed during the listing.
             Err(BlobStoreError::Missing(_)) => Vec::new(),
             Err(error) => return Err(error),
         };
@@ -209,7 +210,7 @@ impl BlobStore {
         Ok(listed)
     }
 
-    /// The names of the folders right below one; `""` for the depot itself.
+    /// Lists the direct subfolders of `folder`; `""` is the root.
     ///
     /// # Errors
     /// See [`BlobStoreError`].
@@ -221,10 +222,10 @@ impl BlobStore {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// What is not there is no error.
+    /// Deletes objects, ignoring missing ones.
     ///
     /// # Errors
-    /// The first failure. An object that the store refuses to delete, such as a locked one, does not stop the others.
+    /// The first failure. An object that cannot be deleted, such as a locked one, does not stop the others.
     pub async fn delete(&self, names: &[String]) -> Result<(), BlobStoreError> {
         let deletes = stream::iter(names).map(|name| async move {
             match self.store.delete(&Path::from(name.as_str())).await {
@@ -249,7 +250,7 @@ impl BlobStore {
         outcome
     }
 
-    /// The last `bytes` of an object, or all of it, and its size.
+    /// Reads up to the last `bytes` of an object, and returns them with its size.
     ///
     /// # Errors
     /// See [`BlobStoreError`].
@@ -264,7 +265,7 @@ impl BlobStore {
         Ok((found.bytes().await.map_err(failed)?, size))
     }
 
-    /// Parts of an object.
+    /// Reads byte ranges of an object.
     ///
     /// # Errors
     /// See [`BlobStoreError`].
@@ -273,7 +274,7 @@ impl BlobStore {
         read.map_err(|error| BlobStoreError::classify(name, error))
     }
 
-    /// An object from its beginning, piece by piece; `Changed` when it is written anew meanwhile.
+    /// Streams an object in chunks. The stream fails with `Changed` if the object is overwritten meanwhile.
     ///
     /// # Errors
     /// See [`BlobStoreError`].
@@ -304,7 +305,7 @@ impl BlobStore {
     }
 }
 
-/// An object that is being read.
+/// The size and chunk stream of an object.
 pub struct BlobReader {
     pub bytes: u64,
     pub chunks: BoxStream<'static, Result<Bytes, BlobStoreError>>,

@@ -1,4 +1,4 @@
-//! Makes a store of settings: a directory, or a bucket with credentials that somebody gave.
+//! Creates the object store client for a directory, or for a bucket with explicitly supplied credentials.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::BlobStoreError;
 use crate::settings::{BlobStoreSettings, RedactedString, S3Settings};
 
 const RETRIES_MAX: usize = 4;
-/// From the first attempt of a request to the last.
+/// Maximum total time for retrying a request.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct OpenedBlobStore {
@@ -25,8 +25,10 @@ pub(super) struct OpenedBlobStore {
     pub directory: Option<PathBuf>,
 }
 
+/// Sends no request to a bucket.
+///
 /// # Errors
-/// `Settings` says what is wrong with them. Nothing was asked of a bucket yet.
+/// `Settings` if the settings are invalid.
 pub(super) fn open(settings: &BlobStoreSettings) -> Result<OpenedBlobStore, BlobStoreError> {
     let location = settings.location.trim();
     if let Some(rest) = location.strip_prefix("s3://") {
@@ -35,7 +37,7 @@ pub(super) fn open(settings: &BlobStoreSettings) -> Result<OpenedBlobStore, Blob
     }
     let path = location.strip_prefix("file://").unwrap_or(location);
     if !path.starts_with('/') {
-        let reason = format!("{location:?} is no place for backups: give an absolute path or s3://bucket/prefix");
+        let reason = format!("{location:?} is not a valid backup location: use an absolute path or s3://bucket/prefix");
         return Err(BlobStoreError::Settings(reason));
     }
     Ok(OpenedBlobStore {
@@ -84,7 +86,7 @@ fn directory(path: &Path) -> Result<Arc<dyn ObjectStore>, BlobStoreError> {
 fn bucket(location: &str, settings: &S3Settings) -> Result<Arc<dyn ObjectStore>, String> {
     let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
     if bucket.is_empty() {
-        return Err("s3:// names no bucket: write s3://bucket/prefix".into());
+        return Err("the URL has no bucket: use s3://bucket/prefix".into());
     }
     let credentials = credentials(settings, &|name| std::env::var(name).ok())?;
     let encrypted = is_encrypted(settings)?;
@@ -94,7 +96,7 @@ fn bucket(location: &str, settings: &S3Settings) -> Result<Arc<dyn ObjectStore>,
         .with_region(settings.region.as_deref().unwrap_or("us-east-1"))
         .with_virtual_hosted_style_request(settings.virtual_hosted)
         .with_allow_http(!encrypted)
-        // Given here, the library looks for none by itself, least of all on the network.
+        // Static credentials keep the library from searching for others, especially on the network.
         .with_credentials(Arc::new(StaticCredentialProvider::new(credentials)))
         .with_crypto_provider(Arc::new(RingCryptoProvider))
         .with_http_connector(connector)
@@ -128,7 +130,7 @@ fn credentials(settings: &S3Settings, variable: EnvLookup<'_>) -> Result<AwsCred
     let secret = |configured: &Option<RedactedString>| configured.as_ref().map(|secret| secret.0.clone());
     let key_id = settings.access_key_id.clone().or_else(|| set("AWS_ACCESS_KEY_ID"));
     let secret_key = secret(&settings.secret_access_key).or_else(|| set("AWS_SECRET_ACCESS_KEY"));
-    // A token belongs to the key it came with.
+    // A session token from the environment is only valid with the key from the environment.
     let token = secret(&settings.session_token).or_else(|| match settings.access_key_id {
         None => set("AWS_SESSION_TOKEN"),
         Some(_) => None,
@@ -139,12 +141,12 @@ fn credentials(settings: &S3Settings, variable: EnvLookup<'_>) -> Result<AwsCred
             secret_key,
             token,
         }),
-        (None, _) => Err("the bucket needs an access key: set it, or AWS_ACCESS_KEY_ID".into()),
-        (_, None) => Err("the access key needs its secret: set it, or AWS_SECRET_ACCESS_KEY".into()),
+        (None, _) => Err("the bucket needs an access key: configure one, or set AWS_ACCESS_KEY_ID".into()),
+        (_, None) => Err("the access key needs its secret: configure it, or set AWS_SECRET_ACCESS_KEY".into()),
     }
 }
 
-/// Whether requests travel through TLS.
+/// Whether requests use TLS.
 fn is_encrypted(settings: &S3Settings) -> Result<bool, String> {
     let Some(endpoint) = &settings.endpoint else {
         return Ok(true);
@@ -160,7 +162,7 @@ fn is_encrypted(settings: &S3Settings) -> Result<bool, String> {
         "https" => Ok(true),
         "http" if is_loopback || settings.allow_http => Ok(false),
         "http" => Err(format!(
-            "endpoint {endpoint} would carry backups unencrypted: use https://, or permit http"
+            "endpoint {endpoint} would carry backups unencrypted: use https://, or explicitly allow http"
         )),
         _ => Err(format!("endpoint {endpoint:?} is neither https:// nor http://")),
     }

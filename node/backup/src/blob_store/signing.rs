@@ -1,4 +1,4 @@
-//! SHA-256 for the signatures of S3 requests, by the library that TLS uses.
+//! SHA-256 and HMAC for S3 request signing, implemented with `ring`, which TLS also uses.
 
 use object_store::client::{CryptoProvider, DigestAlgorithm, DigestContext, HmacContext, Signer, SigningAlgorithm};
 use object_store::{Error, Result};

@@ -1,4 +1,4 @@
-//! A depot in a directory and in a bucket, and what it says when the store refuses.
+//! Tests for directory and bucket stores, and for error classification.
 
 use std::sync::{Arc, Mutex};
 
@@ -34,7 +34,7 @@ fn bucket(port: u16) -> BlobStore {
     BlobStore::open(&settings).unwrap()
 }
 
-/// Answers every request in the same way, and remembers how they began.
+/// Starts a mock store that returns a fixed response and records the request headers.
 async fn store(status: &str, body: &str) -> (u16, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -93,7 +93,7 @@ async fn directory_stores_objects_by_name() {
     assert_eq!(
         names(blob_store.list("plant").await.unwrap()).len(),
         3,
-        "it is not there before it is whole"
+        "an incomplete upload must not be visible"
     );
     large.finish().await.unwrap();
     let parts = blob_store

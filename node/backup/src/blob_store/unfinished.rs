@@ -1,15 +1,15 @@
-//! Finds what was left in a directory by uploads that ended with their process.
+//! Deletes the temporary files that interrupted uploads leave in a directory store.
 
 use std::fs;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// No upload takes so long.
+/// Temporary files older than this cannot belong to a running upload.
 const STALE_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// # Errors
-/// The disk failed; some may be deleted.
+/// Fails on a disk error; some files may already be deleted.
 pub fn delete(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -26,7 +26,7 @@ pub fn delete(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// As the store calls them: the object's name, `#` and a number.
+/// Temporary files are named after the object, followed by `#` and a number.
 fn is_unfinished(name: &str) -> bool {
     let is_backup_object = |object: &str| [".rows", ".log", ".json"].iter().any(|end| object.ends_with(end));
     let parts = name.rsplit_once('#');

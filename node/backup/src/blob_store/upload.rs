@@ -1,4 +1,4 @@
-//! Writes an object that is too large for memory.
+//! Multipart upload of objects that are too large to buffer in memory.
 
 use std::sync::Arc;
 
@@ -8,17 +8,17 @@ use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _, PutPayload
 
 use super::BlobStoreError;
 
-/// Bytes of a part; stores take 10,000 of them, none but the last below 5 MiB.
+/// Part size. S3 allows 10,000 parts, each at least 5 MiB except the last.
 const PART_BYTES: usize = 8 << 20;
 
-/// An object on its way. Dropped or killed, it leaves nothing that anybody sees.
+/// An upload in progress. If it is dropped or the process dies, no object becomes visible.
 pub struct BlobUpload {
     store: Arc<dyn ObjectStore>,
     name: String,
     parts: Option<Box<dyn MultipartUpload>>,
     buffered: Vec<Bytes>,
     buffered_bytes: usize,
-    /// Bytes so far.
+    /// Bytes written so far.
     pub bytes: u64,
 }
 
@@ -34,14 +34,14 @@ impl BlobUpload {
         }
     }
 
-    /// Returns once the store has taken what does not fit into one part.
+    /// Buffers `bytes` and uploads all complete parts.
     ///
     /// # Errors
-    /// The upload is over.
+    /// After a failure, the upload cannot continue.
     pub async fn write(&mut self, mut bytes: Bytes) -> Result<(), BlobStoreError> {
         self.bytes += bytes.len() as u64;
         while self.buffered_bytes + bytes.len() >= PART_BYTES {
-            // Some stores want all parts to be of one size.
+            // Some stores require equally sized parts.
             let part = bytes.split_to(PART_BYTES - self.buffered_bytes);
             self.buffer(part);
             self.send().await?;
@@ -71,10 +71,10 @@ impl BlobUpload {
         sent.map_err(|error| BlobStoreError::classify(&self.name, error))
     }
 
-    /// From now on the object is there.
+    /// Completes the upload and makes the object visible.
     ///
     /// # Errors
-    /// It is not.
+    /// On failure, the object is not created.
     pub async fn finish(mut self) -> Result<(), BlobStoreError> {
         if self.parts.is_some() && self.buffered_bytes > 0 {
             self.send().await?;
@@ -90,11 +90,11 @@ impl BlobUpload {
         done.map_err(|error| BlobStoreError::classify(&self.name, error))
     }
 
-    /// Gives up; tells the store to forget the parts, which it may ignore.
+    /// Aborts the upload. Deleting the uploaded parts is best effort.
     pub async fn abort(mut self) {
         if let Some(parts) = &mut self.parts {
             if let Err(error) = parts.abort().await {
-                tracing::debug!(object = self.name, %error, "parts of an upload were left behind");
+                tracing::debug!(object = self.name, %error, "failed to delete the parts of an aborted upload");
             }
         }
     }

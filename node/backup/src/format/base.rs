@@ -1,4 +1,4 @@
-//! A base: the rows of one shard at one moment.
+//! Reads and writes full backups: the rows of one shard at one point in time.
 
 use bytes::Bytes;
 use cluster::backup::{BackupRow, FullBackupHeader};
@@ -8,17 +8,17 @@ use super::frame::{self, BackupFormatError, BackupFrameKind, FrameContentCursor}
 use super::stream::BackupFrameStream;
 use crate::blob_store::{BlobStore, BlobStoreError};
 
-/// What a reader checks a base by.
+/// The footer that readers use to verify a full backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FullBackupFooter {
     pub rows: u64,
-    /// Of keys and values, before they were compressed.
+    /// Uncompressed size of all keys and values.
     pub bytes: u64,
-    /// What [`cluster::backup::FullBackup::digest`] said.
+    /// The result of [`cluster::backup::FullBackup::digest`].
     pub digest: String,
 }
 
-/// Makes the frames of a base, one after the other.
+/// Encodes the frames of a full backup in order.
 #[derive(Default)]
 pub struct FullBackupWriter {
     end: FullBackupFooter,
@@ -26,14 +26,14 @@ pub struct FullBackupWriter {
 
 impl FullBackupWriter {
     /// # Errors
-    /// It is too long.
+    /// Fails if the header is too large.
     pub fn head(&self, head: &FullBackupHeader) -> Result<Bytes, BackupFormatError> {
         let text = serde_json::to_vec(head).map_err(|error| BackupFormatError(error.to_string()))?;
         frame::seal(BackupFrameKind::BaseHead, &text)
     }
 
     /// # Errors
-    /// They are too many for one frame.
+    /// Fails if the rows do not fit in one frame.
     pub fn rows(&mut self, rows: &[BackupRow]) -> Result<Bytes, BackupFormatError> {
         let bytes: usize = rows.iter().map(|(key, value)| key.len() + value.len()).sum();
         let mut content = Vec::with_capacity(bytes + 8 * rows.len());
@@ -50,10 +50,10 @@ impl FullBackupWriter {
         frame::seal(BackupFrameKind::Rows, &content)
     }
 
-    /// What ends the object, and the bytes of the rows.
+    /// Returns the footer frame and trailer, and the footer's content.
     ///
     /// # Errors
-    /// The digest is too long.
+    /// Fails if the digest is too long.
     pub fn end(self, digest: String) -> Result<([Bytes; 2], FullBackupFooter), BackupFormatError> {
         let end = FullBackupFooter { digest, ..self.end };
         let text = serde_json::to_vec(&end).map_err(|error| BackupFormatError(error.to_string()))?;
@@ -63,7 +63,7 @@ impl FullBackupWriter {
     }
 }
 
-/// Reads a base from its beginning. Holds a few MiB in memory.
+/// Streams a full backup, buffering a few MiB.
 pub struct FullBackupReader {
     pub head: FullBackupHeader,
     frames: BackupFrameStream,
@@ -73,14 +73,14 @@ pub struct FullBackupReader {
 
 impl FullBackupReader {
     /// # Errors
-    /// `Missing`, `Damaged`, or any other.
+    /// `Missing`, `Damaged` or another store error.
     pub async fn open(store: &BlobStore, object: &str) -> Result<Self, BlobStoreError> {
         let mut frames = BackupFrameStream::open(store, object).await?;
         let first = frames
             .next()
             .await?
             .filter(|first| first.kind == BackupFrameKind::BaseHead);
-        let first = first.ok_or_else(|| frames.corruption_error(&BackupFormatError::new("this is no base")))?;
+        let first = first.ok_or_else(|| frames.corruption_error(&BackupFormatError::new("not a full backup")))?;
         let head = serde_json::from_slice(&first.content);
         let head = head.map_err(|error| BlobStoreError::damaged(object, first.offset, error))?;
         Ok(Self {
@@ -91,10 +91,10 @@ impl FullBackupReader {
         })
     }
 
-    /// The next rows in the order of their keys; none at the end, once their number was found to be right.
+    /// Returns the next rows in key order. Returns an empty batch at the end, after verifying the row count.
     ///
     /// # Errors
-    /// `Damaged`, or any other.
+    /// `Damaged` or another store error.
     pub async fn rows(&mut self) -> Result<Vec<BackupRow>, BlobStoreError> {
         while let Some(frame) = self.frames.next().await? {
             match frame.kind {
@@ -117,14 +117,14 @@ impl FullBackupReader {
                     if (end.rows, end.bytes) != (self.seen.rows, self.seen.bytes) {
                         return Err(self
                             .frames
-                            .corruption_error(&BackupFormatError::new("rows are missing before this place")));
+                            .corruption_error(&BackupFormatError::new("the footer does not match the rows read")));
                     }
                     self.end = Some(end);
                 }
                 _ => {
                     return Err(self
                         .frames
-                        .corruption_error(&BackupFormatError::new("a frame that belongs into no base")))
+                        .corruption_error(&BackupFormatError::new("unexpected frame kind in a full backup")))
                 }
             }
         }
@@ -132,16 +132,16 @@ impl FullBackupReader {
             Some(_) => Ok(Vec::new()),
             None => Err(self
                 .frames
-                .corruption_error(&BackupFormatError::new("its end is missing"))),
+                .corruption_error(&BackupFormatError::new("the footer is missing"))),
         }
     }
 
-    /// Where in the object the next rows begin.
+    /// Byte offset of the next rows in the object.
     pub fn offset(&self) -> u64 {
         self.frames.offset()
     }
 
-    /// `None` before [`Self::rows`] has returned none.
+    /// The footer; `None` until [`Self::rows`] has reached the end.
     pub fn end(&self) -> Option<&FullBackupFooter> {
         self.end.as_ref()
     }

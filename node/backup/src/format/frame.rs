@@ -1,4 +1,4 @@
-//! One frame: a checksum, and content that is compressed if that helps.
+//! Encodes and decodes frames. A frame has a checksum, and its content is compressed if that makes it smaller.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
@@ -7,9 +7,9 @@ const MAGIC: [u8; 4] = *b"HFBK";
 const END_MAGIC: [u8; 4] = *b"HEND";
 const VERSION: u8 = 1;
 pub const HEADER_BYTES: usize = 24;
-/// Behind the last frame: how long that is.
+/// Size of the trailer, which follows the last frame and contains its length.
 pub const TRAILER_BYTES: usize = 8;
-/// Bytes of one content, compressed or not: whoever reads a frame needs both in memory.
+/// Maximum content size, compressed or not. Readers hold both forms in memory.
 pub const CONTENT_BYTES_MAX: usize = 64 << 20;
 
 const PLAIN: u8 = 0;
@@ -34,7 +34,7 @@ impl BackupFrameKind {
     }
 }
 
-/// What is wrong with some bytes.
+/// Describes invalid or unencodable frame data.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BackupFormatError(pub String);
@@ -45,8 +45,10 @@ impl BackupFormatError {
     }
 }
 
+/// Encodes a frame.
+///
 /// # Errors
-/// The content is too long for a frame.
+/// Fails if the content is too large.
 pub fn seal(kind: BackupFrameKind, content: &[u8]) -> Result<Bytes, BackupFormatError> {
     if content.len() > CONTENT_BYTES_MAX {
         let bytes = content.len();
@@ -65,35 +67,39 @@ pub fn seal(kind: BackupFrameKind, content: &[u8]) -> Result<Bytes, BackupFormat
     out.truncate(HEADER_BYTES + stored);
     out[..4].copy_from_slice(&MAGIC);
     out[4..8].copy_from_slice(&[VERSION, kind as u8, compression, 0]);
-    let length = |bytes: usize| u32::try_from(bytes).expect("a content's bound fits").to_le_bytes();
+    let length = |bytes: usize| {
+        u32::try_from(bytes)
+            .expect("the content size limit fits in u32")
+            .to_le_bytes()
+    };
     out[8..12].copy_from_slice(&length(stored));
     out[12..16].copy_from_slice(&length(content.len()));
     let sum = checksum(&out[..16], &out[HEADER_BYTES..]);
     out[16..24].copy_from_slice(&sum.to_le_bytes());
-    // Kept for as long as the object is open.
+    // The frame stays in memory while its object is open.
     out.shrink_to_fit();
     Ok(out.into())
 }
 
-/// What goes behind the last frame.
+/// Encodes the trailer that follows the last frame.
 pub fn trailer(last_frame_bytes: usize) -> Bytes {
-    let length = u32::try_from(last_frame_bytes).expect("a frame's bound fits");
+    let length = u32::try_from(last_frame_bytes).expect("the frame size limit fits in u32");
     let mut out = length.to_le_bytes().to_vec();
     out.extend_from_slice(&END_MAGIC);
     out.into()
 }
 
-/// How long the last frame is, by the object's last bytes.
+/// Reads the length of the last frame from the trailer.
 ///
 /// # Errors
-/// The object was cut off, or is none of ours.
+/// Fails if the object is truncated or not a backup object.
 pub fn last_frame_bytes(object: &[u8]) -> Result<usize, BackupFormatError> {
     let end = object.len().checked_sub(TRAILER_BYTES).map(|from| &object[from..]);
     let end = end.filter(|end| end[4..] == END_MAGIC);
-    let end = end.ok_or_else(|| BackupFormatError::new("its end is missing"))?;
+    let end = end.ok_or_else(|| BackupFormatError::new("the trailer is missing"))?;
     let bytes = u32::from_le_bytes([end[0], end[1], end[2], end[3]]) as usize;
     if !(HEADER_BYTES..=HEADER_BYTES + CONTENT_BYTES_MAX).contains(&bytes) {
-        return Err(BackupFormatError::new("its end has an impossible length"));
+        return Err(BackupFormatError::new("the trailer has an invalid length"));
     }
     Ok(bytes)
 }
@@ -110,22 +116,19 @@ pub struct BackupFrameHeader {
 
 impl BackupFrameHeader {
     /// # Errors
-    /// Says what is wrong with it.
+    /// Fails if the header is invalid.
     pub fn read(bytes: &[u8; HEADER_BYTES]) -> Result<Self, BackupFormatError> {
         let number = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]) as usize;
         if bytes[..4] != MAGIC {
-            return Err(BackupFormatError::new("no frame begins here"));
+            return Err(BackupFormatError::new("invalid frame magic"));
         }
         if bytes[4] != VERSION {
-            return Err(BackupFormatError(format!(
-                "format version {} is not known to this program",
-                bytes[4]
-            )));
+            return Err(BackupFormatError(format!("unsupported format version {}", bytes[4])));
         }
-        let kind = BackupFrameKind::of(bytes[5]).ok_or_else(|| BackupFormatError::new("a frame of an unknown kind"))?;
+        let kind = BackupFrameKind::of(bytes[5]).ok_or_else(|| BackupFormatError::new("unknown frame kind"))?;
         let (stored, content) = (number(8), number(12));
         if stored > CONTENT_BYTES_MAX || content > CONTENT_BYTES_MAX {
-            return Err(BackupFormatError::new("a frame of an impossible length"));
+            return Err(BackupFormatError::new("invalid frame length"));
         }
         let (mut head, mut sum) = ([0; 16], [0; 8]);
         head.copy_from_slice(&bytes[..16]);
@@ -140,10 +143,10 @@ impl BackupFrameHeader {
         })
     }
 
-    /// The content of the bytes behind the header.
+    /// Verifies and decompresses the bytes that follow the header.
     ///
     /// # Errors
-    /// They are others than were written.
+    /// Fails if they are corrupt.
     pub fn open(&self, stored: Bytes) -> Result<Bytes, BackupFormatError> {
         if stored.len() != self.stored || checksum(&self.head, &stored) != self.sum {
             return Err(BackupFormatError::new("the checksum does not match"));
@@ -155,22 +158,24 @@ impl BackupFrameHeader {
                 let content = content.map_err(|error| BackupFormatError(error.to_string()))?;
                 match content.len() == self.content {
                     true => Ok(content.into()),
-                    false => Err(BackupFormatError::new("a content of another length")),
+                    false => Err(BackupFormatError::new(
+                        "the decompressed length does not match the header",
+                    )),
                 }
             }
-            _ => Err(BackupFormatError::new("a packing that this program does not know")),
+            _ => Err(BackupFormatError::new("unknown compression type")),
         }
     }
 }
 
-/// Kind and content of a frame that is there whole.
+/// Decodes a complete frame into its kind and content.
 ///
 /// # Errors
-/// As [`BackupFrameHeader::read`] and [`BackupFrameHeader::open`].
+/// See [`BackupFrameHeader::read`] and [`BackupFrameHeader::open`].
 pub fn open(frame: &Bytes) -> Result<(BackupFrameKind, Bytes), BackupFormatError> {
     let header = frame
         .first_chunk()
-        .ok_or_else(|| BackupFormatError::new("a frame was cut off"))?;
+        .ok_or_else(|| BackupFormatError::new("truncated frame"))?;
     let header = BackupFrameHeader::read(header)?;
     Ok((header.kind, header.open(frame.slice(HEADER_BYTES..))?))
 }
@@ -182,7 +187,7 @@ fn checksum(head: &[u8], stored: &[u8]) -> u64 {
     hasher.digest()
 }
 
-/// Reads numbers and byte strings one after the other.
+/// Reads integers and byte strings sequentially.
 pub struct FrameContentCursor(pub Bytes);
 
 impl FrameContentCursor {
@@ -191,32 +196,32 @@ impl FrameContentCursor {
     }
 
     /// # Errors
-    /// Fewer bytes are left.
+    /// Fails if too few bytes remain.
     pub fn take(&mut self, bytes: usize) -> Result<Bytes, BackupFormatError> {
         match bytes <= self.0.len() {
             true => Ok(self.0.split_to(bytes)),
-            false => Err(BackupFormatError::new("a content that ends too early")),
+            false => Err(BackupFormatError::new("truncated frame content")),
         }
     }
 
     /// # Errors
-    /// As [`Self::take`].
+    /// See [`Self::take`].
     pub fn number<const N: usize>(&mut self) -> Result<[u8; N], BackupFormatError> {
         let taken = self.take(N)?;
         taken
             .first_chunk()
             .copied()
-            .ok_or_else(|| BackupFormatError::new("a content that ends too early"))
+            .ok_or_else(|| BackupFormatError::new("truncated frame content"))
     }
 
     /// # Errors
-    /// As [`Self::take`].
+    /// See [`Self::take`].
     pub fn u32(&mut self) -> Result<u32, BackupFormatError> {
         self.number().map(u32::from_le_bytes)
     }
 
     /// # Errors
-    /// As [`Self::take`].
+    /// See [`Self::take`].
     pub fn u64(&mut self) -> Result<u64, BackupFormatError> {
         self.number().map(u64::from_le_bytes)
     }

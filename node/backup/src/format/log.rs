@@ -1,7 +1,8 @@
-//! A log object: committed entries of the shards that one node led for a while, and how far they certainly go.
+//! Reads and writes log objects: the committed entries of the shards that one node led during a period, with their
+//! watermarks.
 //!
-//! It is written anew until it is full. What once stood in it stays at its place, so that a reader of an older version
-//! finds it in a newer one.
+//! An object is rewritten until it is full. Existing frames keep their offsets, so that offsets from an older version
+//! remain valid.
 
 use std::ops::Range;
 
@@ -15,20 +16,20 @@ use super::frame::{self, BackupFormatError, BackupFrameKind, FrameContentCursor,
 use super::stream::BackupFrameStream;
 use crate::blob_store::{BlobStore, BlobStoreError};
 
-/// Stands for the length of a payload that is not there.
+/// Length value that marks an entry without a payload.
 const NO_PAYLOAD: u32 = u32::MAX;
-/// Bytes of an object's end that are read at first.
+/// Bytes initially read from the end of an object.
 const TAIL_BYTES: u64 = 64 << 10;
 
-/// What is in a log object.
+/// The footer of a log object, which indexes its content.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogObjectFooter {
     pub node: NodeId,
-    /// Of the node's run.
+    /// The node's boot ID.
     pub boot: u64,
-    /// The cluster's time when it was begun …
+    /// Cluster time when the object was started.
     pub begun: Timestamp,
-    /// … and when it was written like this.
+    /// Cluster time when this version was written.
     pub written: Timestamp,
     pub spans: Vec<LogEntrySpan>,
     pub claims: Vec<BackupWatermark>,
@@ -50,7 +51,7 @@ impl LogEntrySpan {
     }
 }
 
-/// Everything that the shard had acknowledged before `at` lies at or before `position`.
+/// A watermark: all writes that the shard acknowledged before `at` are at or before `position`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupWatermark {
     pub shard: ShardId,
@@ -58,10 +59,10 @@ pub struct BackupWatermark {
     pub position: RaftPosition,
 }
 
-/// The frame of consecutive entries, at least one.
+/// Encodes one or more consecutive entries as a frame.
 ///
 /// # Errors
-/// They are too many for one frame.
+/// Fails if they do not fit in one frame.
 pub fn encode_entries(shard: ShardId, entries: &[PlainLogEntry]) -> Result<Bytes, BackupFormatError> {
     let payload = |entry: &PlainLogEntry| entry.payload.as_ref().map_or(0, Bytes::len);
     let bytes: usize = entries.iter().map(|entry| 20 + payload(entry)).sum();
@@ -82,10 +83,10 @@ pub fn encode_entries(shard: ShardId, entries: &[PlainLogEntry]) -> Result<Bytes
     frame::seal(BackupFrameKind::Entries, &content)
 }
 
-/// What ends an object.
+/// Encodes the footer frame and trailer.
 ///
 /// # Errors
-/// It holds too many spans.
+/// Fails if there are too many spans.
 pub fn encode_footer(contents: &LogObjectFooter) -> Result<[Bytes; 2], BackupFormatError> {
     let text = serde_json::to_vec(contents).map_err(|error| BackupFormatError(error.to_string()))?;
     let last = frame::seal(BackupFrameKind::LogEnd, &text)?;
@@ -93,23 +94,23 @@ pub fn encode_footer(contents: &LogObjectFooter) -> Result<[Bytes; 2], BackupFor
     Ok([last, trailer])
 }
 
-/// The entries of a frame that was read by its span.
+/// Decodes the frame that `span` points to.
 ///
 /// # Errors
-/// It holds something else.
+/// Fails if the frame is corrupt or does not match the span.
 pub fn decode_span(span: &LogEntrySpan, frame: &Bytes) -> Result<Vec<PlainLogEntry>, BackupFormatError> {
     let (kind, content) = frame::open(frame)?;
     let (shard, entries) = decode_entries(kind, content)?;
     let ends = entries.first().zip(entries.last());
     match ends.map(|(first, last)| (shard, first.index, last.index)) == Some((span.shard, span.first, span.last)) {
         true => Ok(entries),
-        false => Err(BackupFormatError::new("other entries than the contents say")),
+        false => Err(BackupFormatError::new("the entries do not match the footer")),
     }
 }
 
 fn decode_entries(kind: BackupFrameKind, content: Bytes) -> Result<(ShardId, Vec<PlainLogEntry>), BackupFormatError> {
     if kind != BackupFrameKind::Entries {
-        return Err(BackupFormatError::new("no entries are here"));
+        return Err(BackupFormatError::new("expected a frame of log entries"));
     }
     let mut cursor = FrameContentCursor(content);
     let shard = ShardId(cursor.number().map(u16::from_le_bytes)?);
@@ -120,7 +121,7 @@ fn decode_entries(kind: BackupFrameKind, content: Bytes) -> Result<(ShardId, Vec
             .last()
             .is_some_and(|last| last.index.checked_add(1) != Some(index))
         {
-            return Err(BackupFormatError::new("entries that do not follow one another"));
+            return Err(BackupFormatError::new("log entries are not consecutive"));
         }
         let payload = match length {
             NO_PAYLOAD => None,
@@ -131,10 +132,10 @@ fn decode_entries(kind: BackupFrameKind, content: Bytes) -> Result<(ShardId, Vec
     Ok((shard, entries))
 }
 
-/// What an object's end says of it.
+/// Reads the footer of a log object.
 ///
 /// # Errors
-/// `Damaged`, or any other.
+/// `Damaged` or another store error.
 pub async fn contents(store: &BlobStore, object: &str) -> Result<LogObjectFooter, BlobStoreError> {
     let (mut tail, size) = store.tail(object, TAIL_BYTES).await?;
     let damaged = |corruption: BackupFormatError| BlobStoreError::damaged(object, size, corruption);
@@ -145,22 +146,22 @@ pub async fn contents(store: &BlobStore, object: &str) -> Result<LogObjectFooter
     parse_footer(&tail).map_err(damaged)
 }
 
-/// … by bytes that hold at least its end.
+/// Parses the footer from the last bytes of an object.
 ///
 /// # Errors
-/// They do not.
+/// Fails if `tail` does not contain a valid footer.
 pub fn parse_footer(tail: &Bytes) -> Result<LogObjectFooter, BackupFormatError> {
     let needed = frame::last_frame_bytes(tail)? + TRAILER_BYTES;
     let from = tail.len().checked_sub(needed);
-    let from = from.ok_or_else(|| BackupFormatError::new("it is shorter than its end says"))?;
+    let from = from.ok_or_else(|| BackupFormatError::new("the object is shorter than its trailer specifies"))?;
     let (kind, content) = frame::open(&tail.slice(from..tail.len() - TRAILER_BYTES))?;
     if kind != BackupFrameKind::LogEnd {
-        return Err(BackupFormatError::new("this is no log object"));
+        return Err(BackupFormatError::new("not a log object"));
     }
     serde_json::from_slice(&content).map_err(|error| BackupFormatError(error.to_string()))
 }
 
-/// Reads a whole log object, to check it.
+/// Streams a whole log object to verify it.
 pub struct LogObjectReader {
     frames: BackupFrameStream,
     seen: Vec<LogEntrySpan>,
@@ -178,10 +179,10 @@ impl LogObjectReader {
         })
     }
 
-    /// The next entries, of any shard; `None` at the end, once they were found to be those that the end tells of.
+    /// Returns the next entries of any shard. Returns `None` at the end, after checking the frames against the footer.
     ///
     /// # Errors
-    /// `Damaged`, or any other.
+    /// `Damaged` or another store error.
     pub async fn next(&mut self) -> Result<Option<(ShardId, Vec<PlainLogEntry>)>, BlobStoreError> {
         let Some(found) = self.frames.next().await? else {
             let contents = self.contents.as_ref().map(|contents| &contents.spans);
@@ -189,7 +190,7 @@ impl LogObjectReader {
                 true => Ok(None),
                 false => Err(self
                     .frames
-                    .corruption_error(&BackupFormatError::new("other frames than its end tells of"))),
+                    .corruption_error(&BackupFormatError::new("the frames do not match the footer"))),
             };
         };
         if found.kind == BackupFrameKind::LogEnd {

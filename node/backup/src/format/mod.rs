@@ -1,12 +1,11 @@
-//! What is in the objects of a backup: frames, each with its own checksum.
+//! The binary format of backup objects: a sequence of checksummed frames.
 //!
-//! A [base](base) holds the rows of one shard at one moment, a [log object](log) committed entries of some shards. Both
-//! end with a frame that tells their contents, and with its length, so that the end can be read first. Knows nothing
-//! of depots but how to read one from the beginning.
+//! A [full backup](base) contains the rows of one shard at one point in time. A [log object](log) contains committed
+//! entries of several shards. Both end with a footer frame and its length, so that the footer can be read first.
 //!
 //! ```text
-//! frame:   "HFBK" | version u8 | kind u8 | packing u8 | 0 | stored u32 | content u32 | xxh3 u64 | stored bytes
-//! object:  frame… | frame of the contents | its length u32 | "HEND"                        integers little-endian
+//! frame:   "HFBK" | version u8 | kind u8 | compression u8 | 0 | stored u32 | content u32 | xxh3 u64 | stored bytes
+//! object:  frame… | footer frame | its length u32 | "HEND"       (integers are little-endian)
 //! ```
 
 pub mod base;

@@ -1,4 +1,4 @@
-//! Cuts an object that arrives piece by piece into its frames.
+//! Splits a streamed object into frames.
 
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
@@ -6,18 +6,18 @@ use futures::StreamExt as _;
 use super::frame::{BackupFormatError, BackupFrameHeader, BackupFrameKind, HEADER_BYTES, TRAILER_BYTES};
 use crate::blob_store::{BlobReader, BlobStore, BlobStoreError};
 
-/// The frames of an object, first to last. Holds one frame and two pieces in memory.
+/// Reads the frames of an object in order. Holds one frame and two chunks in memory.
 pub struct BackupFrameStream {
     object: String,
     reader: BlobReader,
     buffer: BytesMut,
-    /// Where `buffer` begins.
+    /// Object offset of the start of `buffer`.
     offset: u64,
-    /// Bytes of the last frame that was returned.
+    /// Size of the last returned frame.
     last: usize,
 }
 
-/// A frame, opened.
+/// A verified and decompressed frame.
 pub struct BackupFrame {
     pub offset: u64,
     pub kind: BackupFrameKind,
@@ -37,26 +37,28 @@ impl BackupFrameStream {
         })
     }
 
-    /// `None` behind the last one, once the object's end has been seen to be there.
+    /// Returns the next frame, or `None` at the end after verifying the trailer.
     ///
     /// # Errors
-    /// `Damaged` names the place; nothing behind it is read.
+    /// `Damaged` contains the offset. Nothing after it is read.
     pub async fn next(&mut self) -> Result<Option<BackupFrame>, BlobStoreError> {
         if self.reader.bytes - self.offset <= TRAILER_BYTES as u64 {
             let end = super::frame::last_frame_bytes(&self.rest().await?);
             let end = end.map_err(|corruption| self.corruption_error(&corruption))?;
             return match end == self.last {
                 true => Ok(None),
-                false => Err(self.corruption_error(&BackupFormatError::new("its end tells another length"))),
+                false => Err(self.corruption_error(&BackupFormatError::new(
+                    "the trailer does not match the length of the last frame",
+                ))),
             };
         }
         self.fill(HEADER_BYTES).await?;
         let header = self.buffer.first_chunk().map(BackupFrameHeader::read);
-        let header = header.unwrap_or_else(|| Err(BackupFormatError::new("a frame was cut off")));
+        let header = header.unwrap_or_else(|| Err(BackupFormatError::new("truncated frame")));
         let header = header.map_err(|corruption| self.corruption_error(&corruption))?;
         self.fill(HEADER_BYTES + header.stored).await?;
         if self.buffer.len() < HEADER_BYTES + header.stored {
-            return Err(self.corruption_error(&BackupFormatError::new("a frame was cut off")));
+            return Err(self.corruption_error(&BackupFormatError::new("truncated frame")));
         }
         let frame = self.buffer.split_to(HEADER_BYTES + header.stored).freeze();
         let content = header.open(frame.slice(HEADER_BYTES..));
@@ -71,12 +73,12 @@ impl BackupFrameStream {
         }))
     }
 
-    /// Where the next frame begins.
+    /// Offset of the next frame.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Reads until so many bytes are there, or the object ends.
+    /// Reads until the buffer has `bytes` bytes or the object ends.
     async fn fill(&mut self, bytes: usize) -> Result<(), BlobStoreError> {
         while self.buffer.len() < bytes {
             match self.reader.chunks.next().await {

@@ -1,4 +1,4 @@
-//! Objects read back as they were written, and nothing that was changed is taken for them.
+//! Round-trip and corruption detection tests for the backup object formats.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ async fn read_full_backup(store: &BlobStore) -> Result<Vec<BackupRow>, BlobStore
     }
 }
 
-/// Entries from index 10 on, in frames of any size.
+/// Builds a log object whose entries start at index 10.
 fn encode_log(frames: &[Vec<Option<Vec<u8>>>]) -> (Vec<Bytes>, Vec<PlainLogEntry>) {
     let (mut parts, mut contents, mut all) = (Vec::new(), LogObjectFooter::default(), Vec::new());
     let mut offset = 0;
@@ -113,7 +113,7 @@ fn frames() -> impl Strategy<Value = Vec<Vec<Option<Vec<u8>>>>> {
     prop::collection::vec(prop::collection::vec(payload, 0..8), 0..6)
 }
 
-/// Changes some bytes, or cuts something off.
+/// Flips bits in one byte, or truncates the object.
 fn corrupt(parts: Vec<Bytes>, (at, bits, cut): (prop::sample::Index, u8, Option<prop::sample::Index>)) -> Vec<u8> {
     let mut object = parts.concat();
     match cut {
@@ -167,7 +167,7 @@ proptest! {
     fn arbitrary_bytes_are_rejected_without_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), frame in any::<bool>()) {
         block_on(async {
             let store = memory_store();
-            // With a beginning that is taken for a frame, lengths are believed until the bytes are not there.
+            // A valid header prefix makes the reader trust its lengths until the data runs out.
             let begin: &[u8] = if frame { b"HFBK\x01\x02\x01\x00\xff\xff\xff\x03\xff\xff\xff\x03" } else { b"" };
             store.put("object", vec![[begin, &bytes].concat().into()]).await.unwrap();
             assert!(is_corrupt(read_full_backup(&store).await));

@@ -1,4 +1,5 @@
-//! Which moments a history can return to, and from which objects: pure arithmetic over a [`BackupInventory`].
+//! Computes the restore points of a backup history, and the objects needed for each, from a [`BackupInventory`].
+//! Performs no I/O.
 
 use actors::id::ShardId;
 use actors::time::Timestamp;
@@ -8,10 +9,10 @@ use super::{BackupInventory, FullBackupFile, LogObjectFile, RestoreWindow};
 use crate::format::log::BackupWatermark;
 use crate::progress_file;
 
-/// What clocks of two nodes may differ by.
+/// Tolerated clock skew between nodes.
 const CLOCK_SKEW_MAX_MS: u64 = 10_000;
 
-/// Entries that are in no object.
+/// A range of log entries missing from the backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct BackupLogGap {
     pub shard: ShardId,
@@ -19,7 +20,7 @@ pub struct BackupLogGap {
     pub last: u64,
 }
 
-/// What to read for one moment.
+/// The objects to read for one restore point.
 #[derive(Clone, Debug)]
 pub struct RestorePlan {
     pub at: Timestamp,
@@ -30,33 +31,33 @@ pub struct RestorePlan {
 pub struct ShardRestorePlan {
     pub shard: ShardId,
     pub base: FullBackupFile,
-    /// The log objects with what came behind it, in the order of their entries.
+    /// The log objects to replay after the full backup, in entry order.
     pub logs: Vec<String>,
-    /// The last entry that is needed.
+    /// The last entry index to replay.
     pub until: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestorePlanError {
-    #[error("there is no backup here")]
+    #[error("no backup found at this location")]
     NoBackup,
-    /// The moments that can be, oldest first.
-    #[error("this moment cannot be restored: {}", describe_windows(.0))]
+    /// Contains the available restore windows, oldest first.
+    #[error("this point in time cannot be restored: {}", describe_windows(.0))]
     OutsideWindows(Vec<RestoreWindow>),
 }
 
 fn describe_windows(windows: &[RestoreWindow]) -> String {
     match windows {
-        [] => "no moment can, because the backup of a shard is incomplete or damaged".to_owned(),
+        [] => "there are no restore points, because the backup of a shard is incomplete or corrupt".to_owned(),
         windows => {
             let text = |at| node_base::rfc3339::text(at);
             let windows = windows.iter().map(|w| format!("{} to {}", text(w.from), text(w.to)));
-            format!("there is {}", windows.collect::<Vec<_>>().join(", and "))
+            format!("the restore points are {}", windows.collect::<Vec<_>>().join(", and "))
         }
     }
 }
 
-/// How far the log reaches behind a base without a gap.
+/// The contiguous log that follows a full backup.
 struct ContiguousLog<'a> {
     logs: Vec<&'a LogObjectFile>,
     last: u64,
@@ -64,7 +65,7 @@ struct ContiguousLog<'a> {
 }
 
 impl BackupInventory {
-    /// The moments that can be restored, oldest first.
+    /// The restore windows, oldest first.
     pub fn windows(&self) -> Vec<RestoreWindow> {
         let shards = progress_file::all_shards(self.shard_count).map(|shard| self.windows_of(shard));
         shards
@@ -72,10 +73,10 @@ impl BackupInventory {
             .unwrap_or_default()
     }
 
-    /// What to read for a moment; `None`: for the newest.
+    /// Plans a restore to `to`, or to the latest restore point.
     ///
     /// # Errors
-    /// It cannot be restored.
+    /// Fails if that time cannot be restored.
     pub fn plan(&self, to: Option<Timestamp>) -> Result<RestorePlan, RestorePlanError> {
         if self.shard_count == 0 {
             return Err(RestorePlanError::NoBackup);
@@ -91,8 +92,8 @@ impl BackupInventory {
             .ok_or(RestorePlanError::NoBackup)
     }
 
-    /// The log from a base to the next one of its shard, to compare a replay with that; `None` where part of it is
-    /// missing, or no base follows.
+    /// Plans a replay from one full backup to the shard's next, so that the results can be compared. `None` if the log
+    /// has a gap or there is no next full backup.
     pub fn replay_to_next(&self, base: &FullBackupFile) -> Option<(ShardRestorePlan, FullBackupFile)> {
         let bases = self.bases.get(&base.name.shard)?;
         let next = bases
@@ -104,7 +105,7 @@ impl BackupInventory {
         (reach.last >= until).then(|| (plan(), next.clone()))
     }
 
-    /// The log that is missing behind bases: between objects, or after the last one according to the progress files.
+    /// Log gaps after full backups: between objects, or after the last object according to the progress files.
     pub fn log_gaps(&self) -> Vec<BackupLogGap> {
         let bases = self.bases.values().flatten();
         let mut gaps: Vec<BackupLogGap> = bases.filter_map(|base| self.gap_after(base)).collect();
@@ -113,7 +114,7 @@ impl BackupInventory {
         gaps
     }
 
-    /// The last entry that can be restored from this base.
+    /// The last entry that can be restored from this full backup.
     pub fn last_index(&self, base: &FullBackupFile) -> u64 {
         self.reach(base).last
     }
@@ -156,14 +157,14 @@ impl BackupInventory {
         let bases = self.bases.get(&shard)?.iter().rev();
         bases.filter(|base| base.name.at <= at).find_map(|base| {
             let reach = self.reach(base);
-            // Nothing behind the first claim for the moment was acknowledged before it.
+            // Entries after the first watermark at or after `at` were not acknowledged before `at`.
             let candidates = self.watermarks(base, &reach).filter(|watermark| watermark.at >= at);
             let until = candidates.map(|watermark| watermark.position.index).min()?;
             Some(shard_plan(base, &reach, until))
         })
     }
 
-    /// Who vouches for what can be reached from a base.
+    /// The watermarks covered by a full backup and its contiguous log.
     fn watermarks<'a>(
         &'a self,
         base: &'a FullBackupFile,
@@ -193,8 +194,8 @@ impl BackupInventory {
 
     fn reach(&self, base: &FullBackupFile) -> ContiguousLog<'_> {
         let FullBackupFile { name, .. } = base;
-        // What was written before the base holds nothing that it lacks; after a repair that gave entries up, it may
-        // hold others of the same index.
+        // Logs written before the full backup add nothing. After a repair that discarded entries, they may even contain
+        // different entries at the same index.
         let logs = self.logs.iter();
         let logs = logs.filter(|log| log.written.plus_millis(CLOCK_SKEW_MAX_MS) >= name.at);
         let mut runs: Vec<(u64, u64, &LogObjectFile)> = logs
@@ -248,7 +249,7 @@ fn shard_plan(base: &FullBackupFile, reach: &ContiguousLog<'_>, until: u64) -> S
     }
 }
 
-/// Moments in both lists.
+/// The intersection of two window lists.
 fn intersect(one: &[RestoreWindow], other: &[RestoreWindow]) -> Vec<RestoreWindow> {
     let mut found = Vec::new();
     for a in one {

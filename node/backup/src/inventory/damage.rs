@@ -15,7 +15,7 @@ pub struct DamageReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DamagedObject {
     pub object: String,
-    /// Size and modification time identify the damaged version: the entry does not apply to a replaced object.
+    /// Size and modification time identify the corrupt version, so the entry does not apply to a replaced object.
     pub bytes: u64,
     pub modified: Timestamp,
     pub offset: u64,
@@ -23,7 +23,7 @@ pub struct DamagedObject {
 }
 
 impl DamageReport {
-    /// Empty if the report is missing or itself damaged.
+    /// Empty if the report is missing or itself corrupt.
     ///
     /// # Errors
     /// See [`BlobStoreError`].
@@ -32,7 +32,7 @@ impl DamageReport {
         Ok(report.unwrap_or_default())
     }
 
-    /// The recorded damage of this version of an object.
+    /// The recorded corruption of this version of an object.
     pub fn damage_of(&self, listed: &BlobMetadata) -> Option<BlobStoreError> {
         let found = self.objects.iter().find(|damaged| {
             damaged.object == listed.name && damaged.bytes == listed.bytes && damaged.modified == listed.modified

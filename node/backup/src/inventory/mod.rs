@@ -1,4 +1,4 @@
-//! What a depot holds of a cluster, and which moments can be restored from it.
+//! Inventory of a backup store: lists a cluster's backup objects and computes its restore points.
 
 mod coverage;
 mod damage;
@@ -20,14 +20,14 @@ pub use verify::{verify, BackupVerification, BackupVerifyProgress};
 use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::layout::BackupHistory;
 
-/// Moments that can be restored, both ends included.
+/// An inclusive range of restore points.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct RestoreWindow {
     pub from: Timestamp,
     pub to: Timestamp,
 }
 
-/// The histories in a depot; those of one cluster only, if it is given.
+/// Lists the backup histories in a store, optionally for one cluster ID.
 ///
 /// # Errors
 /// See [`BlobStoreError`].

@@ -1,4 +1,4 @@
-//! Reads the log behind a base: consecutive entries of one shard out of objects that hold many.
+//! Reads one shard's consecutive log entries after a full backup, from log objects that contain many shards.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,15 +15,15 @@ use super::ShardRestorePlan;
 use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::format::log::{self, LogEntrySpan, LogObjectFooter};
 
-/// Attempts at an object that is written anew while it is copied.
+/// Maximum attempts to download an object that is rewritten concurrently.
 const DOWNLOAD_ATTEMPTS_MAX: usize = 5;
 
-/// Log objects, each of which holds entries of many shards: those of a bucket are copied to a directory once, instead
-/// of once for each shard. The directory is the caller's to delete.
+/// Local cache of log objects. Each contains many shards, so objects from a bucket are downloaded once instead of once
+/// per shard. The caller must delete the directory.
 #[derive(Clone)]
 pub struct LogObjectCache {
     store: BlobStore,
-    /// `None`: nothing is copied.
+    /// `None` disables caching.
     dir: Option<PathBuf>,
     copies: Arc<Mutex<BTreeMap<String, CachedLogObject>>>,
 }
@@ -40,7 +40,7 @@ impl LogObjectCache {
         }
     }
 
-    /// Reads from the store itself, which is cheaper for a single shard with little log.
+    /// Reads directly from the store, which is cheaper for a single shard with a short log.
     pub fn direct(store: BlobStore) -> Self {
         Self {
             store,
@@ -66,7 +66,7 @@ impl LogObjectCache {
 
     async fn copied(&self, dir: &Path, object: &str) -> Result<(PathBuf, Arc<LogObjectFooter>), BlobStoreError> {
         let cell = {
-            let mut copies = self.copies.lock().expect("no holder of this lock panics");
+            let mut copies = self.copies.lock().expect("cache lock is not poisoned");
             copies.entry(object.to_owned()).or_default().clone()
         };
         let found = cell.get_or_try_init(|| self.copy(dir, object)).await?;
@@ -117,14 +117,14 @@ async fn read_ranges(path: &PathBuf, ranges: &[Range<u64>]) -> std::io::Result<V
 }
 
 fn local_io_error(error: std::io::Error) -> BlobStoreError {
-    BlobStoreError::Failed(format!("a copy on this machine: {error}"))
+    BlobStoreError::Failed(format!("failed to access the local copy: {error}"))
 }
 
-/// The entries of a plan, in order and without a gap. Holds one frame in memory.
+/// Reads the entries of a plan in order and without gaps. Holds one frame in memory.
 pub struct BackupLogReplay {
     cache: LogObjectCache,
     plan: ShardRestorePlan,
-    /// The last entry that was returned.
+    /// Index of the last returned entry.
     last: u64,
     next_log: usize,
     spans: std::vec::IntoIter<LogEntrySpan>,
@@ -141,10 +141,10 @@ impl BackupLogReplay {
         }
     }
 
-    /// The next entries; none at the end.
+    /// Returns the next entries, or an empty batch at the end.
     ///
     /// # Errors
-    /// `Damaged` also when the log ends too early.
+    /// `Damaged` if an object is corrupt or the log ends too early.
     pub async fn next(&mut self) -> Result<Vec<PlainLogEntry>, BlobStoreError> {
         while self.last < self.plan.until {
             let Some(span) = self.spans.next() else {
@@ -156,7 +156,7 @@ impl BackupLogReplay {
                 continue;
             }
             if span.first > self.last + 1 {
-                // Another node led in between: its object comes next, then this one again.
+                // Another node was the leader in between: read its object next, then this one again.
                 self.spans = Vec::new().into_iter();
                 continue;
             }
@@ -177,7 +177,11 @@ impl BackupLogReplay {
     async fn open_next(&mut self) -> Result<(), BlobStoreError> {
         let Some(object) = self.plan.logs.get(self.next_log) else {
             let object = self.plan.logs.last().unwrap_or(&self.plan.base.object);
-            let reason = format!("entries {} to {} are missing behind it", self.last + 1, self.plan.until);
+            let reason = format!(
+                "the following entries {} to {} are missing",
+                self.last + 1,
+                self.plan.until
+            );
             return Err(BlobStoreError::damaged(object, 0, reason));
         };
         let contents = self.cache.contents(object).await?;

@@ -1,4 +1,4 @@
-//! Reads which bases and log objects there are, and what the ends of the log objects say.
+//! Lists the full backups and log objects of a backup history, and reads the footers of the log objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,20 +15,20 @@ use crate::layout::{BackupHistory, FullBackupName, LogObjectName};
 use crate::manifest::Manifest;
 use crate::progress_file::{self, NodeBackupProgress};
 
-/// Longest time that a log object is written to, with some more for clocks that differ.
+/// Maximum time that a log object stays open, plus a margin for clock skew.
 pub const LOG_OPEN_MAX_MS: u64 = 2 * 3600 * 1000;
-/// Ends that are read at the same time.
+/// Maximum concurrent footer reads.
 const READS_MAX: usize = 16;
-/// Log objects between two looks at whether they are enough.
+/// Log objects read between checks for whether enough have been read.
 const CHUNK: usize = 64;
 /// A progress file that is older than the rest of the backup by more than this is from a node that had stopped.
 const PROGRESS_CURRENT_MS: u64 = 60_000;
 
-/// How much of a history is looked at.
+/// The part of a backup history to scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackupScanScope {
     All,
-    /// What a restore of this moment needs; `None`: of the newest.
+    /// Only the objects needed for this restore point; `None` for the latest.
     RestorePoint(Option<Timestamp>),
 }
 
@@ -50,22 +50,22 @@ pub struct LogObjectFile {
     pub modified: Timestamp,
     /// When it was last written.
     pub written: Timestamp,
-    /// Consecutive entries: shard, first and last.
+    /// Runs of consecutive entries: shard, first and last index.
     pub runs: Vec<(ShardId, u64, u64)>,
-    /// The last of each shard.
+    /// The last watermark of each shard.
     pub watermarks: Vec<BackupWatermark>,
 }
 
-/// What lies in a history.
+/// The objects found in a backup history.
 #[derive(Clone, Debug, Default)]
 pub struct BackupInventory {
     pub shard_count: u16,
     /// By shard, oldest first.
     pub bases: BTreeMap<ShardId, Vec<FullBackupFile>>,
-    /// By time.
+    /// Sorted by time.
     pub logs: Vec<LogObjectFile>,
     pub reached: Vec<NodeBackupProgress>,
-    /// Objects that are known to be damaged or missing. The lists above hold at most their intact part.
+    /// Objects that are known to be corrupt or missing. The lists above hold at most their intact part.
     pub damaged: Vec<BlobStoreError>,
     /// For shards whose progress file is lost: the assumption that their log is complete.
     pub assumed: Vec<BackupWatermark>,
@@ -74,10 +74,10 @@ pub struct BackupInventory {
 /// The log objects of an earlier survey, by name. An unchanged object is not read again.
 pub(crate) type LogCache = BTreeMap<String, LogObjectFile>;
 
-/// Looks at a history.
+/// Scans a backup history.
 ///
 /// # Errors
-/// The depot did not answer. Damage is none.
+/// Fails if a store request fails. Corrupt objects are reported in the result instead.
 pub async fn survey(
     store: &BlobStore,
     history: &BackupHistory,
@@ -86,7 +86,7 @@ pub async fn survey(
     survey_cached(store, history, scope, None).await
 }
 
-/// With a `cache`, as in the periodic check, a damaged log object is left out as a whole instead of being read again.
+/// With a `cache`, as in the periodic check, a corrupt log object is excluded entirely instead of being read again.
 pub(crate) async fn survey_cached(
     store: &BlobStore,
     history: &BackupHistory,
@@ -94,7 +94,7 @@ pub(crate) async fn survey_cached(
     cache: Option<&LogCache>,
 ) -> Result<BackupInventory, BlobStoreError> {
     let mut survey = BackupInventory::default();
-    // Before the objects, so that what these documents tell of is there.
+    // Read the progress files first, so that the objects they refer to are in the listing.
     for listed in progress_file::list(store, history).await? {
         match store.get_json(&listed.name).await {
             Ok(reached) => survey.reached.extend(reached),
@@ -145,7 +145,7 @@ impl BackupInventory {
     /// Stops relying on the object that `error` names, except for the intact frames of a log object.
     ///
     /// # Errors
-    /// The store did not answer.
+    /// Fails if a store request fails.
     pub async fn exclude_damage(&mut self, store: &BlobStore, error: BlobStoreError) -> Result<(), BlobStoreError> {
         let mut logs = self.logs.iter().enumerate();
         let found = logs.find(|(_, log)| Some(log.object.as_str()) == error.lost_object());
@@ -225,7 +225,7 @@ impl BackupInventory {
         for error in footers.into_iter().filter_map(Result::err) {
             match error {
                 BlobStoreError::Damaged { .. } => self.exclude(error),
-                // It has expired since it was listed.
+                // Retention deleted it after the listing.
                 BlobStoreError::Missing(_) => {}
                 error => return Err(error),
             }
@@ -262,7 +262,7 @@ impl BackupInventory {
                         self.logs.extend(intact_part(store, listed, name).await?);
                     }
                 }
-                // Its time had come since it was listed.
+                // Retention deleted it after the listing.
                 Err(BlobStoreError::Missing(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -344,19 +344,19 @@ impl BackupInventory {
         self.assumed = shards.filter_map(assume).collect();
     }
 
-    /// Older log objects hold nothing that is missing in the bases for this moment.
+    /// Start time of the oldest log object that this restore point can need.
     fn first_log_for(&self, to: Option<Timestamp>) -> Option<Timestamp> {
         let bases = self.bases.values().filter_map(|bases| {
             let mut fitting = bases.iter().rev().filter(|base| to.is_none_or(|to| base.name.at <= to));
-            // One more: the newest may be damaged, and a drill begins at the one before it.
+            // Go back one more: the newest may be corrupt, and a drill starts from the previous one.
             let newest = fitting.next()?;
             Some(fitting.next().unwrap_or(newest).name.at)
         });
         bases.min().map(|oldest| oldest.minus_millis(LOG_OPEN_MAX_MS))
     }
 
-    /// Once every shard has vouched for a moment in a log object: when the last of them was written. What those rely
-    /// on was begun before.
+    /// The write time of the log object by which every shard has a watermark at or after `to`. All required objects
+    /// were started before then.
     fn covering_log_time(&self, to: Timestamp) -> Option<Timestamp> {
         let mut missing: BTreeSet<ShardId> = progress_file::all_shards(self.shard_count).collect();
         for log in &self.logs {
@@ -371,7 +371,7 @@ impl BackupInventory {
     }
 }
 
-/// A damaged log object without its damaged frames; `None` if its index cannot be read.
+/// A corrupt log object without its corrupt frames; `None` if its index cannot be read.
 async fn intact_part(
     store: &BlobStore,
     listed: &BlobMetadata,
@@ -392,7 +392,7 @@ async fn intact_part(
     Ok(Some(log_file(listed, name, &contents)))
 }
 
-/// Damage that is known without reading the object. Stores answer a range request for an empty object with an error.
+/// Corruption that is known without reading the object. Stores reject range requests for empty objects.
 fn known_damage(listed: &BlobMetadata, report: &DamageReport) -> Option<BlobStoreError> {
     match listed.bytes {
         0 => Some(BlobStoreError::damaged(&listed.name, 0, "it is empty")),

@@ -1,4 +1,5 @@
-//! Reads everything that a history consists of, and names what is damaged, missing, or useless without a key.
+//! Verifies a backup history by reading all its objects. Reports corrupt and missing objects and the required root
+//! keys.
 
 use std::collections::BTreeSet;
 
@@ -16,11 +17,11 @@ use crate::layout::{BackupHistory, FullBackupName};
 use crate::manifest::Manifest;
 use crate::progress_file;
 
-/// Objects that are read at the same time; each takes some 20 MiB of memory.
+/// Maximum concurrent object reads. Each uses about 20 MiB of memory.
 const READS_MAX: usize = 4;
-/// Attempts at a log object that is written anew while it is read.
+/// Maximum attempts to read a log object that is rewritten concurrently.
 const READ_ATTEMPTS_MAX: usize = 5;
-/// Damaged objects that are named; there is no use in more.
+/// Maximum number of corrupt objects reported.
 const CORRUPT_REPORTED_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,7 +31,7 @@ pub struct BackupVerifyProgress {
     pub bytes_total: u64,
 }
 
-/// What was found.
+/// The result of verifying a backup.
 #[derive(Debug, Default)]
 pub struct BackupVerification {
     pub read: BackupVerifyProgress,
@@ -38,15 +39,15 @@ pub struct BackupVerification {
     pub entries: u64,
     /// At most 1,000.
     pub damaged: Vec<BlobStoreError>,
-    /// Entries that are in no object.
+    /// Log entries missing from the backup.
     pub holes: Vec<BackupLogGap>,
-    /// Groups without a base, by name.
+    /// Names of the shards without a full backup.
     pub without_base: Vec<String>,
-    /// What can be restored from the intact objects.
+    /// The restore windows that the intact objects support.
     pub windows: Vec<RestoreWindow>,
-    /// The newest moment that the progress files report as backed up.
+    /// The latest restore point according to the progress files.
     pub reported: Option<Timestamp>,
-    /// The root keys without which devices and back ends cannot prove who they are.
+    /// The root keys required to authenticate devices and applications after a restore.
     pub roots: BTreeSet<RootId>,
 }
 
@@ -57,10 +58,10 @@ struct BackupObjectStats {
     roots: BTreeSet<RootId>,
 }
 
-/// Reads everything; `told` hears how far that is.
+/// Reads all objects and reports progress through `on_progress`.
 ///
 /// # Errors
-/// The depot stopped answering. Damage is none.
+/// Fails if a store request fails. Corrupt objects are reported in the result instead.
 pub async fn verify(
     store: &BlobStore,
     history: &BackupHistory,
@@ -86,7 +87,7 @@ pub async fn verify(
                 report.roots.extend(object.roots);
             }
             Err(error @ BlobStoreError::Damaged { .. }) => survey.exclude_damage(store, error).await?,
-            // It has expired since it was listed.
+            // Retention deleted it after the listing.
             Err(BlobStoreError::Missing(_)) => {}
             Err(error) => return Err(error),
         }

@@ -1,4 +1,4 @@
-//! Which backups descend from which (`docs/adr/0067`). Erasure and retention follow the lineage, not the cluster id.
+//! Tracks the ancestry of backups (`docs/adr/0067`). Erasure and retention follow the lineage, not the cluster id.
 //!
 //! A restore writes the ancestors into the restored state directory, and the restored nodes copy them into the manifest
 //! of their own backup.
@@ -65,8 +65,8 @@ impl Lineage {
         self.ancestors.contains(&history.folder)
     }
 
-    /// Whether this cluster has replaced, by the time `at`, a related one that last wrote its backup at `last_write`.
-    /// A rehearsal has not: the original keeps writing.
+    /// Whether this cluster has replaced, by the time `at`, a related one that last wrote its backup at `last_write`. A
+    /// test restore has not, because the original keeps writing.
     pub fn has_replaced(&self, last_write: Timestamp, at: Timestamp) -> bool {
         last_write < self.started || last_write.plus_millis(INACTIVE_MS) < at
     }
@@ -106,7 +106,7 @@ pub async fn last_write(store: &BlobStore, history: &BackupHistory) -> Result<Ti
 /// Records in `state_dir` that its state was restored from `source`.
 ///
 /// # Errors
-/// The disk failed.
+/// Fails on a disk error.
 pub fn write_ancestors(state_dir: &Path, source: &BackupHistory, source_lineage: &Lineage) -> io::Result<()> {
     let ancestors = std::iter::once(&source.folder).chain(&source_lineage.ancestors);
     let ancestors: Vec<&String> = ancestors.take(ANCESTORS_MAX).collect();
@@ -115,7 +115,7 @@ pub fn write_ancestors(state_dir: &Path, source: &BackupHistory, source_lineage:
     file.sync_all()
 }
 
-/// What [`write_ancestors`] recorded; empty on a node that was not restored.
+/// Reads the ancestors recorded by [`write_ancestors`]; empty on a node that was not restored.
 pub fn read_ancestors(state_dir: &Path) -> Vec<String> {
     let path = state_dir.join(ANCESTORS_FILE);
     match std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {

@@ -23,7 +23,8 @@ fn device() -> DeviceKey {
     DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("lamp-1").unwrap())
 }
 
-/// The backup of a cluster that ran between two times, in hours before now. Without `keep_hours` it has no manifest.
+/// Writes the backup of a cluster that ran between two times, in hours before now. Without `retention_hours` it has no
+/// manifest.
 async fn backup(
     store: &BlobStore,
     name: &str,

@@ -1,4 +1,4 @@
-//! One group: its rows, then its log.
+//! Restores one shard: loads its full backup, then replays its log.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
@@ -19,28 +19,28 @@ use crate::inventory::{
     check_object, BackupInventory, BackupLogReplay, FullBackupFile, LogObjectCache, ShardRestorePlan,
 };
 
-/// Entries between two looks at what need not stay in memory.
+/// Entries replayed between releases of in-memory state.
 const EVICT_INTERVAL: usize = 4096;
 
-/// What all groups share.
+/// State shared by all shard restores.
 pub(super) struct ShardRestoreContext {
     pub store: BlobStore,
     pub cache: LogObjectCache,
     pub erased: Arc<Erasures>,
-    /// Nothing that happened later is applied.
+    /// Entries after this time are not applied.
     pub until: Option<Timestamp>,
     pub progress: Arc<BackupRestoreProgress>,
     pub roots: Mutex<BTreeSet<RootId>>,
 }
 
-/// The log from an older base to the one that a plan begins with.
+/// A verification replay from the previous full backup to the one that a plan starts with.
 pub(super) struct ReplayVerification {
     pub from: ShardRestorePlan,
     to: FullBackupFile,
 }
 
 impl ReplayVerification {
-    /// `None` where there is no older base, or not all of the log behind it.
+    /// `None` if there is no previous full backup, or its log has a gap.
     pub fn for_plan(survey: &BackupInventory, plan: &ShardRestorePlan) -> Option<Self> {
         let bases = survey.bases.get(&plan.shard)?;
         let index = bases.iter().position(|base| *base == plan.base)?;
@@ -82,7 +82,7 @@ pub(super) async fn restore(
         context
             .roots
             .lock()
-            .expect("no holder of this lock panics")
+            .expect("root key set lock is not poisoned")
             .append(&mut roots);
         let mut erased = context.erased.devices.clone();
         if !context.erased.damaged.is_empty() {
@@ -101,7 +101,7 @@ pub(super) async fn restore(
     })
 }
 
-/// The group as it was, to be read.
+/// Loads and replays a shard for reading only.
 pub(super) async fn replayed(
     context: &Arc<ShardRestoreContext>,
     restoration: &StateRestore,
@@ -111,7 +111,7 @@ pub(super) async fn replayed(
     replay(context, group, plan, &mut VecDeque::new()).await
 }
 
-/// The group as its base has it, and the digest of that.
+/// Loads a shard's full backup, and returns it with its recorded digest.
 async fn rows(
     context: &Arc<ShardRestoreContext>,
     restoration: &StateRestore,
@@ -122,7 +122,7 @@ async fn rows(
     let mut writing = tokio::spawn(async { Ok(()) });
     let mut seen = 0;
     loop {
-        // The next rows are read while the former are written.
+        // Read the next rows while the previous ones are being written.
         let rows = reader.rows().await?;
         join_write(writing).await?;
         context
@@ -142,7 +142,7 @@ async fn rows(
     }
     let digest = reader.end().map(|end| end.digest.clone()).unwrap_or_default();
     let group: GroupRowWriter =
-        Arc::into_inner(group).ok_or_else(|| std::io::Error::other("rows are still written"))?;
+        Arc::into_inner(group).ok_or_else(|| std::io::Error::other("rows are still being written"))?;
     Ok((blocking(move || group.complete()).await?, digest))
 }
 
@@ -204,7 +204,7 @@ async fn replay(
     Ok(group)
 }
 
-/// Says whether later entries may follow.
+/// Applies one entry. Returns `false` once the restore point is passed.
 fn apply(
     group: &mut GroupReplay,
     entry: &PlainLogEntry,

@@ -1,6 +1,7 @@
-//! Makes the state of a cluster out of a backup: every shard's base, and the log behind it up to one moment.
+//! Rebuilds a cluster's state from a backup: loads each shard's full backup and replays its log up to the restore
+//! point.
 //!
-//! What comes out is a [`StateRestore`], of which a new cluster's directories are made. Knows nothing of those.
+//! The result is a [`StateRestore`], from which the caller creates the new cluster's data directories.
 
 mod group;
 mod shard_reader;
@@ -32,9 +33,9 @@ use crate::layout::BackupHistory;
 use crate::lineage::{write_ancestors, Lineage};
 use source::RestoreSource;
 
-/// Groups that are restored at the same time.
+/// Number of shards restored concurrently.
 const CONCURRENCY: usize = 2;
-/// Receipts of the newest messages that are kept of each shard.
+/// Number of recent receipts retained per shard.
 const RECEIPTS_MAX: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
@@ -43,26 +44,26 @@ pub enum RestoreError {
     Store(#[from] BlobStoreError),
     #[error(transparent)]
     Unrestorable(#[from] RestorePlanError),
-    #[error("the device was erased at {}, and no restore brings it back", node_base::rfc3339::text(*.0))]
+    #[error("the device was erased at {} and cannot be restored", node_base::rfc3339::text(*.0))]
     Erased(Timestamp),
-    #[error("cannot write what is restored: {0}")]
+    #[error("failed to write the restored data: {0}")]
     Disk(#[from] std::io::Error),
 }
 
-/// What to restore.
+/// The parameters of a restore.
 #[derive(Clone)]
 pub struct BackupRestoreRequest {
     pub store: BlobStore,
     pub history: BackupHistory,
-    /// `None`: the newest moment that there is.
+    /// The restore point; `None` for the latest.
     pub to: Option<Timestamp>,
-    /// Whether to begin further back than needed, and to compare with the digests on the way.
+    /// Whether to start from an older full backup and verify the replay against the recorded digests.
     pub check: bool,
-    /// Of the new cluster; all of them will have their data on this disk.
+    /// Node count of the new cluster. All nodes' data is written to this disk.
     pub nodes: u16,
 }
 
-/// How far a restore has come. Bytes are those of the depot's objects.
+/// Restore progress. Byte counts refer to backup store objects.
 #[derive(Debug, Default)]
 pub struct BackupRestoreProgress {
     read: AtomicU64,
@@ -71,7 +72,7 @@ pub struct BackupRestoreProgress {
 }
 
 impl BackupRestoreProgress {
-    /// Bytes read, and bytes to read; 0 until that is known.
+    /// Bytes read and total bytes to read. The total is 0 until it is known.
     pub fn bytes(&self) -> (u64, u64) {
         (self.read.load(Ordering::Relaxed), self.total.load(Ordering::Relaxed))
     }
@@ -82,46 +83,46 @@ impl BackupRestoreProgress {
     }
 }
 
-/// A digest that was recorded while the shard lived, and whether the restored rows have it.
+/// The result of comparing restored rows with the digest recorded at backup time.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct DigestComparison {
     pub shard: ShardId,
-    /// The last entry in both.
+    /// The log index at which they were compared.
     pub index: u64,
-    /// Whether a log was replayed up to there, or only a base was read.
+    /// Whether the log was replayed to that index, rather than only a full backup read.
     pub replayed: bool,
     pub equal: bool,
 }
 
-/// A message that was acknowledged.
+/// An acknowledged message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AcknowledgedMessage {
     pub device: DeviceKey,
     pub receipt: Receipt,
 }
 
-/// A state without a cluster.
+/// Restored state that does not yet belong to a cluster.
 pub struct RestoredBackupState {
     pub restoration: StateRestore,
     pub groups: Vec<RestoredGroup>,
     pub at: Timestamp,
     pub shard_count: u16,
-    /// Root keys without which keys of devices cannot be read.
+    /// Root keys required to unwrap device keys.
     pub roots: BTreeSet<RootId>,
     pub compared: Vec<DigestComparison>,
-    /// Of the newest messages.
+    /// Receipts of the most recent messages.
     pub receipts: Vec<AcknowledgedMessage>,
     pub rows_bytes: u64,
     pub access: AccessReport,
-    /// Damaged or missing objects that the restore worked around, for the operator.
+    /// Corrupt or missing objects that the restore worked around, for the operator.
     pub warnings: Vec<String>,
 }
 
 impl BackupRestoreRequest {
-    /// Restores into `work`, an empty directory of which nothing but the state remains.
+    /// Restores into the empty directory `work`. Only the state remains there afterwards.
     ///
     /// # Errors
-    /// See [`RestoreError`]; what was written is of no use then.
+    /// See [`RestoreError`]; any partial output is unusable.
     pub async fn restore(
         &self,
         work: &Path,
@@ -186,7 +187,7 @@ impl BackupRestoreRequest {
             .try_collect()
             .await?;
         std::fs::remove_dir_all(&copies)?;
-        let roots = std::mem::take(&mut *shared.roots.lock().expect("no holder of this lock panics"));
+        let roots = std::mem::take(&mut *shared.roots.lock().expect("root key set lock is not poisoned"));
         let access = self.access_report(work, &restoration).await;
         Ok(RestoredBackupState {
             access,
@@ -204,8 +205,7 @@ impl BackupRestoreRequest {
 }
 
 impl BackupRestoreRequest {
-    /// The cluster's root key at the restored moment: a restore that lacks it at its end has read everything for
-    /// nothing.
+    /// The cluster's root key at the restore point, so that a missing key is detected before all data is read.
     ///
     /// # Errors
     /// See [`RestoreError`].
@@ -242,7 +242,7 @@ impl BackupRestoreRequest {
         }
     }
 
-    /// A disk that fills up in the middle of it may be one that others need.
+    /// Checks free space first, so that the restore does not fill a disk that other processes need.
     async fn check_disk_space(&self, plan: &RestorePlan, work: &Path) -> Result<(), RestoreError> {
         let mut rows = 0;
         for shard in &plan.shards {
@@ -255,7 +255,7 @@ impl BackupRestoreRequest {
         }
         let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
         let reason = format!(
-            "{} has {:.1} GiB free, and {:.1} are needed",
+            "{} has {:.1} GiB free, but {:.1} GiB are needed",
             work.display(),
             gib(free),
             gib(needed)

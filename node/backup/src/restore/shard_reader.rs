@@ -1,4 +1,4 @@
-//! Reads a backup one shard at a time, without founding a cluster: for restoring single devices, and for finding the
+//! Reads a backup one shard at a time, without creating a cluster. Used to restore single devices, and to find revoked
 //! access that a restore to an earlier point grants again.
 
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use crate::erasure::{erasures, Erasures};
 use crate::inventory::LogObjectCache;
 use crate::progress_file;
 
-/// What a restore undoes of later revocations.
+/// The later revocations that a restore reverts.
 #[derive(Clone, Debug)]
 pub enum AccessReport {
     /// The newest point was restored, so the backup knows of no later change.
@@ -30,7 +30,7 @@ pub enum AccessReport {
     Failed(String),
 }
 
-/// One point of a backup. Holds one shard on the disk at a time.
+/// Reads one restore point of a backup. Holds one shard on disk at a time.
 pub struct ShardReader {
     context: Arc<group::ShardRestoreContext>,
     source: tokio::sync::Mutex<RestoreSource>,
@@ -46,7 +46,7 @@ impl ShardReader {
         self.at
     }
 
-    /// Damaged or missing objects that the reader has worked around so far.
+    /// Corrupt or missing objects that the reader has worked around so far.
     pub async fn warnings(&self) -> Vec<String> {
         let mut warnings = self.source.lock().await.warnings();
         warnings.extend(self.erased.warnings(self.at));
@@ -88,7 +88,7 @@ impl ShardReader {
 }
 
 impl BackupRestoreRequest {
-    /// Opens the ordered point. `work` is a scratch directory, which the caller deletes.
+    /// Opens the requested restore point. `work` is a scratch directory, which the caller deletes.
     ///
     /// # Errors
     /// See [`RestoreError`].
@@ -109,7 +109,7 @@ impl BackupRestoreRequest {
         let mut all = erasures(&self.store, &self.history).await?;
         match listed {
             Ok(listed) => all.add_unrecorded(listed),
-            // Damage after the restore point may be the reason for the restore.
+            // Corruption after the restore point may be the reason for the restore.
             Err(error) => all.catalog_error = Some(error.to_string()),
         }
         Ok(all)
@@ -145,7 +145,7 @@ impl BackupRestoreRequest {
         })
     }
 
-    /// Never fails the restore: damage after the restore point may be the reason for it.
+    /// Never fails the restore: corruption after the restore point may be the reason for it.
     pub(super) async fn access_report(&self, work: &Path, restored: &StateRestore) -> AccessReport {
         // A drill's cluster is deleted again, so it grants no access.
         if self.to.is_none() || self.check {

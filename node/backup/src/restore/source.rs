@@ -1,4 +1,4 @@
-//! Chooses the objects that a restore reads, and chooses others when one is damaged or missing.
+//! Selects the objects that a restore reads, and falls back to others when one is corrupt or missing.
 
 use std::collections::BTreeSet;
 
@@ -104,7 +104,8 @@ impl RestoreSource {
         Ok(self.failed.len() > failed_before)
     }
 
-    /// How the restore differs from that of an intact backup. Damage that does not affect it is left out.
+    /// Warnings about how the restore differs from that of an intact backup. Corruption that does not affect it is
+    /// omitted.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for error in &self.survey.damaged {
@@ -121,16 +122,18 @@ impl RestoreSource {
                 ));
             } else if object.starts_with(&self.request.history.progress_folder()) && !self.survey.assumed.is_empty() {
                 warnings.push(format!(
-                    "{error}; without this progress file the restore cannot confirm that the newest log objects are present"
+                    "{error}; without this progress file the restore cannot confirm that the newest log objects are \
+                     present"
                 ));
             } else if self.failed.iter().any(|failed| failed.lost_object() == Some(object)) {
-                warnings.push(format!("{error}; the restore did not use the damaged data"));
+                warnings.push(format!("{error}; the restore did not use the corrupt data"));
             }
         }
         let reported = progress_file::restorable(&self.survey.reached);
         if let Some(reported) = reported.filter(|reported| self.request.to.is_none() && self.plan.at < *reported) {
             warnings.push(format!(
-                "the backup was written until {}, but objects are missing or damaged: changes after {} are not restored",
+                "the backup was written until {}, but objects are missing or corrupt: changes after {} are not \
+                 restored",
                 rfc3339::text(reported),
                 rfc3339::text(self.plan.at)
             ));

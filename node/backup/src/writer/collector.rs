@@ -1,4 +1,5 @@
-//! Reads new entries of the groups that this node leads into a log object, and seals it every interval.
+//! Collects new log entries of the shards that this node leads into a log object, and seals it once per backup
+//! interval.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,15 +19,15 @@ use crate::inventory::{survey, BackupInventory, BackupScanScope};
 use crate::layout::{BackupHistory, LogObjectName};
 use crate::progress_file::{self, NodeBackupProgress};
 
-/// Between two looks at the log; it may be purged where nobody reads it.
+/// Interval between log reads. Entries that are not read in time may be purged.
 const TICK_MS: u64 = 1_000;
-/// Bytes of entries that become one frame.
+/// Target bytes of entries per frame.
 const FRAME_BYTES: usize = 1 << 20;
-/// An idle node writes down its claims so often: what is only told to others is overwritten by the next word.
+/// An idle node stores its watermarks in a log object this often, because progress files are overwritten.
 const WATERMARK_INTERVAL_MS: u64 = 3600 * 1000;
-/// For a leader to find out whether it still is one.
+/// Timeout for confirming leadership.
 const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(5);
-/// For what other nodes have reached.
+/// Timeout for reading progress from the store.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct BackupLogCollector<'a> {
@@ -35,7 +36,7 @@ pub struct BackupLogCollector<'a> {
     number: u64,
     /// When the last object was sealed.
     sealed: Timestamp,
-    /// Whether it is known what earlier runs of this node have told.
+    /// Whether this node's progress file from earlier runs has been loaded.
     progress_loaded: bool,
 }
 
@@ -55,7 +56,7 @@ impl<'a> BackupLogCollector<'a> {
             .unwrap_or(u64::MAX)
             .max(1);
         loop {
-            // All nodes write at the same time, so that the newest moment of all is young.
+            // Align flushes across nodes, so that the common restore point is recent.
             let now = self.shared.groups.now().0;
             let to_flush = interval - now % interval;
             sleep(Duration::from_millis(to_flush.min(TICK_MS))).await;
@@ -70,7 +71,7 @@ impl<'a> BackupLogCollector<'a> {
         }
     }
 
-    /// Seals what is new, and claims how far the log goes.
+    /// Seals the new entries with a watermark for each shard.
     pub async fn flush(&mut self) {
         self.sync_leadership().await;
         let at = self.shared.groups.now();
@@ -90,7 +91,7 @@ impl<'a> BackupLogCollector<'a> {
             let Some(position) = position else { continue };
             let mut inner = self.shared.lock();
             let progress = inner.shards.get_mut(&shard);
-            // The disk may have failed meanwhile.
+            // Reading the log may have failed in the meantime.
             if let Some(progress) = progress.filter(|progress| progress.position.index >= position.index) {
                 progress.advance_watermark(at);
                 self.open.set_watermark(BackupWatermark { shard, at, position });
@@ -101,7 +102,7 @@ impl<'a> BackupLogCollector<'a> {
         }
     }
 
-    /// What an earlier run has told of its groups is told again: whoever leads them now may not have read it yet.
+    /// Loads this node's earlier progress to publish it again, because the new leaders may not have read it yet.
     async fn load_own_progress(&mut self, history: &BackupHistory) {
         let me = [self.shared.groups.node()];
         let read = progress_file::read_for_nodes(&self.shared.store, history, &me);
@@ -117,7 +118,7 @@ impl<'a> BackupLogCollector<'a> {
         }
     }
 
-    /// Finds out which groups this node leads, and where to go on with new ones.
+    /// Updates the set of led shards, and finds the position to resume from for new ones.
     async fn sync_leadership(&mut self) {
         let shared = self.shared;
         let (groups, now) = (&shared.groups, shared.groups.now());
@@ -131,7 +132,7 @@ impl<'a> BackupLogCollector<'a> {
         let led = groups.led_shards();
         let known: Vec<ShardId> = self.shared.lock().shards.keys().copied().collect();
         for shard in known.into_iter().filter(|shard| !led.contains(shard)) {
-            // The next leader may lack these entries. A replica that was removed has none to read.
+            // The next leader may lack these entries. A removed replica has none to read.
             while !self.open.is_full() && self.collect_batch(shard).unwrap_or(false) {}
         }
         let new: BTreeSet<ShardId> = {
@@ -144,7 +145,7 @@ impl<'a> BackupLogCollector<'a> {
         if new.is_empty() {
             return;
         }
-        // Until the depot has answered, the entries wait in the log.
+        // Until the store responds, the entries stay in the Raft log.
         let mut known = match timeout(READ_TIMEOUT, progress_file::read_all(&self.shared.store, &history)).await {
             Ok(Ok(known)) => known,
             Ok(Err(error)) => return self.shared.record_failure(&error),
@@ -171,7 +172,7 @@ impl<'a> BackupLogCollector<'a> {
                 continue;
             };
             let checkpoint = progress_file::newest(&known, shard);
-            // Behind the end of the log is only what a repair gave up.
+            // A position beyond the end of the log refers to entries that a repair discarded.
             let checkpoint = checkpoint.filter(|checkpoint| {
                 let reached = checkpoint.position;
                 reached.index <= position.index && reached.term <= position.term
@@ -198,7 +199,7 @@ impl<'a> BackupLogCollector<'a> {
                     Ok(true) => {}
                     Ok(false) => break,
                     Err(error) => {
-                        tracing::warn!(%shard, %error, "the backup cannot read the log");
+                        tracing::warn!(%shard, %error, "failed to read the log for the backup");
                         break;
                     }
                 }
@@ -210,7 +211,7 @@ impl<'a> BackupLogCollector<'a> {
         }
     }
 
-    /// Whether there may be more.
+    /// Reads one batch of entries. Returns whether there may be more.
     fn collect_batch(&mut self, shard: ShardId) -> io::Result<bool> {
         let Some(mut progress) = self.shared.lock().shards.get(&shard).copied() else {
             return Ok(false);
@@ -223,7 +224,7 @@ impl<'a> BackupLogCollector<'a> {
             return Ok(false);
         };
         if first.index > progress.position.index + 1 {
-            tracing::info!(%shard, first = first.index, "the log was purged before it was backed up; a new base follows");
+            tracing::info!(%shard, first = first.index, "the log was purged before it was backed up; writing a new full backup");
             progress.skip(first.index);
         }
         let position = RaftPosition {
@@ -233,12 +234,12 @@ impl<'a> BackupLogCollector<'a> {
         match self.open.append(shard, &entries) {
             Ok(bytes) => progress.advance(position, bytes),
             Err(error) => {
-                tracing::error!(%shard, %error, "entries cannot be backed up; a new base follows");
+                tracing::error!(%shard, %error, "failed to encode log entries for the backup; writing a new full backup");
                 progress.advance(position, 0);
                 progress.skip(position.index + 1);
             }
         }
-        // Only this thread changes progress, and it has awaited nothing meanwhile.
+        // Safe: only this thread changes progress, and there was no await since the read.
         self.shared.lock().shards.insert(shard, progress);
         Ok(true)
     }
@@ -254,7 +255,7 @@ impl<'a> BackupLogCollector<'a> {
                     Some(log)
                 }
                 Err(error) => {
-                    tracing::error!(%error, "a log object cannot be written");
+                    tracing::error!(%error, "failed to encode a backup log object");
                     None
                 }
             },
@@ -268,7 +269,7 @@ impl<'a> BackupLogCollector<'a> {
             shards: self.shared.lock().checkpoints(now),
         };
         self.shared.send(PendingBackupUpload { log, reached });
-        // By the same time as the seal, which says whether a newer version follows.
+        // Use the same time as the seal, which determined whether a newer version follows.
         if self.open.is_empty() || self.open.should_rotate(now) {
             self.number += 1;
             self.open = OpenLogObject::new(log_name(self.shared, self.number));

@@ -118,7 +118,7 @@ async fn rewrite(
     tracing::warn!(
         records = missing.len(),
         place = shared.store.location(),
-        "erasure records are missing in the backup store; writing them again"
+        "erasure records are missing from the backup store; rewriting them"
     );
     let writes = stream::iter(missing.iter().cloned()).map(|(device, at)| async move {
         let lineage = shared.lineage();

@@ -1,4 +1,4 @@
-//! Writes the rows of one shard at a time, as fast as it may.
+//! Writes full backups, one shard at a time, subject to the rate limit.
 
 use std::time::{Duration, Instant};
 
@@ -15,9 +15,9 @@ use crate::layout::{BackupHistory, FullBackupName};
 use crate::progress_file::FullBackupRef;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Bytes of rows that become one frame.
+/// Target bytes of rows per frame.
 const FRAME_BYTES: usize = 1 << 20;
-/// Frames between the reader and the depot.
+/// Frames buffered between the reader and the upload.
 const FRAMES_MAX: usize = 2;
 
 pub async fn run(shared: &BackupWriterShared) {
@@ -54,7 +54,7 @@ pub async fn run(shared: &BackupWriterShared) {
                 }
                 drop(inner);
                 shared.record_upload("base", base.bytes);
-                tracing::debug!(%shard, why = ?reason, bytes = base.bytes, "base written");
+                tracing::debug!(%shard, why = ?reason, bytes = base.bytes, "wrote a full backup");
             }
             Err(error) => {
                 if let Some(progress) = progress {
@@ -63,7 +63,9 @@ pub async fn run(shared: &BackupWriterShared) {
                 drop(inner);
                 match error {
                     FullBackupError::Store(error) => shared.record_failure(&error),
-                    FullBackupError::Read(error) => tracing::warn!(%shard, error, "the rows for a base were not read"),
+                    FullBackupError::Read(error) => {
+                        tracing::warn!(%shard, error, "failed to read the rows for a full backup")
+                    }
                 }
             }
         }
@@ -93,7 +95,7 @@ async fn write(
         let now = || groups.now();
         let read = groups.base(shard).map_err(|error| error.to_string());
         let read = read.and_then(|snapshot| read_rows(snapshot, shard, &now, &sender));
-        // Nobody takes it when the depot has failed.
+        // The receiver is gone if the upload failed.
         let _ = sender.blocking_send(match read {
             Ok(()) => FullBackupChunk::End,
             Err(error) => FullBackupChunk::Failed(error),
@@ -109,7 +111,7 @@ async fn write(
                     break;
                 };
                 if let Err(error) = sending.write(bytes).await {
-                    // Stores keep parts, and let them be paid for, until they are told.
+                    // Object stores retain and bill uploaded parts until the upload is aborted.
                     sending.abort().await;
                     return Err(FullBackupError::Store(error));
                 }
@@ -135,25 +137,25 @@ async fn write(
             }
         }
     }
-    Err(FullBackupError::Read("the reader ended early".to_owned()))
+    Err(FullBackupError::Read("the reader stopped before the end".to_owned()))
 }
 
 type BackupClockFn<'a> = &'a dyn Fn() -> actors::time::Timestamp;
 
-/// Blocks. Ends early when nobody takes the pieces any more.
+/// Blocks. Stops early if the receiver is dropped.
 fn read_rows(
     mut snapshot: Box<dyn super::ShardRowSnapshot>,
     shard: ShardId,
     now: BackupClockFn<'_>,
     sender: &mpsc::Sender<FullBackupChunk>,
 ) -> Result<(), String> {
-    // After the view was taken: nothing in it is younger.
+    // Read the time after taking the snapshot, so that nothing in it is newer.
     let at = now();
     let position = snapshot.head().position;
     let send = |chunk| {
         sender
             .blocking_send(chunk)
-            .map_err(|_| "the depot takes no more".to_owned())
+            .map_err(|_| "the upload was aborted".to_owned())
     };
     let mut writer = FullBackupWriter::default();
     send(FullBackupChunk::Begin(FullBackupName { shard, position, at }))?;

@@ -120,10 +120,10 @@ impl InventoryChecker {
         let manifest = update_manifest(shared, history, oldest, self.newest_base).await?;
         self.newest_base = newest;
         shared.lock().inventory.manifest = Some(manifest);
-        // The key may not be allowed to read the backups of other clusters.
+        // The credentials may not permit reading the backups of other clusters.
         match unrestored::find(shared, history).await {
             Ok(found) => shared.lock().inventory.unrestored = found,
-            Err(error) => tracing::debug!(%error, "failed to look for backups of other clusters"),
+            Err(error) => tracing::debug!(%error, "failed to search for backups of other clusters"),
         }
         self.erasures.check(shared, history).await
     }
@@ -152,7 +152,7 @@ impl InventoryChecker {
                 tracing::warn!(
                     %shard,
                     place = shared.store.location(),
-                    "backup objects are missing or damaged; writing a new full backup"
+                    "backup objects are missing or corrupt; writing a new full backup"
                 );
             } else {
                 self.suspects.insert(shard, note);

@@ -1,8 +1,8 @@
-//! Writes a node's part of the backup: the log of the groups it leads, and their bases.
+//! The backup writer: uploads the log and full backups of the shards that this node leads.
 //!
-//! One polite thread does everything: it [gathers](gather) new entries, [sends](send) them, writes [bases](bases), and
-//! [looks](look) at the progress of all nodes, which [`inventory`] and [`scrubber`] check against the store.
-//! What it knows is in [`shared`]. Nothing waits for it.
+//! All work runs on one low-priority thread and never blocks requests. It [collects](gather) new entries,
+//! [uploads](send) them, writes [full backups](bases) and [polls](look) the progress of all nodes. [`inventory`] and
+//! [`scrubber`] check that progress against the store. The shared state is in [`shared`].
 
 mod collector;
 mod erasure_check;
@@ -41,12 +41,12 @@ use crate::lineage::Lineage;
 use crate::settings::BackupWriterSettings;
 use shared::BackupWriterShared;
 
-/// As polite as the threads that compact the state.
+/// Same priority as the state store's compaction threads.
 const NICE: i32 = 10;
-/// What the last objects may take at a stop; the rest waits in files.
+/// Time allowed for the final uploads at shutdown. Anything left is spooled to disk.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A node's running backup. Ends with [`Self::stop`].
+/// A node's running backup writer. Stop it with [`Self::stop`].
 pub struct BackupWriter {
     shared: Arc<BackupWriterShared>,
     stop: watch::Sender<bool>,
@@ -55,7 +55,7 @@ pub struct BackupWriter {
 
 impl BackupWriter {
     /// # Errors
-    /// The directory for what waits cannot be used, or the process may not start another thread.
+    /// Fails if the spool directory is unusable or the thread cannot be spawned.
     pub fn start(
         groups: Arc<dyn BackupShardSource>,
         store: BlobStore,
@@ -67,10 +67,10 @@ impl BackupWriter {
         let thread_shared = shared.clone();
         let thread = std::thread::Builder::new().name("backup".into()).spawn(move || {
             if let Err(error) = rustix::process::nice(NICE) {
-                tracing::warn!(%error, "backups run at the priority of everything else");
+                tracing::warn!(%error, "failed to lower the priority of the backup thread");
             }
             runtime.block_on(run(&thread_shared, stopped));
-            // A base that is being read ends when nobody takes its rows.
+            // A running full backup read stops when its receiver is dropped.
             runtime.shutdown_background();
         })?;
         Ok(Self {
@@ -84,15 +84,16 @@ impl BackupWriter {
         self.shared.state()
     }
 
-    /// Remembers that a person wants a device gone from every restore: on this disk at once, and in the depot soon.
+    /// Records that a device must be excluded from all restores. The record is written to local disk immediately and
+    /// uploaded asynchronously.
     ///
     /// # Errors
-    /// It is not remembered.
+    /// Fails if the record cannot be stored locally.
     pub fn erase(&self, device: DeviceKey, at: Timestamp) -> io::Result<()> {
         self.shared.erase(&self.erasure(device, at))
     }
 
-    /// The record of an erasure in this cluster.
+    /// Builds an erasure record for this cluster.
     pub fn erasure(&self, device: DeviceKey, at: Timestamp) -> Erasure {
         let lineage = self.lineage();
         Erasure { device, at, lineage }
@@ -113,12 +114,12 @@ impl BackupWriter {
         }
     }
 
-    /// Writes what is new, and ends. Blocks for some seconds at most.
+    /// Flushes pending entries and stops. Blocks for a few seconds at most.
     pub fn stop(&self) {
         self.stop.send_replace(true);
-        let thread = self.thread.lock().expect("no holder of this lock panics").take();
+        let thread = self.thread.lock().expect("backup thread lock is not poisoned").take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the backup's thread panicked");
+            tracing::error!("the backup thread panicked");
         }
     }
 }
@@ -153,7 +154,7 @@ async fn run(shared: &BackupWriterShared, mut stopped: watch::Receiver<bool>) {
         uploader::upload_all(shared).await;
     };
     if tokio::time::timeout(STOP_TIMEOUT, last).await.is_err() {
-        tracing::info!("the depot did not take the last objects in time; they wait for the next start");
+        tracing::info!("final backup uploads timed out; they are retried at the next start");
     }
     shared.spill();
 }

@@ -1,4 +1,4 @@
-//! The log object that a node is writing, in memory: frames that only grow in number.
+//! The append-only, in-memory log object that a node is currently writing.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,12 @@ use crate::format::log::{encode_entries, encode_footer, BackupWatermark, LogEntr
 use crate::format::BackupFormatError;
 use crate::layout::LogObjectName;
 
-/// Bytes after which the next object begins.
+/// Size at which a new object is started.
 pub const BYTES_MAX: u64 = 8 << 20;
-/// The next object also begins once all versions of this one add up to so many bytes. A versioned bucket keeps them all.
+/// A new object is also started once all versions of this one total this many bytes, because a versioned bucket retains
+/// them all.
 const VERSIONS_BYTES_MAX: u64 = 4 << 20;
-/// An object that costs little to write again may grow for longer.
+/// Objects below this size are cheap to rewrite and stay open longer.
 const SMALL_BYTES: u64 = 256 << 10;
 const OPEN_MS: u64 = 5 * 60 * 1000;
 const SMALL_OPEN_MS: u64 = 3600 * 1000;
@@ -26,20 +27,20 @@ pub struct OpenLogObject {
     bytes: u64,
     spans: Vec<LogEntrySpan>,
     watermarks: BTreeMap<ShardId, BackupWatermark>,
-    /// Frames that were there when it was last sealed.
+    /// Number of frames at the last seal.
     sealed: usize,
-    /// Bytes of all its versions.
+    /// Total size of all sealed versions.
     versions_bytes: u64,
 }
 
-/// An object as it stands, ready to be sent.
+/// A version of a log object, ready for upload.
 #[derive(Clone, Debug)]
 pub struct SealedLogObject {
     pub name: LogObjectName,
     pub parts: Vec<Bytes>,
-    /// No newer version of it follows.
+    /// Whether this is the final version.
     pub is_last: bool,
-    /// The last entry of each shard in it.
+    /// The last entry index per shard.
     pub last: BTreeMap<ShardId, u64>,
 }
 
@@ -62,10 +63,10 @@ impl OpenLogObject {
         }
     }
 
-    /// Takes consecutive entries, and says how many bytes they became.
+    /// Appends consecutive entries and returns their encoded size.
     ///
     /// # Errors
-    /// One of them is too long for a backup.
+    /// Fails if an entry is too large.
     pub fn append(&mut self, shard: ShardId, entries: &[PlainLogEntry]) -> Result<u64, BackupFormatError> {
         let Some((first, last)) = entries.first().zip(entries.last()) else {
             return Ok(0);
@@ -88,7 +89,7 @@ impl OpenLogObject {
         self.watermarks.insert(watermark.shard, watermark);
     }
 
-    /// Whether entries came since it was last sealed.
+    /// Whether entries were appended since the last seal.
     pub fn has_unsealed_entries(&self) -> bool {
         self.frames.len() > self.sealed
     }
@@ -105,10 +106,10 @@ impl OpenLogObject {
         self.bytes >= BYTES_MAX
     }
 
-    /// Whether the next one should begin.
+    /// Whether a new object should be started.
     pub fn should_rotate(&self, now: Timestamp) -> bool {
         let age = now.0.saturating_sub(self.name.started.0);
-        // A clock that was set back would keep it open for ever.
+        // If the clock was set back, the object would otherwise stay open indefinitely.
         let from_the_future = self.name.started.0 > now.0.saturating_add(OPEN_MS);
         let is_small = self.bytes < SMALL_BYTES;
         let is_costly = self.versions_bytes >= VERSIONS_BYTES_MAX;
@@ -116,7 +117,7 @@ impl OpenLogObject {
     }
 
     /// # Errors
-    /// It holds too much, which its bounds prevent.
+    /// Fails if the footer is too large, which the size limits prevent.
     pub fn seal(&mut self, (node, boot): (NodeId, u64), now: Timestamp) -> Result<SealedLogObject, BackupFormatError> {
         let contents = LogObjectFooter {
             node,
@@ -139,7 +140,7 @@ impl OpenLogObject {
     }
 }
 
-/// The last entry of each shard.
+/// The last entry index per shard.
 pub fn last_indexes(contents: &LogObjectFooter) -> BTreeMap<ShardId, u64> {
     let mut last = BTreeMap::new();
     for span in &contents.spans {

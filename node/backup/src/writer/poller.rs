@@ -1,4 +1,4 @@
-//! Looks at what the depot holds of all nodes: how old the backup is, and whether somebody wants new bases.
+//! Polls the backup store for the progress of all nodes and for full backup requests.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::blob_store::BlobStoreError;
 use crate::layout::BackupHistory;
 use crate::{full_backup_request, progress_file};
 
-/// Parts of an interval after which nodes have probably written, in percent.
+/// Poll times as percentages of the backup interval, by when the nodes have probably uploaded.
 const POLL_OFFSETS_PERCENT: [u64; 2] = [15, 40];
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -20,7 +20,7 @@ pub async fn run(shared: &BackupWriterShared) {
         match timeout(POLL_TIMEOUT, poll(shared, &history)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => shared.record_failure(&error),
-            Err(_) => shared.record_failure(&BlobStoreError::Unreachable("it takes too long to answer".into())),
+            Err(_) => shared.record_failure(&BlobStoreError::Unreachable("the request timed out".into())),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What is wrong with the backup as a whole, for the API, `cluster status`, the console and the metrics.
+//! Detects problems with the backup as a whole, for the API, `cluster status`, the console and metrics.
 
 use actors::id::ShardId;
 use node_base::rfc3339;
@@ -8,16 +8,16 @@ use crate::progress_file;
 
 /// A shard's backup is stalled when its progress is older than this many intervals plus [`STALLED_EXTRA_MS`].
 const STALLED_INTERVALS: u32 = 3;
-/// For an election, and for the upload.
+/// Allows for a leader election and the upload.
 const STALLED_EXTRA_MS: u64 = 20_000;
-/// Shards that a message names.
+/// Maximum number of shards named in a message.
 const SHARDS_NAMED_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProblemKind {
     /// The store cannot be checked.
     Store,
-    /// Objects are missing or damaged.
+    /// Objects are missing or corrupt.
     Gap,
     /// No node writes the backup of a shard to this store.
     Stalled,
@@ -77,22 +77,22 @@ pub fn find(shared: &BackupWriterShared, inner: &BackupWriterState) -> Vec<Backu
         let shards: Vec<ShardId> = inventory.gaps.iter().copied().collect();
         add(
             ProblemKind::Gap,
-            format!("backup objects of {} are missing or damaged", format_shards(&shards)),
-            "the nodes write a new full backup; `holdfast backup verify` shows which moments are lost",
+            format!("backup objects of {} are missing or corrupt", format_shards(&shards)),
+            "the nodes write a new full backup; `holdfast backup verify` shows which restore points are lost",
         );
     }
     if let Some(loss) = inventory.manifest.as_ref().and_then(|manifest| manifest.history_loss) {
         add(
             ProblemKind::Gap,
             format!(
-                "all full backups had disappeared from the store at {}; earlier moments cannot be restored from it",
+                "all full backups had disappeared from the store at {}; earlier restore points are lost",
                 rfc3339::text(loss.detected)
             ),
             "check that the directory is mounted, or what emptied the bucket; if the objects return, repeat the \
              erasures made since then. This is reported for a day",
         );
     }
-    // Judged as of the last successful read, and not right after the start.
+    // Evaluate as of the last successful poll, and not right after startup.
     let limit = inner.last_polled.map(|polled| polled.minus_millis(stalled_ms(shared)));
     if let Some(limit) = limit.filter(|limit| inner.first_polled.is_some_and(|first| first < *limit)) {
         let is_stalled =
@@ -120,20 +120,23 @@ pub fn find(shared: &BackupWriterShared, inner: &BackupWriterState) -> Vec<Backu
     if let Some(error) = &inventory.retention_error {
         add(
             ProblemKind::Retention,
-            format!("expired backup objects were not deleted: {error}"),
-            "allow the key to delete objects, and keep an Object Lock period below backup.keep; retried every hour",
+            format!("failed to delete expired backup objects: {error}"),
+            "allow the key to delete objects, and set any Object Lock period shorter than backup.retention; retried \
+             every hour",
         );
     }
     if let Some(backup) = &inventory.unrestored {
         add(
             ProblemKind::Unrestored,
             format!(
-                "this cluster was not restored, but its backup location holds backup {} of a cluster that stopped at {}",
+                "this cluster was not restored, but its backup location holds backup {} of a cluster that stopped at \
+                 {}",
                 backup.name,
                 rfc3339::text(backup.last_write)
             ),
-            "to replace that cluster, stop the nodes, move their data directories away and restore it (docs/backup.md); \
-             if this cluster is meant to be a new one, set backup.ignore_other_clusters = true on every node",
+            "to replace that cluster, stop the nodes, move their data directories away and restore it \
+             (docs/backup.md); if this cluster is meant to be a new one, set backup.ignore_other_clusters = true on \
+             every node",
         );
     }
     let root_keys = inventory.manifest.iter().flat_map(|manifest| &manifest.root_keys);
@@ -145,7 +148,7 @@ pub fn find(shared: &BackupWriterShared, inner: &BackupWriterState) -> Vec<Backu
         add(
             ProblemKind::RootKey,
             format!("{subject} root key {key}, which this node does not have"),
-            "keep that key as a further line of security.root_key_file until those backups have expired",
+            "add that key as another line of security.root_key_file until those backups have expired",
         );
     }
     problems

@@ -1,4 +1,4 @@
-//! How far the groups of this node are backed up, and which of them need a new base.
+//! Tracks the backup progress of this node's shards and decides which need a new full backup.
 
 use std::collections::BTreeMap;
 
@@ -8,37 +8,37 @@ use cluster::backup::RaftPosition;
 
 use crate::progress_file::{FullBackupRef, ShardBackupCheckpoint};
 
-/// A log that is longer than this part of its base makes a restore slow.
+/// A log larger than the full backup's size divided by this makes restores slow.
 const LOG_SIZE_DIVISOR: u64 = 4;
 const LOG_BYTES_MIN: u64 = 16 << 20;
-/// Bases are made anew so many times in the time that is kept.
+/// Number of full backups per retention period.
 const FULL_BACKUPS_PER_RETENTION: u64 = 5;
-/// After a base that was not written.
+/// Retry delay after a failed full backup.
 const RETRY_MS: u64 = 30_000;
 
-/// One shard.
+/// The backup progress of one shard.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ShardBackupProgress {
-    /// The last entry that was taken into a log object.
+    /// The last entry appended to a log object.
     pub position: RaftPosition,
-    /// Everything that was acknowledged until then can be restored, once all objects are sent …
+    /// All writes acknowledged before this time are restorable once pending uploads finish.
     watermark: Option<Timestamp>,
-    /// … and by what lies in the depot already.
+    /// The same watermark, counting only uploaded objects.
     sent: Option<Timestamp>,
-    /// Since when the log has no gap behind the last base.
+    /// Time since which the log is complete after the last full backup.
     complete_since: Option<Timestamp>,
     /// Entries before this one may be missing.
     lost_before: u64,
     base: Option<FullBackupRef>,
-    /// Bytes of the log behind the base.
+    /// Bytes of log since the full backup.
     log_bytes: u64,
-    /// Not before then, by the machine's own count.
+    /// Earliest retry time, on the local monotonic clock.
     retry_at_ms: u64,
-    /// The log behind the base has too many objects.
+    /// Set when too many log objects follow the full backup.
     base_requested: bool,
 }
 
-/// Why a base is made; the more urgent ones first.
+/// The reason for a full backup, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FullBackupReason {
     First,
@@ -49,7 +49,7 @@ pub enum FullBackupReason {
 }
 
 impl ShardBackupProgress {
-    /// Nothing is known of the shard: its backup begins here.
+    /// Starts tracking a shard that has no earlier progress.
     pub fn begin(position: RaftPosition) -> Self {
         Self {
             position,
@@ -57,7 +57,7 @@ impl ShardBackupProgress {
         }
     }
 
-    /// Goes on behind what another node has reached, or this one before it was restarted.
+    /// Resumes from the progress of another node, or of this node before a restart.
     pub fn resume(checkpoint: &ShardBackupCheckpoint) -> Self {
         Self {
             position: checkpoint.position,
@@ -80,14 +80,14 @@ impl ShardBackupProgress {
         self.log_bytes += bytes;
     }
 
-    /// Everything that was acknowledged until `at` lies at or before the position.
+    /// Records that `position` covers all writes acknowledged before `at`.
     pub fn advance_watermark(&mut self, at: Timestamp) {
         if self.complete_since.is_some_and(|complete_since| at >= complete_since) {
             self.watermark = Some(at);
         }
     }
 
-    /// Entries before this index, which were never taken, will not come to the depot.
+    /// Records that uncollected entries before index `before` will not be backed up.
     pub fn skip(&mut self, before: u64) {
         let is_in_base = self.base.is_some_and(|base| before <= base.position.index + 1);
         if !is_in_base && before > self.lost_before {
@@ -96,7 +96,7 @@ impl ShardBackupProgress {
         }
     }
 
-    /// Entries before this index, which waited to be sent, will not come to the depot.
+    /// Records that pending entries before index `before` will not be uploaded.
     pub fn lose(&mut self, before: u64) {
         self.skip(before);
         if self.complete_since.is_none() {
@@ -104,12 +104,12 @@ impl ShardBackupProgress {
         }
     }
 
-    /// The depot vouches for this now.
+    /// Records the watermark that was published to the store.
     pub fn sent(&mut self, watermark: Option<Timestamp>) {
         self.sent = watermark;
     }
 
-    /// A base lies in the depot. `log_bytes`: those that were there when it was begun.
+    /// Records an uploaded full backup. `log_bytes` is the log size when it was started.
     pub fn record_full_backup(&mut self, base: FullBackupRef, log_bytes: u64) {
         self.base = Some(base);
         self.base_requested = false;
@@ -172,17 +172,17 @@ impl ShardBackupProgress {
     }
 }
 
-/// When a base is made.
+/// Inputs for scheduling full backups.
 #[derive(Clone, Copy, Debug)]
 pub struct FullBackupCriteria {
-    /// Somebody wants bases from then on.
+    /// Full backups older than this time must be replaced, by request.
     pub requested_at: Option<Timestamp>,
     pub now: Timestamp,
     pub now_ms: u64,
     pub retention_ms: u64,
 }
 
-/// The shards that need a base, the most urgent first.
+/// The shards that need a full backup, most urgent first.
 pub fn due(
     shards: &BTreeMap<ShardId, ShardBackupProgress>,
     criteria: FullBackupCriteria,
@@ -247,7 +247,7 @@ mod tests {
         progress.advance(at(10), 1);
         assert_eq!(due_reason(progress, None, 1_000), Some(FullBackupReason::LongLog));
         progress.record_full_backup(base(10, 2_000, 1 << 20), 100 << 20);
-        assert_eq!(due_reason(progress, None, 2_000), None, "the log is counted anew");
+        assert_eq!(due_reason(progress, None, 2_000), None, "the log size was reset");
         assert_eq!(
             due_reason(progress, None, 2_001 + 7 * DAY_MS),
             Some(FullBackupReason::Old)
@@ -267,7 +267,7 @@ mod tests {
         assert_eq!(
             watermark_after(&mut progress, 950),
             None,
-            "the claim is older than the base"
+            "the watermark is older than the full backup"
         );
         assert_eq!(watermark_after(&mut progress, 1_100), Some(1_100));
         progress.sent(Some(Timestamp(1_100)));
@@ -275,27 +275,27 @@ mod tests {
         assert_eq!(
             watermark_after(&mut progress, 1_150),
             Some(1_150),
-            "the base holds what was lost"
+            "the full backup covers the lost entries"
         );
 
         progress.lose(12);
         assert_eq!(
             watermark_after(&mut progress, 1_200),
             Some(1_100),
-            "what was sent still counts"
+            "the published watermark is still valid"
         );
         assert_eq!(due_reason(progress, None, 1_200), Some(FullBackupReason::Incomplete));
         let next = ShardBackupProgress::resume(&progress.checkpoint(shard, Timestamp(1_200)));
         assert_eq!(
             due_reason(next, None, 1_200),
             Some(FullBackupReason::Incomplete),
-            "another leader knows it too"
+            "the next leader also sees the gap"
         );
         progress.record_full_backup(base(10, 1_300, 1), 0);
         assert_eq!(
             watermark_after(&mut progress, 1_400),
             Some(1_100),
-            "this base was begun before the loss"
+            "this full backup started before the loss"
         );
         progress.record_full_backup(base(11, 1_500, 1), 0);
         assert_eq!(watermark_after(&mut progress, 1_600), Some(1_600));

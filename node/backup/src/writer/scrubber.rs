@@ -1,7 +1,7 @@
 //! Reads back the objects that the newest restore point depends on, and verifies their checksums.
 //!
-//! Runs on the catalog's leader at a low rate. Damaged objects go into the [`DamageReport`], where the inventory check
-//! of every node finds them.
+//! Runs on the catalog's leader at a low rate. Corrupt objects are added to the [`DamageReport`], where the inventory
+//! check of every node finds them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -43,7 +43,7 @@ pub async fn run(shared: &BackupWriterShared) {
         let started = Instant::now();
         for object in next_objects(objects, &mut verified) {
             if let Err(error) = scrub(shared, &history, &object).await {
-                // The inventory check reports a store that fails.
+                // The inventory check reports store failures.
                 tracing::debug!(%error, object = object.name, "failed to verify a backup object");
                 continue;
             }
@@ -89,7 +89,7 @@ async fn scrub(
         }) => (offset, what),
         result => return result,
     };
-    tracing::error!(object = object.name, offset, reason, "a backup object is damaged");
+    tracing::error!(object = object.name, offset, reason, "a backup object is corrupt");
     let mut report = DamageReport::read(&shared.store, history).await?;
     report.objects.retain(|damaged| damaged.object != object.name);
     report.objects.push(DamagedObject {

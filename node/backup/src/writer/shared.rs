@@ -1,4 +1,4 @@
-//! What the parts of a keeper know together: progress, objects on their way, and what went wrong last.
+//! State shared by the backup writer's tasks: shard progress, pending uploads and the current failure.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -23,7 +23,7 @@ use crate::lineage::Lineage;
 use crate::progress_file::{NodeBackupProgress, ShardBackupCheckpoint};
 use crate::settings::BackupWriterSettings;
 
-/// Bytes of objects that wait in memory; more wait in files.
+/// Maximum bytes of pending uploads in memory. Beyond that, they are spooled to disk.
 const PENDING_BYTES_MAX: u64 = 32 << 20;
 
 pub struct BackupWriterShared {
@@ -37,20 +37,20 @@ pub struct BackupWriterShared {
 }
 
 pub struct BackupWriterState {
-    /// The groups that this node leads …
+    /// Progress of the shards that this node leads.
     pub shards: BTreeMap<ShardId, ShardBackupProgress>,
-    /// … and how far it came with those that it led before.
+    /// Last progress of the shards that this node led earlier.
     pub previously_led: BTreeMap<ShardId, ShardBackupCheckpoint>,
     pub pending: VecDeque<PendingBackupUpload>,
     pub spool: Spool,
-    /// What nodes may be told once a file is sent.
+    /// The progress to publish after each spooled object is uploaded.
     pub spooled_progress: BTreeMap<LogObjectName, NodeBackupProgress>,
-    /// What the depot says of all nodes.
+    /// The progress files of all nodes, as last read from the store.
     pub node_progress: Vec<NodeBackupProgress>,
     pub last_polled: Option<Timestamp>,
     pub first_polled: Option<Timestamp>,
     pub inventory: Inventory,
-    /// The next inventory check is due at once.
+    /// Whether the next inventory check should run immediately.
     pub check_requested: bool,
     pub full_backup_requested_at: Option<Timestamp>,
     failure: Option<BackupStoreFailure>,
@@ -58,36 +58,36 @@ pub struct BackupWriterState {
     bytes: u64,
 }
 
-/// Something to send: an object, and what is true once it is there.
+/// A pending upload: an optional log object, and the progress to publish after it.
 #[derive(Clone, Debug)]
 pub struct PendingBackupUpload {
     pub log: Option<SealedLogObject>,
     pub reached: NodeBackupProgress,
 }
 
-/// What went wrong last, and is not over.
+/// An ongoing backup store failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupStoreFailure {
     pub since: Timestamp,
     pub error: String,
 }
 
-/// For a person who asks how the backup is.
+/// The backup status of a node, for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupWriterStatus {
     pub location: String,
-    /// The folder of this cluster; `None` at the very start.
+    /// This cluster's folder in the store; `None` during startup.
     pub history: Option<String>,
-    /// The newest moment that can be restored, by what lies in the depot.
+    /// The latest restore point in the store.
     pub restorable: Option<Timestamp>,
-    /// When the depot last answered.
+    /// Time of the last successful poll of the store.
     pub last_polled: Option<Timestamp>,
     pub failure: Option<BackupStoreFailure>,
     pub problems: Vec<BackupHealthProblem>,
-    /// Objects and bytes that this run of the node has written.
+    /// Objects and bytes uploaded since the node started.
     pub objects: u64,
     pub bytes: u64,
-    /// Bytes that wait in files.
+    /// Bytes spooled on local disk.
     pub spool_bytes: u64,
 }
 
@@ -127,16 +127,16 @@ impl BackupWriterShared {
         })
     }
 
-    /// Never held while something is awaited.
+    /// Do not hold the guard across an await.
     pub fn lock(&self) -> MutexGuard<'_, BackupWriterState> {
-        self.inner.lock().expect("no holder of this lock panics")
+        self.inner.lock().expect("backup state lock is not poisoned")
     }
 
     pub fn history(&self) -> Option<BackupHistory> {
         self.groups.history()
     }
 
-    /// As in the manifest, once that was read.
+    /// The lineage from the manifest, or the initial lineage until the manifest is read.
     pub fn lineage(&self) -> Lineage {
         let inner = self.lock();
         let recorded = inner.inventory.manifest.as_ref().map(|manifest| &manifest.lineage);
@@ -159,7 +159,7 @@ impl BackupWriterShared {
         }
     }
 
-    /// How old the newest moment is that can be restored; infinite when there is none.
+    /// Updates the spool, problem and restore point age gauges. The age is infinite if there is no restore point.
     pub fn update_metrics(&self) {
         let inner = self.lock();
         gauge!(names::BACKUP_SPOOL_BYTES).set(inner.spool.bytes() as f64);
@@ -175,7 +175,7 @@ impl BackupWriterShared {
         gauge!(names::BACKUP_RESTORABLE_AGE).set(age);
     }
 
-    /// Counts an object that lies in the depot now.
+    /// Counts a successful upload and clears the current failure.
     pub fn record_upload(&self, kind: &'static str, bytes: u64) {
         counter!(names::BACKUP_BYTES, "kind" => kind).increment(bytes);
         counter!(names::BACKUP_OBJECTS, "kind" => kind).increment(1);
@@ -183,7 +183,7 @@ impl BackupWriterShared {
         inner.objects += 1;
         inner.bytes += bytes;
         if let Some(failure) = inner.failure.take() {
-            tracing::info!(since = %node_base::rfc3339::text(failure.since), "the backup goes on");
+            tracing::info!(since = %node_base::rfc3339::text(failure.since), "backup uploads resumed");
         }
     }
 
@@ -192,9 +192,13 @@ impl BackupWriterShared {
         let (now, error) = (self.groups.now(), error.to_string());
         let mut inner = self.lock();
         let before = inner.failure.as_ref();
-        // An hour of the same is told once.
+        // Log a repeated error only once.
         if before.is_none_or(|before| before.error != error) {
-            tracing::warn!(error, place = self.store.location(), "the backup waits");
+            tracing::warn!(
+                error,
+                place = self.store.location(),
+                "backup store request failed; retrying"
+            );
         }
         let since = before.map_or(now, |before| before.since);
         inner.failure = Some(BackupStoreFailure { since, error });
@@ -212,11 +216,11 @@ impl BackupWriterShared {
         Ok(())
     }
 
-    /// Queues what was gathered, and wakes the sender.
+    /// Queues an upload and wakes the uploader.
     pub fn send(&self, upload: PendingBackupUpload) {
         let mut inner = self.lock();
         let name = |upload: &PendingBackupUpload| upload.log.as_ref().map(|log| log.name);
-        // The newer version of an object holds all of the older one; a document alone is told by the next one.
+        // A newer version of an object supersedes the older one, and any upload supersedes a progress-only one.
         let is_replaced = |last: &PendingBackupUpload| name(last).is_none() || name(last) == name(&upload);
         if inner.pending.back().is_some_and(is_replaced) {
             inner.pending.pop_back();
@@ -235,7 +239,7 @@ impl BackupWriterShared {
         self.wake_uploader.notify_one();
     }
 
-    /// Puts what waits in memory into files.
+    /// Moves pending uploads from memory to the spool.
     pub fn spill(&self) {
         self.spill_from(&mut self.lock());
     }
@@ -265,7 +269,7 @@ impl BackupWriterShared {
                 }
                 Err(_) if !log.is_last => {}
                 Err(error) => {
-                    tracing::warn!(%error, object = log.name.file(), "part of the backup's log is lost; new bases follow");
+                    tracing::warn!(%error, object = log.name.file(), "failed to spool a backup log object; new full backups will replace the lost entries");
                     inner.record_loss(&log.last);
                 }
             }
@@ -277,7 +281,7 @@ impl BackupWriterShared {
 }
 
 impl BackupWriterState {
-    /// The groups that this node leads and those that it led.
+    /// Progress of the shards that this node leads or has led.
     pub fn checkpoints(&self, now: Timestamp) -> Vec<ShardBackupCheckpoint> {
         let led = self
             .shards
@@ -286,7 +290,7 @@ impl BackupWriterState {
         led.chain(self.previously_led.values().copied()).collect()
     }
 
-    /// Groups that others lead now: only how far they came stays.
+    /// Stops tracking the shards not in `led`, retaining only their last progress.
     pub fn retain_led(&mut self, led: &BTreeSet<ShardId>, now: Timestamp) {
         let unled: Vec<ShardId> = self
             .shards
@@ -301,7 +305,7 @@ impl BackupWriterState {
         }
     }
 
-    /// Nobody may be told of what is lost, also not by what waits already.
+    /// Records lost entries, and corrects pending progress reports so that they do not claim them.
     fn record_loss(&mut self, lost: &LostLogEntries) {
         for (shard, last) in lost {
             let Some(progress) = self.shards.get_mut(shard) else {
@@ -323,7 +327,7 @@ impl BackupWriterState {
         }
     }
 
-    /// The depot holds this document now.
+    /// Records that this progress file was uploaded.
     pub fn mark_published(&mut self, reached: &NodeBackupProgress) {
         for checkpoint in &reached.shards {
             if let Some(progress) = self.shards.get_mut(&checkpoint.shard) {

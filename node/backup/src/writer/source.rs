@@ -1,4 +1,4 @@
-//! What a keeper backs up: the groups that its node leads. Tests bring their own.
+//! The backup writer's interface to the shards that its node leads. Tests provide a mock.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,57 +17,57 @@ use crate::layout::BackupHistory;
 
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// As [`BackupSource`], of which the first implementation is made.
+/// The data source of a backup. The production implementation wraps [`BackupSource`].
 pub trait BackupShardSource: Send + Sync + 'static {
     fn node(&self) -> NodeId;
-    /// Names this run of the node.
+    /// The node's boot ID.
     fn boot(&self) -> u64;
     fn now(&self) -> Timestamp;
     /// The recorded corrections of that clock.
     fn clock_steps(&self) -> ClockSteps {
         ClockSteps::default()
     }
-    /// `None` until the cluster knows itself.
+    /// `None` until the cluster's identity is known.
     fn history(&self) -> Option<BackupHistory>;
-    /// Every node that ever had an id.
+    /// All node IDs ever assigned.
     fn nodes(&self) -> Vec<NodeId>;
     fn shard_count(&self) -> u16;
     fn led_shards(&self) -> BTreeSet<ShardId>;
-    /// Everything that was acknowledged before this was asked lies at or before it. `None`: another node leads.
+    /// A position that covers every write acknowledged before this call. `None` if this node is not the leader.
     fn committed_position(&self, shard: ShardId) -> BoxFuture<'_, Option<RaftPosition>>;
     /// # Errors
-    /// As [`BackupSource::entries`].
+    /// See [`BackupSource::entries`].
     fn entries(&self, shard: ShardId, after: u64, bytes_max: usize) -> io::Result<Vec<PlainLogEntry>>;
     /// # Errors
-    /// As [`BackupSource::base`].
+    /// See [`BackupSource::base`].
     fn base(&self, shard: ShardId) -> io::Result<Box<dyn ShardRowSnapshot>>;
-    /// Whether the disk has room for what cannot be sent.
+    /// Whether the disk has space for spooling.
     fn has_disk_space(&self) -> bool;
     /// The check value of the root key that wraps new keys, if there is one and it is known.
     fn root_key(&self) -> Option<String> {
         None
     }
-    /// The erasures that the catalog lists. `None`: it keeps no list. Blocks.
+    /// The erasures in the catalog. `None` if the catalog does not track them. Blocks.
     ///
     /// # Errors
-    /// As [`BackupSource::erasures`].
+    /// See [`BackupSource::erasures`].
     fn erasures(&self) -> io::Result<Option<Vec<ErasedDevice>>> {
         Ok(None)
     }
-    /// Changes that list, if the catalog keeps one.
+    /// Updates the catalog's erasures, if it tracks them.
     fn change_erasures(&self, _change: ErasureChange) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async { Ok(()) })
     }
 }
 
-/// The rows of a shard as they were at one moment; as [`FullBackup`].
+/// A point-in-time snapshot of a shard's rows; see [`FullBackup`].
 pub trait ShardRowSnapshot: Send {
     fn head(&self) -> &FullBackupHeader;
     /// # Errors
-    /// As [`FullBackup::rows`].
+    /// See [`FullBackup::rows`].
     fn rows(&mut self, bytes_max: usize) -> io::Result<Vec<BackupRow>>;
     /// # Errors
-    /// As [`FullBackup::digest`].
+    /// See [`FullBackup::digest`].
     fn digest(&self) -> io::Result<String>;
 }
 
@@ -85,7 +85,7 @@ impl ShardRowSnapshot for FullBackup {
     }
 }
 
-/// The groups of a running node.
+/// The backup source of a running node.
 pub struct NodeBackupSource {
     cluster: Cluster,
     source: BackupSource,
@@ -120,7 +120,7 @@ impl BackupShardSource for NodeBackupSource {
     }
 
     fn history(&self) -> Option<BackupHistory> {
-        // Before it has caught up, it may not know the first node yet, and take another's name.
+        // Before it has caught up, the node may not know the first node and would derive the wrong name.
         let is_current = self.cluster.freshness().serves_devices() && self.cluster.quarantine().is_none();
         let catalog = is_current.then(|| self.cluster.catalog())?;
         BackupHistory::from_catalog(&self.cluster_id, &catalog)
@@ -167,7 +167,7 @@ impl BackupShardSource for NodeBackupSource {
     fn change_erasures(&self, change: ErasureChange) -> BoxFuture<'_, io::Result<()>> {
         let cluster = self.cluster.clone();
         let (sender, receiver) = oneshot::channel();
-        // Requests to the leader need an arbiter, and the backup's thread is none.
+        // Requests to the leader must run on an arbiter, which the backup thread is not.
         let request = async move {
             let mut outcome = Ok(());
             if cluster.level() >= Level::ERASURES {

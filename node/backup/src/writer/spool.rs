@@ -1,4 +1,4 @@
-//! Files beside the data: log objects, and erasures, that wait for a depot that takes none. Bounded.
+//! Size-limited on-disk buffer for log objects and erasure records that are not yet uploaded.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,26 +14,26 @@ use crate::layout::LogObjectName;
 
 const ERASURE_SUFFIX: &str = ".json";
 const TEMP_SUFFIX: &str = ".new";
-/// Erasures that may wait; a further one is refused.
+/// Maximum number of spooled erasures. Further ones are rejected.
 const ERASURES_MAX: usize = 100_000;
 
 pub struct Spool {
     dir: PathBuf,
     bytes_max: u64,
-    /// Bytes by name; the oldest first.
+    /// Object sizes by name, oldest first.
     logs: BTreeMap<LogObjectName, u64>,
-    /// Names of files.
+    /// File names.
     erasures: Vec<String>,
 }
 
-/// The last entry of each shard that is lost.
+/// The last lost entry index per shard.
 pub type LostLogEntries = BTreeMap<ShardId, u64>;
 
 impl Spool {
-    /// Finds what earlier runs of the node left.
+    /// Opens the spool and loads the files of earlier runs.
     ///
     /// # Errors
-    /// The disk failed.
+    /// Fails on a disk error.
     pub fn open(dir: &Path, bytes_max: u64) -> io::Result<Self> {
         use std::os::unix::fs::DirBuilderExt as _;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
@@ -62,11 +62,11 @@ impl Spool {
         self.logs.values().sum()
     }
 
-    /// Keeps an object, in place of an older version of it; what is too much goes, the oldest first. What comes again in
-    /// a newer version is not lost.
+    /// Stores an object, replacing any older version. Evicts the oldest objects if the spool is over its limit, and
+    /// returns the lost entries. An object that will be superseded by a newer version does not count as lost.
     ///
     /// # Errors
-    /// The disk is full or failed: the object is not kept.
+    /// Fails if the disk is full or failed; the object is not stored.
     pub fn store(&mut self, object: &SealedLogObject) -> io::Result<LostLogEntries> {
         self.write(&object.name.file(), &object.parts, false)?;
         self.logs.insert(object.name, object.bytes());
@@ -80,7 +80,7 @@ impl Spool {
                 self.remove(&oldest)?;
                 continue;
             }
-            // An unreadable one is lost as well, but nobody knows what was in it: the next base tells.
+            // The entries of an unreadable object are also lost but unknown; the next full backup covers them.
             let contents = self.read(&oldest).ok().and_then(|bytes| parse_footer(&bytes).ok());
             for (shard, last) in contents.iter().flat_map(last_indexes) {
                 let known = lost.entry(shard).or_insert(0);
@@ -100,25 +100,27 @@ impl Spool {
     }
 
     /// # Errors
-    /// The disk failed.
+    /// Fails on a disk error.
     pub fn read(&self, name: &LogObjectName) -> io::Result<Bytes> {
         fs::read(self.dir.join(name.file())).map(Bytes::from)
     }
 
     /// # Errors
-    /// The disk failed.
+    /// Fails on a disk error.
     pub fn remove(&mut self, name: &LogObjectName) -> io::Result<()> {
         self.logs.remove(name);
         ignore_not_found(fs::remove_file(self.dir.join(name.file())))
     }
 
-    /// Keeps an erasure; it survives a crash once this has returned.
+    /// Durably stores an erasure record.
     ///
     /// # Errors
-    /// The disk is full or failed, or too many wait.
+    /// Fails if the disk is full or failed, or too many erasures are pending.
     pub fn store_erasure(&mut self, name: &str, document: Vec<u8>) -> io::Result<()> {
         if self.erasures.len() >= ERASURES_MAX {
-            return Err(io::Error::other("too many erasures wait for the depot"));
+            return Err(io::Error::other(
+                "too many erasures are waiting for upload to the backup store",
+            ));
         }
         self.write(name, &[document.into()], true)?;
         if !self.erasures.iter().any(|known| known == name) {
@@ -127,14 +129,14 @@ impl Spool {
         Ok(())
     }
 
-    /// The next erasure, by its name.
+    /// The name and content of the next erasure record.
     pub fn erasure(&self) -> Option<(String, io::Result<Bytes>)> {
         let name = self.erasures.first()?;
         Some((name.clone(), fs::read(self.dir.join(name)).map(Bytes::from)))
     }
 
     /// # Errors
-    /// The disk failed.
+    /// Fails on a disk error.
     pub fn remove_erasure(&mut self, name: &str) -> io::Result<()> {
         self.erasures.retain(|known| known != name);
         ignore_not_found(fs::remove_file(self.dir.join(name)))
@@ -152,7 +154,7 @@ impl Spool {
         let written = parts.iter().try_for_each(|part| file.write_all(part));
         let written = written.and_then(|()| if durable { file.sync_all() } else { Ok(()) });
         if let Err(error) = written.and_then(|()| fs::rename(&new, &target)) {
-            // It would take room that is not there.
+            // Free the space used by the partial file.
             let _ = fs::remove_file(&new);
             return Err(error);
         }

@@ -1,4 +1,4 @@
-//! Keepers with a cluster without Raft: what was acknowledged is in the depot soon, whatever happens on the way.
+//! Backup writer tests against a mock cluster without Raft: acknowledged writes reach the store despite failures.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,7 +26,7 @@ fn history() -> BackupHistory {
     BackupHistory::named(HISTORY)
 }
 
-/// A plant, an empty store, and a place for what waits.
+/// A mock cluster, an empty store and a spool directory.
 fn setup() -> (Arc<FakeBackupCluster>, Arc<FlakyStore>, tempfile::TempDir) {
     (
         FakeBackupCluster::new(SHARDS),
@@ -59,12 +59,12 @@ fn start_writer(
 /// Waits until everything written so far can be restored.
 async fn backed_up(mock_cluster: &FakeBackupCluster, blob_store: &BlobStore) -> BackupInventory {
     let now = mock_cluster.now();
-    eventually("a backup of now", async || {
+    eventually("a current restore point", async || {
         let survey = survey(blob_store, &history(), BackupScanScope::All).await;
         let survey = survey.map_err(|error| error.to_string())?;
         let windows = survey.windows();
         match windows.last() {
-            // What is written within the millisecond of a claim may come behind it.
+            // A write in the same millisecond as a watermark may not be covered by it.
             Some(last) if last.to > now => Ok(survey),
             _ => Err(format!("{windows:?} at {now:?}")),
         }
@@ -72,7 +72,7 @@ async fn backed_up(mock_cluster: &FakeBackupCluster, blob_store: &BlobStore) -> 
     .await
 }
 
-/// The rows of every shard at a moment.
+/// The rows of every shard at a restore point.
 async fn restore(blob_store: &BlobStore, to: Option<Timestamp>) -> BTreeMap<ShardId, Vec<BackupRow>> {
     let survey = survey(blob_store, &history(), BackupScanScope::RestorePoint(to))
         .await
@@ -211,26 +211,26 @@ async fn leader_changes_leave_no_gap() {
     }
     let survey = backed_up(&mock_cluster, &store.blob_store()).await;
     assert_restored(&mock_cluster, &store.blob_store()).await;
-    assert_eq!(survey.bases, bases, "the first bases were enough");
+    assert_eq!(survey.bases, bases, "no new full backup was needed");
     assert_eq!(survey.log_gaps(), []);
     drop(writers);
 }
 
-/// The node that led everything is back before the next leader has read how far it came.
+/// The previous leader restarts before the new leader has read its progress.
 #[tokio::test]
 async fn restarted_node_republishes_its_progress() {
     let (mock_cluster, store, dir) = setup();
     let first = start_writer(&mock_cluster, (1, 1), store.blob_store(), settings(dir.path()));
     let before = backed_up(&mock_cluster, &store.blob_store()).await;
     drop(first);
-    write_all(&mock_cluster, "nobody backs this up yet");
+    write_all(&mock_cluster, "written while no writer runs");
     {
         let mut logs = mock_cluster.lock();
         logs.term += 1;
         logs.leaders.values_mut().for_each(|leader| *leader = 2);
     }
     let back = start_writer(&mock_cluster, (1, 2), store.blob_store(), settings(dir.path()));
-    eventually("a word of the second run", async || {
+    eventually("a progress file from the second run", async || {
         let published = progress_file::read_for_nodes(&store.blob_store(), &history(), &[1])
             .await
             .unwrap();
@@ -244,7 +244,7 @@ async fn restarted_node_republishes_its_progress() {
     let next = start_writer(&mock_cluster, (2, 1), store.blob_store(), settings(other.path()));
     write_all(&mock_cluster, "by the new leader");
     let after = backed_up(&mock_cluster, &store.blob_store()).await;
-    assert_eq!(after.bases, before.bases, "the first bases were enough");
+    assert_eq!(after.bases, before.bases, "no new full backup was needed");
     assert_eq!(after.log_gaps(), []);
     assert_restored(&mock_cluster, &store.blob_store()).await;
     drop((back, next));
@@ -258,7 +258,7 @@ async fn store_outage_loses_no_data() {
     store.set_unreachable(true);
     for round in 0..5 {
         write_all(&mock_cluster, &format!("round {round}"));
-        // The raft log does not wait.
+        // The Raft log is purged without waiting for the backup.
         let taken = writer.shared.lock().spool.bytes();
         eventually("the entries in the spool", async || {
             let state = writer.state();
@@ -274,7 +274,7 @@ async fn store_outage_loses_no_data() {
     assert!(failure.error.contains("the network is down"), "{failure:?}");
     store.set_unreachable(false);
     let after = backed_up(&mock_cluster, &store.blob_store()).await;
-    assert_eq!(after.bases, before.bases, "no new base was needed");
+    assert_eq!(after.bases, before.bases, "no new full backup was needed");
     assert_restored(&mock_cluster, &store.blob_store()).await;
     assert_eq!(writer.state().failure, None);
 }
@@ -292,7 +292,7 @@ async fn spool_overflow_triggers_full_backups() {
     write_all(&mock_cluster, "before it");
     backed_up(&mock_cluster, &store.blob_store()).await;
     store.set_unreachable(true);
-    // More than one object holds.
+    // More data than fits in one object.
     let mut noise = 1_u64;
     for _ in 0..10 {
         let bytes = (0..1 << 17).flat_map(|_| {
@@ -324,12 +324,16 @@ async fn spool_overflow_triggers_full_backups() {
     write_all(&mock_cluster, "after it");
     let after = backed_up(&mock_cluster, &store.blob_store()).await;
     assert_restored(&mock_cluster, &store.blob_store()).await;
-    assert!(after.windows().len() > 1, "a gap is told: {:?}", after.windows());
+    assert!(
+        after.windows().len() > 1,
+        "a gap must be reported: {:?}",
+        after.windows()
+    );
     let old = restore(&store.blob_store(), Some(before)).await;
     let old = &old[&ShardId(0)];
-    // Entries of this plant have no time by which a restore would cut off the second one.
+    // Mock entries have no timestamps, so the restore may include the second one.
     let is_old = (1..=2).contains(&old.len()) && old[..] == mock_cluster.rows(ShardId(0))[..old.len()];
-    assert!(is_old, "moments before the gap are still there: {} rows", old.len());
+    assert!(is_old, "restore points before the gap must remain: {} rows", old.len());
 }
 
 #[tokio::test]
@@ -362,9 +366,9 @@ async fn retention_deletes_old_objects_and_rest_restores() {
             .await
             .unwrap();
         let (before, shards) = (bases().await, mock_cluster.shards().len());
-        eventually("new bases", async || match bases().await {
+        eventually("new full backups", async || match bases().await {
             now if now >= before + shards => Ok(()),
-            now => Err(format!("{now} bases after {before}")),
+            now => Err(format!("{now} full backups, previously {before}")),
         })
         .await;
     }
@@ -377,8 +381,11 @@ async fn retention_deletes_old_objects_and_rest_restores() {
     let deleted = delete_expired(&blob_store, &history(), Duration::ZERO, mock_cluster.now())
         .await
         .unwrap();
-    assert!(deleted > 0, "{before} bases");
-    assert!(bases().await >= mock_cluster.shards().len(), "each shard keeps one");
+    assert!(deleted > 0, "{before} full backups");
+    assert!(
+        bases().await >= mock_cluster.shards().len(),
+        "each shard retains one full backup"
+    );
     write_all(&mock_cluster, "afterwards");
     backed_up(&mock_cluster, &blob_store).await;
     assert_restored(&mock_cluster, &blob_store).await;

@@ -22,7 +22,7 @@ pub struct UnrestoredBackup {
     pub last_write: Timestamp,
 }
 
-/// The most recently written one, unless this cluster was restored itself.
+/// Finds the most recently written unrestored backup. `None` if this cluster was itself restored.
 pub async fn find(
     shared: &BackupWriterShared,
     own: &BackupHistory,

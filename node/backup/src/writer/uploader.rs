@@ -1,4 +1,4 @@
-//! Sends what waits, the oldest first: erasures, files of bad times, then what was gathered since.
+//! Uploads pending data in order: erasure records, spooled log objects, then in-memory log objects.
 
 use std::io;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use crate::blob_store::BlobStoreError;
 use crate::layout::{BackupHistory, LogObjectName};
 use crate::progress_file::NodeBackupProgress;
 
-/// The longest time between attempts at a depot that takes nothing.
+/// Maximum retry delay while the store is failing.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 
 pub async fn run(shared: &BackupWriterShared) {
     let pause = shared.settings.interval.min(RETRY_DELAY_MAX);
     loop {
-        // Bad times end without anybody's call.
+        // Also wake on a timer, because nothing signals the end of an outage.
         let _ = timeout(pause, shared.wake_uploader.notified()).await;
         if !upload_all(shared).await {
             shared.spill();
@@ -26,7 +26,7 @@ pub async fn run(shared: &BackupWriterShared) {
     }
 }
 
-/// Sends everything that waits; says whether the depot took it.
+/// Uploads everything pending. Returns `false` if an upload failed.
 pub async fn upload_all(shared: &BackupWriterShared) -> bool {
     let Some(history) = shared.history() else { return true };
     let uploader = BackupUploader { shared, history };
@@ -64,7 +64,7 @@ impl BackupUploader<'_> {
             if let Err(error) = self.upload_pending(&pending_upload).await {
                 let mut inner = self.shared.lock();
                 let name = pending_upload.log.as_ref().map(|log| log.name);
-                // A newer version may have come meanwhile.
+                // A newer version may have been queued meanwhile.
                 let is_replaced =
                     |next: &PendingBackupUpload| name.is_none() || next.log.as_ref().map(|log| log.name) == name;
                 if !inner.pending.front().is_some_and(is_replaced) {
@@ -81,7 +81,7 @@ impl BackupUploader<'_> {
                 let object = format!("{}/{name}", self.history.erasure_folder());
                 self.shared.store.put(&object, vec![document]).await?;
             }
-            Err(error) => tracing::error!(%error, name, "an erasure is not readable any more"),
+            Err(error) => tracing::error!(%error, name, "failed to read a spooled erasure record"),
         }
         self.log_removal_error(self.shared.lock().spool.remove_erasure(name));
         Ok(())
@@ -91,7 +91,7 @@ impl BackupUploader<'_> {
         let bytes = self.shared.lock().spool.read(name);
         match bytes {
             Ok(bytes) => self.log(name, vec![bytes]).await?,
-            Err(error) => tracing::error!(%error, name = name.file(), "an object that waited is not readable any more"),
+            Err(error) => tracing::error!(%error, name = name.file(), "failed to read a spooled log object"),
         }
         let progress = {
             let mut inner = self.shared.lock();
@@ -118,7 +118,7 @@ impl BackupUploader<'_> {
         Ok(())
     }
 
-    /// Only once everything that it tells of is there.
+    /// Publishes a progress file. Call it only after all objects that it refers to are uploaded.
     async fn publish_progress(&self, reached: &NodeBackupProgress) -> Result<(), BlobStoreError> {
         let object = self.history.progress_file(reached.node);
         self.shared.store.put_json(&object, reached).await?;
@@ -129,7 +129,7 @@ impl BackupUploader<'_> {
 
     fn log_removal_error(&self, outcome: io::Result<()>) {
         if let Err(error) = outcome {
-            tracing::warn!(%error, "a file that was sent is still here; it is sent again after a restart");
+            tracing::warn!(%error, "failed to delete an uploaded spool file; it is uploaded again after a restart");
         }
     }
 }
