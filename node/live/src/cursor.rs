@@ -1,8 +1,8 @@
-//! How far a subscriber has come, shard by shard: what it hands back to go on where it was.
+//! A subscriber's position in each shard. The subscriber sends it back to resume.
 //!
-//! As text: `shard-index-position` for each shard, or `shard-index` where the whole entry was
-//! seen, separated by commas. The id of an event is such a part, so that for one shard the id of
-//! the last event is a cursor.
+//! The text form is a comma-separated list with `shard-index-position` for each shard, or `shard-index` if the entire
+//! entry was delivered. An event ID has the same form, so for a single shard the ID of the last event is a valid
+//! cursor.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,14 +10,14 @@ use std::str::FromStr;
 
 use actors::id::ShardId;
 
-/// Longest text that is read; a cluster of 1,024 shards fits.
+/// Maximum length of a cursor; enough for 1,024 shards.
 pub const CURSOR_BYTES_MAX: usize = 48 * 1024;
 
-/// Where one event stands in its shard's log: entry, item and event.
+/// Position of an event in its shard's log: entry, item and event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EventPosition {
     pub index: u64,
-    /// Of the event within the entry; `u32::MAX` is the end of the entry.
+    /// Position within the entry; `u32::MAX` is the end of the entry.
     pub position: u32,
 }
 
@@ -34,7 +34,7 @@ impl EventPosition {
 pub struct LiveCursor(BTreeMap<ShardId, EventPosition>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a cursor is a list of shard-index or shard-index-position, as it came with an event")]
+#[error("invalid cursor: expected a list of shard-index or shard-index-position, as sent with an event")]
 pub struct InvalidLiveCursor;
 
 impl LiveCursor {
@@ -46,7 +46,7 @@ impl LiveCursor {
         self.0.iter().map(|(shard, place)| (*shard, *place))
     }
 
-    /// Goes on to `place`, never back. Says whether that is new.
+    /// Moves forward to `place`, never backward. Returns whether the cursor moved.
     pub fn advance(&mut self, shard: ShardId, place: EventPosition) -> bool {
         match self.0.get_mut(&shard) {
             Some(current) if *current >= place => false,
@@ -65,7 +65,7 @@ impl LiveCursor {
         self.0.insert(shard, place);
     }
 
-    /// The cursor as text, beginning with `shard`.
+    /// Formats the cursor, starting with the shard `first`.
     pub fn text(&self, first: Option<ShardId>) -> String {
         use fmt::Write as _;
         let mut text = String::new();

@@ -1,4 +1,4 @@
-//! Events as subscribers read them: one JSON object each, of the same shape as the API's own.
+//! Renders live events for subscribers: one JSON object per event, in the same format as the API.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use super::cursor::EventPosition;
 
 macro_rules! kinds {
     ($( $kind:ident $name:literal; )*) => {
-        /// What an event is about.
+        /// The category of a live event.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum LiveEventKind { $( $kind, )* }
 
@@ -32,7 +32,7 @@ macro_rules! kinds {
                 match name { $( $name => Some(LiveEventKind::$kind), )* _ => None }
             }
 
-            /// All of them, for people.
+            /// All names, comma-separated, for error messages.
             pub fn names() -> String {
                 [ $( $name, )* ].join(", ")
             }
@@ -49,14 +49,14 @@ kinds! {
     Alarm "alarm";
 }
 
-/// An event and where it stands.
+/// An event with its position in the log.
 #[derive(Clone, Copy)]
 pub struct CommittedEvent<'e> {
     pub shard: ShardId,
     pub term: u64,
     pub position: EventPosition,
     pub key: &'e DeviceKey,
-    /// The device's, after it.
+    /// The device's version after the event.
     pub version: u64,
     pub at: Timestamp,
     pub event: &'e Event,
@@ -73,7 +73,7 @@ pub fn item_events<'e>(
         term: entry.term,
         position: EventPosition {
             index: entry.index,
-            // An entry holds at most 4,096 items, and no item nearly as many events as fit here.
+            // An entry holds at most 4,096 items, and no item comes close to 65,536 events.
             position: (item.position << 16) | number.min(0xffff),
         },
         key: &item.key,
@@ -84,7 +84,7 @@ pub fn item_events<'e>(
 }
 
 impl CommittedEvent<'_> {
-    /// `None` for what only concerns the node: turns taken, wills dropped, rows trimmed.
+    /// Returns `None` for internal events, such as ordinal updates, dropped wills and trimmed rows.
     pub fn kind(&self) -> Option<LiveEventKind> {
         Some(match self.event {
             Event::TelemetryRecorded(_) => LiveEventKind::Telemetry,
@@ -109,7 +109,7 @@ impl CommittedEvent<'_> {
         })
     }
 
-    /// Of telemetry; the default stream is empty.
+    /// The stream of a telemetry event; empty for the default stream.
     pub fn stream(&self) -> Option<&str> {
         match self.event {
             Event::TelemetryRecorded(recorded) => Some(&recorded.telemetry.stream),
@@ -117,7 +117,7 @@ impl CommittedEvent<'_> {
         }
     }
 
-    /// The JSON object.
+    /// Renders the event as a JSON object.
     pub fn text(&self, kind: LiveEventKind) -> Arc<str> {
         let EventPosition { index, position } = self.position;
         let json = LiveEventJson {
@@ -132,7 +132,7 @@ impl CommittedEvent<'_> {
             what: self.what(),
         };
         serde_json::to_string(&json)
-            .expect("made of strings and numbers")
+            .expect("strings and numbers always serialize")
             .into()
     }
 
@@ -287,7 +287,7 @@ enum LiveEventBody<'e> {
     Twin {
         section: &'static str,
         section_version: u64,
-        /// The whole section.
+        /// The complete section.
         body: Box<RawValue>,
     },
     Registration {
@@ -306,12 +306,12 @@ enum LiveEventBody<'e> {
 #[derive(Serialize)]
 struct AlarmEventJson {
     change: &'static str,
-    /// Who did it, if not the rule.
+    /// The actor that made the change, unless it was the rule.
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     note: Option<String>,
-    /// Of a notice: the same however often it comes.
+    /// The notification ID, which is the same on every redelivery.
     #[serde(skip_serializing_if = "Option::is_none")]
     notice: Option<String>,
     #[serde(flatten)]
@@ -321,7 +321,7 @@ struct AlarmEventJson {
 #[derive(Serialize)]
 struct MessageEventJson<'e> {
     change: &'static str,
-    /// Names the message among those of its device.
+    /// Identifies the message within its device.
     number: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     message_id: Option<&'e str>,
@@ -377,7 +377,7 @@ impl SessionEventJson<'_> {
     }
 }
 
-/// A shard has another leader from here on; nothing is missing.
+/// Marker for a leader change in a shard. No events are missing.
 pub fn failover(shard: ShardId, entry: &LiveEntry, leader: Option<NodeId>) -> Arc<str> {
     let marker = json!({
         "kind": "failover", "shard": shard.0, "index": entry.index, "term": entry.term, "leader": leader,
@@ -385,14 +385,14 @@ pub fn failover(shard: ShardId, entry: &LiveEntry, leader: Option<NodeId>) -> Ar
     marker.to_string().into()
 }
 
-/// Events of a shard before `index` may be missing, how many is not known.
+/// Marker for an unknown number of missing events before `index` in a shard.
 pub fn gap(shard: ShardId, index: u64, reason: &str) -> Arc<str> {
     json!({ "kind": "gap", "shard": shard.0, "index": index, "reason": reason })
         .to_string()
         .into()
 }
 
-/// So many events were left out because the subscriber did not keep up.
+/// Marker for `count` events that were dropped because the subscriber was too slow.
 pub fn missed(count: u64) -> Arc<str> {
     json!({ "kind": "missed", "count": count }).to_string().into()
 }

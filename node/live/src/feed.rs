@@ -1,4 +1,4 @@
-//! Follows one shard, page by page, and sorts what is in a page by who wants it.
+//! Follows one shard page by page and distributes the events of each page to the matching subscribers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,30 +15,30 @@ use super::hub::LiveHub;
 use super::outbox::LiveFrame;
 use super::source::LiveSource;
 
-/// How long a page is waited for where nothing happens.
+/// Long-poll timeout for a page of an idle shard.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// What is asked for now; the number grows with every change.
+/// The combined interest of all subscribers. `version` increases with every change.
 #[derive(Clone, Debug, Default)]
 pub struct VersionedInterest {
     pub version: u64,
     pub interest: Arc<WatchFilter>,
 }
 
-/// A page for the hub. The answer says whether it was taken: one that was asked for before
-/// somebody else began to watch may lack what that one wants, and is asked for again.
+/// Delivers a page to the hub. The response says whether the hub accepted it. A page requested before a new subscriber
+/// joined may lack that subscriber's events, so it is rejected and requested again.
 #[derive(Message)]
 #[rtype(result = "bool")]
 pub struct PageFetched {
     pub shard: ShardId,
-    /// The number of the feed it comes from.
+    /// ID of the feed task that read the page.
     pub feed: u64,
     pub version: u64,
     pub page: LivePage,
 }
 
-/// Runs until the hub is gone or drops the task. `feed` is the number that its pages carry.
+/// Runs until the hub stops or cancels the task. `feed` is the ID attached to its pages.
 pub async fn follow(
     source: Arc<dyn LiveSource>,
     (shard, feed): (ShardId, u64),
@@ -67,7 +67,7 @@ pub async fn follow(
             Ok(page) => {
                 failures = 0;
                 let through = page.through;
-                // Waits for the hub, so that a slow one is not flooded.
+                // Awaiting the hub's response provides backpressure.
                 let message = PageFetched {
                     shard,
                     feed,
@@ -81,7 +81,7 @@ pub async fn follow(
                 }
             }
             Err(error) => {
-                tracing::debug!(%shard, %error, "a shard's events could not be read, trying again");
+                tracing::debug!(%shard, %error, "failed to read a shard's live events; retrying");
                 failures += 1;
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
@@ -89,8 +89,8 @@ pub async fn follow(
     }
 }
 
-/// Hands what is in the page, in order, to those whose filter lets it through, by their places in
-/// `filters`. `term` is that of the last entry seen, and goes on with the page.
+/// Passes the page's events, in order, to `emit` with the index of each matching filter in `filters`. `term` is the
+/// term of the last entry seen and is updated from the page.
 pub fn distribute(
     shard: ShardId,
     page: &LivePage,
@@ -106,11 +106,7 @@ pub fn distribute(
     let first = page.entries.first().map_or(page.through + 1, |entry| entry.index);
     if page.gap {
         metrics::counter!(node_base::observe::metrics::names::LIVE_GAPS).increment(1);
-        broadcast(event::gap(
-            shard,
-            first,
-            "the log does not reach back that far any more",
-        ));
+        broadcast(event::gap(shard, first, "the log no longer contains these events"));
         *term = page.term_before;
     }
     *term = term.or(page.term_before);
@@ -151,7 +147,7 @@ pub fn distribute(
     }
 }
 
-/// Where a subscriber stands that has seen the whole page.
+/// The position of a subscriber that has received the entire page.
 pub fn end_of(page: &LivePage) -> EventPosition {
     EventPosition::end_of(page.through)
 }

@@ -1,4 +1,4 @@
-//! What a subscriber wants to hear of: devices, streams, kinds, and any condition on the event itself.
+//! Subscription filters for live events: devices, streams, kinds, and an optional condition on the event.
 
 use std::collections::BTreeSet;
 
@@ -8,32 +8,30 @@ use cluster::api::WatchFilter;
 
 use super::event::LiveEventKind;
 
-/// Devices, prefixes and streams one subscriber may name, together.
+/// Maximum combined number of devices, prefixes and streams in one filter.
 pub const NAMES_MAX: usize = 256;
-/// How often the condition may read through an event: those of all devices pass one thread.
+/// Maximum cost of the condition, measured in scans of an event. One thread evaluates the events of all devices.
 pub const WEIGHT_MAX: usize = 128;
-/// How the default stream is called, whose name is empty.
+/// Alias of the default stream, whose name is empty.
 const DEFAULT_STREAM: &str = "default";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidLiveFilter {
-    #[error("devices={given} is no device id and no beginning of one with * at its end: {reason}")]
+    #[error("devices={given} is neither a device id nor a prefix ending in *: {reason}")]
     Device { given: String, reason: String },
-    #[error("kinds={given} is unknown; there are {}", LiveEventKind::names())]
+    #[error("kinds={given} is unknown; valid kinds are {}", LiveEventKind::names())]
     Kind { given: String },
-    #[error("streams={given} is no stream's name")]
+    #[error("streams={given} is not a valid stream name")]
     Stream { given: String },
     #[error("more than {NAMES_MAX} devices and streams are named")]
     TooMany,
     #[error("where: {0}")]
     Condition(#[from] ExprParseError),
-    #[error(
-        "where: the condition is too long for live events; name devices, kinds and streams by their own parameters"
-    )]
+    #[error("where: the condition is too long for live events; use the devices, kinds and streams parameters instead")]
     TooExpensive,
 }
 
-/// An empty part lets everything through. Markers (failover, gap, missed) are always told.
+/// An empty criterion matches everything. Markers (failover, gap, missed) are always delivered.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LiveFilter {
     tenant: TenantId,
@@ -45,7 +43,7 @@ pub struct LiveFilter {
 }
 
 impl LiveFilter {
-    /// Everything of a tenant.
+    /// A filter that matches all events of a tenant.
     pub fn all(tenant: TenantId) -> Self {
         Self {
             tenant,
@@ -61,11 +59,11 @@ impl LiveFilter {
         self.tenant
     }
 
-    /// Adds the ids and prefixes of a comma-separated list. An id that holds commas, or ends with
-    /// an asterisk, is meant by its own text as well.
+    /// Adds the IDs and prefixes of a comma-separated list. An ID that contains commas or ends with an asterisk also
+    /// matches literally.
     ///
     /// # Errors
-    /// Says which part is wrong.
+    /// Names the invalid item.
     pub fn add_devices(&mut self, list: &str) -> Result<(), InvalidLiveFilter> {
         for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let bad = |reason: String| InvalidLiveFilter::Device {
@@ -90,10 +88,10 @@ impl LiveFilter {
         self.check_name_limit()
     }
 
-    /// Adds the names of a comma-separated list.
+    /// Adds the stream names of a comma-separated list.
     ///
     /// # Errors
-    /// Says which part is wrong.
+    /// Names the invalid item.
     pub fn add_streams(&mut self, list: &str) -> Result<(), InvalidLiveFilter> {
         for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             if !actors::wire::topic::is_stream_name(part) {
@@ -108,7 +106,7 @@ impl LiveFilter {
     }
 
     /// # Errors
-    /// Says which part is wrong.
+    /// Names the invalid item.
     pub fn add_kinds(&mut self, list: &str) -> Result<(), InvalidLiveFilter> {
         for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let kind = LiveEventKind::named(part).ok_or_else(|| InvalidLiveFilter::Kind { given: part.to_owned() })?;
@@ -117,10 +115,10 @@ impl LiveFilter {
         Ok(())
     }
 
-    /// Adds a condition that must be true as well.
+    /// Adds a condition, combined with any existing one by AND.
     ///
     /// # Errors
-    /// Says where it is wrong.
+    /// Fails if the condition is invalid or too expensive.
     pub fn add_condition(&mut self, text: &str) -> Result<(), InvalidLiveFilter> {
         let condition = Expr::parse(text, ExprDialect::Event)?;
         let combined = match self.condition.take() {
@@ -132,7 +130,7 @@ impl LiveFilter {
         fits.then_some(()).ok_or(InvalidLiveFilter::TooExpensive)
     }
 
-    /// What an event that is wanted otherwise must be like.
+    /// The condition that an event must satisfy in addition to the other criteria.
     pub fn condition(&self) -> Option<&Expr> {
         self.condition.as_ref()
     }
@@ -150,13 +148,13 @@ impl LiveFilter {
                 || self.prefixes.iter().any(|prefix| id.starts_with(prefix.as_str())))
     }
 
-    /// `stream` is there for telemetry. Who names streams wants nothing else.
+    /// `stream` is set for telemetry. A filter that names streams matches only telemetry.
     pub fn matches(&self, kind: LiveEventKind, stream: Option<&str>) -> bool {
         (self.kinds.is_empty() || self.kinds.contains(&kind))
             && (self.streams.is_empty() || stream.is_some_and(|stream| self.streams.contains(stream)))
     }
 
-    /// The shards of the devices it names; `None`: any shard may have some.
+    /// The shards of the named devices, or `None` if any shard may hold a matching device.
     pub fn shards(&self, shard_of: impl Fn(&DeviceKey) -> ShardId) -> Option<BTreeSet<ShardId>> {
         if self.devices.is_empty() || !self.prefixes.is_empty() {
             return None;

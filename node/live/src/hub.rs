@@ -1,7 +1,7 @@
-//! The actor that owns the subscribers: who watches what, and which shards are followed for them.
+//! The actor that owns the live event subscribers and follows the shards they subscribe to.
 //!
-//! Runs on a thread of its own, so that many events for many subscribers hold up no request. A
-//! shard is followed while somebody watches it, and not otherwise.
+//! It runs on its own thread, so that a large fan-out does not delay requests. A shard is followed only while it has a
+//! subscriber.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,16 +21,16 @@ use super::filter::LiveFilter;
 use super::outbox::{LiveFrame, OutboxLimits, SubscriberOutbox};
 use super::source::LiveSource;
 
-/// Messages that may wait for the hub; feeds and subscribers wait then.
+/// Mailbox capacity. Feed tasks and subscribers wait when it is full.
 const MAILBOX_CAPACITY: usize = 64;
-/// How often subscribers that have gone are forgotten.
+/// Interval at which closed subscriptions are removed.
 const TICK: Duration = Duration::from_secs(1);
-/// Ticks between telling subscribers how far everything has been seen.
+/// Number of ticks between progress updates to subscribers.
 const PROGRESS_TICKS: u64 = 10;
 
 #[derive(Clone, Copy, Debug)]
 pub struct HubLimits {
-    /// Subscribers of this node. Default 128.
+    /// Maximum number of subscribers on this node. Default 128.
     pub subscribers_max: usize,
     pub outbox: OutboxLimits,
 }
@@ -60,10 +60,10 @@ pub struct LiveHub {
 
 struct LiveSubscriber {
     filter: Arc<LiveFilter>,
-    /// `None`: all of them.
+    /// `None` means all shards.
     shards: Option<BTreeSet<ShardId>>,
     outbox: Arc<SubscriberOutbox>,
-    /// Shards whose feed has not begun yet, and where the others stood.
+    /// Shards whose feed has not started yet. `start_cursor` holds the positions of the others.
     pending_shards: BTreeSet<ShardId>,
     start_cursor: LiveCursor,
     started: Option<oneshot::Sender<LiveCursor>>,
@@ -77,7 +77,7 @@ impl LiveSubscriber {
     fn notify_if_started(&mut self) {
         if self.pending_shards.is_empty() {
             if let Some(started) = self.started.take() {
-                // Whoever asked may have gone away.
+                // The requester may have disconnected.
                 let _ = started.send(self.start_cursor.clone());
             }
         }
@@ -85,33 +85,33 @@ impl LiveSubscriber {
 }
 
 struct ShardFollower {
-    /// Tells its pages from those of an earlier feed of the shard, which may still be on their way.
+    /// Distinguishes this feed's pages from in-flight pages of an earlier feed of the same shard.
     number: u64,
     task: SpawnHandle,
-    /// Up to where it has been followed; `None` before its first page.
+    /// Position reached; `None` before the first page.
     at: Option<super::cursor::EventPosition>,
     term: Option<u64>,
 }
 
-/// Too many watch already.
+/// The subscriber limit is reached.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{0} subscribers watch already")]
+#[error("subscriber limit reached: {0} subscribers are connected")]
 pub struct SubscriberLimitReached(pub usize);
 
-/// Asks for events.
+/// Subscribes to the events that match a filter.
 #[derive(Message)]
-#[rtype(result = "Result<Subscription, Full>")]
+#[rtype(result = "Result<LiveSubscription, SubscriberLimitReached>")]
 pub struct SubscribeLive(pub Arc<LiveFilter>);
 
-/// What a subscriber gets.
+/// The response to `SubscribeLive`.
 #[derive(Debug)]
 pub struct LiveSubscription {
     pub outbox: Arc<SubscriberOutbox>,
-    /// Once every shard is followed: from where on.
+    /// Receives the start cursor once every shard is being followed.
     pub started: oneshot::Receiver<LiveCursor>,
 }
 
-/// Ends every subscription; there will be no others.
+/// Closes all subscriptions and rejects new ones.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct StopLiveHub;
@@ -138,7 +138,7 @@ impl LiveHub {
         }
     }
 
-    /// Follows the shards somebody watches, and asks for what they want.
+    /// Publishes the subscribers' combined interest, and starts or stops shard feeds to match.
     fn update_feeds(&mut self, context: &mut Context<Self>) {
         gauge!(LIVE_SUBSCRIBERS).set(self.subscribers.len() as f64);
         let mut interest = WatchFilter::default();
@@ -149,7 +149,7 @@ impl LiveHub {
             asked.version += 1;
             asked.interest = Arc::new(interest);
         });
-        // Other than that of every feed before.
+        // Differs from the number of every earlier feed.
         let number = self.interest_tx.borrow().version;
         for shard in (0..self.shard_count).map(ShardId) {
             let watched = self.subscribers.iter().any(|subscriber| subscriber.watches(shard));
@@ -270,7 +270,7 @@ impl Handler<PageFetched> for LiveHub {
         let Some(feed) = self.feeds.get_mut(&shard).filter(|feed| feed.number == number) else {
             return false;
         };
-        // The first page holds no events: it says where the feed begins.
+        // The first page holds no events; it only gives the start position.
         if feed.at.is_some() && version != self.interest_tx.borrow().version {
             return false;
         }

@@ -1,10 +1,10 @@
-//! Live events: what happens to devices, told to whoever watches, as it is committed.
+//! Live events: streams device events to subscribers as they are committed.
 //!
-//! [`hub::LiveHub`] is an actix actor that follows the shards somebody watches and sorts what happens
-//! into the subscribers' bounded outboxes; [`session::LiveSession`] is one subscriber's side, from which
-//! `http::events` takes frames to write. Knows no sockets, and nothing of how events become
-//! durable: pages of them come through [`source::LiveSource`].
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // subscribers live in real time
+//! [`hub::LiveHub`] is an actix actor that follows the subscribed shards and distributes their events to the
+//! subscribers' bounded outboxes. [`session::LiveSession`] is one subscriber's end, from which `http::events` takes
+//! frames to write. This crate handles neither sockets nor durability: it reads pages of events through
+//! [`source::LiveSource`].
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // subscribers run in real time
 
 mod cursor;
 mod event;

@@ -1,7 +1,7 @@
-//! What one subscriber has not read yet: bounded, and it says how much did not fit.
+//! The bounded queue of frames that a subscriber has not read yet.
 //!
-//! Filled by the hub, emptied by the subscriber's own task, on another thread. What does not fit
-//! is counted and told in its place, between what came before it and what comes after.
+//! The hub fills it and the subscriber's task drains it on another thread. Frames that do not fit are counted, and a
+//! `missed` marker takes their position in the stream.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,14 +12,14 @@ use tokio::sync::Notify;
 use super::cursor::{EventPosition, LiveCursor};
 use super::event;
 
-/// Frames and bytes that wait for one subscriber.
+/// Maximum number of frames and bytes queued for one subscriber.
 #[derive(Clone, Copy, Debug)]
 pub struct OutboxLimits {
     pub frames: usize,
     pub bytes: usize,
 }
 
-/// Something to tell.
+/// An item queued for a subscriber.
 #[derive(Clone, Debug)]
 pub enum LiveFrame {
     Event {
@@ -28,7 +28,7 @@ pub enum LiveFrame {
         text: Arc<str>,
     },
     Marker(Arc<str>),
-    /// Up to here there was nothing (more) for this subscriber.
+    /// There are no more events for this subscriber up to this cursor.
     Progress(Arc<LiveCursor>),
 }
 
@@ -72,7 +72,7 @@ impl SubscriberOutbox {
         }
     }
 
-    /// Says whether it fitted; what does not is counted as missed. Progress is not worth room.
+    /// Returns whether the frame was queued. Dropped frames count as missed, except progress frames.
     pub fn push(&self, frame: LiveFrame) -> bool {
         let mut state = self.lock();
         let fits = state.queue.len() < self.limits.frames
@@ -91,7 +91,7 @@ impl SubscriberOutbox {
         true
     }
 
-    /// The next frame; `None` once it is closed.
+    /// Waits for the next frame. Returns `None` once the outbox is closed.
     pub async fn pop(&self) -> Option<LiveFrame> {
         loop {
             let woken = self.wake.notified();
@@ -113,7 +113,7 @@ impl SubscriberOutbox {
         }
     }
 
-    /// Nothing more is taken in or given out. Either side may say so.
+    /// Discards queued frames and rejects new ones. Either side may call it.
     pub fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
@@ -128,7 +128,7 @@ impl SubscriberOutbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, OutboxQueue> {
-        // Nothing panics while it holds this lock; a poisoned one is as good.
+        // No code panics while holding this lock, so poisoning is ignored.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -153,7 +153,7 @@ mod tests {
         SubscriberOutbox::new(OutboxLimits { frames, bytes })
     }
 
-    /// Nothing is left out silently: what did not fit is told where it would have been.
+    /// No frame is dropped silently: a marker takes the position of the dropped frames.
     #[actix_rt::test]
     async fn dropped_frames_are_reported_in_order() {
         let outbox = outbox(2, 1_000);

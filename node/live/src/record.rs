@@ -1,4 +1,4 @@
-//! Records of feeds for those who read them: as JSON, of the same shape as live events, and the headers that go along with a
+//! Renders feed records for consumers: as JSON in the format of live events, or as the headers that accompany a raw
 //! body.
 
 use std::borrow::Cow;
@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::cursor::EventPosition;
 use super::event::CommittedEvent;
 
-/// What the names of our own headers begin with.
+/// Prefix of the headers that Holdfast sets.
 const RESERVED_PREFIX: &str = "hf-";
 
 #[derive(Serialize)]
@@ -30,7 +30,7 @@ struct TelemetryRecordJson<'e> {
     item: TelemetryItem,
 }
 
-/// What the record is about, and its JSON object.
+/// Returns the record's kind and its JSON object.
 pub fn to_json(shard: ShardId, tenant: TenantId, record: &DecodedFeedRecord) -> (&'static str, Arc<str>) {
     match record {
         DecodedFeedRecord::Change(changed) => {
@@ -48,7 +48,7 @@ pub fn to_json(shard: ShardId, tenant: TenantId, record: &DecodedFeedRecord) -> 
             };
             match committed.kind() {
                 Some(kind) => (kind.name(), committed.text(kind)),
-                // Of a later version, or none that feeds tell.
+                // An event from a newer version, or one that feeds do not publish.
                 None => ("other", "{}".into()),
             }
         }
@@ -73,20 +73,20 @@ pub fn to_json(shard: ShardId, tenant: TenantId, record: &DecodedFeedRecord) -> 
                     telemetry: sent.telemetry.clone(),
                 }),
             };
-            let text = serde_json::to_string(&to_json).expect("made of strings and numbers");
+            let text = serde_json::to_string(&to_json).expect("strings and numbers always serialize");
             (to_json.kind, text.into())
         }
     }
 }
 
-/// A name and its value.
+/// A header name and value.
 pub type FeedHeader<'a> = (Cow<'a, str>, Cow<'a, str>);
 
-/// The message's properties, and what is known of it, under names that begin with `hf-`.
+/// Returns the message's properties, followed by its metadata under names that start with `hf-`.
 pub fn headers(sent: &TelemetryRecord) -> Vec<FeedHeader<'_>> {
     let telemetry = &sent.telemetry;
     let properties = telemetry.properties.iter().map(|(name, value)| {
-        // Nobody takes a device's word for ours.
+        // Prevents a device from spoofing the reserved headers.
         let name = match name.get(..RESERVED_PREFIX.len()) {
             Some(start) if start.eq_ignore_ascii_case(RESERVED_PREFIX) => Cow::Owned(format!("x-{name}")),
             _ => Cow::Borrowed(name.as_str()),
@@ -115,7 +115,7 @@ pub fn headers(sent: &TelemetryRecord) -> Vec<FeedHeader<'_>> {
     all
 }
 
-/// Of a record that is told as JSON.
+/// Headers of a record that is delivered as JSON.
 pub fn json_headers(kind: &str) -> Vec<FeedHeader<'_>> {
     vec![
         ("hf-kind".into(), kind.into()),

@@ -1,4 +1,4 @@
-//! One subscriber's side: first what it has not seen since its cursor, then what happens now.
+//! One subscriber's end of a live subscription: replays the events after its cursor, then streams new events.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,32 +17,32 @@ use super::hub::{LiveHub, SubscribeLive, SubscriberLimitReached};
 use super::outbox::{LiveFrame, SubscriberOutbox};
 use super::source::LiveSource;
 
-/// How long the shards may take to be followed before a subscriber is let in without them.
+/// Maximum wait for all shard feeds to start. After that, the subscription starts without the missing ones.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often an idle subscriber hears that it is still connected.
+/// Interval between keep-alives to an idle subscriber.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// Tries to read what a subscriber has not seen, before it is told of a gap.
+/// Number of attempts to read past events before a gap is reported.
 const CATCH_UP_ATTEMPTS: usize = 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// What to write next.
+/// The next item to write to the subscriber.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LiveOutput {
-    /// A JSON object; the cursor, where it moves, takes the subscriber behind it.
+    /// A JSON object. If the cursor moved, `cursor` resumes after this object.
     Object { text: Arc<str>, cursor: Option<String> },
-    /// Nothing happened for a while.
+    /// No event occurred during the keep-alive interval.
     KeepAlive { cursor: String },
 }
 
-/// A subscription. Dropped, it ends.
+/// A subscription. Dropping it unsubscribes.
 pub struct LiveSession {
     source: Arc<dyn LiveSource>,
     filter: Arc<LiveFilter>,
     outbox: Arc<SubscriberOutbox>,
     cursor: LiveCursor,
-    /// Shards whose past is still to be read, up to where the present begins.
+    /// Shards that still need to catch up, each with the index at which live delivery starts.
     catch_up: VecDeque<(ShardId, u64)>,
-    /// Of the stretch being read: the term of its last entry.
+    /// Term of the last entry read during the current catch-up.
     catch_up_term: Option<u64>,
     ready: VecDeque<LiveFrame>,
     failures: usize,
@@ -54,15 +54,15 @@ pub enum LiveSubscribeError {
     #[error(transparent)]
     Full(#[from] SubscriberLimitReached),
     /// The node is stopping.
-    #[error("the node takes no subscribers any more")]
+    #[error("the node is stopping and accepts no new subscribers")]
     Stopping,
 }
 
 impl LiveSession {
-    /// Begins to watch: from now on, or behind `cursor` for the shards it names.
+    /// Subscribes from now on, or after `cursor` for the shards that it names.
     ///
     /// # Errors
-    /// Nothing is watched then.
+    /// Fails if the subscriber limit is reached or the node is stopping.
     pub async fn start(
         hub: &Addr<LiveHub>,
         source: Arc<dyn LiveSource>,
@@ -72,7 +72,7 @@ impl LiveSession {
         let filter = Arc::new(filter);
         let response = hub.send(SubscribeLive(filter.clone())).await;
         let subscription = response.map_err(|_| LiveSubscribeError::Stopping)??;
-        // Made before anything is waited for: dropped, it ends the subscription.
+        // Created before the next await, so that cancellation drops it and unsubscribes.
         let mut watch = Self {
             source,
             filter,
@@ -86,9 +86,9 @@ impl LiveSession {
         };
         match tokio::time::timeout(START_TIMEOUT, subscription.started).await {
             Ok(Ok(start)) => watch.plan_catch_up(start, cursor),
-            // Some shard cannot be followed yet; what it holds will come from where its feed begins.
+            // A shard cannot be followed yet. Its events are delivered from wherever its feed starts.
             _ => {
-                // Whoever connects again before more has come can still go on where it was.
+                // A subscriber that reconnects before the next event can still resume from its old position.
                 watch.cursor = cursor.unwrap_or_default();
                 let text = r#"{"kind":"gap","reason":"not every shard could be followed at once"}"#;
                 watch.ready.push_back(LiveFrame::Marker(text.into()));
@@ -97,7 +97,7 @@ impl LiveSession {
         Ok(watch)
     }
 
-    /// Notes what lies between the subscriber's cursor and where the hub's feeds are.
+    /// Schedules catch-up for the range between the subscriber's cursor and the hub's feed positions.
     fn plan_catch_up(&mut self, start: LiveCursor, cursor: Option<LiveCursor>) {
         let Some(cursor) = cursor else {
             self.cursor = start;
@@ -125,7 +125,7 @@ impl LiveSession {
         self.cursor.text(None)
     }
 
-    /// Waits for something to write; `None` when the node ends the subscription.
+    /// Waits for the next item to write. Returns `None` when the node closes the subscription.
     pub async fn next(&mut self) -> Option<LiveOutput> {
         loop {
             if let Some(frame) = self.ready.pop_front() {
@@ -159,7 +159,7 @@ impl LiveSession {
     fn accept_frame(&mut self, frame: LiveFrame) -> Option<LiveOutput> {
         match frame {
             LiveFrame::Event { shard, position, text } => {
-                // What the cursor has passed was told before, perhaps by another node.
+                // Events at or before the cursor were already delivered, possibly by another node.
                 if !self.cursor.advance(shard, position) {
                     return None;
                 }
@@ -182,10 +182,10 @@ impl LiveSession {
         }
     }
 
-    /// Reads one page of what happened between the cursor and `through`.
+    /// Reads one page of the events between the cursor and `through`.
     async fn read_catch_up_page(&mut self, shard: ShardId, through: u64) {
         let seen = self.cursor.at(shard).unwrap_or(EventPosition::end_of(through));
-        // An entry that was seen in part is read again; `take` leaves out what was.
+        // A partly delivered entry is read again; `accept_frame` skips the delivered events.
         let after = if seen.position == u32::MAX {
             seen.index
         } else {
@@ -216,9 +216,9 @@ impl LiveSession {
                     self.finish_catch_up();
                 }
             }
-            // The replica that was asked is not there yet, or nobody answers.
+            // The replica is lagging, or no replica responds.
             _ if self.failures >= CATCH_UP_ATTEMPTS => {
-                let text = event::gap(shard, through + 1, "the past of this shard could not be read");
+                let text = event::gap(shard, through + 1, "failed to read past events of this shard");
                 self.ready.push_back(LiveFrame::Marker(text));
                 let mut seen = LiveCursor::default();
                 seen.set(shard, EventPosition::end_of(through));

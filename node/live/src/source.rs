@@ -1,4 +1,4 @@
-//! Where live events come from, as a trait: the cluster, or a list in tests.
+//! Abstracts the source of live events: the cluster in production, a list in tests.
 
 use std::sync::Arc;
 

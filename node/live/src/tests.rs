@@ -1,4 +1,4 @@
-//! The hub over a log in memory: order, filters, slow readers, gaps, coming back.
+//! Tests the hub against an in-memory log: ordering, filters, slow subscribers, gaps and resumption.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -25,18 +25,18 @@ const SHARDS: u16 = 2;
 #[derive(Default)]
 struct MemoryShardLog {
     entries: BTreeMap<u64, LiveEntry>,
-    /// Entries up to here are gone.
+    /// Entries up to this index are purged.
     purged: u64,
     term: u64,
 }
 
-/// Logs that are applied as soon as something is written.
+/// In-memory logs whose entries are applied as soon as they are written.
 #[derive(Default)]
 struct MemoryLiveSource {
     shards: Mutex<BTreeMap<ShardId, MemoryShardLog>>,
     changed: Notify,
     seqs: Mutex<BTreeMap<String, u64>>,
-    /// Nobody answers for this one.
+    /// Requests for this shard never complete.
     unresponsive: Mutex<Option<ShardId>>,
 }
 
@@ -45,12 +45,12 @@ fn key(id: &str) -> DeviceKey {
 }
 
 impl MemoryLiveSource {
-    /// One telemetry message; returns its seq.
+    /// Writes one telemetry message and returns its seq.
     fn write(&self, id: &str) -> u64 {
         self.write_batch(id, 1)
     }
 
-    /// So many telemetry messages by one command; returns the seq of the last.
+    /// Writes `count` telemetry messages in one command and returns the last seq.
     fn write_batch(&self, id: &str, count: u64) -> u64 {
         let key = key(id);
         let last = {
@@ -95,7 +95,7 @@ impl MemoryLiveSource {
         self.changed.notify_waiters();
     }
 
-    /// Another leader begins its term with an entry of its own.
+    /// Simulates a leader change: the new leader starts its term with an empty entry.
     fn elect(&self, id: &str) {
         let shard = self.shard_for(&key(id));
         {
@@ -205,14 +205,14 @@ impl HubFixture {
     }
 }
 
-/// The next thing that is told, in short, and the cursor that came with it.
+/// Returns a summary of the next event or marker, and its cursor.
 async fn next_event(watch: &mut LiveSession) -> (String, Option<String>) {
     loop {
         let next = tokio::time::timeout(Duration::from_secs(30), watch.next());
         match next
             .await
-            .expect("something is told")
-            .expect("the subscription goes on")
+            .expect("an event arrives")
+            .expect("the subscription stays open")
         {
             LiveOutput::KeepAlive { .. } => {}
             LiveOutput::Object { text, cursor } => {
@@ -247,7 +247,7 @@ async fn subscribers_receive_matching_events_in_order() {
     }
     assert_eq!(next_events(&mut one).await, ["a 2", "a 3"]);
     let mut received: [String; 3] = next_events(&mut both).await;
-    // Shards have no order among one another.
+    // There is no ordering across shards.
     received.sort();
     assert_eq!(received, ["a 2", "a 3", "b 1"]);
 }
@@ -264,7 +264,7 @@ async fn condition_filters_events() {
     assert_eq!(next_events(&mut all).await, ["a 1", "a 2", "a 3", "a 4"]);
 }
 
-/// Whoever comes later is not told less because an earlier one asked for something else.
+/// A new subscriber misses no events although the running feed was started for a different filter.
 #[actix_rt::test]
 async fn a_later_subscriber_misses_nothing() {
     let fixture = HubFixture::new(HubLimits::default());
@@ -287,7 +287,7 @@ async fn leader_change_is_marked_in_order() {
     assert_eq!(next_events(&mut watch).await, ["a 1", "failover", "a 2"]);
 }
 
-/// A slow one is told how many it missed; what it is told and what it missed is all there was.
+/// Delivered and missed events add up to all events.
 #[actix_rt::test]
 async fn slow_subscriber_receives_missed_count() {
     let outbox = OutboxLimits {
@@ -345,7 +345,7 @@ async fn subscriber_resumes_from_cursor() {
     assert_eq!(received, all);
 }
 
-/// Its old feed may have a page on its way when the new one begins.
+/// A page of the old feed may still be in flight when the new feed starts.
 #[actix_rt::test]
 async fn immediate_resume_misses_nothing() {
     let fixture = HubFixture::new(HubLimits::default());
@@ -392,13 +392,13 @@ async fn purged_entries_are_reported_as_gap() {
     fixture.memory.write("a");
     let mut again = fixture.watch("a", Some(&cursor)).await.unwrap();
     assert_eq!(next_events(&mut again).await, ["gap", "a 3"]);
-    // A cursor of other shards says nothing of this one.
+    // A cursor for other shards has no position for this one.
     let other = 1 - fixture.memory.shard_for(&key("a")).0;
     let mut foreign = fixture.watch("a", Some(&format!("{other}-1"))).await.unwrap();
     assert_eq!(next_event(&mut foreign).await.0, "gap");
 }
 
-/// It keeps nobody out, and costs no subscriber what its cursor says of the others.
+/// An unresponsive shard neither blocks the subscription nor discards the cursor's positions.
 #[actix_rt::test]
 async fn unresponsive_shard_preserves_cursor() {
     let fixture = HubFixture::new(HubLimits::default());
