@@ -1,5 +1,5 @@
-//! So many bytes a second, for everybody together: who waits longest goes next, and everybody takes one piece at a
-//! time. So all of them get the same share, however many there are.
+//! A bandwidth limiter shared by all downloads. Downloads wait in FIFO order and send one chunk per turn, so each gets
+//! an equal share.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// What may be sent at once after a pause: timers are not exact.
+/// Burst allowed after a pause, to compensate for inexact timers.
 const BURST: Duration = Duration::from_millis(50);
 
 pub struct BandwidthLimiter {
     bytes_per_sec: AtomicU64,
-    /// When all that was let through has been sent. Whoever waits stands in line for it.
+    /// The time at which all admitted bytes will have been sent. The mutex is the FIFO queue.
     sent_at: Mutex<Instant>,
 }
 
@@ -28,7 +28,7 @@ impl BandwidthLimiter {
         self.bytes_per_sec.store(bytes_per_sec.max(1), Ordering::Relaxed);
     }
 
-    /// Returns when so many bytes may be sent.
+    /// Waits until `bytes` may be sent.
     pub async fn acquire(&self, bytes: usize) {
         let mut sent_at = self.sent_at.lock().await;
         let (start, end) = schedule(
@@ -42,7 +42,7 @@ impl BandwidthLimiter {
     }
 }
 
-/// When so many bytes may be sent, if those before them are sent at `sent_at`, and when they will be sent.
+/// Returns the start and end time for sending `bytes`, given that earlier bytes finish at `sent_at`.
 fn schedule(sent_at: Instant, now: Instant, bytes: usize, bytes_per_sec: u64) -> (Instant, Instant) {
     let duration = Duration::from_secs_f64(bytes as f64 / bytes_per_sec as f64);
     (sent_at, sent_at.max(now - BURST) + duration)
@@ -55,7 +55,7 @@ mod tests {
 
     use super::*;
 
-    /// However late timers wake whoever waits, and whatever was not used before.
+    /// The limit holds despite late timers and unused earlier capacity.
     #[test]
     fn rate_stays_within_limit() {
         let started = Instant::now() + Duration::from_secs(60);

@@ -1,8 +1,8 @@
-//! A piece of an image, as a device asks for it over MQTT.
+//! A device's request for one chunk of an image over MQTT.
 
 use serde::Deserialize;
 
-/// Bytes of a piece: larger packets are more than many devices take.
+/// Maximum chunk size. Many devices cannot receive larger packets.
 pub const CHUNK_BYTES_MAX: u32 = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -20,17 +20,17 @@ fn longest() -> u32 {
 }
 
 impl ImageChunkRequest {
-    /// `{"offset":0,"length":65536}`; an empty payload asks for the first piece.
+    /// Parses `{"offset":0,"length":65536}`. An empty payload requests the first chunk.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Describes why the request is invalid.
     pub fn parse(payload: &[u8]) -> Result<Self, String> {
         let payload: &[u8] = if payload.is_empty() { b"{}" } else { payload };
         let request: Self = serde_json::from_slice(payload)
-            .map_err(|error| format!("{error}; write {{\"offset\":0,\"length\":{CHUNK_BYTES_MAX}}}"))?;
+            .map_err(|error| format!("{error}; expected {{\"offset\":0,\"length\":{CHUNK_BYTES_MAX}}}"))?;
         match request.length {
             1..=CHUNK_BYTES_MAX => Ok(request),
-            length => Err(format!("the length is {length} and lies outside 1..={CHUNK_BYTES_MAX}")),
+            length => Err(format!("the length is {length}; it must be in 1..={CHUNK_BYTES_MAX}")),
         }
     }
 }

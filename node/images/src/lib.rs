@@ -1,8 +1,8 @@
-//! Images of firmware as devices get them: under a signed link over HTTP, or piece by piece over MQTT.
+//! Serves firmware images to devices: through a signed URL over HTTP, or in chunks over MQTT.
 //!
-//! Whoever asks, by whichever way, shares one bound on the bytes that this node sends. The files are
-//! [`cluster::images`]', the requests those of the two doors.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // what is sent is bounded in real time
+//! All downloads from a node share one bandwidth limit. [`cluster::images`] stores the files; the HTTP and MQTT
+//! listeners handle the requests.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // bandwidth is limited in real time
 
 mod bandwidth;
 pub mod chunk;

@@ -1,7 +1,7 @@
-//! Links that let a device fetch an image without any other proof, until they end.
+//! Signed URLs that let a device download an image without other credentials until they expire.
 //!
-//! Signed by a key that each node derives from the cluster's secret, so that any node can check what another one
-//! signed. The key is good for nothing else, and the secret cannot be found from it.
+//! Every node derives the signing key from the cluster secret, so any node can verify a link signed by another. The key
+//! has no other use, and the secret cannot be recovered from it.
 
 use actors::id::{ImageId, TenantId};
 use actors::time::Timestamp;
@@ -11,18 +11,18 @@ use cluster::config::ClusterSecret;
 use node_base::keys::derive_key;
 use ring::hmac;
 
-/// Where images are handed out; the digits of the image's id follow.
+/// Path prefix of image downloads; the digits of the image ID follow.
 pub const PATH: &str = "/artifacts/";
-/// What the key is derived for.
+/// Context string of the key derivation.
 const PURPOSE: &str = "holdfast: links to artifacts, version 1";
 
 pub struct LinkKey(hmac::Key);
 
-/// What a link says, whatever it is worth.
+/// The parsed, unverified contents of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedImageLink {
     pub id: ImageId,
-    /// Seconds since 1970.
+    /// Expiry time in seconds since the Unix epoch.
     pub until: u64,
     pub signature: String,
 }
@@ -32,7 +32,7 @@ impl LinkKey {
         Self(hmac::Key::new(hmac::HMAC_SHA256, derive_key(secret, PURPOSE).as_ref()))
     }
 
-    /// Path and query of a link to an image of this tenant. It ends with the second in which `until` lies.
+    /// Returns the path and query of a signed link to a tenant's image. `until` is rounded up to a whole second.
     pub fn link(&self, tenant: TenantId, id: ImageId, until: Timestamp) -> String {
         let until = until.0.div_ceil(1_000);
         let tag = hmac::sign(&self.0, &signed_payload(tenant, id, until));
@@ -40,7 +40,7 @@ impl LinkKey {
         format!("{PATH}{}?until={until}&sig={signature}", id.digits())
     }
 
-    /// Whether this cluster has given out the link, for an image of this tenant.
+    /// Whether this cluster signed the link for an image of this tenant.
     pub fn verify(&self, link: &SignedImageLink, tenant: TenantId) -> bool {
         let tag = URL_SAFE_NO_PAD.decode(&link.signature).unwrap_or_default();
         hmac::verify(&self.0, &signed_payload(tenant, link.id, link.until), &tag).is_ok()

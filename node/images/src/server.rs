@@ -1,4 +1,4 @@
-//! Who gets an image, when, and how fast.
+//! Authorizes firmware image downloads and limits their concurrency and bandwidth.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,10 +22,10 @@ use super::bandwidth::BandwidthLimiter;
 use super::chunk::ImageChunkRequest;
 use super::link::{LinkKey, SignedImageLink};
 
-/// Bytes that a download takes in its turn.
+/// Maximum bytes that a download reads per turn at the rate limiter.
 pub const READ_BYTES_MAX: usize = 64 << 10;
 
-/// Where images come from.
+/// Dependencies of `ImageServer`.
 pub struct ImageServerDeps {
     pub store: Arc<ImageStore>,
     pub images: watch::Receiver<Arc<ImageRegistry>>,
@@ -34,7 +34,7 @@ pub struct ImageServerDeps {
     pub key: LinkKey,
 }
 
-/// Hands images out, and knows which there are.
+/// Serves firmware images and their metadata.
 pub struct ImageServer {
     deps: ImageServerDeps,
     limiter: BandwidthLimiter,
@@ -45,12 +45,12 @@ pub struct ImageServer {
     url: RwLock<Option<String>>,
 }
 
-/// Why a device does not get what it asks for.
+/// Why a download request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DownloadError {
-    #[error("the link was changed, or is not of this cluster; ask for it again")]
+    #[error("the link was modified or was not issued by this cluster; request a new one")]
     InvalidSignature,
-    #[error("the link ended at {0}; the job that gave it is over")]
+    #[error("the link expired at {0}; the job that issued it has ended")]
     Expired(String),
     #[error("the link is revoked, because job {0} was stopped or has ended")]
     Revoked(JobId),
@@ -60,18 +60,18 @@ pub enum DownloadError {
     OrderUnknown,
     #[error("there is no such image")]
     NotFound,
-    #[error("this node is still fetching the image; ask again in a moment")]
+    #[error("this node is still fetching the image; retry shortly")]
     NotFetchedYet,
     #[error(
         "no connected node has this image: backups contain no firmware, so after a restore an operator must upload it \
-         again with `holdfast artifact add`"
+         again with `holdfast artifact create`"
     )]
     Unavailable,
-    #[error("this node sends images to as many devices as it may; ask again in a moment")]
+    #[error("this node has reached its limit of concurrent image downloads; retry shortly")]
     Busy,
     #[error("{0}")]
     Invalid(String),
-    #[error("the image cannot be read")]
+    #[error("failed to read the image")]
     Unreadable,
 }
 
@@ -82,7 +82,7 @@ impl std::fmt::Debug for ImageServer {
 }
 
 impl DownloadError {
-    /// As HTTP has it.
+    /// The HTTP status code.
     pub fn status(&self) -> u16 {
         match self {
             Self::InvalidSignature | Self::Expired(_) | Self::Revoked(_) | Self::Withdrawn => 403,
@@ -108,7 +108,7 @@ impl ImageServer {
         })
     }
 
-    /// Of a node of this cluster.
+    /// Creates the image server for a node of `cluster`.
     pub fn for_cluster(cluster: &Cluster, key: LinkKey, settings: &Artifacts) -> Arc<Self> {
         let deps = ImageServerDeps {
             store: cluster.image_store(),
@@ -121,7 +121,7 @@ impl ImageServer {
         Self::new(deps, settings)
     }
 
-    /// In force at once, but for the number of downloads.
+    /// Applies new settings immediately, except for the download concurrency limit.
     pub fn apply_settings(&self, settings: &Artifacts) {
         self.limiter.set(settings.bytes_per_sec);
         self.deps.store.set_rate(settings.bytes_per_sec);
@@ -129,7 +129,7 @@ impl ImageServer {
         (*self.url.write().unwrap_or_else(PoisonError::into_inner)).clone_from(&settings.url);
     }
 
-    /// Bytes that all images together may have.
+    /// Limit on the total size of all images, in bytes.
     pub fn bytes_max(&self) -> u64 {
         self.bytes_max.load(Ordering::Relaxed)
     }
@@ -145,28 +145,29 @@ impl ImageServer {
         kept.any(|(_, job)| job.plan.firmware_order_contains(&digits))
     }
 
-    /// To be held during an upload. `None`: the tenant has used its share of this node's concurrent uploads.
+    /// Hold the permit for the duration of an upload. `None`: the tenant has used its share of this node's concurrent
+    /// uploads.
     pub fn upload_permit(&self, tenant: TenantId) -> Option<TenantPermit> {
         self.upload_shares.try_acquire(tenant, 1)
     }
 
-    /// Takes new ones.
+    /// The image store, for uploads.
     pub fn store(&self) -> &Arc<ImageStore> {
         &self.deps.store
     }
 
-    /// A link by which whoever has it gets the image until then. `asked_at` is where this node was asked for it, such
-    /// as `https://fleet.example.com`: what links begin with where the configuration does not say so.
+    /// Returns a signed URL that lets any holder download the image until `until`. `request_origin`, such as
+    /// `https://fleet.example.com`, is the base URL unless one is configured.
     pub fn link(&self, request_origin: &str, (tenant, id): (TenantId, ImageId), until: Timestamp) -> String {
         let url = self.url.read().unwrap_or_else(PoisonError::into_inner);
         let base = url.as_deref().unwrap_or(request_origin).trim_end_matches('/');
         format!("{base}{}", self.deps.key.link(tenant, id, until))
     }
 
-    /// A link for a job that a rule makes, for which no node was asked.
+    /// Returns a signed URL for a job created by a rule, where no request supplies an origin.
     ///
     /// # Errors
-    /// The tenant has no such image, or the configuration does not say what links begin with.
+    /// The tenant has no such image, or no base URL is configured.
     pub fn link_from_config(
         &self,
         (tenant, id): (TenantId, ImageId),
@@ -176,22 +177,22 @@ impl ImageServer {
         let size = size
             .ok_or_else(|| InvalidJob::Image(format!("there is no image {id}; `holdfast artifact list` shows them")))?;
         if self.url.read().unwrap_or_else(PoisonError::into_inner).is_none() {
-            let reason = "devices need an address for the image: set artifacts.url in each node's configuration, or \
-                          give do.firmware.url";
+            let reason = "devices need a URL for the image: set artifacts.url in each node's configuration, or \
+                 specify do.firmware.url";
             return Err(InvalidJob::Invalid(reason.to_owned()));
         }
         let url = self.link("", (tenant, id), until);
         Ok(ImageLinkInfo { url, size })
     }
 
-    /// The tenant and the size in bytes of the image that a link is valid for.
+    /// Verifies a link and returns the image's tenant and size in bytes.
     ///
     /// # Errors
-    /// It is good for none, or the image is not here yet.
+    /// The link is invalid or expired, or this node does not have the image yet.
     pub fn verify_link(&self, link: &SignedImageLink, now: Timestamp) -> Result<(TenantId, u64), DownloadError> {
         let images = self.images();
         let mut owners = images.owners(link.id).peekable();
-        // Whoever asks for anything else than what there is learns no more than that.
+        // A request for an unknown image reveals only that it does not exist.
         if owners.peek().is_none() {
             return Err(DownloadError::NotFound);
         }
@@ -205,7 +206,7 @@ impl ImageServer {
         Ok((owner, self.local_size(owner, link.id)?))
     }
 
-    /// Bytes of an image of this tenant that is here.
+    /// Size in bytes of a tenant's image, if this node has it.
     fn local_size(&self, tenant: TenantId, id: ImageId) -> Result<u64, DownloadError> {
         if self.images().get(tenant, id).is_none() || !self.deps.tenants.borrow().is_enabled(tenant) {
             return Err(DownloadError::NotFound);
@@ -217,10 +218,10 @@ impl ImageServer {
         }
     }
 
-    /// Takes a place among those who are sent something.
+    /// Acquires a download slot.
     ///
     /// # Errors
-    /// There is none.
+    /// No slot is available.
     pub fn start_download(
         self: &Arc<Self>,
         (tenant, id, bytes): (TenantId, ImageId, u64),
@@ -242,10 +243,11 @@ impl ImageServer {
         })
     }
 
-    /// The piece of an image of its tenant that a device asks for over MQTT, in its turn. Empty behind the end.
+    /// Reads the chunk of its tenant's image that a device requested over MQTT, subject to the rate limit. The chunk is
+    /// empty beyond the end of the image.
     ///
     /// # Errors
-    /// Why it does not get it.
+    /// See [`DownloadError`].
     pub async fn read_chunk(
         self: &Arc<Self>,
         (tenant, id): (TenantId, ImageId),
@@ -258,21 +260,21 @@ impl ImageServer {
     }
 }
 
-/// Somebody who is being sent an image.
+/// A download in progress, which holds a slot.
 pub struct ImageDownload {
     server: Arc<ImageServer>,
     id: ImageId,
-    /// Of all of it.
+    /// Size of the entire image.
     bytes: u64,
     protocol: &'static str,
     _slot: (TenantPermit, OwnedSemaphorePermit),
 }
 
 impl ImageDownload {
-    /// Reads a piece in its turn; it may be shorter than `bytes`.
+    /// Reads a chunk, subject to the rate limit. It may be shorter than `bytes`.
     ///
     /// # Errors
-    /// The image is gone, or the disk failed.
+    /// The image was deleted, or the disk read failed.
     pub async fn read_chunk(&self, offset: u64, bytes: usize) -> io::Result<Bytes> {
         let left = self.bytes.saturating_sub(offset);
         let bytes = bytes
@@ -283,7 +285,7 @@ impl ImageDownload {
         }
         self.server.limiter.acquire(bytes).await;
         let read = self.server.deps.store.read(self.id, offset, bytes).await;
-        let read = read.inspect_err(|error| tracing::warn!(id = %self.id, %error, "an image cannot be read"))?;
+        let read = read.inspect_err(|error| tracing::warn!(id = %self.id, %error, "failed to read firmware image"))?;
         metrics::counter!(names::ARTIFACTS_BYTES, "way" => self.protocol).increment(read.len() as u64);
         Ok(read)
     }
