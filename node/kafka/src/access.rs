@@ -26,7 +26,7 @@ pub fn operation(api: KafkaApi) -> Option<Operation> {
         }
         // Authorized for each group, so that the response can carry the error.
         KafkaApi::OffsetCommit | KafkaApi::DeleteGroups => None,
-        // Always refused.
+        // Always rejected.
         KafkaApi::Produce | KafkaApi::InitProducerId => None,
         KafkaApi::ApiVersions | KafkaApi::SaslHandshake | KafkaApi::SaslAuthenticate => None,
     }

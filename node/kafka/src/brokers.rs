@@ -1,4 +1,4 @@
-//! Which nodes speak Kafka's protocol, and where: what clients are told to connect to.
+//! Tracks which nodes have a Kafka listener and the addresses advertised to clients.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use actors::id::{NodeId, ShardId};
 use cluster::api::ListenerAddresses;
 use node_base::backend::Backend;
 
-/// For how long what the nodes said is believed.
+/// How long listener addresses are cached.
 const CACHE_TTL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,9 +20,9 @@ pub struct BrokerEndpoint {
 
 pub struct BrokerDirectory {
     backend: Arc<dyn Backend>,
-    /// What they said, and when.
+    /// Cached listener addresses and the time they were fetched.
     cached: RefCell<Option<(Instant, BTreeMap<NodeId, ListenerAddresses>)>>,
-    /// The last answer of every member that has ever answered.
+    /// The last response of every member that has ever responded.
     last_seen: RefCell<BTreeMap<NodeId, ListenerAddresses>>,
 }
 
@@ -35,7 +35,7 @@ impl BrokerDirectory {
         }
     }
 
-    /// Those that listen as this client was listened to.
+    /// The brokers that have the listener on which this client connected.
     pub async fn all(&self, listener: &str) -> BTreeMap<NodeId, BrokerEndpoint> {
         let cached = self.cached.borrow().clone().filter(|(at, _)| at.elapsed() < CACHE_TTL);
         let listeners = match cached {
@@ -67,7 +67,7 @@ impl BrokerDirectory {
         }
     }
 
-    /// Who leads the shard, if clients can go there.
+    /// The shard's leader, if it is one of `brokers`.
     pub fn leader(&self, shard: ShardId, brokers: &BTreeMap<NodeId, BrokerEndpoint>) -> Option<NodeId> {
         self.backend.leader(shard).filter(|leader| brokers.contains_key(leader))
     }
@@ -83,7 +83,7 @@ fn brokers(listeners: BTreeMap<NodeId, ListenerAddresses>, listener: &str) -> BT
     listeners.into_iter().filter_map(broker).collect()
 }
 
-/// How Kafka names a node.
+/// The Kafka broker ID of a node.
 pub fn broker_id(node: NodeId) -> i32 {
     i32::try_from(node).unwrap_or(i32::MAX)
 }

@@ -1,4 +1,4 @@
-//! One client: signs in, then asks one thing after the other, as Kafka's own brokers let it.
+//! Serves one Kafka client connection: SASL authentication, then one request at a time, as a Kafka broker does.
 
 use std::cell::RefCell;
 use std::io;
@@ -29,26 +29,26 @@ use super::server::KafkaConfig;
 use super::wire::{KafkaApi, KafkaReader, KafkaRequestHeader, KafkaWriter, MalformedKafkaRequest, APIS, API_VERSIONS};
 use super::{access, configs, fetch, offsets, produce, topics};
 
-/// Of one request, once it is known who asks; before that, much less is read.
+/// Maximum request size after authentication. The limit before it is much lower.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 const AUTH_REQUEST_BYTES_MAX: usize = 16 << 10;
-/// From the connection to a valid token.
+/// Time allowed from connecting to successful authentication.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(30);
-/// A wrong token is answered so late, and so often.
+/// Delay before responding to a failed authentication. `AUTH_FAILURES_MAX` failures close the connection.
 const AUTH_FAILURE_DELAY: Duration = Duration::from_millis(500);
 const AUTH_FAILURES_MAX: u32 = 3;
-/// Clients that ask nothing for so long are let go, as Kafka does.
+/// Idle connections are closed after this time, as in Kafka.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-/// For a client to take an answer.
+/// Timeout for writing a response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// For a client to take the next [`CHUNK_BYTES`] of a response that holds one of the node's slots.
+/// Timeout for writing each [`CHUNK_BYTES`] of a response that holds one of the node's slots.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK_BYTES: usize = 64 << 10;
-/// Between checks of an open connection's token and of the node's state.
+/// Interval between checks of an open connection's token and of the node's state.
 const REVALIDATE_INTERVAL: Duration = Duration::from_secs(1);
 const MECHANISM: &str = "PLAIN";
 
-/// What all clients of this node share.
+/// State shared by all Kafka connections of this node.
 pub struct KafkaContext {
     pub config: KafkaConfig,
     pub backend: Arc<dyn Backend>,
@@ -81,26 +81,26 @@ impl KafkaContext {
     }
 }
 
-/// Somebody who has signed in.
+/// An authenticated client.
 pub struct KafkaClient {
     pub shared: Rc<KafkaContext>,
     pub reader: Signed,
     pub tenant: TenantId,
-    /// By which listener they came.
+    /// The listener on which the client connected.
     pub listener: &'static str,
     pub peer: SocketAddr,
-    /// As they call themselves.
+    /// The client ID from the request header.
     pub name: RefCell<String>,
-    /// Room for records, until they are written.
+    /// The slot of a large fetch response, held until the response is written.
     pub fetch_slot: RefCell<Option<TenantSlot>>,
 }
 
-/// Why a connection ends.
+/// Why a connection was closed.
 #[derive(Debug, thiserror::Error)]
 pub enum KafkaConnectionError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("a request of {0} bytes")]
+    #[error("invalid request size of {0} bytes")]
     TooLong(i32),
     #[error(transparent)]
     Malformed(#[from] MalformedKafkaRequest),
@@ -110,14 +110,14 @@ pub enum KafkaConnectionError {
     Access(#[from] ConsumerRejection),
     #[error("{0}")]
     Unsupported(String),
-    #[error("the client was silent, or did not read, for too long")]
+    #[error("timed out waiting for the client to send or read")]
     TimedOut(#[from] tokio::time::error::Elapsed),
 }
 
-/// Serves one client until it goes.
+/// Serves one client until it disconnects.
 ///
 /// # Errors
-/// Says why it ended, for the log.
+/// The reason for closing the connection, for the log.
 pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     shared: Rc<KafkaContext>,
     mut stream: S,
@@ -201,7 +201,7 @@ async fn authenticate(
     }
 }
 
-/// `None`: the client hung up.
+/// Returns `None` if the client disconnected.
 async fn sasl_exchange<S: AsyncRead + AsyncWrite + Unpin>(
     shared: &KafkaContext,
     stream: &mut S,
@@ -215,7 +215,8 @@ async fn sasl_exchange<S: AsyncRead + AsyncWrite + Unpin>(
             return Err(unavailable.into());
         }
         if is_bare {
-            // The oldest form: a token without a header, answered with nothing or the end.
+            // SASL v0: the token has no request header. The response is empty on success; on failure the connection
+            // closes.
             return match authenticate(shared, &frame, peer).await? {
                 Ok(principal) => {
                     stream.write_all(&0i32.to_be_bytes()).await?;
@@ -256,17 +257,22 @@ async fn sasl_exchange<S: AsyncRead + AsyncWrite + Unpin>(
                     );
                 }
             },
-            // Whoever forgot to sign in learns it from the first answer, in place of a connection that breaks off.
+            // An unauthenticated client gets an authorization error in its first response instead of a dropped
+            // connection.
             Some(KafkaApi::Metadata) => out = topics::unauthenticated_metadata(header.version, &mut reader)?,
             None => return Err(unsupported(&header)),
-            _ => return Err(KafkaConnectionError::Refused("it asks before it signs in (SASL PLAIN)")),
+            _ => {
+                return Err(KafkaConnectionError::Refused(
+                    "the client sent a request before authenticating (SASL PLAIN)",
+                ))
+            }
         }
         write(stream, header.correlation, out, WRITE_TIMEOUT).await?;
         if principal.is_some() {
             return Ok(principal);
         }
         if failures == AUTH_FAILURES_MAX {
-            return Err(KafkaConnectionError::Refused("too many wrong tokens"));
+            return Err(KafkaConnectionError::Refused("too many failed authentication attempts"));
         }
     }
     Ok(None)
@@ -304,12 +310,12 @@ fn write_auth_response(out: &mut KafkaWriter, version: i16, code: KafkaErrorCode
     out.text_or_none(reason);
     out.bytes(&[]);
     if version >= 1 {
-        // It is looked at with each request: there is no need to sign in again.
+        // Session lifetime 0: the token is checked on every request, so re-authentication is unnecessary.
         out.i64(0);
     }
 }
 
-/// `None`: the client wants none.
+/// Returns `None` if the client expects no response.
 async fn handle_request(
     client: &KafkaClient,
     header: &KafkaRequestHeader,
@@ -349,7 +355,7 @@ async fn handle_request(
             match api {
                 KafkaApi::SaslHandshake => out.list([MECHANISM], KafkaWriter::text),
                 _ => {
-                    out.text_or_none(Some("the connection is signed in already"));
+                    out.text_or_none(Some("the connection is already authenticated"));
                     out.bytes(&[]);
                     if version >= 1 {
                         out.i64(0);
@@ -361,7 +367,7 @@ async fn handle_request(
     }))
 }
 
-/// `None`: the client hung up between two requests.
+/// Returns `None` if the client disconnected between requests.
 async fn read<S: AsyncRead + Unpin>(stream: &mut S, bytes_max: usize) -> Result<Option<Vec<u8>>, KafkaConnectionError> {
     let mut length = [0; 4];
     match stream.read_exact(&mut length).await {
@@ -376,7 +382,7 @@ async fn read<S: AsyncRead + Unpin>(stream: &mut S, bytes_max: usize) -> Result<
     Ok(Some(frame))
 }
 
-/// Fails when the client takes no chunk within `stall`.
+/// Fails if the client does not read a chunk within `stall`.
 async fn write<S: AsyncWrite + Unpin>(
     stream: &mut S,
     correlation: i32,
@@ -384,7 +390,7 @@ async fn write<S: AsyncWrite + Unpin>(
     stall: Duration,
 ) -> Result<(), KafkaConnectionError> {
     let length =
-        i32::try_from(response.len() + 4).map_err(|_| KafkaConnectionError::Refused("an answer of gigabytes"))?;
+        i32::try_from(response.len() + 4).map_err(|_| KafkaConnectionError::Refused("the response is too large"))?;
     let head = [length.to_be_bytes(), correlation.to_be_bytes()].concat();
     stream.write_all(&head).await?;
     for chunk in response.into_bytes().chunks(CHUNK_BYTES) {

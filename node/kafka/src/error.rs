@@ -1,4 +1,4 @@
-//! Kafka's error codes, as far as they are used here.
+//! The Kafka error codes that this server returns.
 
 use actors::ports::CallError;
 
@@ -34,13 +34,13 @@ pub enum KafkaErrorCode {
 }
 
 impl KafkaErrorCode {
-    /// Of a shard that did not answer: whoever asks looks for its leader again.
+    /// Maps a failed shard read to a code that makes the client look up the leader again.
     pub fn from_shard_error(error: &CallError) -> Self {
-        tracing::debug!(%error, "a feed could not be read, the client tries again");
+        tracing::debug!(%error, "failed to read a feed; the client will retry");
         Self::NotLeaderOrFollower
     }
 
-    /// Of a group's shard that did not answer.
+    /// Maps a failed call to a group's shard to a coordinator error.
     pub fn from_group_error(error: &CallError) -> Self {
         match error {
             CallError::NotLeader { .. } => Self::NotCoordinator,

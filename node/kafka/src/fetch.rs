@@ -1,4 +1,4 @@
-//! Reads partitions for a client, waiting until there is enough.
+//! Handles Fetch: reads partitions and waits until the requested minimum of bytes is available.
 
 use std::time::Duration;
 
@@ -14,17 +14,17 @@ use super::error::KafkaErrorCode;
 use super::records::{self, RecordOrigin};
 use super::wire::{KafkaReader, KafkaWriter, MalformedKafkaRequest};
 
-/// Bytes of records in one answer.
+/// Maximum bytes of records in one response.
 pub const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// Of one partition, however many there are: a client that reads all of them gets on with each.
+/// Minimum byte budget per partition, so that a client that reads many partitions advances in each.
 const PARTITION_BYTES_MIN: usize = 4 << 10;
-/// The longest wait for something new.
+/// Maximum wait for new records.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Once there is something: what comes in the same moment comes along.
+/// Delay after the first record, to batch the records that arrive with it.
 const LINGER: Duration = Duration::from_millis(5);
 /// Bytes of records in a response without a slot; its last record may exceed them.
 const SMALL_RESPONSE_BYTES: usize = 128 << 10;
-/// Between looks while there is something, and less than the client wants.
+/// Poll interval while some records are available, but fewer bytes than the client's minimum.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 struct PartitionFetch {
@@ -44,7 +44,7 @@ pub async fn fetch(
     let (_replica, wait_ms, bytes_min, bytes_max, _isolation) =
         (reader.i32()?, reader.i32()?, reader.i32()?, reader.i32()?, reader.i8()?);
     if version >= 7 {
-        // Sessions of fetches are not kept: each request says all that it wants.
+        // Fetch sessions are not supported: every request lists all its partitions.
         reader.i32()?;
         reader.i32()?;
     }
@@ -72,7 +72,13 @@ pub async fn fetch(
     out.list(&topics, |out, (name, partitions)| {
         out.text(name);
         out.list(partitions, |out, part| {
-            write_partition(client, version, (name, part), pages.next().expect("one for each"), out);
+            write_partition(
+                client,
+                version,
+                (name, part),
+                pages.next().expect("one page per partition"),
+                out,
+            );
         });
     });
     Ok(out)
@@ -104,7 +110,7 @@ fn partition(
     Ok(PartitionFetch { index, query, from })
 }
 
-/// A page for each part: at least so many bytes together, or after so long what there is.
+/// Returns one page per partition, once they total `min_bytes` or `wait` has elapsed.
 async fn read(
     client: &KafkaClient,
     partitions: &[&PartitionFetch],
@@ -140,7 +146,7 @@ async fn read(
             tokio::time::sleep(POLL_INTERVAL.min(left)).await;
             continue;
         }
-        // One byte is enough to be woken by the first record.
+        // A one-byte read is enough to wake up on the first record.
         select_all(
             partitions
                 .iter()
@@ -227,7 +233,7 @@ fn write_partition(
     if version >= 5 {
         out.i64(-1);
     }
-    // No transactions were broken off.
+    // No aborted transactions.
     out.i32(-1);
     if version >= 11 {
         out.i32(-1);
@@ -246,16 +252,16 @@ fn write_partition(
 }
 
 impl KafkaClient {
-    /// Nobody asks for more partitions than there are, or for one of them twice.
+    /// Rejects a request that lists more partitions than exist.
     pub fn check_partition_count(&self, count: usize) -> Result<(), MalformedKafkaRequest> {
         let all = FeedTopic::ALL.len() * usize::from(self.shared.backend.shard_count());
         match count <= all {
             true => Ok(()),
-            false => Err(MalformedKafkaRequest("partitions that are there")),
+            false => Err(MalformedKafkaRequest("partition count")),
         }
     }
 
-    /// The shard that Kafka calls this partition.
+    /// The shard of a Kafka partition.
     pub fn shard(&self, partition: i32) -> Option<ShardId> {
         let shard = u16::try_from(partition).ok()?;
         (shard < self.shared.backend.shard_count()).then_some(ShardId(shard))

@@ -1,9 +1,9 @@
-//! The feeds of all shards, as clients of Kafka read them (`docs/adr/0059`).
+//! Serves the feeds of all shards to Kafka clients (`docs/adr/0059`).
 //!
-//! A topic is what a feed is about, a partition a shard. [`server`] listens, [`connection`] serves one client,
-//! [`wire`] knows the bytes, [`groups`] says which member of a consumer group reads what. Knows nothing of how feeds
-//! are stored.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // clients live in real time
+//! Each feed topic is a Kafka topic, and each shard is a partition. [`server`] accepts connections, [`connection`]
+//! serves one client, [`wire`] is the codec, and [`groups`] coordinates consumer groups. This crate does not depend on
+//! how feeds are stored.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // clients run in real time
 
 mod access;
 mod brokers;

@@ -1,4 +1,4 @@
-//! Where partitions begin and end, and how far groups have come with them.
+//! Handles ListOffsets, OffsetCommit and OffsetFetch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::groups::MemberIdentity;
 use super::wire::{KafkaReader, KafkaWriter, MalformedKafkaRequest};
 
 pub const DEADLINE: Duration = Duration::from_secs(5);
-/// Times with a meaning of their own.
+/// Special timestamps of ListOffsets.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 
@@ -79,7 +79,7 @@ pub async fn list(
     Ok(out)
 }
 
-/// Code, time and offset.
+/// Returns the error code, timestamp and offset.
 async fn offset_at(
     client: &KafkaClient,
     topic: Option<FeedTopic>,
@@ -89,7 +89,7 @@ async fn offset_at(
     let Some((shard, topic)) = client.shard(partition).zip(topic) else {
         return (KafkaErrorCode::UnknownTopicOrPartition, -1, -1);
     };
-    // Of a moment, also the record: its own time is told.
+    // A lookup by time also reads the record, because the response carries its timestamp.
     let (from, bytes_max) = match time {
         LATEST => (FeedStart::End, 0),
         EARLIEST => (FeedStart::Oldest, 0),
@@ -111,7 +111,7 @@ async fn offset_at(
             let offset = i64::try_from(page.from).unwrap_or(i64::MAX);
             match page.records().next() {
                 _ if bytes_max == 0 => (KafkaErrorCode::None, -1, offset),
-                // Nothing is as young as that.
+                // No record is at or after that time.
                 None => (KafkaErrorCode::None, -1, -1),
                 Some((_, record)) => {
                     let timestamp = DecodedFeedRecord::decode(topic, record).map(|record| record.at().0);
@@ -195,7 +195,7 @@ pub async fn commit(
         {
             Ok(Ok(())) => KafkaErrorCode::None,
             Ok(Err(rejection)) => {
-                tracing::warn!(reason = rejection.0, "the place of a consumer group is not kept");
+                tracing::warn!(reason = rejection.0, "failed to commit consumer group offsets");
                 KafkaErrorCode::GroupMaxSizeReached
             }
             Err(error) => KafkaErrorCode::from_group_error(&error),
@@ -312,7 +312,7 @@ pub async fn fetch(
                 out.i32(-1);
             }
             out.text_or_none(Some(cursor.map_or("", |cursor| &cursor.metadata)));
-            // Some clients look at nothing else.
+            // Some clients check only the per-partition error code.
             out.i16(code as i16);
         });
     });

@@ -1,12 +1,13 @@
-//! Nobody writes here but devices: whoever tries is told so, and no client tries again.
+//! Rejects producers with a non-retriable error. Only devices write to the topics.
 
 use super::error::KafkaErrorCode;
 use super::wire::{KafkaReader, KafkaWriter, MalformedKafkaRequest};
 
 const REJECTION_MESSAGE: &str =
-    "these topics hold what devices sent; send telemetry over MQTT, or with POST /api/v1/devices/ID/telemetry";
+    "these topics are read-only and contain device data; send telemetry over MQTT, or with POST \
+     /api/v1/devices/ID/telemetry";
 
-/// `None`: the client wants no answer.
+/// Returns `None` if the client expects no response (`acks=0`).
 pub fn reject(version: i16, reader: &mut KafkaReader<'_>) -> Result<Option<KafkaWriter>, MalformedKafkaRequest> {
     reader.text_or_none()?;
     let (acks, _timeout) = (reader.i16()?, reader.i32()?);
@@ -39,7 +40,7 @@ pub fn reject(version: i16, reader: &mut KafkaReader<'_>) -> Result<Option<Kafka
     Ok((acks != 0).then_some(out))
 }
 
-/// Producers ask for an id first.
+/// Rejects InitProducerId, which producers send first.
 pub fn reject_producer_id() -> KafkaWriter {
     let mut out = KafkaWriter::default();
     out.i32(0);

@@ -1,7 +1,7 @@
-//! Records of a feed as a batch of Kafka's.
+//! Encodes feed records as Kafka record batches.
 //!
-//! Key: the device's id. Value: the body as the device sent it, or, of the feed of changes, a JSON object as among the
-//! live events. Headers: the message's properties, and what is known of it, under names that begin with `hf-`.
+//! The key is the device ID. The value is the body as the device sent it or, in the changes feed, a JSON object in the
+//! format of live events. The headers are the message's properties and its metadata under names that start with `hf-`.
 
 use actors::feed::{DecodedFeedRecord, FeedTopic};
 use actors::id::{ShardId, TenantId};
@@ -9,12 +9,12 @@ use cluster::api::FeedRun;
 use node_live::record::{self, FeedHeader};
 
 const MAGIC: i8 = 2;
-/// From the start of a batch: length of what comes before the length counts, and where the checksum begins.
+/// Byte offsets within a batch: the length field, the CRC field, and the start of the checksummed data.
 const LENGTH_AT: usize = 8;
 const CRC_AT: usize = 17;
 const CHECKED_FROM: usize = 21;
 
-/// Whose records they are.
+/// The tenant, topic and shard of the records.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordOrigin {
     pub tenant: TenantId,
@@ -22,8 +22,8 @@ pub struct RecordOrigin {
     pub shard: ShardId,
 }
 
-/// Appends the run as one batch. Records that cannot be read, or were erased, are left out, as Kafka leaves out what was
-/// compacted: readers go on behind the whole batch.
+/// Appends the run as one batch. Unreadable and erased records are omitted, like compacted records in Kafka: consumers
+/// continue after the batch's last offset.
 pub fn append(out: &mut Vec<u8>, source: RecordOrigin, run: &FeedRun) {
     let mut batch = RecordBatchBuilder::default();
     let mut offset_count = 0;
@@ -33,7 +33,7 @@ pub fn append(out: &mut Vec<u8>, source: RecordOrigin, run: &FeedRun) {
             Ok(record) => batch.add(number, source, &record),
             Err(_) if bytes.is_empty() => {}
             Err(error) => {
-                tracing::error!(shard = %source.shard, number = run.first + number as u64, %error, "a record of a feed cannot be read")
+                tracing::error!(shard = %source.shard, number = run.first + number as u64, %error, "failed to decode a feed record")
             }
         }
     }
@@ -42,7 +42,7 @@ pub fn append(out: &mut Vec<u8>, source: RecordOrigin, run: &FeedRun) {
     }
 }
 
-/// One batch as a producer writes it, whose broker gives the offsets.
+/// Encodes one batch as a producer does; the broker assigns the offsets.
 pub fn encode_for_produce<'r>(source: RecordOrigin, records: impl Iterator<Item = &'r DecodedFeedRecord>) -> Vec<u8> {
     let (mut batch, mut offset_count, mut out) = (RecordBatchBuilder::default(), 0, Vec::new());
     for record in records {
@@ -59,12 +59,12 @@ struct RecordBatchBuilder {
     base_time: i64,
     max_time: i64,
     records: Vec<u8>,
-    /// One record, until its length is known.
+    /// Buffer for one record until its length is known.
     record_buffer: Vec<u8>,
 }
 
 impl RecordBatchBuilder {
-    /// `place`: within the run.
+    /// `offset_delta` is the record's offset within the run.
     fn add(&mut self, offset_delta: i64, source: RecordOrigin, record: &DecodedFeedRecord) {
         let time = i64::try_from(record.at().0).unwrap_or(i64::MAX);
         if self.count == 0 {
@@ -92,7 +92,7 @@ impl RecordBatchBuilder {
         self.records.append(record_buffer);
     }
 
-    /// Appends it whole: it covers `all` offsets from `first`, those that were left out included.
+    /// Appends the finished batch. It spans `offset_count` offsets from `first`, including omitted records.
     fn finish(mut self, out: &mut Vec<u8>, first: u64, offset_count: i64) {
         let start = out.len();
         out.extend_from_slice(&i64::try_from(first).unwrap_or(i64::MAX).to_be_bytes());
@@ -104,7 +104,7 @@ impl RecordBatchBuilder {
         out.extend_from_slice(&((offset_count - 1) as i32).to_be_bytes());
         out.extend_from_slice(&self.base_time.to_be_bytes());
         out.extend_from_slice(&self.max_time.to_be_bytes());
-        // No producer.
+        // No producer ID, epoch or sequence.
         out.extend_from_slice(&(-1i64).to_be_bytes());
         out.extend_from_slice(&(-1i16).to_be_bytes());
         out.extend_from_slice(&(-1i32).to_be_bytes());
@@ -130,7 +130,7 @@ fn length_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Small numbers of either sign are short.
+/// Writes a zigzag-encoded varint.
 fn varint(out: &mut Vec<u8>, value: i64) {
     let mut rest = ((value << 1) ^ (value >> 63)) as u64;
     while rest >= 0x80 {
@@ -167,7 +167,7 @@ mod tests {
         }
     }
 
-    /// Byte for byte what the format says; other programs read it in `tests/`.
+    /// Checks the format byte for byte. `tests/` checks it with real clients.
     #[test]
     fn batch_matches_kafka_format() {
         let mut records = Vec::new();
@@ -189,8 +189,8 @@ mod tests {
         );
         assert_eq!(batch[16], 2);
         assert_eq!(crc32c::crc32c(&batch[21..]).to_be_bytes(), batch[17..21]);
-        assert_eq!(&batch[23..27], 1i32.to_be_bytes(), "the last one's offset");
-        assert_eq!(&batch[57..61], 2i32.to_be_bytes(), "how many");
+        assert_eq!(&batch[23..27], 1i32.to_be_bytes(), "last offset delta");
+        assert_eq!(&batch[57..61], 2i32.to_be_bytes(), "record count");
         // Length, attributes, time, offset, key, value, headers.
         let second = &batch[61 + 1 + usize::from(batch[61] / 2)..];
         assert_eq!(
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(usize::from(second[0] / 2), second.len() - 1);
     }
 
-    /// Or whoever reads would ask for it for ever.
+    /// Otherwise a consumer would fetch the erased offsets forever.
     #[test]
     fn batch_spans_erased_offsets() {
         let mut records = Vec::new();

@@ -1,4 +1,5 @@
-//! Listens, on a thread of its own: many records for many readers hold up no device and no request.
+//! The Kafka listeners. They run on their own thread, so that heavy consumer traffic does not delay devices or API
+//! requests.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,22 +22,22 @@ use super::brokers::BrokerDirectory;
 use super::connection::{serve, KafkaContext};
 use super::groups::GroupCoordinator;
 
-/// Clients of this node at a time; further ones wait until others have gone.
+/// Maximum concurrent connections on this node. Further clients wait until one closes.
 const CONNECTIONS_MAX: usize = 512;
-/// Large fetch responses at a time, each of a few megabytes. Without a slot a fetch gets a small response.
+/// Maximum concurrent large fetch responses, each of a few megabytes. Without a slot, a fetch gets a small response.
 const FETCH_SLOTS_MAX: usize = 16;
-/// TLS handshakes at a time.
+/// Maximum concurrent TLS handshakes.
 const HANDSHAKES_MAX: usize = 32;
-/// Whoever reads waits for those that publish: feeds keep what is not read yet.
+/// Consumers run at a lower priority than publishers, because feeds retain unread records.
 const NICE: i32 = 10;
-/// Pause after an accept that failed (out of descriptors, mostly).
+/// Delay after a failed accept, usually caused by running out of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
 pub struct KafkaConfig {
     pub cluster_id: String,
     pub listen: Option<SocketAddr>,
-    /// Over TLS.
+    /// Address of the TLS listener.
     pub listen_tls: Option<SocketAddr>,
     pub tls: Option<Arc<ServerTls>>,
     pub handshake_timeout: Duration,
@@ -46,16 +47,16 @@ pub struct KafkaConfig {
     pub audit: Arc<AuditBuffer>,
 }
 
-/// The running server. Ends with [`Self::stop`].
+/// The running server. Stop it with [`Self::stop`].
 pub struct KafkaServer {
     arbiter: Arbiter,
 }
 
 impl KafkaServer {
-    /// `None`: nothing is listened on.
+    /// Returns `None` if no listener is configured.
     ///
     /// # Errors
-    /// An address cannot be listened on.
+    /// Fails if an address cannot be bound.
     pub fn start(config: KafkaConfig, backend: Arc<dyn Backend>) -> io::Result<Option<Self>> {
         let listeners = [
             ("kafka", config.listen, None),
@@ -66,7 +67,7 @@ impl KafkaServer {
             let Some(address) = address else { continue };
             let listener = std::net::TcpListener::bind(address)?;
             listener.set_nonblocking(true)?;
-            tracing::info!(%address, listener = name, "Kafka's protocol is spoken");
+            tracing::info!(%address, listener = name, "Kafka listener started");
             bound.push((name, listener, tls));
         }
         if bound.is_empty() {
@@ -74,9 +75,9 @@ impl KafkaServer {
         }
         let arbiter = Arbiter::new();
         arbiter.spawn(async move {
-            // Of this thread.
+            // Affects only this thread.
             if let Err(error) = rustix::process::nice(NICE) {
-                tracing::warn!(%error, "clients of Kafka's protocol are served at the priority of everything else");
+                tracing::warn!(%error, "failed to lower the priority of the Kafka thread");
             }
             let shared = Rc::new(KafkaContext {
                 brokers: BrokerDirectory::new(backend.clone()),
@@ -104,7 +105,7 @@ impl KafkaServer {
         Ok(Some(Self { arbiter }))
     }
 
-    /// Ends every connection; clients go on at another node.
+    /// Closes all connections. Clients reconnect to another node.
     pub fn stop(&self) {
         self.arbiter.stop();
     }
@@ -122,14 +123,14 @@ async fn accept(
 ) {
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "Kafka's protocol is not spoken"),
+        Err(error) => return tracing::error!(%error, "failed to start the Kafka listener"),
     };
     loop {
         let permit = limits.connections.clone().acquire_owned().await;
         let (stream, peer) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "a client of Kafka's protocol could not be let in");
+                tracing::warn!(%error, "failed to accept a Kafka connection");
                 tokio::time::sleep(ACCEPT_RETRY).await;
                 continue;
             }
@@ -151,7 +152,7 @@ async fn serve_connection(
     (stream, peer): (TcpStream, SocketAddr),
     (name, tls): (&'static str, Option<Arc<ServerTls>>),
 ) {
-    // Answers are written whole.
+    // Responses are written in large chunks, so Nagle's algorithm is not needed.
     let _ = stream.set_nodelay(true);
     let result = match tls {
         None => serve(shared, stream, (peer, name)).await,
@@ -165,6 +166,6 @@ async fn serve_connection(
         },
     };
     if let Err(error) = result {
-        tracing::info!(%peer, %error, "a client of Kafka's protocol was let go");
+        tracing::info!(%peer, %error, "Kafka connection closed");
     }
 }

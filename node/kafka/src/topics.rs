@@ -1,4 +1,4 @@
-//! What there is: topics, their partitions and who leads them; the same for every tenant.
+//! Handles ApiVersions and Metadata. Topics, partitions and leaders are the same for every tenant.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use super::connection::KafkaClient;
 use super::error::KafkaErrorCode;
 use super::wire::{KafkaReader, KafkaWriter, MalformedKafkaRequest, APIS};
 
-/// No set of permissions was asked for.
+/// The value of `authorized_operations` when it was not requested.
 const OPERATIONS_OMITTED: i32 = i32::MIN;
 
-/// Which requests are understood. Whoever asks in a version that is not hears the same in the oldest one.
+/// Lists the supported APIs. A request in an unsupported version gets the same list in version 0.
 pub fn api_versions(version: i16, code: KafkaErrorCode) -> KafkaWriter {
     let mut out = KafkaWriter::default();
     out.i16(code as i16);
@@ -43,7 +43,7 @@ pub async fn metadata(
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
     let requested = reader.list_or_none(KafkaReader::text)?;
-    // All topics: no list, and in the first version an empty one.
+    // A null list, or an empty one in version 0, requests all topics.
     let requested = requested.filter(|requested| version > 0 || !requested.is_empty());
     let every = || FeedTopic::ALL.iter().map(|topic| topic.name().to_owned()).collect();
     let requested: Vec<String> = requested.unwrap_or_else(every);
@@ -52,7 +52,7 @@ pub async fn metadata(
     listed.extend(brokers.clone());
     let me = client.shared.backend.node();
     let shards: Vec<ShardId> = (0..client.shared.backend.shard_count()).map(ShardId).collect();
-    // Whoever is not reachable lets others speak for its shards: each node can tell everything.
+    // This node is listed in place of an unreachable leader, because any node can serve any partition.
     let leader = |shard| broker_id(client.shared.brokers.leader(shard, &brokers).unwrap_or(me));
     let response = KafkaClusterMetadata {
         partitions: shards.into_iter().map(|shard| (shard, leader(shard))).collect(),
@@ -72,7 +72,7 @@ pub async fn metadata(
     Ok(response.write(version, requested.into_iter().map(topic).collect()))
 }
 
-/// For whoever has not signed in.
+/// The Metadata response for an unauthenticated client.
 pub fn unauthenticated_metadata(
     version: i16,
     reader: &mut KafkaReader<'_>,
@@ -86,13 +86,13 @@ pub fn unauthenticated_metadata(
     Ok(response.write(version, requested.into_iter().map(unauthorized).collect()))
 }
 
-/// What somebody is told of the cluster.
+/// The contents of a Metadata response.
 #[derive(Default)]
 struct KafkaClusterMetadata {
     brokers: BTreeMap<NodeId, BrokerEndpoint>,
     cluster_id: Option<String>,
     controller: i32,
-    /// The partitions of each topic that may be read, and who answers for them.
+    /// The partitions of each readable topic, with their leaders.
     partitions: Vec<(ShardId, i32)>,
 }
 
@@ -130,7 +130,7 @@ impl KafkaClusterMetadata {
                 if version >= 7 {
                     out.i32(-1);
                 }
-                // Replicas, and those in sync.
+                // Replicas and in-sync replicas.
                 out.list([*leader], KafkaWriter::i32);
                 out.list([*leader], KafkaWriter::i32);
                 if version >= 5 {

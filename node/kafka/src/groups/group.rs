@@ -1,12 +1,12 @@
-//! One group: members join, the first of them says who reads what, and each learns its part.
+//! The rebalance state machine of one consumer group: members join, the group leader assigns partitions, and each
+//! member receives its assignment.
 //!
 //! ```text
-//!            somebody joins or leaves                 all are there, or time is up
-//! stable ──────────────────────────────► gathering ──────────────────────────────► dividing
-//!    ▲                                       ▲                                         │
-//!    └───────────── the leader has said who reads what ────────────────────────────────┘
+//! Stable              -> PreparingRebalance   a member joins or leaves
+//! PreparingRebalance  -> CompletingRebalance  all members have rejoined, or the timeout expires
+//! CompletingRebalance -> Stable               the leader sends the assignments
 //! ```
-//! Time is handed in; whoever waits has a channel on which the answer comes.
+//! The caller supplies the time. Pending requests receive their response through a channel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,14 +22,14 @@ use crate::error::KafkaErrorCode;
 use crate::wire::KafkaReader;
 
 pub const MEMBERS_MAX: usize = 256;
-/// Silence after which a member is gone, as clients may ask for it.
+/// Range of session timeouts that clients may request.
 const SESSION_TIMEOUT_RANGE: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(30 * 60);
-/// Consumers of a new group are started one after the other: all of them shall be there when parts are given out.
+/// Delay of a new group's first rebalance, so that consumers that start one after another join the same generation.
 const INITIAL_REBALANCE_DELAY: Duration = Duration::from_millis(500);
-/// The longest that a group waits for members who do not come back.
+/// Maximum time that a rebalance waits for members to rejoin.
 const REBALANCE_TIMEOUT_MAX: Duration = Duration::from_secs(5 * 60);
 
-/// Who somebody says they are.
+/// The member identity that a request states.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberIdentity {
     pub generation: i32,
@@ -39,21 +39,21 @@ pub struct MemberIdentity {
 
 #[derive(Clone, Debug, Default)]
 pub struct JoinGroupRequest {
-    /// Empty: a new member.
+    /// Empty for a new member.
     pub member: String,
-    /// Of a member that keeps its place while it restarts.
+    /// Instance ID of a static member, which keeps its membership across restarts.
     pub instance: Option<String>,
     pub session: Duration,
     pub rebalance: Duration,
-    /// What kind of group it is meant to be.
+    /// The protocol type, such as `consumer`.
     pub protocol_type: String,
-    /// Ways to divide the work, the best first, each with what the one who divides must know.
+    /// Assignment strategies in order of preference, each with its metadata for the group leader.
     pub protocols: Vec<(String, Vec<u8>)>,
     pub client: String,
     pub host: String,
 }
 
-/// What a member learns once all are there.
+/// The response that a member receives when the join phase completes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JoinGroupResponse {
     pub code: Option<i16>,
@@ -61,7 +61,7 @@ pub struct JoinGroupResponse {
     pub protocol: String,
     pub leader: String,
     pub member: String,
-    /// Only for the leader: everybody's id, instance, and what they said with this protocol.
+    /// For the leader only: each member's ID, instance ID and metadata for the chosen protocol.
     pub members: Vec<(String, Option<String>, Vec<u8>)>,
 }
 
@@ -77,7 +77,7 @@ struct KafkaGroupMember {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RebalanceState {
-    /// `until` at the latest, and not before `from`.
+    /// Completes no earlier than `from` and no later than `until`.
     PreparingRebalance {
         from: Instant,
         until: Instant,
@@ -96,7 +96,7 @@ pub struct KafkaGroup {
     pub registration: Option<ConsumerRegistration>,
 }
 
-/// For whoever asks how a group is.
+/// The state of a group, as DescribeGroups reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KafkaGroupDescription {
     pub state: &'static str,
@@ -116,7 +116,7 @@ pub struct KafkaMemberDescription {
 }
 
 impl KafkaGroup {
-    /// Generations go on from the time: later ones than those that a former coordinator gave.
+    /// The first generation derives from the time, so that it exceeds those of a previous coordinator.
     pub fn new(now: Timestamp) -> Self {
         let seconds = now.0 / 1_000 % (i32::MAX as u64 / 2);
         Self {
@@ -180,7 +180,7 @@ impl KafkaGroup {
         if is_new && self.members.len() >= MEMBERS_MAX {
             return Err(KafkaErrorCode::GroupMaxSizeReached);
         }
-        // Of a member that the former coordinator knew, the id is as good as any.
+        // A member of the previous coordinator keeps its ID.
         let id = match join.member.is_empty() {
             true => format!("{}-{:032x}", join.client, rand::rng().random::<u128>()),
             false => join.member.clone(),
@@ -214,7 +214,7 @@ impl KafkaGroup {
         Ok(receiver)
     }
 
-    /// Everybody has to come again.
+    /// Starts a rebalance: every member must rejoin.
     fn prepare_rebalance(&mut self, now: Instant, is_first: bool) {
         if matches!(self.stage, RebalanceState::PreparingRebalance { .. }) {
             return;
@@ -240,7 +240,7 @@ impl KafkaGroup {
         let RebalanceState::PreparingRebalance { from, until } = self.stage else {
             return;
         };
-        // Whoever hung up while it waited is gone.
+        // Removes members that disconnected while waiting.
         let disconnected = |member: &KafkaGroupMember| member.joining.as_ref().is_some_and(oneshot::Sender::is_closed);
         self.members.retain(|_, member| !disconnected(member));
         let has_rejoined = |member: &KafkaGroupMember| member.joining.is_some();
@@ -265,7 +265,10 @@ impl KafkaGroup {
         let responses: Vec<(String, JoinGroupResponse)> =
             self.members.keys().map(|id| (id.clone(), self.joined(id))).collect();
         for (id, joined) in responses {
-            let member = self.members.get_mut(&id).expect("it was just there");
+            let member = self
+                .members
+                .get_mut(&id)
+                .expect("the ID was just read from the member map");
             (member.last_seen, member.assignment) = (now, Vec::new());
             if let Some(joining) = member.joining.take() {
                 let _ = joining.send(joined);
@@ -367,7 +370,7 @@ impl KafkaGroup {
     pub fn may_commit(&mut self, identity: &MemberIdentity, now: Instant) -> KafkaErrorCode {
         let is_completing = self.stage == RebalanceState::CompletingRebalance;
         if identity.generation < 0 {
-            // Somebody who divides the work without us, while members are at it.
+            // A commit from outside the group is allowed only while the group has no members.
             return if self.is_empty() {
                 KafkaErrorCode::None
             } else {
@@ -408,7 +411,7 @@ impl KafkaGroup {
         }
     }
 
-    /// Whoever waits learns that it is in vain.
+    /// Removes all members and fails their pending requests with `code`.
     pub fn fail_pending(&mut self, code: KafkaErrorCode) {
         for (_, member) in std::mem::take(&mut self.members) {
             member.fail_pending(code);

@@ -1,7 +1,7 @@
-//! Consumer groups: which member reads what.
+//! The consumer group coordinator.
 //!
-//! The node that leads a group's shard coordinates it, and keeps its members in memory: after a failover they come
-//! again, once. How far the group has come is replicated, and not kept here. [`group`] holds the rules.
+//! The leader of a group's shard coordinates the group and keeps its membership in memory, so members rejoin once after
+//! a failover. Committed offsets are replicated and stored elsewhere. [`group`] implements the rebalance protocol.
 
 mod group;
 mod requests;
@@ -26,9 +26,9 @@ pub use group::{JoinGroupRequest, JoinGroupResponse, MemberIdentity, SyncGroupRe
 use group::{KafkaGroup, KafkaGroupDescription};
 pub use requests::{delete, describe, find, heartbeat, join, leave, list, sync};
 
-/// Groups with members that this node coordinates, of all tenants.
+/// Maximum number of non-empty groups that this node coordinates, across all tenants.
 const GROUPS_MAX: usize = 10_000;
-/// How often time is looked at while there are members.
+/// Interval between timeout checks while any group has members.
 const TICK: Duration = Duration::from_millis(100);
 
 pub struct GroupCoordinator {
@@ -46,7 +46,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Ends what takes too long, and lets go of groups that others coordinate now.
+    /// Applies timeouts and drops groups that another node now coordinates.
     pub async fn run(&self) {
         loop {
             if self.groups.borrow().is_empty() {
@@ -79,7 +79,7 @@ impl GroupCoordinator {
         Ok(())
     }
 
-    /// Asks `what` of the group; `Err`: there is none here, or it is not this node's.
+    /// Calls `action` on the group. Fails if the group is unknown or this node is not its coordinator.
     fn with_group<T>(
         &self,
         key: &FeedGroupKey,
@@ -136,7 +136,7 @@ impl GroupCoordinator {
     pub fn heartbeat(&self, key: &FeedGroupKey, identity: &MemberIdentity) -> KafkaErrorCode {
         match self.with_group(key, |group| group.heartbeat(identity, Instant::now())) {
             Ok(code) => code,
-            // The former coordinator knew them. They finish what they have, tell how far they came, and come again.
+            // A member of the previous coordinator. This code makes it finish its records, commit and rejoin.
             Err(KafkaErrorCode::UnknownMemberId) if !identity.member.is_empty() => KafkaErrorCode::RebalanceInProgress,
             Err(code) => code,
         }
@@ -147,11 +147,12 @@ impl GroupCoordinator {
             .unwrap_or_else(|code| code)
     }
 
-    /// Whether whoever claims this may say how far the group has come.
+    /// Whether this member may commit offsets for the group.
     pub fn may_commit(&self, key: &FeedGroupKey, identity: &MemberIdentity) -> KafkaErrorCode {
         match self.with_group(key, |group| group.may_commit(identity, Instant::now())) {
             Ok(code) => code,
-            // Nobody else was given anything here yet: either it has no members, or those of the former coordinator.
+            // No partitions were assigned here yet: the group has no members, or only those of the previous
+            // coordinator.
             Err(KafkaErrorCode::UnknownMemberId) => KafkaErrorCode::None,
             Err(code) => code,
         }
@@ -168,7 +169,7 @@ impl GroupCoordinator {
         Ok(self.groups.borrow().get(key).map(KafkaGroup::describe))
     }
 
-    /// Groups of a tenant with members here, and what kind they are.
+    /// Names and protocol types of a tenant's groups that have members on this node.
     pub fn names(&self, tenant: TenantId) -> Vec<(String, String)> {
         let groups = self.groups.borrow();
         let of_tenant = groups.iter().filter(|(key, _)| key.tenant == tenant);

@@ -1,4 +1,4 @@
-//! Requests about groups, and how they are answered.
+//! Decodes consumer group requests and encodes their responses.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn millis(reader: &mut KafkaReader<'_>) -> Result<Duration, MalformedKafkaReques
     Ok(Duration::from_millis(u64::try_from(reader.i32()?).unwrap_or(0)))
 }
 
-/// Answers of all but the first version begin so.
+/// Starts a response, with the throttle time from version `throttle_since` on.
 fn start_response(version: i16, throttle_since: i16) -> KafkaWriter {
     let mut out = KafkaWriter::default();
     if version >= throttle_since {
@@ -25,7 +25,7 @@ fn start_response(version: i16, throttle_since: i16) -> KafkaWriter {
     out
 }
 
-/// Which node coordinates a group.
+/// Handles FindCoordinator.
 pub async fn find(
     client: &KafkaClient,
     version: i16,
@@ -47,7 +47,7 @@ pub async fn find(
     };
     out.i16(code as i16);
     if version >= 1 {
-        let reason = (!is_group).then_some("there are no transactions here");
+        let reason = (!is_group).then_some("transactions are not supported");
         out.text_or_none(reason);
     }
     match found {
@@ -215,7 +215,7 @@ pub async fn describe(
     Ok(out)
 }
 
-/// It may have a place all the same.
+/// A group without members may still have committed offsets.
 async fn describe_empty(client: &KafkaClient, key: &FeedGroupKey) -> Result<KafkaGroupDescription, KafkaErrorCode> {
     let found = client.shared.backend.feed_group(key.clone(), DEADLINE).await;
     let found = found.map_err(|error| KafkaErrorCode::from_group_error(&error))?;
@@ -230,7 +230,7 @@ async fn describe_empty(client: &KafkaClient, key: &FeedGroupKey) -> Result<Kafk
     })
 }
 
-/// Those that this node coordinates: whoever wants all asks each node.
+/// Lists the groups that this node coordinates. Clients query every node for the complete list.
 pub async fn list(client: &KafkaClient, version: i16) -> KafkaWriter {
     let (tenant, shared) = (client.tenant, &client.shared);
     let mut groups = shared.groups.names(tenant);

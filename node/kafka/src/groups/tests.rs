@@ -1,4 +1,5 @@
-//! Each member gets its part, and nobody waits for whoever is gone. By a clock that the test moves.
+//! Tests the rebalance protocol with a manual clock: every member gets its assignment, and departed members block no
+//! rebalance.
 
 use std::time::Duration;
 
@@ -69,7 +70,7 @@ fn identity(joined: &JoinGroupResponse) -> MemberIdentity {
 }
 
 fn response<T>(mut receiver: Receiver<T>) -> T {
-    receiver.try_recv().expect("it was answered")
+    receiver.try_recv().expect("a response was sent")
 }
 
 #[test]
@@ -94,13 +95,13 @@ fn concurrent_joins_cause_one_rebalance() {
         KafkaErrorCode::None
     );
 
-    // A third one comes: everybody has to come again.
+    // A third member joins, so all members must rejoin.
     let third = fixture.join("");
     assert_eq!(fixture.heartbeat(&one), KafkaErrorCode::RebalanceInProgress);
     assert_eq!(
         fixture.group.may_commit(&identity(&one), fixture.now),
         KafkaErrorCode::None,
-        "what was done until then"
+        "progress made before the rebalance can be committed"
     );
     let again = [fixture.join(&one.member), fixture.join(&two.member)].map(response);
     assert_eq!(again[0].generation, one.generation + 1);
@@ -122,7 +123,7 @@ fn departed_members_do_not_block_rebalance() {
     let pending = fixture.sync(other, &[]);
     response(fixture.sync(leader, &[(leader, "a"), (other, "b")])).unwrap();
     response(pending).unwrap();
-    // The leader falls silent.
+    // The leader stops sending heartbeats.
     for _ in 0..4 {
         fixture.advance(4 * SECOND);
         fixture.heartbeat(other);
@@ -131,7 +132,7 @@ fn departed_members_do_not_block_rebalance() {
     let alone = response(fixture.join(&other.member));
     assert_eq!((alone.leader.as_str(), alone.members.len()), (other.member.as_str(), 1));
 
-    // Somebody who hangs up while the others gather does not hold them up either.
+    // A member that disconnects during a rebalance does not block it either.
     drop(fixture.join(""));
     fixture.advance(SECOND);
     assert_eq!(response(fixture.join(&other.member)).members.len(), 1);
@@ -152,7 +153,7 @@ fn member_that_does_not_rejoin_is_removed_on_timeout() {
     let mut two = fixture.join("");
     for _ in 0..7 {
         fixture.advance(9 * SECOND);
-        // It is alive, and does not come.
+        // The member sends heartbeats but does not rejoin.
         fixture.heartbeat(&one);
     }
     assert_eq!(two.try_recv().unwrap().members.len(), 1);

@@ -1,19 +1,19 @@
-//! Which requests are understood, and how each begins.
+//! The supported Kafka APIs and the request header.
 
 use super::{KafkaReader, MalformedKafkaRequest};
 
 macro_rules! apis {
     ($( $api:ident $key:literal $first:literal..=$last:literal; )*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[allow(clippy::enum_variant_names)] // as Kafka calls them
+        #[allow(clippy::enum_variant_names)] // the names follow Kafka's
         pub enum KafkaApi { $( $api, )* }
 
-        /// Key and versions of each.
+        /// Each API with its key and its lowest and highest supported version.
         pub const APIS: &[(KafkaApi, i16, i16, i16)] = &[ $( (KafkaApi::$api, $key, $first, $last), )* ];
     };
 }
 
-// The last versions before requests became "flexible", but for ApiVersions, with which every client begins.
+// The last versions before the "flexible" encoding, except for ApiVersions, which every client sends first.
 apis! {
     Produce 0 3..=8;
     Fetch 1 4..=11;
@@ -36,25 +36,25 @@ apis! {
     DeleteGroups 42 0..=1;
 }
 
-/// The key of ApiVersions, which is answered in whatever version it is asked.
+/// The key of ApiVersions, which gets a response in any request version.
 pub const API_VERSIONS: i16 = 18;
 
-/// How a request begins.
+/// The header of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KafkaRequestHeader {
-    /// `None`: it is not understood in this version.
+    /// `None` if the API or its version is unsupported.
     pub api: Option<KafkaApi>,
     /// For the log.
     pub key: i16,
     pub version: i16,
-    /// Comes back with the answer.
+    /// Echoed in the response.
     pub correlation: i32,
     pub client: String,
 }
 
 impl KafkaRequestHeader {
     /// # Errors
-    /// It is no request.
+    /// The header is malformed.
     pub fn read(reader: &mut KafkaReader<'_>) -> Result<Self, MalformedKafkaRequest> {
         let (key, version, correlation) = (reader.i16()?, reader.i16()?, reader.i32()?);
         let known = APIS.iter().find(|(_, known, ..)| *known == key);

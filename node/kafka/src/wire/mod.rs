@@ -1,6 +1,7 @@
-//! Kafka's bytes: requests up to the last versions before they became "flexible", which every client speaks.
+//! The Kafka wire format, up to the last request versions before the "flexible" encoding. Every client supports these
+//! versions.
 //!
-//! What a count or a length promises is believed only as far as there are bytes for it.
+//! Counts and lengths are checked against the remaining input before they are used.
 
 mod api;
 mod reader;

@@ -1,8 +1,8 @@
-//! Takes values off the front of a request.
+//! Decodes the primitive types of a Kafka request.
 
-/// The request is not what it says it is.
+/// The request is truncated or contains an invalid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a request ends before {0}, or has no lawful one")]
+#[error("malformed request: truncated or invalid {0}")]
 pub struct MalformedKafkaRequest(pub &'static str);
 
 pub struct KafkaReader<'a> {
@@ -21,19 +21,19 @@ impl<'a> KafkaReader<'a> {
     }
 
     pub fn i8(&mut self) -> Result<i8, MalformedKafkaRequest> {
-        self.take("a byte").map(i8::from_be_bytes)
+        self.take("int8").map(i8::from_be_bytes)
     }
 
     pub fn i16(&mut self) -> Result<i16, MalformedKafkaRequest> {
-        self.take("a short number").map(i16::from_be_bytes)
+        self.take("int16").map(i16::from_be_bytes)
     }
 
     pub fn i32(&mut self) -> Result<i32, MalformedKafkaRequest> {
-        self.take("a number").map(i32::from_be_bytes)
+        self.take("int32").map(i32::from_be_bytes)
     }
 
     pub fn i64(&mut self) -> Result<i64, MalformedKafkaRequest> {
-        self.take("a long number").map(i64::from_be_bytes)
+        self.take("int64").map(i64::from_be_bytes)
     }
 
     fn sized(&mut self, length: i64, type_name: &'static str) -> Result<Option<&'a [u8]>, MalformedKafkaRequest> {
@@ -51,13 +51,13 @@ impl<'a> KafkaReader<'a> {
 
     pub fn text_or_none(&mut self) -> Result<Option<String>, MalformedKafkaRequest> {
         let length = i64::from(self.i16()?);
-        let bytes = self.sized(length, "a text")?;
+        let bytes = self.sized(length, "string")?;
         let text = bytes.map(|bytes| std::str::from_utf8(bytes).map(str::to_owned));
-        text.transpose().map_err(|_| MalformedKafkaRequest("a text"))
+        text.transpose().map_err(|_| MalformedKafkaRequest("string"))
     }
 
     pub fn text(&mut self) -> Result<String, MalformedKafkaRequest> {
-        self.text_or_none()?.ok_or(MalformedKafkaRequest("a text"))
+        self.text_or_none()?.ok_or(MalformedKafkaRequest("string"))
     }
 
     pub fn bytes_or_none(&mut self) -> Result<Option<&'a [u8]>, MalformedKafkaRequest> {
@@ -69,7 +69,7 @@ impl<'a> KafkaReader<'a> {
         Ok(self.bytes_or_none()?.ok_or(MalformedKafkaRequest("bytes"))?.to_vec())
     }
 
-    /// `None`: a null in place of a list.
+    /// Returns `None` for a null array.
     pub fn list_or_none<T>(
         &mut self,
         mut each: impl FnMut(&mut Self) -> Result<T, MalformedKafkaRequest>,
@@ -78,10 +78,10 @@ impl<'a> KafkaReader<'a> {
         if count == -1 {
             return Ok(None);
         }
-        let count = usize::try_from(count).map_err(|_| MalformedKafkaRequest("a list"))?;
-        // Nothing in a list is shorter than a byte.
+        let count = usize::try_from(count).map_err(|_| MalformedKafkaRequest("array"))?;
+        // Every element takes at least one byte.
         if count > self.rest.len() {
-            return Err(MalformedKafkaRequest("a list"));
+            return Err(MalformedKafkaRequest("array"));
         }
         let mut all = Vec::new();
         for _ in 0..count {
@@ -109,7 +109,7 @@ mod tests {
         assert!(KafkaReader::new(&huge).list(KafkaReader::i8).is_err());
         assert!(KafkaReader::new(&[0x7f, 0xff, b'a']).text().is_err());
         assert!(KafkaReader::new(&(-2i32).to_be_bytes()).bytes().is_err());
-        assert!(KafkaReader::new(&[0, 1, 0xff]).text().is_err(), "no text");
+        assert!(KafkaReader::new(&[0, 1, 0xff]).text().is_err(), "invalid UTF-8");
         assert_eq!(KafkaReader::new(&[0xff, 0xff]).text_or_none(), Ok(None));
         assert_eq!(
             KafkaReader::new(&(-1i32).to_be_bytes()).list_or_none(KafkaReader::i8),

@@ -1,4 +1,4 @@
-//! Puts an answer together.
+//! Encodes the primitive types of a Kafka response.
 
 #[derive(Debug, Default)]
 pub struct KafkaWriter {
@@ -26,10 +26,10 @@ impl KafkaWriter {
         self.bytes.extend_from_slice(&value.to_be_bytes());
     }
 
-    /// Texts are names, words and notes, which were bounded when they came.
+    /// Truncates at `i16::MAX` bytes. Names and metadata were already limited on input.
     pub fn text(&mut self, text: &str) {
         let bytes = &text.as_bytes()[..text.floor_char_boundary(i16::MAX as usize)];
-        self.i16(i16::try_from(bytes.len()).expect("it was cut to fit"));
+        self.i16(i16::try_from(bytes.len()).expect("the string was truncated to fit"));
         self.bytes.extend_from_slice(bytes);
     }
 
@@ -56,7 +56,7 @@ impl KafkaWriter {
         self.bytes[at..at + 4].copy_from_slice(&count.to_be_bytes());
     }
 
-    /// A number as "flexible" answers have it.
+    /// Writes an unsigned varint, as used in "flexible" responses.
     pub fn varint(&mut self, mut value: u32) {
         while value >= 0x80 {
             self.bytes.push((value & 0x7f) as u8 | 0x80);
@@ -66,7 +66,7 @@ impl KafkaWriter {
     }
 
     fn count(&mut self, length: usize) {
-        self.i32(i32::try_from(length).expect("answers are bounded"));
+        self.i32(i32::try_from(length).expect("response size is limited"));
     }
 
     pub(crate) fn len(&self) -> usize {
