@@ -1,4 +1,4 @@
-//! The tokens of one connection: which address each covers, what it permits, and when it ends.
+//! The tokens of one connection: the addresses that each covers, its permissions and its expiry.
 
 use actors::id::TenantId;
 use actors::time::Timestamp;
@@ -12,10 +12,10 @@ use super::wire::performative::Error;
 /// SDKs retry after this condition.
 pub const SERVER_BUSY: &str = "com.microsoft:server-busy";
 const UNAUTHORIZED: &str = "amqp:unauthorized-access";
-/// Tokens that one connection may show at a time.
+/// Maximum number of tokens per connection.
 const GRANTS_MAX: usize = 64;
 
-/// A valid token that the client has shown.
+/// A valid token that the client has presented.
 pub struct TokenGrant {
     pub principal: FeedPrincipal,
     /// The prefix of the addresses that it covers; empty: all.
@@ -38,7 +38,7 @@ pub fn error(rejection: &ConsumerRejection) -> Error {
     Error::new(condition, rejection.to_string())
 }
 
-/// What a back end's link needs for as long as it is attached.
+/// The tenant and permission that an application's link requires while it is attached.
 fn requirement(link: &LinkPurpose) -> Option<(TenantId, Operation)> {
     match link {
         LinkPurpose::Events(reading) => Some((reading.tenant, reading.operation())),
@@ -59,7 +59,10 @@ impl AmqpClient {
             .map_or(address, |(_, rest)| rest.split_once('/').map_or("", |(_, path)| path));
         let path = path.trim_matches('/').to_ascii_lowercase();
         let Some(grant) = self.grants.iter().rev().find(|grant| grant.covers(&path)) else {
-            return Err(Error::new(UNAUTHORIZED, "show a token for this address at $cbs first"));
+            return Err(Error::new(
+                UNAUTHORIZED,
+                "no token covers this address; put one to $cbs first",
+            ));
         };
         let reader = &grant.principal;
         let checked = self.shared.authenticator.revalidate(reader);
@@ -85,7 +88,8 @@ impl AmqpClient {
         Ok(())
     }
 
-    /// Counts the connection against the quota of each tenant whose token it has shown, and closes it beyond the quota.
+    /// Counts the connection against the quota of each tenant whose token it has presented, and closes it if a quota is
+    /// exceeded.
     pub async fn admit_tenants(&mut self) {
         // A close frame cannot precede the open frame.
         while self.is_open && !self.is_closing {

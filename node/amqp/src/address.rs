@@ -1,33 +1,33 @@
-//! What the addresses of links mean, as Azure's SDKs write them.
+//! Parses link addresses in the forms that Azure's SDKs use.
 
 use actors::feed::FeedTopic;
 use percent_encoding::percent_decode_str;
 
-/// Where a link leads.
+/// The node that a link attaches to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AmqpAddress {
-    /// Takes tokens, and answers.
+    /// Claims-based security: accepts tokens.
     Cbs,
-    /// Says what hubs and partitions there are.
+    /// Describes event hubs and partitions.
     Management,
-    /// A partition, as a consumer group reads it.
+    /// A partition, read through a consumer group.
     Partition {
         topic: FeedTopic,
         group: String,
         partition: u16,
     },
-    /// A feed as a whole, to which programs of Azure's would write.
+    /// An entire feed, which Event Hubs producers would write to.
     Hub(FeedTopic),
-    /// The endpoint of an IoT Hub, which sends clients on to its event hub.
+    /// The built-in endpoint of an IoT Hub, which redirects clients to its event hub.
     BuiltIn,
-    /// Messages to any device.
+    /// Cloud-to-device messages for any device.
     ToDevices,
-    /// What became of them.
+    /// Delivery feedback for cloud-to-device messages.
     Feedback,
     Device(String, AmqpDeviceEndpoint),
 }
 
-/// What one device sends or gets.
+/// One of a device's endpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AmqpDeviceEndpoint {
     Telemetry,
@@ -36,10 +36,10 @@ pub enum AmqpDeviceEndpoint {
     Methods,
 }
 
-/// `Err`: there is no such thing, and why.
+/// Fails with the reason if the address does not exist.
 pub fn parse(text: &str) -> Result<AmqpAddress, String> {
     let path = match text.split_once("://") {
-        // Some write whole URLs.
+        // Some clients send a full URL.
         Some((_, rest)) => rest.split_once('/').map_or("", |(_, path)| path),
         None => text,
     };
@@ -58,25 +58,27 @@ pub fn parse(text: &str) -> Result<AmqpAddress, String> {
         (["messages", "events", ..], _) => Ok(AmqpAddress::BuiltIn),
         (["messages", "devicebound"], _) => Ok(AmqpAddress::ToDevices),
         (["messages", "servicebound", "feedback"], _) => Ok(AmqpAddress::Feedback),
-        (["messages", "servicebound", "filenotifications"], _) => Err("devices upload no files here".into()),
+        (["messages", "servicebound", "filenotifications"], _) => Err("file uploads are not supported".into()),
         (["devices", _, "messages", "events"], [_, id, ..]) => device(id, AmqpDeviceEndpoint::Telemetry),
         (["devices", _, "messages", "devicebound"], [_, id, ..]) => device(id, AmqpDeviceEndpoint::Messages),
         (["devices", _, "twin"], [_, id, ..]) => device(id, AmqpDeviceEndpoint::Twin),
         (["devices", _, "methods", "devicebound"], [_, id, ..]) => device(id, AmqpDeviceEndpoint::Methods),
-        (["devices", _, "modules", ..], _) => Err("devices have no modules here".into()),
+        (["devices", _, "modules", ..], _) => Err("device modules are not supported".into()),
         ([hub, "consumergroups", _, "partitions", partition], [_, _, group, ..]) => Ok(AmqpAddress::Partition {
             topic: topic(hub)?,
             group: (*group).to_owned(),
-            partition: partition.parse().map_err(|_| format!("{partition} is no partition"))?,
+            partition: partition
+                .parse()
+                .map_err(|_| format!("{partition} is not a valid partition"))?,
         }),
         ([hub] | [hub, "partitions", _], _) => Ok(AmqpAddress::Hub(topic(hub)?)),
-        _ => Err(format!("there is no {path:?}")),
+        _ => Err(format!("unknown address {path:?}")),
     }
 }
 
 fn topic(name: &str) -> Result<FeedTopic, String> {
     let names = FeedTopic::ALL.map(FeedTopic::name).join(" and ");
-    FeedTopic::from_name(name).ok_or_else(|| format!("there is no event hub {name:?}; there are {names}"))
+    FeedTopic::from_name(name).ok_or_else(|| format!("unknown event hub {name:?}; the event hubs are {names}"))
 }
 
 #[cfg(test)]

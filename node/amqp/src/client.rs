@@ -1,4 +1,5 @@
-//! One client's connection: what it asks and is told. Bytes come in and go out; sockets are `connection`'s.
+//! The protocol state of one AMQP connection. It consumes frames and produces output bytes; `connection` owns the
+//! socket.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -26,22 +27,22 @@ use super::wire::{
     AmqpBody, AmqpFrameType, AmqpProperties, AmqpReader, AmqpValue, Attach, MalformedAmqp, OpenFrame, Performative,
 };
 
-/// Of one frame, either way.
+/// Maximum frame size in both directions.
 pub const FRAME_BYTES_MAX: u32 = 64 << 10;
-/// Sessions of one connection, and its links; and as long as nobody knows whose it is.
+/// Maximum sessions per connection. Lower limits on sessions and links apply before authentication.
 const SESSIONS_MAX: usize = 64;
 const UNAUTHENTICATED_SESSIONS_MAX: usize = 4;
 const UNAUTHENTICATED_LINKS_MAX: usize = 8;
-/// Devices that one connection may speak for.
+/// Maximum devices multiplexed over one connection.
 pub const DEVICES_MAX: usize = 1_000;
-/// Whoever is silent for twice as long is let go.
+/// The advertised idle timeout. The connection is closed after twice this time without input.
 pub const IDLE_MS: u32 = 120_000;
 
-/// What a link is for.
+/// The purpose of a link.
 pub enum LinkPurpose {
-    /// The client puts questions to `$cbs` or `$management`.
+    /// Carries the client's requests to `$cbs` or `$management`.
     Requests(RequestNode),
-    /// … and hears answers, at this address of its own.
+    /// Carries responses from `$cbs` or `$management`, with the client's reply address.
     Responses(RequestNode, Option<String>),
     Events(Box<PartitionReader>),
     ToDevices(TenantId),
@@ -55,12 +56,12 @@ pub enum RequestNode {
     Management,
 }
 
-/// A link: by the session's channel and its own handle.
+/// Identifies a link by session channel and link handle.
 pub type AmqpLinkId = (u16, u32);
 
-/// What a question to the cluster has come to.
+/// The result of an asynchronous call to the cluster.
 pub enum AmqpCompletion {
-    /// A link's purpose was looked up.
+    /// The purpose of an attaching link was resolved.
     LinkResolved {
         channel: u16,
         attach: Box<Attach>,
@@ -72,13 +73,13 @@ pub enum AmqpCompletion {
         serial: u64,
         page: Result<PartitionPage, Error>,
     },
-    /// Whether a reader still has its partition.
+    /// Whether a reader still owns its partition.
     OwnershipChecked {
         at: AmqpLinkId,
         serial: u64,
         is_owner: bool,
     },
-    /// What became of a client's message.
+    /// The outcome of a message that the client sent.
     Settled {
         at: AmqpLinkId,
         id: u32,
@@ -87,14 +88,14 @@ pub enum AmqpCompletion {
     },
     /// A token was checked against the latest catalog.
     TokenChecked(Box<(TokenRequest, Result<Signed, ConsumerRejection>)>),
-    /// An answer to a question at a desk.
+    /// A response from `$cbs` or `$management`.
     Response {
         channel: u16,
         node: RequestNode,
         reply_to: Option<String>,
         message: Box<AmqpMessage>,
     },
-    /// What became of messages to devices.
+    /// Delivery feedback for cloud-to-device messages.
     Feedback {
         at: AmqpLinkId,
         batch: super::feedback::FeedbackBatch,
@@ -106,26 +107,26 @@ pub struct AmqpClient {
     pub peer_info: AmqpPeerInfo,
     pub hostname: String,
     pub is_open: bool,
-    /// Bytes of a frame that the client takes.
+    /// The client's maximum frame size.
     frame_bytes: usize,
-    /// How often it wants to hear of us.
+    /// The client's idle timeout, which sets the heartbeat interval.
     pub peer_idle_ms: Option<u32>,
     pub sessions: BTreeMap<u16, AmqpSession<LinkPurpose>>,
     pub grants: Vec<TokenGrant>,
-    /// One for each tenant whose token the connection has shown.
+    /// One for each tenant whose token the connection has presented.
     pub permits: BTreeMap<TenantId, ConsumerConnectionPermit>,
     pub devices: BTreeMap<String, AmqpDevice>,
     pub completions: FuturesUnordered<LocalBoxFuture<'static, AmqpCompletion>>,
     pub output: Vec<u8>,
-    /// Wrong tokens.
+    /// Number of failed authentication attempts.
     pub auth_failures: u32,
-    /// Tokens that wait for the latest catalog.
+    /// Number of tokens awaiting a check against the latest catalog.
     pub token_checks: u32,
-    /// Counts devices that signed in.
+    /// Incremented for each device login.
     pub incarnation: u64,
-    /// What devices are told comes here.
+    /// Receives events from the MQTT bridges of this connection's devices.
     pub device_events: mpsc::UnboundedSender<DeviceBridgeEvent>,
-    /// Nothing more is to be said after the output.
+    /// The connection closes once `output` is written.
     pub is_closing: bool,
 }
 
@@ -163,17 +164,17 @@ impl AmqpClient {
         }
     }
 
-    /// Whether somebody has proven who they are.
+    /// Whether an application or a device has authenticated.
     pub fn is_authenticated(&self) -> bool {
         !self.grants.is_empty() || self.devices.values().any(AmqpDevice::is_open)
     }
 
-    /// Bytes that the client has sent and that are kept for it.
+    /// Bytes received from the client that are still buffered.
     pub fn buffered_bytes(&self) -> usize {
         self.sessions.values().map(AmqpSession::buffered_bytes).sum()
     }
 
-    /// Those of all its sessions.
+    /// The links of all sessions.
     pub fn links(&self) -> impl Iterator<Item = (AmqpLinkId, &AmqpLink<LinkPurpose>)> {
         self.sessions.iter().flat_map(|(channel, session)| {
             let links = session.links.iter();
@@ -187,7 +188,7 @@ impl AmqpClient {
         });
     }
 
-    /// Writes what links have ready, and asks for more where there is room.
+    /// Writes the messages that links have queued, and starts reads for links with credit.
     pub fn pump(&mut self) {
         if self.is_closing {
             return;
@@ -200,7 +201,7 @@ impl AmqpClient {
     }
 
     /// # Errors
-    /// The client breaks the protocol.
+    /// The client violated the protocol.
     pub fn on_frame(&mut self, frame: &AmqpFrame) -> Result<(), MalformedAmqp> {
         if frame.body.is_empty() || self.is_closing {
             return Ok(());
@@ -217,8 +218,8 @@ impl AmqpClient {
                 self.is_closing = true;
                 return Ok(());
             }
-            _ if !self.is_open => return Err(MalformedAmqp("a connection that was not opened")),
-            Performative::OpenFrame(_) => return Err(MalformedAmqp("a connection that is opened twice")),
+            _ if !self.is_open => return Err(MalformedAmqp("frame received before the open frame")),
+            Performative::OpenFrame(_) => return Err(MalformedAmqp("duplicate open frame")),
             Performative::BeginFrame(begin) => {
                 let limit = if self.is_authenticated() {
                     SESSIONS_MAX
@@ -226,7 +227,7 @@ impl AmqpClient {
                     UNAUTHENTICATED_SESSIONS_MAX
                 };
                 if self.sessions.len() >= limit || self.sessions.contains_key(&frame.channel) {
-                    return Err(MalformedAmqp("a session too many"));
+                    return Err(MalformedAmqp("too many sessions, or the channel is in use"));
                 }
                 let session = AmqpSession::new(frame.channel, &begin);
                 session.send_begin(&mut self.output);
@@ -236,7 +237,7 @@ impl AmqpClient {
             _ => {}
         }
         let channel = frame.channel;
-        // What was on its way when the session ended.
+        // Ignores frames that were in flight when the session ended.
         let Some(session) = self.sessions.get_mut(&channel) else {
             return Ok(());
         };
@@ -298,7 +299,7 @@ impl AmqpClient {
             UNAUTHENTICATED_LINKS_MAX
         };
         if session.links.len() >= limit || session.links.contains_key(&attach.handle) {
-            return Err(MalformedAmqp("a link too many"));
+            return Err(MalformedAmqp("too many links, or the handle is in use"));
         }
         let address = attach.address().to_owned();
         let resolved = match address::parse(&address) {
@@ -311,7 +312,7 @@ impl AmqpClient {
         Ok(())
     }
 
-    /// What a link there is for; `None`: that is still looked up.
+    /// Resolves the purpose of a link. Returns `None` if it is resolved asynchronously.
     fn resolve_link(
         &mut self,
         channel: u16,
@@ -347,7 +348,7 @@ impl AmqpClient {
                 self.resolve_reader_link((channel, attach), path, part, &group)
             }
             (AmqpAddress::Partition { .. } | AmqpAddress::Hub(_), _) => {
-                refused("nobody writes but devices; read /ConsumerGroups/$Default/Partitions/0")
+                refused("event hubs are read-only; read from /ConsumerGroups/$Default/Partitions/0")
             }
             (AmqpAddress::ToDevices, false) => {
                 let reader = self.authorize(path, Operation::SendMessage);
@@ -361,15 +362,17 @@ impl AmqpClient {
                 }
                 Err(error) => Some(Err(error)),
             },
-            (AmqpAddress::ToDevices, true) => refused("messages to devices are sent there"),
-            (AmqpAddress::Feedback, false) => refused("feedback is read there"),
+            (AmqpAddress::ToDevices, true) => {
+                refused("this address only accepts messages for devices; attach a sender")
+            }
+            (AmqpAddress::Feedback, false) => refused("the feedback address is read-only; attach a receiver"),
             (AmqpAddress::Device(device, part), receives) => {
                 self.resolve_device_link((channel, attach), device, (part, receives))
             }
         }
     }
 
-    /// Sends clients of an IoT Hub on to its event hub, which is here as well.
+    /// Redirects an IoT Hub client to the event hub, which this node also serves.
     fn redirect(&self) -> Error {
         let host = self.hostname.clone();
         let (name, port) = host.rsplit_once(':').unwrap_or((&host, "5671"));
@@ -382,7 +385,7 @@ impl AmqpClient {
         ];
         Error {
             info: info.map(|(name, value)| (AmqpValue::symbol(name), value)).into(),
-            ..Error::new("amqp:link:redirect", "the event hub is called telemetry")
+            ..Error::new("amqp:link:redirect", "the event hub is named telemetry")
         }
     }
 
@@ -418,7 +421,10 @@ impl AmqpClient {
             return self.publish(&device, (at, delivery_ref), messages);
         }
         let (Some(message), true) = (messages.pop(), messages.is_empty()) else {
-            let error = Error::new("amqp:not-implemented", "send one message at a time there");
+            let error = Error::new(
+                "amqp:not-implemented",
+                "this address does not accept batches; send one message at a time",
+            );
             return self.settle(at, delivery_ref, Err(error));
         };
         match &link.purpose {
@@ -439,7 +445,7 @@ impl AmqpClient {
         }
     }
 
-    /// Tells the client what became of its message.
+    /// Sends the client the outcome of its message.
     pub fn settle(&mut self, (channel, handle): AmqpLinkId, (id, settled): (u32, bool), result: Result<(), Error>) {
         let state = match result {
             Ok(()) => accepted(),
@@ -450,7 +456,7 @@ impl AmqpClient {
         }
     }
 
-    /// What became of a message that was sent to the client.
+    /// Handles the client's disposition of a message sent to it.
     fn on_disposition(&mut self, at: AmqpLinkId, token: u64, state: &AmqpValue) {
         let session = self.sessions.get(&at.0);
         match session
@@ -474,7 +480,7 @@ impl AmqpClient {
         }
     }
 
-    /// Puts a message on a link.
+    /// Queues a message on a link.
     pub fn send(&mut self, (channel, handle): AmqpLinkId, message: AmqpMessage, token: Option<u64>) {
         let session = self.sessions.get_mut(&channel);
         if let Some(link) = session.and_then(|session| session.links.get_mut(&handle)) {
@@ -483,7 +489,7 @@ impl AmqpClient {
         }
     }
 
-    /// Answers a question at a desk, where the client listens.
+    /// Sends a `$cbs` or `$management` response on the client's reply link.
     pub fn respond(&mut self, channel: u16, (node, reply_to): (RequestNode, Option<&str>), message: AmqpMessage) {
         let Some(session) = self.sessions.get(&channel) else {
             return;
@@ -540,7 +546,7 @@ impl AmqpClient {
         }
     }
 
-    /// Ends a link and says why.
+    /// Detaches a link with an error.
     pub fn end_link(&mut self, (channel, handle): AmqpLinkId, error: Error) {
         let session = self.sessions.get_mut(&channel);
         let link = session.and_then(|session| session.end_link(&mut self.output, handle, Some(error)));
@@ -550,7 +556,7 @@ impl AmqpClient {
     }
 }
 
-/// A status, as the desks answer: in both spellings that clients look for.
+/// Builds a status response, with both property spellings that clients expect.
 pub fn status(request: &AmqpMessage, code: i32, reason: &str, body: AmqpValue) -> AmqpMessage {
     let correlation = match &request.properties.correlation_id {
         AmqpValue::Null => request.properties.message_id.clone(),
@@ -573,7 +579,7 @@ pub fn status(request: &AmqpMessage, code: i32, reason: &str, body: AmqpValue) -
     }
 }
 
-/// Of an address; as error where it is none.
+/// Parses the device ID of an address. Fails with `amqp:not-found` if it is invalid.
 pub fn device_id(text: &str) -> Result<DeviceId, Error> {
     DeviceId::parse(text).map_err(|error| Error::new("amqp:not-found", error.to_string()))
 }

@@ -1,4 +1,4 @@
-//! The socket of one client: headers, the SASL layer, frames in and out, and heartbeats.
+//! Socket handling for one AMQP connection: protocol headers, SASL, frame I/O and heartbeats.
 
 use std::cell::Cell;
 use std::io;
@@ -25,51 +25,51 @@ use super::wire::frame::{PLAIN, SASL};
 use super::wire::performative::Error;
 use super::wire::{AmqpFrame, AmqpFrameType, MalformedAmqp, HEADER};
 
-/// From the connection to its first frame, and to a token that is good.
+/// Time allowed for the protocol handshake, and again for presenting a valid token.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes of messages that one client has sent and that are not answered, before more is read of it; of somebody
-/// unknown; and of all clients, while one has anything.
+/// Limits on unsettled inbound bytes, beyond which reading pauses: per client, per unauthenticated client, and for all
+/// clients together. A client with nothing buffered is always read.
 const BUFFERED_BYTES_MAX: usize = 4 << 20;
 const UNAUTHENTICATED_BUFFERED_BYTES_MAX: usize = 64 << 10;
 const TOTAL_BUFFERED_BYTES_MAX: usize = 128 << 20;
-/// For a client to take what is written.
+/// Timeout for writing to a client.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often it is looked whether tokens still count.
+/// Interval between token revalidations.
 const REVALIDATE_INTERVAL: Duration = Duration::from_secs(2);
-/// A wrong password is answered so late.
+/// Delay before responding to a wrong password.
 const AUTH_FAILURE_DELAY: Duration = Duration::from_millis(500);
 
-/// What all clients of this node share.
+/// State shared by all AMQP connections of this node.
 pub struct AmqpContext {
     pub backend: Arc<dyn Backend>,
     pub authenticator: Arc<ConsumerAuthenticator>,
     pub audit: Arc<AuditBuffer>,
     pub pipes: Arc<dyn PipeAcceptor>,
-    /// Partitions that are read at a time.
+    /// Limits concurrent partition readers.
     pub readers: SlotPool,
-    /// Connections of back ends.
+    /// Limits application connections.
     pub connections: SlotPool,
-    /// Bytes that are kept of what clients have sent.
+    /// Inbound bytes buffered for all clients.
     pub buffered_bytes: Cell<usize>,
 }
 
-/// Why a connection ends.
+/// Why a connection was closed.
 #[derive(Debug, thiserror::Error)]
 pub enum AmqpConnectionError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
     Malformed(#[from] MalformedAmqp),
-    #[error("the client speaks another protocol")]
+    #[error("unsupported protocol header")]
     UnsupportedProtocol,
-    #[error("the client was silent, or did not read, for too long")]
+    #[error("timed out waiting for the client to send or read")]
     TimedOut(#[from] tokio::time::error::Elapsed),
 }
 
-/// Serves one client until it goes.
+/// Serves one client until it disconnects.
 ///
 /// # Errors
-/// Says why it ended, for the log.
+/// The reason for closing the connection, for the log.
 pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     shared: Rc<AmqpContext>,
     mut stream: S,
@@ -126,7 +126,7 @@ async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
             return Ok(());
         }
         let idle_timeout = Duration::from_millis(IDLE_MS.into()) * 2;
-        // Twice as often as the client wants to hear of us.
+        // Sends heartbeats at half the client's idle timeout.
         let heartbeat_at = client
             .peer_idle_ms
             .map(|ms| last_write + Duration::from_millis(ms.into()) / 2);
@@ -151,7 +151,7 @@ async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
             () = tokio::time::sleep_until(next) => {
                 let now = Instant::now();
                 if now >= last_read + idle_timeout {
-                    client.close(Error::new("amqp:resource-limit-exceeded", "nothing was heard for too long"));
+                    client.close(Error::new("amqp:resource-limit-exceeded", "idle timeout expired"));
                 } else if heartbeat_at.is_some_and(|at| at <= now) {
                     AmqpFrame::put(&mut client.output, AmqpFrameType::Amqp, 0, |_| ());
                 }
@@ -159,7 +159,7 @@ async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
                     revalidate_at = now + REVALIDATE_INTERVAL;
                     client.revalidate_grants();
                     if now >= auth_deadline && !client.is_authenticated() {
-                        client.close(Error::new("amqp:unauthorized-access", "no valid token was shown in time"));
+                        client.close(Error::new("amqp:unauthorized-access", "timed out waiting for a valid token"));
                     }
                 }
             }
@@ -167,7 +167,7 @@ async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-/// What one client has of the bytes that are kept of all.
+/// One client's share of the node's buffered inbound bytes.
 struct InboundBufferShare {
     shared: Rc<AmqpContext>,
     bytes: usize,
@@ -181,7 +181,7 @@ impl InboundBufferShare {
         }
     }
 
-    /// Whether more may be read; whoever has nothing always gets on.
+    /// Updates the share and returns whether more may be read. A client with nothing buffered may always read.
     fn may_read(&mut self, bytes: usize, is_authenticated: bool) -> bool {
         let all = &self.shared.buffered_bytes;
         all.set(all.get() + bytes - self.bytes);
@@ -209,9 +209,9 @@ async fn write<S: AsyncWrite + Unpin>(stream: &mut S, output: &mut Vec<u8>) -> i
     stream.flush().await
 }
 
-/// What is known of a client before its first frame.
+/// The result of the handshake that precedes the first AMQP frame.
 enum AmqpHandshake {
-    /// It shows a token later, or has a certificate.
+    /// The client presents a token later, or has a certificate.
     Deferred,
     Authenticated(Box<Signed>),
     Rejected,
@@ -237,7 +237,7 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     Ok(auth)
 }
 
-/// Reads a header and answers it; says which protocol it names.
+/// Exchanges protocol headers and returns the protocol ID that the client requested.
 async fn header<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     input: &mut Vec<u8>,
@@ -249,7 +249,7 @@ async fn header<S: AsyncRead + AsyncWrite + Unpin>(
     reply[4] = id;
     let is_supported = received == reply && [PLAIN, SASL].contains(&id);
     if !is_supported {
-        // As AMQP has it: whoever asks for something else is told what there is.
+        // As AMQP specifies, an unsupported header is answered with a supported one.
         reply[4] = SASL;
     }
     stream.write_all(&reply).await?;
@@ -306,7 +306,7 @@ async fn sasl_exchange<S: AsyncRead + AsyncWrite + Unpin>(
     Ok(auth)
 }
 
-/// With a token of the cluster, or with a shared access policy and its key. `None`: the message is malformed.
+/// Authenticates with a cluster token, or with a shared access policy and its key. `None`: the message is malformed.
 async fn authenticate_plain(
     shared: &AmqpContext,
     plain: &[u8],

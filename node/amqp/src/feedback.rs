@@ -1,5 +1,5 @@
-//! What became of messages to devices, as programs written for Azure read it. One reader at a time is given everything
-//! from where the last one stopped.
+//! Delivery feedback for cloud-to-device messages, in the format that Azure applications read. It is meant for one
+//! reader at a time, which resumes where the previous one stopped.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::wire::performative::{Error, ACCEPTED};
 use super::wire::{AmqpBody, AmqpMessage, AmqpProperties, AmqpValue, Attach};
 
 const CONTENT_TYPE: &str = "application/vnd.microsoft.iothub.feedback.json";
-/// Of records that are looked through at a time, of one shard.
+/// Maximum bytes of records scanned per shard and read.
 const PAGE_BYTES: u64 = 64 << 10;
 const WAIT: Duration = Duration::from_secs(10);
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -28,16 +28,16 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 pub struct FeedbackReader {
     pub tenant: TenantId,
-    /// The record of each shard that comes next.
+    /// The next offset of each shard.
     next: BTreeMap<ShardId, u64>,
-    /// Sent, and not answered: whoever comes next goes on before it.
+    /// A read is in progress or a batch is unsettled. The next reader would start before that batch.
     is_busy: bool,
 }
 
-/// The next of them.
+/// The next batch of feedback.
 pub struct FeedbackBatch {
     next: BTreeMap<ShardId, u64>,
-    /// JSON; `None`: nothing has ended.
+    /// JSON array, or `None` if no message has reached a final state.
     body: Option<String>,
 }
 
@@ -54,7 +54,7 @@ impl AmqpClient {
         self.completions.push(Box::pin(async move {
             let found = start_reader(&*backend, tenant).await;
             let found = found.map(|reader| LinkPurpose::Feedback(reader.into()));
-            let busy = |_| Error::new("com.microsoft:server-busy", "not every shard answers; try again");
+            let busy = |_| Error::new("com.microsoft:server-busy", "some shards are unavailable; try again");
             AmqpCompletion::LinkResolved {
                 channel,
                 attach,
@@ -63,7 +63,7 @@ impl AmqpClient {
         }));
     }
 
-    /// Looks for more where the client takes it.
+    /// Starts a read for every feedback link with credit.
     pub fn poll_feedback(&mut self) {
         for (channel, session) in &mut self.sessions {
             for (handle, link) in &mut session.links {
@@ -107,7 +107,7 @@ impl AmqpClient {
         self.send(at, message, Some(0));
     }
 
-    /// The client has answered: what it took is not told again.
+    /// Handles the client's disposition. Accepted feedback is committed and not delivered again.
     pub fn on_feedback_disposition(&mut self, at: AmqpLinkId, state: &AmqpValue) {
         let session = self.sessions.get_mut(&at.0);
         let link = session.and_then(|session| session.links.get_mut(&at.1));
@@ -120,7 +120,7 @@ impl AmqpClient {
         if !is_accepted {
             let error = Error::new(
                 "amqp:not-allowed",
-                "feedback that is not accepted is told to who attaches next",
+                "the feedback was not accepted and will be redelivered to the next receiver",
             );
             return self.end_link(at, error);
         }
@@ -133,7 +133,7 @@ impl AmqpClient {
             .map(|(shard, next)| ((FeedTopic::Changes, shard), cursor(next)));
         let cursors: BTreeMap<_, _> = cursors.collect();
         actix_rt::spawn(async move {
-            // In doubt it is told again.
+            // If the commit fails, the feedback is delivered again.
             let _ = backend.set_group_offsets(group(tenant), Some(cursors), DEADLINE).await;
         });
     }
@@ -171,7 +171,7 @@ async fn start_reader(backend: &dyn Backend, tenant: TenantId) -> Result<Feedbac
     })
 }
 
-/// Waits until something has ended, or for some seconds.
+/// Waits for new change records, for up to `WAIT`.
 async fn read(backend: &dyn Backend, tenant: TenantId, mut next: BTreeMap<ShardId, u64>) -> FeedbackBatch {
     let polls = next.iter().map(|(shard, number)| {
         let from = FeedStart::Number(*number);
@@ -214,7 +214,7 @@ async fn read(backend: &dyn Backend, tenant: TenantId, mut next: BTreeMap<ShardI
                 ),
                 Err(CallError::Refused(_)) => {}
                 Err(_) => {
-                    // The rest of this shard comes with the next question.
+                    // The rest of this shard is read next time.
                     after = number;
                     break;
                 }

@@ -1,7 +1,7 @@
-//! AMQP 1.0 as Azure's SDKs speak it (`docs/adr/0062`): programs read the feeds as event hubs, send messages to devices
-//! and hear what became of them; devices connect that know no MQTT.
+//! An AMQP 1.0 server for Azure's SDKs (`docs/adr/0062`). Applications read the feeds as event hubs, send
+//! cloud-to-device messages and receive delivery feedback. Devices can connect over AMQP instead of MQTT.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // clients live in real time
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // clients run in real time
 
 mod access;
 mod address;

@@ -1,4 +1,4 @@
-//! The two nodes that answer questions: `$cbs` takes tokens, `$management` says what event hubs there are.
+//! The two request/response nodes: `$cbs` accepts tokens, and `$management` describes event hubs.
 
 use actors::time::Timestamp;
 use cluster::audit::{AuditRecordKind, CLUSTER};
@@ -15,7 +15,7 @@ use super::wire::performative::Error;
 use super::wire::{AmqpBody, AmqpMessage, AmqpValue};
 
 const PUT_TOKEN: &str = "put-token";
-/// Wrong tokens of one connection.
+/// Maximum failed authentication attempts per connection.
 const AUTH_FAILURES_MAX: u32 = 10;
 
 /// A put-token request, and the scope of its token.
@@ -47,7 +47,7 @@ impl AmqpClient {
             AmqpBody::Data(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         };
         if property("operation") != PUT_TOKEN {
-            let reason = "the operation is put-token";
+            let reason = "the operation must be put-token";
             return self.respond(
                 channel,
                 (RequestNode::Cbs, reply_to.as_deref()),
@@ -71,7 +71,7 @@ impl AmqpClient {
                 .unwrap_or_default(),
             expires: signature.as_ref().map(|token| token.expires_at),
         };
-        // A valid token takes effect before the next frame. Others are checked again, a bounded number at a time.
+        // A valid token takes effect before the next frame. Others are checked again, with limited concurrency.
         if !matches!(verdict, Err(ConsumerRejection::Denied(_))) {
             return self.respond_to_put_token(request, verdict);
         }
@@ -118,7 +118,7 @@ impl AmqpClient {
         );
     }
 
-    /// For the audit log; too many of them end the connection.
+    /// Records a failed authentication in the audit log. Too many failures close the connection.
     pub fn record_auth_failure(&mut self) {
         let by = self.audit_origin("AMQP sign-in");
         self.shared
@@ -126,7 +126,10 @@ impl AmqpClient {
             .note((CLUSTER, AuditRecordKind::Refused), by, AuditDetails::default(), now());
         self.auth_failures += 1;
         if self.auth_failures >= AUTH_FAILURES_MAX {
-            self.close(Error::new("amqp:unauthorized-access", "too many wrong tokens"));
+            self.close(Error::new(
+                "amqp:unauthorized-access",
+                "too many failed authentication attempts",
+            ));
         }
     }
 
@@ -139,7 +142,7 @@ impl AmqpClient {
         };
         let reply_to = message.properties.reply_to.clone();
         let name = property("name");
-        // Some show a token for this desk alone.
+        // Some clients present a token for the management node only.
         let tenant = match self.authorize(&format!("{name}/$management"), Operation::ReadFeed) {
             Ok(principal) => principal.tenant,
             Err(error) if error.condition == access::SERVER_BUSY => return self.close(error),
@@ -180,13 +183,13 @@ fn authenticate_token(
         Some(signature) => authenticator.sign_in_sas(signature),
         None if authenticator.is_token(token) => authenticator.sign_in("", token),
         None => {
-            let reason = "that is neither a shared access signature nor a token of this cluster";
+            let reason = "the token is neither a shared access signature nor a token of this cluster";
             Err(ConsumerRejection::Denied(reason.to_owned()))
         }
     }
 }
 
-/// The address that a signature is for, without its host.
+/// The path of a signature's resource, without the host.
 fn resource_path(resource: &str) -> String {
     let rest = resource.split_once("://").map_or(resource, |(_, rest)| rest);
     let path = rest.split_once('/').map_or("", |(_, path)| path);

@@ -1,4 +1,4 @@
-//! The layer before AMQP in which some clients say who they are. Most say nothing there, and show a token later.
+//! The SASL layer that precedes AMQP. Most clients send no credentials here and present a token later.
 
 use super::wire::performative::{described, fields};
 use super::wire::{AmqpReader, AmqpValue, MalformedAmqp};
@@ -7,15 +7,14 @@ const MECHANISMS: u64 = 0x40;
 const INIT: u64 = 0x41;
 const OUTCOME: u64 = 0x44;
 
-/// Nothing is said here: a token follows, or the client's certificate counts. The first is what Azure's older
-/// SDKs call that.
+/// Mechanisms without credentials: a token follows, or the client certificate is used. Older Azure SDKs use the first.
 const DEFERRED_MECHANISMS: [&str; 3] = ["MSSBCBS", "ANONYMOUS", "EXTERNAL"];
 const PLAIN: &str = "PLAIN";
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum SaslCredentials {
     Deferred,
-    /// `[who else] NUL user NUL password`, and the host that is meant.
+    /// `[authzid] NUL user NUL password`, and the requested host name.
     Plain(Vec<u8>, Option<String>),
     /// A mechanism that was not offered.
     Unknown,
@@ -30,10 +29,10 @@ pub fn mechanisms(out: &mut Vec<u8>) {
 }
 
 /// # Errors
-/// The client says something else.
+/// The frame is not a `sasl-init`.
 pub fn init(body: &[u8]) -> Result<SaslCredentials, MalformedAmqp> {
     let Some((INIT, fields)) = fields(AmqpReader::new(body).value()?) else {
-        return Err(MalformedAmqp("a client that does not say who it is"));
+        return Err(MalformedAmqp("expected a sasl-init frame"));
     };
     let mut fields = fields.into_iter();
     let mut next = || fields.next().unwrap_or_default();
@@ -66,7 +65,7 @@ mod tests {
         let parse = |mechanism: &str, response: AmqpValue| {
             let mut bytes = Vec::new();
             described(INIT, vec![AmqpValue::symbol(mechanism), response]).write(&mut bytes);
-            init(&bytes).expect("lawful")
+            init(&bytes).expect("valid")
         };
         let plain = b"\0me\0secret".to_vec();
         assert_eq!(

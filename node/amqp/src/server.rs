@@ -1,4 +1,5 @@
-//! Listens, on a thread of its own: many records for many readers hold up no device and no request.
+//! The AMQP listeners. They run on their own thread, so that heavy consumer traffic does not delay devices or API
+//! requests.
 
 use std::cell::Cell;
 use std::io;
@@ -21,50 +22,50 @@ use tokio::sync::{mpsc, Semaphore};
 use super::connection::{serve, AmqpContext};
 use super::device::mqtt::AmqpPeerInfo;
 
-/// Clients of this node at a time; further ones wait until others have gone.
+/// Maximum concurrent connections on this node. Further clients wait until one closes.
 const CONNECTIONS_MAX: usize = 4_096;
-/// Partitions that clients of this node read at a time.
+/// Maximum concurrent partition readers on this node.
 const READERS_MAX: usize = 1_024;
-/// TLS handshakes at a time.
+/// Maximum concurrent TLS handshakes.
 const HANDSHAKES_MAX: usize = 32;
-/// Pause after an accept that failed (out of descriptors, mostly).
+/// Delay after a failed accept, usually caused by running out of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
 pub struct AmqpConfig {
     pub listen: Option<SocketAddr>,
-    /// Over TLS.
+    /// Address of the TLS listener.
     pub listen_tls: Option<SocketAddr>,
     pub tls: Option<Arc<ServerTls>>,
     pub handshake_timeout: Duration,
     pub authenticator: Arc<ConsumerAuthenticator>,
     pub audit: Arc<AuditBuffer>,
-    /// Takes devices.
+    /// The MQTT gateway that devices are bridged to.
     pub pipes: Arc<dyn PipeAcceptor>,
 }
 
-/// The running server. Ends with [`Self::stop`].
+/// The running server. Stop it with [`Self::stop`].
 pub struct AmqpServer {
     arbiter: Arbiter,
     piped: Arc<WebSocketHandoff>,
 }
 
-/// Takes clients that came over WebSocket.
+/// Accepts clients that connected over WebSocket.
 #[derive(Debug)]
 struct WebSocketHandoff(mpsc::UnboundedSender<Pipe>);
 
 impl PipeAcceptor for WebSocketHandoff {
     fn take(&self, pipe: Pipe) {
-        // Once the server has stopped, clients go on elsewhere.
+        // If the server has stopped, the pipe is dropped and the client reconnects to another node.
         let _ = self.0.send(pipe);
     }
 }
 
 impl AmqpServer {
-    /// `None`: nothing is listened on.
+    /// Returns `None` if no listener is configured.
     ///
     /// # Errors
-    /// An address cannot be listened on.
+    /// Fails if an address cannot be bound.
     pub fn start(config: AmqpConfig) -> io::Result<Option<Self>> {
         let listeners = [
             ("amqp", config.listen, None),
@@ -75,7 +76,7 @@ impl AmqpServer {
             let Some(address) = address else { continue };
             let listener = std::net::TcpListener::bind(address)?;
             listener.set_nonblocking(true)?;
-            tracing::info!(%address, listener = name, "AMQP is spoken");
+            tracing::info!(%address, listener = name, "AMQP listener started");
             bound.push((listener, tls));
         }
         if bound.is_empty() {
@@ -112,19 +113,19 @@ impl AmqpServer {
         }))
     }
 
-    /// For whoever lets clients in by another door.
+    /// Lets another listener hand over connections.
     #[must_use]
     pub fn pipes(&self) -> Arc<dyn PipeAcceptor> {
         self.piped.clone()
     }
 
-    /// Ends every connection; clients go on at another node.
+    /// Closes all connections. Clients reconnect to another node.
     pub fn stop(&self) {
         self.arbiter.stop();
     }
 }
 
-/// As many as the gateway has room for.
+/// Serves connections handed over by the gateway, which limits their number.
 async fn accept_piped(shared: Rc<AmqpContext>, mut piped: mpsc::UnboundedReceiver<Pipe>) {
     while let Some(pipe) = piped.recv().await {
         let peer_info = AmqpPeerInfo {
@@ -151,14 +152,14 @@ async fn accept(
 ) {
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "AMQP is not spoken"),
+        Err(error) => return tracing::error!(%error, "failed to start the AMQP listener"),
     };
     loop {
         let permit = limits.connections.clone().acquire_owned().await;
         let (stream, peer) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "an AMQP client could not be let in");
+                tracing::warn!(%error, "failed to accept an AMQP connection");
                 tokio::time::sleep(ACCEPT_RETRY).await;
                 continue;
             }
@@ -177,7 +178,7 @@ async fn serve_connection(
     (stream, peer): (TcpStream, SocketAddr),
     tls: Option<Arc<ServerTls>>,
 ) {
-    // Frames are written together.
+    // Frames are already batched into writes.
     let _ = stream.set_nodelay(true);
     let plaintext = AmqpPeerInfo {
         pipes: shared.pipes.clone(),
@@ -218,6 +219,6 @@ async fn serve_with_metrics<S: AsyncRead + AsyncWrite + Unpin>(
     let result = serve(shared, stream, peer_info).await;
     gauge.decrement(1.0);
     if let Err(error) = result {
-        tracing::info!(%peer, %error, "an AMQP client was let go");
+        tracing::info!(%peer, %error, "AMQP connection closed");
     }
 }

@@ -1,5 +1,5 @@
-//! Sessions and links: windows, credit, and messages cut into frames. Pure; knows no sockets, and not what a link is
-//! for.
+//! AMQP sessions and links: windows, credit, and splitting messages into frames. Performs no I/O and is independent of
+//! a link's purpose.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,57 +7,57 @@ use super::wire::frame::{AmqpFrame, AmqpFrameType};
 use super::wire::performative::{described, Error, ACCEPTED};
 use super::wire::{AmqpValue, Attach, BeginFrame, Disposition, FlowFrame, MalformedAmqp, Performative, Transfer};
 
-/// Links of one session.
+/// Maximum links per session.
 pub const LINKS_MAX: usize = 256;
-/// Frames with messages that a client may send before it hears of us again.
+/// Incoming window: transfer frames that a client may send before the next flow frame.
 const WINDOW: u32 = 2048;
-/// Messages that a client may have on their way over one link.
+/// Link credit: messages that a client may have in flight on one link.
 const CREDIT: u32 = 100;
-/// Bytes of a message that a client sends: what a device may send, and what describes it.
+/// Maximum size of an inbound message: the largest device payload plus its metadata.
 pub const MESSAGE_BYTES_MAX: usize = 512 << 10;
-/// Of a transfer beside its part of the message.
+/// Overhead of a transfer frame, in bytes.
 const TRANSFER_BYTES: usize = 64;
 
-/// One client's session; `T` is what a link is for.
+/// One session of a client. `T` is the purpose of a link.
 pub struct AmqpSession<T> {
     pub channel: u16,
-    /// The client's next transfer.
+    /// ID of the client's next transfer.
     next_incoming: u32,
-    /// How many more it may send.
+    /// Number of transfers that the client may still send.
     window: u32,
     next_outgoing: u32,
-    /// How many more transfers the client takes.
+    /// Number of transfers that the client still accepts.
     remote_window: u32,
-    /// The most that it ever took.
+    /// The largest window that the client has advertised.
     remote_window_max: u32,
     next_delivery: u32,
     pub links: BTreeMap<u32, AmqpLink<T>>,
-    /// Sent and not settled by the client: to which link, and as what.
+    /// Link handle and token of each delivery that the client has not settled.
     unsettled: BTreeMap<u32, (u32, u64)>,
 }
 
 pub struct AmqpLink<T> {
     pub purpose: T,
-    /// As the client wrote it.
+    /// The address as the client sent it.
     pub address: String,
-    /// The client receives.
+    /// Whether the client is the receiver.
     pub receives: bool,
     /// Messages sent so far.
     delivery_count: u32,
-    /// Messages that the receiver still takes.
+    /// Number of messages that the receiver still accepts.
     credit: u32,
     drains: bool,
     ready: VecDeque<OutgoingDelivery>,
-    /// What has come of a message whose end has not.
+    /// A partly received message.
     partial: Option<PartialTransfer>,
-    /// Taken and not answered yet, with their bytes.
+    /// Sizes of received messages that are not settled yet, by delivery ID.
     unsettled_inbound: BTreeMap<u32, usize>,
 }
 
-/// A message on its way to the client.
+/// A message queued for the client.
 pub struct OutgoingDelivery {
     pub message: Vec<u8>,
-    /// What the client's answer is to be told under; `None`: nobody waits for one.
+    /// Token under which the client's disposition is reported. `None` sends the message pre-settled.
     pub token: Option<u64>,
 }
 
@@ -68,19 +68,19 @@ struct PartialTransfer {
     bytes: Vec<u8>,
 }
 
-/// A whole message of a client.
+/// A complete message from the client.
 #[derive(Debug, PartialEq, Eq)]
 pub struct IncomingDelivery {
     pub handle: u32,
     pub id: u32,
-    /// The client wants no answer.
+    /// Pre-settled: the client expects no disposition.
     pub settled: bool,
     pub format: u32,
     pub bytes: Vec<u8>,
 }
 
 impl<T> AmqpLink<T> {
-    /// `delivery_count`: where the client begins to count, if it sends.
+    /// If the client is the sender, the delivery count starts at the value in its attach frame.
     pub fn new(attach: &Attach, purpose: T) -> Self {
         Self {
             purpose,
@@ -95,7 +95,7 @@ impl<T> AmqpLink<T> {
         }
     }
 
-    /// Messages that the client would take now.
+    /// Credit that queued messages have not used.
     pub fn available_credit(&self) -> usize {
         (self.credit as usize).saturating_sub(self.ready.len())
     }
@@ -145,7 +145,7 @@ impl<T> AmqpSession<T> {
         }
     }
 
-    /// Tells the client how a link stands; `drain`: its credit is used up.
+    /// Sends the link's flow state. `drain` reports that its credit was drained.
     fn put_flow(&self, out: &mut Vec<u8>, handle: u32, drain: bool) {
         let link = self.links.get(&handle);
         let flow = FlowFrame {
@@ -158,7 +158,7 @@ impl<T> AmqpSession<T> {
         self.put(out, Performative::FlowFrame(flow));
     }
 
-    /// Adds the link and answers the client's attach; a sender may send at once.
+    /// Adds the link and responds to the client's attach. A sender gets credit immediately.
     pub fn accept_attach(&mut self, out: &mut Vec<u8>, attach: &Attach, purpose: T) {
         let response = Attach {
             name: attach.name.clone(),
@@ -181,7 +181,7 @@ impl<T> AmqpSession<T> {
         self.replenish_credit(out, attach.handle);
     }
 
-    /// As AMQP says no: the link is there, leads nowhere, and goes.
+    /// Rejects an attach as AMQP specifies: attaches with a null terminus, then detaches.
     pub fn reject_attach(&self, out: &mut Vec<u8>, attach: &Attach, error: Error) {
         let response = Attach {
             name: attach.name.clone(),
@@ -213,7 +213,7 @@ impl<T> AmqpSession<T> {
         self.put(out, detach);
     }
 
-    /// Takes a link away and says why.
+    /// Removes and detaches a link, with an optional error.
     pub fn end_link(&mut self, out: &mut Vec<u8>, handle: u32, error: Option<Error>) -> Option<AmqpLink<T>> {
         let link = self.links.remove(&handle)?;
         self.unsettled.retain(|_, (of, _)| *of != handle);
@@ -221,7 +221,7 @@ impl<T> AmqpSession<T> {
         Some(link)
     }
 
-    /// Lets a client send as many messages as it may have on their way.
+    /// Replenishes a sending client's credit once at least half of it can be restored.
     fn replenish_credit(&mut self, out: &mut Vec<u8>, handle: u32) {
         let Some(link) = self.links.get_mut(&handle).filter(|link| !link.receives) else {
             return;
@@ -235,9 +235,9 @@ impl<T> AmqpSession<T> {
         self.put_flow(out, handle, false);
     }
 
-    /// What the client says of windows and credit.
+    /// Applies the window and credit of a flow frame.
     pub fn on_flow(&mut self, out: &mut Vec<u8>, flow: &FlowFrame) {
-        // Without it, the client has not seen our begin yet.
+        // The field is absent if the client has not received our begin frame yet.
         let next = flow.next_incoming.unwrap_or(0);
         let seen = self.next_outgoing.wrapping_sub(next);
         self.remote_window = flow.incoming_window.saturating_sub(seen);
@@ -254,7 +254,7 @@ impl<T> AmqpSession<T> {
         if link.receives {
             let counted = flow.delivery_count.unwrap_or(0);
             let limit = counted.wrapping_add(flow.credit.unwrap_or(0));
-            // Further away than half of all numbers, it lies behind.
+            // Serial number arithmetic: a difference above half the range is negative.
             let credit = limit.wrapping_sub(link.delivery_count);
             link.credit = if credit > u32::MAX / 2 { 0 } else { credit };
             link.drains = flow.drain;
@@ -264,7 +264,7 @@ impl<T> AmqpSession<T> {
         }
     }
 
-    /// Sends what the client takes; `frame_bytes` is what one frame may have.
+    /// Sends queued messages as far as window and credit allow. `frame_bytes` is the maximum frame size.
     pub fn pump(&mut self, out: &mut Vec<u8>, frame_bytes: usize) {
         let part = frame_bytes.saturating_sub(TRANSFER_BYTES).max(64);
         let handles: Vec<u32> = self.links.keys().copied().collect();
@@ -282,7 +282,7 @@ impl<T> AmqpSession<T> {
             return false;
         };
         let frames = next.message.len().div_ceil(part).max(1);
-        // Whoever has a smaller window than one message needs gets it in spite of that.
+        // A message that needs more than the client's entire window is sent anyway.
         let fits = frames <= self.remote_window as usize || self.remote_window == self.remote_window_max;
         if self.remote_window == 0 || !fits {
             return false;
@@ -317,7 +317,7 @@ impl<T> AmqpSession<T> {
         true
     }
 
-    /// Gives credit back where the client asks for that and there is nothing more.
+    /// Returns unused credit if the client requested a drain and nothing is queued.
     fn drain(&mut self, out: &mut Vec<u8>, handle: u32) {
         let Some(link) = self
             .links
@@ -331,10 +331,10 @@ impl<T> AmqpSession<T> {
         self.put_flow(out, handle, true);
     }
 
-    /// A transfer of the client; the message, once it is whole.
+    /// Handles a transfer frame. Returns the message once it is complete.
     ///
     /// # Errors
-    /// It is for no link, or longer than allowed.
+    /// The transfer exceeds the window, credit or size limit, or has no delivery ID.
     pub fn on_transfer(
         &mut self,
         out: &mut Vec<u8>,
@@ -345,13 +345,13 @@ impl<T> AmqpSession<T> {
         self.window = self
             .window
             .checked_sub(1)
-            .ok_or(MalformedAmqp("more transfers than the window allows"))?;
+            .ok_or(MalformedAmqp("transfer exceeds the session window"))?;
         if self.window < WINDOW / 2 {
             self.window = WINDOW;
             self.put(out, Performative::FlowFrame(self.flow()));
         }
         let handle = transfer.handle;
-        // A link that is gone here, and of which the client has not heard yet.
+        // The link was detached here, and the client has not received the detach yet.
         let Some(link) = self.links.get_mut(&handle).filter(|link| !link.receives) else {
             return Ok(None);
         };
@@ -364,14 +364,14 @@ impl<T> AmqpSession<T> {
                 settled: false,
                 bytes: Vec::new(),
             },
-            (None, None) => return Err(MalformedAmqp("a message without a number")),
+            (None, None) => return Err(MalformedAmqp("transfer without a delivery ID")),
         };
         if transfer.aborted {
             return Ok(None);
         }
         partial.settled |= transfer.settled;
         if partial.bytes.len() + part.len() > MESSAGE_BYTES_MAX {
-            return Err(MalformedAmqp("a message that is longer than the link allows"));
+            return Err(MalformedAmqp("message exceeds the link's maximum size"));
         }
         partial.bytes.extend_from_slice(part);
         if transfer.more {
@@ -381,7 +381,7 @@ impl<T> AmqpSession<T> {
         link.credit = link
             .credit
             .checked_sub(1)
-            .ok_or(MalformedAmqp("more messages than the credit allows"))?;
+            .ok_or(MalformedAmqp("transfer exceeds the link credit"))?;
         link.delivery_count = link.delivery_count.wrapping_add(1);
         link.unsettled_inbound.insert(partial.delivery, partial.bytes.len());
         Ok(Some(IncomingDelivery {
@@ -393,7 +393,7 @@ impl<T> AmqpSession<T> {
         }))
     }
 
-    /// Bytes of messages that have not come whole, or are not answered yet.
+    /// Bytes of messages that are incomplete or not settled yet.
     pub fn buffered_bytes(&self) -> usize {
         let of = |link: &AmqpLink<T>| {
             let partial = link.partial.as_ref().map_or(0, |partial| partial.bytes.len());
@@ -402,7 +402,7 @@ impl<T> AmqpSession<T> {
         self.links.values().map(of).sum()
     }
 
-    /// Answers a client's message. `state`: what became of it; `None`: the client settled it itself.
+    /// Settles a client's message with the outcome `state`, which is `None` if the message was pre-settled.
     pub fn settle(&mut self, out: &mut Vec<u8>, handle: u32, id: u32, state: Option<AmqpValue>) {
         let Some(link) = self.links.get_mut(&handle) else {
             return;
@@ -421,14 +421,14 @@ impl<T> AmqpSession<T> {
         self.replenish_credit(out, handle);
     }
 
-    /// What the client says became of messages: each with its link and what it was sent under.
+    /// Handles a disposition frame. Returns the link handle and token of each delivery that it covers.
     pub fn on_disposition(&mut self, out: &mut Vec<u8>, disposition: &Disposition) -> Vec<(u32, u64)> {
         if !disposition.by_receiver {
             return Vec::new();
         }
         let (first, last) = (disposition.first, disposition.last.unwrap_or(disposition.first));
         if !disposition.settled && !disposition.state.is_null() {
-            // It waits for us to forget the delivery first.
+            // The client waits for the sender to settle first.
             let response = Disposition {
                 by_receiver: false,
                 settled: true,
@@ -532,7 +532,7 @@ mod tests {
         assert_eq!(
             drained.len(),
             4,
-            "the second message, and the credit that is given back"
+            "the second message, and the flow that returns the credit"
         );
         assert_eq!(session.links[&1].available_credit(), 0);
     }
@@ -566,7 +566,7 @@ mod tests {
         let flows = take_frames(&mut out)
             .into_iter()
             .filter(|(performative, _)| matches!(performative, Performative::FlowFrame(_)));
-        assert!(flows.count() >= 1, "there is credit again");
+        assert!(flows.count() >= 1, "credit is replenished");
         assert!(session
             .on_transfer(&mut out, transfer(Some(CREDIT), false), b"")
             .is_ok());

@@ -1,4 +1,4 @@
-//! Messages that programs send to devices.
+//! Handles cloud-to-device messages that applications send over AMQP.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::wire::{AmqpMessage, AmqpValue};
 const DEADLINE: Duration = Duration::from_secs(30);
 
 impl AmqpClient {
-    /// Who asks, for the audit log.
+    /// Identifies the caller for the audit log.
     pub fn audit_origin(&self, operation: &str) -> AuditOrigin {
         AuditOrigin {
             who: self
@@ -63,7 +63,7 @@ impl AmqpClient {
                 Err(CallError::Refused(refusal)) => Err(rejection_error(&refusal)),
                 Err(_) => Err(Error::new(
                     "com.microsoft:timeout",
-                    "it is not certain whether the message was queued; send it again with its message id",
+                    "the message may or may not have been queued; send it again with the same message id",
                 )),
             };
             AmqpCompletion::Settled {
@@ -76,7 +76,7 @@ impl AmqpClient {
     }
 }
 
-/// In the words that Azure's SDKs turn into errors of their own.
+/// Maps a rejection to the error conditions that Azure's SDKs recognize.
 fn rejection_error(refusal: &actors::device::Refusal) -> Error {
     use actors::device::Refusal;
     let condition = match refusal {
@@ -87,12 +87,12 @@ fn rejection_error(refusal: &actors::device::Refusal) -> Error {
     Error::new(condition, refusal.to_string())
 }
 
-/// The device that is meant, and what its queue gets.
+/// Returns the target device ID and the command that enqueues the message.
 fn prepare(message: AmqpMessage) -> Result<(String, Command), Error> {
     let properties = message.properties;
     let to = properties.to.as_deref().unwrap_or_default();
     let Ok(AmqpAddress::Device(device, AmqpDeviceEndpoint::Messages)) = address::parse(to) else {
-        let reason = format!("a message is for /devices/ID/messages/devicebound, not {to:?}");
+        let reason = format!("the to address must be /devices/ID/messages/devicebound, not {to:?}");
         return Err(Error::new("amqp:not-found", reason));
     };
     let ttl_secs = match properties.expires_at {
@@ -100,7 +100,7 @@ fn prepare(message: AmqpMessage) -> Result<(String, Command), Error> {
         Some(at) => {
             let left = u64::try_from(at).unwrap_or(0).saturating_sub(now().0);
             if left == 0 {
-                return Err(Error::new("amqp:not-allowed", "the message has expired already"));
+                return Err(Error::new("amqp:not-allowed", "the message has already expired"));
             }
             Some(u32::try_from(left.div_ceil(1000)).unwrap_or(u32::MAX))
         }
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn message_is_queued_for_the_addressed_device() {
-        let (device, command) = prepare(message("/devices/Lamp/messages/deviceBound")).expect("lawful");
+        let (device, command) = prepare(message("/devices/Lamp/messages/deviceBound")).expect("valid");
         let Command::EnqueueMessage { message, ttl_secs } = command else {
             panic!("{command:?}");
         };

@@ -1,5 +1,5 @@
-//! A device that speaks AMQP: it is a client of the MQTT gateway, through a pipe, so that its session, rights, twin and
-//! quota are those of every device.
+//! Devices that connect over AMQP. Each is bridged to the MQTT gateway through an in-process pipe, so sessions,
+//! permissions, twins and quotas work as for any other device.
 
 pub mod mqtt;
 pub mod translate;
@@ -18,36 +18,36 @@ use crate::wire::{AmqpMessage, AmqpValue, Attach};
 use mqtt::{BridgeCommand, BridgeCredentials, BridgeEvent};
 use translate::{AmqpTwinRequest, DeviceBoundMessage};
 
-/// How often a message is sent to a client that gives it back, as Azure's hubs do it.
+/// Maximum deliveries of a message that the client releases, as in Azure IoT Hub.
 const ATTEMPTS_MAX: u8 = 10;
 
-/// Which device, in which of its sign-ins, and what it is told.
+/// An event from a device's MQTT bridge, with the device ID and its incarnation.
 pub type DeviceBridgeEvent = (String, u64, BridgeEvent);
-/// A message of the client: its link, its number, and whether it wants no answer.
+/// A message from the client: its link, its delivery ID, and whether it is pre-settled.
 type DeliveryRef = (AmqpLinkId, (u32, bool));
 
 pub struct AmqpDevice {
-    /// Tells sign-ins of one device from one another.
+    /// Distinguishes successive logins of the same device.
     incarnation: u64,
     commands: mpsc::UnboundedSender<BridgeCommand>,
     last_token: u64,
     pending: BTreeMap<u64, PendingGatewayAction>,
-    /// Tokens that are shown, until it is known what they are good for.
+    /// Put-token requests that await the result of the login.
     token_requests: Vec<(u16, AmqpMessage)>,
     is_open: bool,
-    /// Twin requests by the numbers under which MQTT has them, with the client's own.
+    /// The client's correlation IDs of twin requests, by MQTT request ID.
     twin_requests: BTreeMap<u64, AmqpValue>,
-    /// Sent to the client and not answered, with how often.
+    /// Messages sent to the client and not settled yet, with their delivery counts.
     unsettled: BTreeMap<u16, (AmqpMessage, u8)>,
 }
 
-/// What happens once the gateway has answered.
+/// The action to take when the gateway responds.
 enum PendingGatewayAction {
     Nothing,
-    /// Of several messages in one, the last one answers.
+    /// A batch is settled when its last message is acknowledged.
     Settle(DeliveryRef, Rc<RefCell<PublishBatchState>>),
     Attach(u16, Box<Attach>, AmqpDeviceEndpoint),
-    /// The twin's changes are told from now on, or not any more.
+    /// Subscribes to or unsubscribes from desired property changes.
     Notifications(DeliveryRef, AmqpValue),
 }
 
@@ -65,16 +65,16 @@ impl AmqpDevice {
     fn send_command(&mut self, pending: PendingGatewayAction, build: impl FnOnce(u64) -> BridgeCommand) {
         self.last_token += 1;
         self.pending.insert(self.last_token, pending);
-        // Whoever has gone is told of below.
+        // If the bridge has stopped, its disconnect event cleans up.
         let _ = self.commands.send(build(self.last_token));
     }
 }
 
 fn not_authenticated() -> Error {
-    Error::new("amqp:unauthorized-access", "show a token of the device at $cbs first")
+    Error::new("amqp:unauthorized-access", "put a token for the device to $cbs first")
 }
 
-/// Status code and error condition of a refusal that says nothing about the device's credentials. Azure's SDKs retry
+/// Status code and error condition of a rejection that is unrelated to the device's credentials. Azure's SDKs retry
 /// after these, and give up after an authentication error.
 fn retryable(rejection: ConnectAckReason) -> Option<(i32, &'static str)> {
     match rejection {
@@ -91,7 +91,7 @@ fn not_allowed(reason: impl Into<String>) -> Error {
 }
 
 impl AmqpClient {
-    /// A token of a device: it counts if the device's session opens by it.
+    /// Handles a device's token. The token is valid if it opens the device's MQTT session.
     pub fn authenticate_device(&mut self, device: String, host: String, token: String, request: (u16, AmqpMessage)) {
         if let Some(state) = self.devices.get_mut(&device).filter(|state| state.is_open) {
             let _ = state.commands.send(BridgeCommand::Renew { password: token });
@@ -101,12 +101,7 @@ impl AmqpClient {
             return self.respond(channel, (RequestNode::Cbs, reply_to.as_deref()), response);
         }
         if !self.devices.contains_key(&device) && !self.start_device(&device, host, Some(token)) {
-            let response = status(
-                &request.1,
-                403,
-                "one connection speaks for fewer devices",
-                AmqpValue::Null,
-            );
+            let response = status(&request.1, 403, "too many devices on this connection", AmqpValue::Null);
             return self.respond(request.0, (RequestNode::Cbs, None), response);
         }
         if let Some(state) = self.devices.get_mut(&device) {
@@ -128,7 +123,7 @@ impl AmqpClient {
         };
         let (events, name) = (self.device_events.clone(), device.to_owned());
         let emit = move |event| {
-            // Whoever has gone does not want to know.
+            // The connection may have closed.
             let _ = events.send((name.clone(), incarnation, event));
         };
         actix_rt::spawn(mqtt::run(self.peer_info.clone(), login, command_rx, emit));
@@ -153,7 +148,7 @@ impl AmqpClient {
         (endpoint, receives): (AmqpDeviceEndpoint, bool),
     ) -> Option<Result<LinkPurpose, Error>> {
         if !self.devices.contains_key(&device) {
-            // Who has a certificate shows no token.
+            // A device with a certificate presents no token.
             let is_started =
                 !self.peer_info.certificates.is_empty() && self.start_device(&device, self.hostname.clone(), None);
             if !is_started {
@@ -167,9 +162,11 @@ impl AmqpClient {
             (AmqpDeviceEndpoint::Messages, true) => translate::devicebound(&device),
             (AmqpDeviceEndpoint::Twin, true) => translate::TWIN_RESPONSES.to_owned(),
             (AmqpDeviceEndpoint::Methods, true) => translate::METHODS.to_owned(),
-            (AmqpDeviceEndpoint::Telemetry, true) => return Some(Err(not_allowed("devices write there"))),
+            (AmqpDeviceEndpoint::Telemetry, true) => {
+                return Some(Err(not_allowed("the telemetry address is write-only; attach a sender")))
+            }
             (AmqpDeviceEndpoint::Messages, false) => {
-                return Some(Err(not_allowed("programs write to /messages/devicebound")))
+                return Some(Err(not_allowed("applications send messages to /messages/devicebound")))
             }
         };
         let state = self.devices.get_mut(&device)?;
@@ -196,7 +193,7 @@ impl AmqpClient {
         }
     }
 
-    /// Telemetry.
+    /// Publishes telemetry.
     pub fn publish(&mut self, device: &str, delivery: DeliveryRef, messages: Vec<AmqpMessage>) {
         let all = messages
             .into_iter()
@@ -210,7 +207,7 @@ impl AmqpClient {
         }
     }
 
-    /// What else a device sends.
+    /// Handles twin requests and method responses from a device.
     pub fn on_device_message(
         &mut self,
         (device, endpoint): (&str, AmqpDeviceEndpoint),
@@ -280,7 +277,7 @@ impl AmqpClient {
         Ok(())
     }
 
-    /// What the gateway says.
+    /// Handles an event from a device's MQTT bridge.
     pub fn on_bridge_event(&mut self, (device, incarnation, event): DeviceBridgeEvent) {
         let Some(state) = self
             .devices
@@ -343,7 +340,7 @@ impl AmqpClient {
         }
     }
 
-    /// Puts a message on the link by which the device hears of this; `false`: there is none.
+    /// Queues a message on the device's receiver link for this endpoint. Returns `false` if there is no such link.
     fn put_on_link(
         &mut self,
         device: &str,
@@ -372,7 +369,7 @@ impl AmqpClient {
                 message.clone(),
                 Some(packet.into()),
             );
-            // Without a link it stays in the device's queue.
+            // Without a link, the message stays in the device's queue.
             if let Some(state) = self.devices.get_mut(device).filter(|_| is_sent) {
                 state.unsettled.insert(packet, (message, 1));
             }
@@ -403,7 +400,7 @@ impl AmqpClient {
         }
     }
 
-    /// What the client did with a message of the device's queue.
+    /// Handles the client's disposition of a cloud-to-device message.
     pub fn on_message_disposition(&mut self, device: &str, at: AmqpLinkId, token: u64, state: &AmqpValue) {
         let Ok(packet) = u16::try_from(token) else { return };
         let Some((message, attempts)) = self
@@ -445,7 +442,7 @@ impl AmqpClient {
                         retryable.map_or_else(not_authenticated, |(_, condition)| Error::new(condition, reason));
                     self.complete_attach(channel, &attach, Err(error));
                 }
-                // Its link ends below.
+                // Its link is detached below.
                 PendingGatewayAction::Nothing
                 | PendingGatewayAction::Settle(..)
                 | PendingGatewayAction::Notifications(..) => {}
@@ -462,7 +459,7 @@ impl AmqpClient {
         for at in own {
             self.end_link(at, Error::new(condition, reason));
         }
-        // It was the only one: clients connect anew, here or at another node.
+        // The connection served only this device. The client reconnects, to this or another node.
         if was_open && self.devices.is_empty() && self.grants.is_empty() {
             self.close(Error::new("amqp:connection:forced", reason));
         }

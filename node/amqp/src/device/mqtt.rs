@@ -1,4 +1,5 @@
-//! The MQTT of one device, as it goes through the pipe: signs in, publishes, subscribes, acknowledges.
+//! The MQTT client that bridges one AMQP device to the gateway through an in-process pipe. It connects, publishes,
+//! subscribes and acknowledges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,20 +18,20 @@ use tokio::time::{timeout, Instant};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_util::codec::{Decoder as _, Encoder as _};
 
-/// Bytes in the pipe, each way.
+/// Capacity of the pipe in each direction.
 const PIPE_BYTES: usize = 64 << 10;
-/// Of packets that wait for the pipe; beyond, the device is asked for nothing more.
+/// Limit on bytes waiting to be written to the pipe. Beyond it, no further commands are read.
 const PENDING_BYTES_MAX: usize = 256 << 10;
-/// Messages that a device may have, and not have answered.
+/// Maximum unacknowledged messages per device.
 const MESSAGES_MAX: u16 = 32;
-/// For the gateway's answer to a sign-in.
+/// Timeout for the gateway's CONNACK.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the gateway keeps the session of a connection that broke off, or that signs in with a new token.
+/// Session expiry interval, so that the session survives a dropped connection or a reconnect with a new token.
 const EXPIRY_SECS: u32 = 60;
-/// For what is on its way when a new token comes.
+/// Time allowed for in-flight requests to complete before a token renewal.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The connection that a device came by, and where its MQTT goes.
+/// The peer of an AMQP connection, and the gateway that its devices are bridged to.
 #[derive(Clone)]
 pub struct AmqpPeerInfo {
     pub pipes: Arc<dyn PipeAcceptor>,
@@ -42,14 +43,14 @@ pub struct AmqpPeerInfo {
 
 #[derive(Clone)]
 pub struct BridgeCredentials {
-    /// Of the hub, as the client knows it.
+    /// Host name of the hub, as the client knows it.
     pub host: String,
     pub device: String,
-    /// A shared access signature; `None`: the certificate counts.
+    /// A shared access signature, or `None` to authenticate with the certificate.
     pub password: Option<String>,
 }
 
-/// What the device wants. What has a token is answered under it.
+/// A command from the device. Commands with a `token` are answered by a `Done` event with that token.
 #[derive(Debug)]
 pub enum BridgeCommand {
     Publish {
@@ -65,12 +66,12 @@ pub enum BridgeCommand {
         filter: String,
         token: u64,
     },
-    /// Of a message that arrived.
+    /// Acknowledges a received message.
     Acknowledge {
         packet: u16,
         accepted: bool,
     },
-    /// The former token ends.
+    /// Reconnects with a new token before the old one expires.
     Renew {
         password: String,
     },
@@ -78,23 +79,23 @@ pub enum BridgeCommand {
 
 #[derive(Debug)]
 pub enum BridgeEvent {
-    /// It is signed in.
+    /// The device is connected.
     Connected,
     Done {
         token: u64,
         result: Result<(), String>,
     },
-    /// `packet`: to be acknowledged; 0: not.
+    /// `packet` is the ID to acknowledge, or 0 if no acknowledgement is needed.
     Received {
         topic: String,
         body: Vec<u8>,
         packet: u16,
     },
-    /// There will be nothing more, and why; with the gateway's reason code if it refused the sign-in.
+    /// The bridge stopped. Carries the reason and, if the gateway rejected the login, its reason code.
     Disconnected(String, Option<v5::ConnectAckReason>),
 }
 
-/// Serves one device until either side has enough.
+/// Bridges one device until either side disconnects.
 pub async fn run(
     peer_info: AmqpPeerInfo,
     login: BridgeCredentials,
@@ -124,17 +125,17 @@ struct MqttBridge<T> {
     login: BridgeCredentials,
     commands: mpsc::UnboundedReceiver<BridgeCommand>,
     emit: T,
-    /// Sent, and not answered by the gateway.
+    /// Tokens of the requests that the gateway has not acknowledged, by packet ID.
     pending: BTreeMap<u16, u64>,
     filters: BTreeSet<String>,
-    /// Packets that the device has, and has not acknowledged.
+    /// Packets delivered to the device and not acknowledged yet.
     unacknowledged: BTreeSet<u16>,
     last_id: u16,
     rejection: Option<v5::ConnectAckReason>,
 }
 
 enum BridgeTransition {
-    /// The client has gone.
+    /// The AMQP client disconnected.
     End,
     Renew(String),
 }
@@ -156,7 +157,7 @@ impl<T: Fn(BridgeEvent)> MqttBridge<T> {
             } else if !ack.session_present {
                 self.unacknowledged.clear();
                 for filter in self.filters.clone() {
-                    // Nobody waits for the answer again.
+                    // Token 0: the response is ignored.
                     self.submit_command(&mut link, BridgeCommand::Subscribe { filter, token: 0 })?;
                 }
             }
@@ -164,7 +165,7 @@ impl<T: Fn(BridgeEvent)> MqttBridge<T> {
             let receive_max = ack.receive_max;
             match self.exchange(&mut link, usize::from(receive_max.get())).await? {
                 Ok(BridgeTransition::Renew(password)) => {
-                    // The session goes on.
+                    // The MQTT session persists.
                     link.send(Packet::Disconnect(v5::Disconnect::default()))?;
                     link.flush().await?;
                     self.login.password = Some(password);
@@ -176,7 +177,7 @@ impl<T: Fn(BridgeEvent)> MqttBridge<T> {
                     };
                     link.send(Packet::Disconnect(disconnect))?;
                     link.flush().await?;
-                    return Ok("the client has gone".to_owned());
+                    return Ok("the client disconnected".to_owned());
                 }
                 Err(cause) => return Ok(cause),
             }
@@ -211,7 +212,7 @@ impl<T: Fn(BridgeEvent)> MqttBridge<T> {
         let connect = v5::Connect {
             clean_start: is_first,
             session_expiry_interval_secs: EXPIRY_SECS,
-            // The AMQP connection has heartbeats of its own.
+            // The AMQP connection has its own heartbeats.
             keep_alive: 0,
             receive_max: NonZeroU16::new(MESSAGES_MAX),
             client_id: device.as_str().into(),
@@ -224,7 +225,7 @@ impl<T: Fn(BridgeEvent)> MqttBridge<T> {
         Ok(link)
     }
 
-    /// Passes on what comes from both sides; `Err`: the gateway ended it, and why.
+    /// Relays traffic in both directions. The inner error is the reason why the gateway disconnected.
     async fn exchange(
         &mut self,
         link: &mut GatewayPipe,
@@ -253,7 +254,7 @@ impl<T: Fn(BridgeEvent)> MqttBridge<T> {
                             return Ok(Err(cause));
                         }
                     }
-                    None => return Ok(Err("the gateway has closed the connection".to_owned())),
+                    None => return Ok(Err("the gateway closed the connection".to_owned())),
                 },
                 written = write.write_buf(pending), if has_pending => drop(written?),
                 command = self.commands.recv(), if accepts_command => match command {
@@ -262,7 +263,7 @@ impl<T: Fn(BridgeEvent)> MqttBridge<T> {
                     Some(command) => self.submit_command(link, command)?,
                 },
                 () = tokio::time::sleep_until(until), if renewal.is_some() => {
-                    return Ok(Err("the gateway did not answer in time".to_owned()));
+                    return Ok(Err("timed out waiting for the gateway".to_owned()));
                 }
             }
         }
@@ -331,7 +332,7 @@ impl<T: Fn(BridgeEvent)> MqttBridge<T> {
         link.send(packet)
     }
 
-    /// Says why the gateway ends it, if it does.
+    /// Handles a packet. Returns the reason if the gateway is disconnecting.
     fn received(&mut self, packet: Packet) -> Option<String> {
         let (id, result) = match packet {
             Packet::PublishAck(ack) => {
@@ -366,7 +367,7 @@ impl<T: Fn(BridgeEvent)> MqttBridge<T> {
 
     fn publish(&mut self, publish: Publish) {
         let packet = publish.packet_id.map_or(0, NonZeroU16::get);
-        // After a new sign-in it comes again, and the device has it.
+        // Skips a redelivery after a reconnect; the device already has the message.
         if packet != 0 && !self.unacknowledged.insert(packet) && publish.dup {
             return;
         }
@@ -383,7 +384,7 @@ struct GatewayPipe {
     write: WriteHalf<DuplexStream>,
     codec: v5::Codec,
     received: BytesMut,
-    /// To be written.
+    /// Encoded packets waiting to be written.
     pending: BytesMut,
 }
 
@@ -397,7 +398,7 @@ impl GatewayPipe {
         self.write.write_all_buf(&mut self.pending).await
     }
 
-    /// `Err`: nobody is let in, and why.
+    /// Waits for CONNACK. The inner error is the rejection and its reason.
     async fn read_connack(&mut self) -> io::Result<Result<v5::ConnectAck, (v5::ConnectAckReason, String)>> {
         match read_packet(&mut self.read, &mut self.codec, &mut self.received).await? {
             Some(Packet::ConnectAck(ack)) if ack.reason_code == v5::ConnectAckReason::Success => Ok(Ok(*ack)),
@@ -410,13 +411,13 @@ impl GatewayPipe {
             }
             _ => Ok(Err((
                 v5::ConnectAckReason::QuotaExceeded,
-                "the gateway takes no more devices".to_owned(),
+                "the gateway accepts no more devices".to_owned(),
             ))),
         }
     }
 }
 
-/// `None`: the gateway has closed. May be broken off at any time.
+/// Returns `None` if the gateway closed the pipe. Cancel-safe.
 async fn read_packet(
     read: &mut ReadHalf<DuplexStream>,
     codec: &mut v5::Codec,

@@ -1,4 +1,4 @@
-//! What a device's AMQP messages are called in MQTT, in the dialect of Azure's devices, and the other way round.
+//! Translates between a device's AMQP messages and the MQTT topics of the Azure IoT Hub dialect.
 
 use actors::event_time::AZURE_TIME_PROPERTY;
 use percent_encoding::{percent_decode_str, utf8_percent_encode, AsciiSet, NON_ALPHANUMERIC};
@@ -6,7 +6,7 @@ use percent_encoding::{percent_decode_str, utf8_percent_encode, AsciiSet, NON_AL
 use crate::wire::performative::{described, Error};
 use crate::wire::{AmqpBody, AmqpMessage, AmqpProperties, AmqpValue, MalformedAmqp};
 
-/// Nothing that topics or their readers give a meaning.
+/// Percent-encodes every character that could have a meaning in a topic or property bag.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 pub const TWIN_RESPONSES: &str = "$iothub/twin/res/#";
@@ -16,19 +16,19 @@ const TWIN_RESPONSE: &str = "$iothub/twin/res/";
 const DESIRED_PATCH: &str = "$iothub/twin/PATCH/properties/desired/";
 const METHOD: &str = "$iothub/methods/POST/";
 
-/// What Azure's devices annotate a twin request with to hear of changes.
+/// The `resource` annotation with which Azure devices subscribe to desired property changes.
 const NOTIFICATIONS: &str = "/notifications/twin/properties/desired";
 
 pub fn devicebound(device: &str) -> String {
     format!("devices/{device}/messages/devicebound/#")
 }
 
-/// Topic and body of telemetry.
+/// Returns the MQTT topic and payload of a telemetry message.
 ///
 /// # Errors
-/// The body is not made of bytes or text.
+/// The body is neither bytes nor text.
 pub fn telemetry(device: &str, message: AmqpMessage) -> Result<(String, Vec<u8>), MalformedAmqp> {
-    // As an application property, the creation time reaches the property bag with all others.
+    // If the creation time is an application property, it enters the property bag with the other properties.
     let created_at = message.annotation(AZURE_TIME_PROPERTY).and_then(AmqpValue::to_text);
     let AmqpProperties {
         message_id,
@@ -60,7 +60,7 @@ pub fn telemetry(device: &str, message: AmqpMessage) -> Result<(String, Vec<u8>)
     Ok((topic, message.body.into_bytes()?))
 }
 
-/// What a device asks of its twin.
+/// A twin request, translated to MQTT.
 #[derive(Debug, PartialEq, Eq)]
 pub enum AmqpTwinRequest {
     Publish(String, Vec<u8>),
@@ -68,10 +68,10 @@ pub enum AmqpTwinRequest {
     Unsubscribe,
 }
 
-/// `rid`: under which the answer comes.
+/// `rid` is the request ID that the response will carry.
 ///
 /// # Errors
-/// Nothing like that can be asked.
+/// The operation or resource is unknown.
 pub fn twin(message: AmqpMessage, rid: u64) -> Result<AmqpTwinRequest, MalformedAmqp> {
     let annotated = |name: &str| {
         message
@@ -88,11 +88,11 @@ pub fn twin(message: AmqpMessage, rid: u64) -> Result<AmqpTwinRequest, Malformed
         }
         ("PUT", NOTIFICATIONS) => AmqpTwinRequest::Subscribe,
         ("DELETE", NOTIFICATIONS) => AmqpTwinRequest::Unsubscribe,
-        _ => return Err(MalformedAmqp("a twin request that does not exist")),
+        _ => return Err(MalformedAmqp("unknown twin request")),
     })
 }
 
-/// An answer to a twin request. `correlation`: as the device wrote it.
+/// Builds the response to a twin request. `correlation` is the device's correlation ID.
 pub fn twin_response(correlation: AmqpValue, status: i32, version: Option<i64>, body: Vec<u8>) -> AmqpMessage {
     let mut annotations = vec![(AmqpValue::symbol("status"), AmqpValue::Int(status))];
     annotations.extend(version.map(|version| (AmqpValue::symbol("version"), AmqpValue::Long(version))));
@@ -107,19 +107,21 @@ pub fn twin_response(correlation: AmqpValue, status: i32, version: Option<i64>, 
     }
 }
 
-/// The answer of a method, as the device's message has it.
+/// Translates a device's method response to an MQTT topic and payload.
 ///
 /// # Errors
-/// It lacks a status, or says which call it answers in no way that is understood.
+/// The status is missing, or the correlation ID is missing or unsupported.
 pub fn method_response(message: AmqpMessage) -> Result<(String, Vec<u8>), MalformedAmqp> {
     let status = message
         .application_property("IoThub-status")
         .and_then(AmqpValue::to_text);
     let status = status.filter(|status| status.parse::<i32>().is_ok());
-    let status = status.ok_or(MalformedAmqp("an answer without IoThub-status"))?;
+    let status = status.ok_or(MalformedAmqp("method response without IoThub-status"))?;
     let rid = match &message.properties.correlation_id {
-        // As it was told: its text in 16 bytes would be another one.
-        AmqpValue::Uuid(_) | AmqpValue::Null => return Err(MalformedAmqp("an answer to no call")),
+        // The ID was sent as text; a 16-byte UUID would not convert back to the same text.
+        AmqpValue::Uuid(_) | AmqpValue::Null => {
+            return Err(MalformedAmqp("method response without a valid correlation ID"))
+        }
         rid => rid.to_text().unwrap_or_default(),
     };
     Ok((
@@ -128,7 +130,7 @@ pub fn method_response(message: AmqpMessage) -> Result<(String, Vec<u8>), Malfor
     ))
 }
 
-/// What the gateway sends to a device.
+/// A message from the gateway to a device.
 #[derive(Debug, PartialEq)]
 pub enum DeviceBoundMessage {
     TwinResponse {
@@ -141,7 +143,7 @@ pub enum DeviceBoundMessage {
     Message(AmqpMessage),
 }
 
-/// `None`: it means nothing here.
+/// Returns `None` if the topic has no AMQP equivalent.
 pub fn from_mqtt(topic: &str, body: Vec<u8>) -> Option<DeviceBoundMessage> {
     if let Some(rest) = topic.strip_prefix(TWIN_RESPONSE) {
         let (status, query) = rest.split_once("/?")?;
@@ -209,7 +211,7 @@ fn pairs(bag: &str) -> Vec<(String, String)> {
         .collect()
 }
 
-/// The state of a message that was refused.
+/// The `rejected` delivery state.
 pub fn rejected(error: &Error) -> AmqpValue {
     described(crate::wire::performative::REJECTED, vec![error.value()])
 }
@@ -234,7 +236,7 @@ mod tests {
             body: AmqpBody::Value(AmqpValue::text("21")),
             ..AmqpMessage::default()
         };
-        let (topic, body) = telemetry("lamp", message).expect("lawful");
+        let (topic, body) = telemetry("lamp", message).expect("valid");
         assert_eq!(
             topic,
             "devices/lamp/messages/events/%24.mid=m%2F1&%24.ct=application%2Fjson&a%26b=c%20d&n=-4&on=true"

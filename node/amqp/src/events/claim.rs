@@ -1,19 +1,20 @@
-//! Who may read a partition for a consumer group: whoever attaches with an epoch displaces those with a lower one, the
-//! same, or none.
+//! Partition ownership within a consumer group. A reader that attaches with an epoch displaces readers with a lower,
+//! equal or no epoch.
 //!
-//! The claim lies beside how far the group has come, so all nodes see it. Whoever loses it hears so at its next look.
+//! The lease is stored with the group's committed offset, so all nodes see it. A displaced reader finds out at its next
+//! ownership check.
 
 use std::fmt;
 
 use actors::time::Timestamp;
 
-/// How long a reader that is silent keeps its partition.
+/// Duration of a lease that is not renewed.
 const LEASE_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionLease {
     pub epoch: u64,
-    /// Which reader, by a number of chance.
+    /// Random ID of the owning reader.
     pub owner: u64,
     pub until: Timestamp,
 }
@@ -27,7 +28,7 @@ impl PartitionLease {
         }
     }
 
-    /// `None`: nobody's, or somebody's own words.
+    /// Returns `None` if the offset metadata is not a lease.
     pub fn read(note: &str) -> Option<Self> {
         let mut words = note.split(' ');
         let mut word = |name| words.next().and_then(|word| word.strip_prefix(name));
@@ -38,7 +39,7 @@ impl PartitionLease {
         })
     }
 
-    /// Whether a reader may begin in spite of this claim.
+    /// Whether a new reader may take the partition despite this lease.
     pub fn yields(&self, epoch: Option<u64>, now: Timestamp) -> bool {
         self.until <= now || epoch.is_some_and(|epoch| epoch >= self.epoch)
     }
@@ -63,6 +64,6 @@ mod tests {
         for (epoch, yields) in [(None, false), (Some(4), false), (Some(5), true), (Some(6), true)] {
             assert_eq!(lease.yields(epoch, now), yields, "{epoch:?}");
         }
-        assert!(lease.yields(None, now.plus_millis(LEASE_MS)), "it is silent");
+        assert!(lease.yields(None, now.plus_millis(LEASE_MS)), "the lease has expired");
     }
 }

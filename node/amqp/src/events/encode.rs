@@ -1,4 +1,5 @@
-//! A record as clients of event hubs read it: the body as the device sent it, and what an IoT Hub says of it.
+//! Encodes a feed record as an Event Hubs event: the body as the device sent it, plus the annotations that an IoT Hub
+//! adds.
 
 use actors::feed::{DecodedFeedRecord, TelemetryRecord};
 use actors::id::{ShardId, TenantId};
@@ -7,7 +8,7 @@ use node_live::record;
 
 use crate::wire::{AmqpBody, AmqpMessage, AmqpProperties, AmqpValue};
 
-/// What Azure's SDKs send as properties of their own, in the names under which MQTT has them.
+/// The MQTT names of the system properties that Azure's SDKs send.
 const CORRELATION: &str = "$.cid";
 const USER: &str = "$.uid";
 const ENCODING: &str = "$.ce";
@@ -123,7 +124,7 @@ mod tests {
     #[test]
     fn event_has_iot_hub_annotations() {
         let sent = TelemetryRecord {
-            device: DeviceId::parse("pump").expect("a lawful id"),
+            device: DeviceId::parse("pump").expect("a valid id"),
             seq: 7,
             at: Timestamp(1_000),
             term: 1,

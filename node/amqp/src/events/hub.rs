@@ -1,4 +1,4 @@
-//! What clients ask the management node of an event hub: which partitions there are, and where each begins and ends.
+//! The management node of an event hub: lists the partitions and reports the offset range of each.
 
 use actors::feed::{FeedId, FeedTopic};
 use actors::id::{ShardId, TenantId};
@@ -12,7 +12,7 @@ use crate::wire::AmqpValue;
 const HUB: &str = "com.microsoft:eventhub";
 const PARTITION: &str = "com.microsoft:partition";
 
-/// What is asked for, by the application properties of the request.
+/// A management request, taken from the message's application properties.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HubManagementRequest {
     pub operation: String,
@@ -21,17 +21,17 @@ pub struct HubManagementRequest {
     pub partition: Option<String>,
 }
 
-/// A status as HTTP has them, and the answer or the reason why there is none.
+/// An HTTP-style status code, and the response body or an error description.
 pub type HubManagementResponse = (i32, Result<AmqpValue, String>);
 
 pub async fn handle(backend: &dyn Backend, tenant: TenantId, request: HubManagementRequest) -> HubManagementResponse {
     if !request.operation.eq_ignore_ascii_case("READ") {
-        let reason = format!("the operation is READ, not {:?}", request.operation);
+        let reason = format!("the operation must be READ, not {:?}", request.operation);
         return (400, Err(reason));
     }
     let Some(topic) = FeedTopic::from_name(&request.name.to_ascii_lowercase()) else {
         let names = FeedTopic::ALL.map(FeedTopic::name).join(" and ");
-        let reason = format!("there is no event hub {:?}; there are {names}", request.name);
+        let reason = format!("unknown event hub {:?}; the event hubs are {names}", request.name);
         return (404, Err(reason));
     };
     match (request.kind.as_str(), request.partition) {
@@ -41,10 +41,10 @@ pub async fn handle(backend: &dyn Backend, tenant: TenantId, request: HubManagem
             let known = text.parse().ok().filter(|shard| *shard < backend.shard_count());
             match known {
                 Some(shard) => partition_info(backend, (tenant, topic, ShardId(shard))).await,
-                None => (404, Err(format!("there is no partition {text:?}"))),
+                None => (404, Err(format!("unknown partition {text:?}"))),
             }
         }
-        (kind, _) => (400, Err(format!("{kind:?} cannot be read"))),
+        (kind, _) => (400, Err(format!("unsupported entity type {kind:?}"))),
     }
 }
 
@@ -58,7 +58,7 @@ fn hub(topic: FeedTopic, shards: u16) -> AmqpValue {
     map([
         ("name", AmqpValue::text(topic.name())),
         ("type", AmqpValue::text(HUB)),
-        // Nobody notes it, and clients want a time.
+        // The creation time is not recorded, but clients require one.
         ("created_at", timestamp(Timestamp(0))),
         ("partition_count", AmqpValue::Int(shards.into())),
         ("partition_ids", AmqpValue::TextArray(ids)),
@@ -77,7 +77,7 @@ async fn partition_info(
         wait_ms: 0,
     };
     let Ok(page) = backend.feed(query(FeedStart::End), 0).await else {
-        return (503, Err("the partition does not answer; ask again".to_owned()));
+        return (503, Err("the partition is unavailable; try again".to_owned()));
     };
     let is_empty = page.end <= page.oldest;
     let last = page.end.saturating_sub(1);

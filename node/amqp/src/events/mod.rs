@@ -1,4 +1,4 @@
-//! The feeds as Azure's event hubs: where a reader begins, what its events look like, and who may read.
+//! Serves the feeds as Azure event hubs: start positions, event format and partition ownership.
 
 pub mod claim;
 pub mod encode;

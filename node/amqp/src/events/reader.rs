@@ -1,4 +1,4 @@
-//! A reader of a partition: what it is sent next, and whether it may go on.
+//! An Event Hubs reader of one partition: fetches its records and checks that it still owns the partition.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,33 +25,33 @@ use crate::session::OutgoingDelivery;
 use crate::wire::performative::Error;
 use crate::wire::{AmqpValue, Attach};
 
-/// Of records that one reader is given at a time.
+/// Maximum bytes of records per read.
 const PAGE_BYTES: u64 = 64 << 10;
 const WAIT: Duration = Duration::from_secs(10);
-/// Between attempts where nobody answers.
+/// Delay between failed reads.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long reads may fail before the reader gets a retryable error; longer than a failover.
 const RETRY_FOR: Duration = Duration::from_secs(10);
-/// Between looks whether another reader has taken a partition.
+/// Interval between partition ownership checks.
 const OWNERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const DEADLINE: Duration = Duration::from_secs(5);
 const EPOCH: &str = "com.microsoft:epoch";
-/// The capability with which a reader asks for [`LastEnqueued`].
+/// The capability with which a reader requests [`LastEnqueued`].
 const RUNTIME_METRIC: &str = "com.microsoft:enable-receiver-runtime-metric";
 
-/// What a read has brought.
+/// The result of a read.
 pub struct PartitionPage {
     feed: FeedPage,
     last: Option<LastEnqueued>,
 }
 
 pub struct PartitionReader {
-    /// Tells it from all others of the cluster.
+    /// Random ID that identifies this reader in the cluster.
     serial: u64,
     pub tenant: TenantId,
     topic: FeedTopic,
     shard: ShardId,
-    /// The record that comes next.
+    /// The next record to read.
     from: FeedStart,
     is_fetching: bool,
     group: FeedGroupKey,
@@ -60,7 +60,7 @@ pub struct PartitionReader {
     registration: Option<ConsumerRegistration>,
     tracks_last_enqueued: bool,
     check_at: Instant,
-    /// One of those that a node has room for.
+    /// One of the node's reader slots.
     _slot: TenantSlot,
 }
 
@@ -69,7 +69,7 @@ impl PartitionReader {
         (self.topic, self.shard)
     }
 
-    /// Its row in the permission table.
+    /// The operation that the reader must be permitted to perform.
     pub fn operation(&self) -> Operation {
         operation(self.epoch)
     }
@@ -87,13 +87,13 @@ impl PartitionReader {
     }
 }
 
-/// Only readers with an epoch leave state in their group.
+/// Only readers with an epoch store state in their group.
 fn operation(epoch: Option<u64>) -> Operation {
     epoch.map_or(Operation::ReadFeed, |_| Operation::ConsumeInGroup)
 }
 
 fn unavailable() -> Error {
-    Error::new(SERVER_BUSY, "the partition does not answer; try again")
+    Error::new(SERVER_BUSY, "the partition is unavailable; try again")
 }
 
 fn stolen(reason: &str) -> Error {
@@ -123,12 +123,12 @@ impl AmqpClient {
         }
         if name.len() > GROUP_NAME_BYTES_MAX {
             let bytes_max = GROUP_NAME_BYTES_MAX - EVENT_HUB.len();
-            let reason = format!("the name of a consumer group has at most {bytes_max} bytes");
+            let reason = format!("a consumer group name must be at most {bytes_max} bytes");
             return Some(Err(Error::new("com.microsoft:argument-error", reason)));
         }
         let shards = self.shared.backend.shard_count();
         if partition >= shards {
-            let reason = format!("there are partitions 0 to {}", shards.saturating_sub(1));
+            let reason = format!("the partition must be between 0 and {}", shards.saturating_sub(1));
             return Some(Err(Error::new("com.microsoft:argument-out-of-range", reason)));
         }
         let filters = match attach.source.undescribed() {
@@ -140,7 +140,7 @@ impl AmqpClient {
             Err(reason) => return Some(Err(Error::new("com.microsoft:argument-error", reason))),
         };
         let Some(slot) = self.shared.readers.try_acquire(tenant) else {
-            let reason = "the tenant has its share of this node's readers; connect to another node";
+            let reason = "the tenant has reached its share of this node's readers; connect to another node";
             return Some(Err(Error::new("amqp:resource-limit-exceeded", reason)));
         };
         let reader = PartitionReader {
@@ -171,7 +171,7 @@ impl AmqpClient {
         None
     }
 
-    /// Reads on for everybody who takes more, and looks whether they still may.
+    /// Starts a read for every reader with credit, and starts the ownership checks that are due.
     pub fn poll_readers(&mut self) {
         let now = Instant::now();
         for (channel, session) in &mut self.sessions {
@@ -212,7 +212,7 @@ impl AmqpClient {
         }
     }
 
-    /// At the end of the connection.
+    /// Called when the connection closes.
     pub fn release_partitions(&self) {
         for (_, link) in self.links() {
             if let LinkPurpose::Events(reader) = &link.purpose {
@@ -221,7 +221,7 @@ impl AmqpClient {
         }
     }
 
-    /// When somebody has to be looked at again.
+    /// The time of the next ownership check.
     pub fn check_at(&self) -> Option<Instant> {
         let links = self.sessions.values().flat_map(|session| session.links.values());
         let checks = links.filter_map(|link| match &link.purpose {
@@ -263,11 +263,11 @@ impl AmqpClient {
             match DecodedFeedRecord::decode(topic, bytes) {
                 Ok(record) => {
                     let message = encode::event(shard, tenant, number, &record, last);
-                    // Readers note for themselves how far they have come.
+                    // Sent pre-settled: readers store their own checkpoints.
                     link.send(OutgoingDelivery { message, token: None });
                     count += 1;
                 }
-                Err(error) => tracing::error!(%shard, number, %error, "a record of a feed cannot be read"),
+                Err(error) => tracing::error!(%shard, number, %error, "failed to decode a feed record"),
             }
         }
         metrics::counter!(names::AMQP_EVENTS).increment(count);
@@ -288,13 +288,13 @@ impl AmqpClient {
         if !is_owner {
             self.end_link(
                 at,
-                stolen("a reader with an epoch that counts as much has taken the partition"),
+                stolen("a reader with an equal or higher epoch has taken the partition"),
             );
         }
     }
 }
 
-/// The next records.
+/// Reads the next records, retrying for up to `RETRY_FOR`.
 async fn read(backend: &dyn Backend, query: FeedQuery, tracks_last_enqueued: bool) -> Result<PartitionPage, Error> {
     let (mut attempt, mut first_failure) = (0, None);
     let feed = loop {
@@ -363,13 +363,13 @@ async fn start_reader(backend: &dyn Backend, mut reader: PartitionReader) -> Res
         }
         // A time may be in the future, so the first read resolves it.
         FeedStart::Number(_) | FeedStart::Time(_) | FeedStart::Backlog(_) => {}
-        // What comes from the attach on counts, also before the first read.
+        // Resolves the position now, so that records written between the attach and the first read are delivered.
         FeedStart::End | FeedStart::Oldest => reader.from = FeedStart::Number(page.from),
     }
     let lease = LeaseHandle::for_reader(&reader);
     let current = lease.claim(backend).await.map_err(busy)?;
     if current.is_some_and(|claim| !claim.yields(reader.epoch, now())) {
-        return Err(stolen("a reader with a higher epoch has the partition"));
+        return Err(stolen("a reader with a higher epoch owns the partition"));
     }
     lease.renew(backend).await.map_err(busy)?;
     if reader.epoch.is_none() {
@@ -379,7 +379,7 @@ async fn start_reader(backend: &dyn Backend, mut reader: PartitionReader) -> Res
     Ok(reader)
 }
 
-/// What a look at the group needs.
+/// The data needed to check, renew or release a reader's lease.
 struct LeaseHandle {
     group: FeedGroupKey,
     part: (FeedTopic, ShardId),
@@ -426,7 +426,7 @@ impl LeaseHandle {
         Ok(())
     }
 
-    /// Says that this reader has it, if it has an epoch.
+    /// Writes this reader's lease, if it has an epoch.
     async fn renew(&self, backend: &dyn Backend) -> Result<(), actors::ports::CallError> {
         let Some(epoch) = self.epoch else { return Ok(()) };
         let cursor = FeedCursor {
@@ -434,7 +434,7 @@ impl LeaseHandle {
             metadata: PartitionLease::new(epoch, self.serial, now()).to_string(),
         };
         let cursors = BTreeMap::from([(self.part, cursor)]);
-        // Where there are too many groups, nobody is displaced; reading goes on.
+        // If the group limit is reached, the lease is not stored: no reader is displaced, and reading continues.
         let _rejected = backend
             .set_group_offsets(self.group.clone(), Some(cursors), DEADLINE)
             .await?;
@@ -443,7 +443,7 @@ impl LeaseHandle {
 
     async fn is_owner(&self, backend: &dyn Backend) -> bool {
         match self.claim(backend).await {
-            // In doubt it reads on: two may read, and none loses anything.
+            // If the check fails, reading continues: two readers may overlap, but neither loses records.
             Err(_) => true,
             Ok(Some(claim)) if claim.owner != self.serial && claim.until > now() => false,
             Ok(_) => {

@@ -1,4 +1,4 @@
-//! Where a reader begins: the filter that clients of event hubs attach with.
+//! Parses the selector filter with which Event Hubs clients set their start position.
 
 use actors::time::Timestamp;
 use cluster::api::FeedStart;
@@ -9,10 +9,10 @@ const FILTER: &str = "apache.org:selector-filter:string";
 const NAMES: [&str; 2] = ["amqp.annotation.x-opt-offset", "amqp.annotation.x-opt-sequence-number"];
 const TIME: &str = "amqp.annotation.x-opt-enqueued-time";
 
-/// Of the source's filters; without one, a reader begins with what is new.
+/// Returns the start position from the source's filters. Without a filter, the reader starts at the end.
 ///
 /// # Errors
-/// What is not understood.
+/// The filter is invalid.
 pub fn start_position(filters: &AmqpValue) -> Result<FeedStart, String> {
     let AmqpValue::Map(pairs) = filters else {
         return Ok(FeedStart::End);
@@ -24,11 +24,11 @@ pub fn start_position(filters: &AmqpValue) -> Result<FeedStart, String> {
     else {
         return Ok(FeedStart::End);
     };
-    let text = filter.undescribed().as_text().ok_or("the filter is no text")?;
-    read(text).ok_or_else(|| format!("the filter {text:?} is not understood: it is {} > 'NUMBER'", NAMES[0]))
+    let text = filter.undescribed().as_text().ok_or("the filter must be a string")?;
+    read(text).ok_or_else(|| format!("invalid filter {text:?}: expected {} > 'NUMBER'", NAMES[0]))
 }
 
-/// `NAME > 'VALUE'`, or `>=`.
+/// Parses `NAME > 'VALUE'` or `NAME >= 'VALUE'`.
 fn read(text: &str) -> Option<FeedStart> {
     let text = text.trim();
     let name_end = text.find(|c: char| c == '>' || c.is_whitespace())?;

@@ -1,10 +1,10 @@
-//! Frames: what a connection is cut into.
+//! AMQP framing.
 
 use super::value::MalformedAmqp;
 
-/// Before the first frame, with the protocol's number in the fifth byte.
+/// The protocol header that precedes the first frame. The fifth byte is the protocol ID.
 pub const HEADER: [u8; 8] = *b"AMQP\0\x01\0\0";
-/// Protocol numbers.
+/// Protocol IDs.
 pub const PLAIN: u8 = 0;
 pub const SASL: u8 = 3;
 
@@ -18,28 +18,28 @@ pub enum AmqpFrameType {
 pub struct AmqpFrame {
     pub kind: AmqpFrameType,
     pub channel: u16,
-    /// Empty to show that somebody is there.
+    /// Empty for a heartbeat.
     pub body: Vec<u8>,
 }
 
-/// Of a frame's own header.
+/// Size of the frame header.
 const FRAME_HEADER_BYTES: usize = 8;
 
 impl AmqpFrame {
-    /// Takes a whole frame off the front of `bytes`; `None`: more has to come.
+    /// Removes one complete frame from the front of `bytes`. Returns `None` if more input is needed.
     ///
     /// # Errors
-    /// It is longer than allowed, or no frame.
+    /// The frame is too large or malformed.
     pub fn take(bytes: &mut Vec<u8>, bytes_max: usize) -> Result<Option<Self>, MalformedAmqp> {
         let Some(length) = bytes.first_chunk::<4>() else {
             return Ok(None);
         };
         let length = u32::from_be_bytes(*length) as usize;
         if length > bytes_max {
-            return Err(MalformedAmqp("a frame that is longer than was agreed"));
+            return Err(MalformedAmqp("frame exceeds the negotiated maximum size"));
         }
         if length < FRAME_HEADER_BYTES {
-            return Err(MalformedAmqp("a frame that is shorter than its header"));
+            return Err(MalformedAmqp("frame is shorter than its header"));
         }
         if bytes.len() < length {
             return Ok(None);
@@ -49,7 +49,7 @@ impl AmqpFrame {
         let kind = match frame[5] {
             0 => AmqpFrameType::Amqp,
             1 => AmqpFrameType::Sasl,
-            _ => return Err(MalformedAmqp("a frame of an unknown kind")),
+            _ => return Err(MalformedAmqp("unknown frame type")),
         };
         let body = frame
             .get(offset.max(FRAME_HEADER_BYTES)..)
@@ -57,9 +57,7 @@ impl AmqpFrame {
         Ok(Some(Self {
             kind,
             channel: u16::from_be_bytes([frame[6], frame[7]]),
-            body: body
-                .ok_or(MalformedAmqp("a frame whose body begins elsewhere"))?
-                .to_vec(),
+            body: body.ok_or(MalformedAmqp("invalid frame data offset"))?.to_vec(),
         }))
     }
 
@@ -69,7 +67,7 @@ impl AmqpFrame {
         out.extend([0, 0, 0, 0, 2, u8::from(kind == AmqpFrameType::Sasl)]);
         out.extend(channel.to_be_bytes());
         write(out);
-        let length = u32::try_from(out.len() - start).expect("frames are cut before");
+        let length = u32::try_from(out.len() - start).expect("messages are split into frames beforehand");
         out[start..start + 4].copy_from_slice(&length.to_be_bytes());
     }
 }

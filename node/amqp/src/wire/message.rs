@@ -1,4 +1,4 @@
-//! Messages: sections behind one another.
+//! AMQP messages, encoded as a sequence of sections.
 
 use super::value::{AmqpReader, AmqpValue, MalformedAmqp};
 
@@ -11,12 +11,12 @@ const DATA: u64 = 0x75;
 const SEQUENCE: u64 = 0x76;
 const VALUE: u64 = 0x77;
 const FOOTER: u64 = 0x78;
-/// Of a transfer with several messages.
+/// Message format of a transfer that carries a batch.
 const BATCH: u32 = 0x8001_3700;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AmqpMessage {
-    /// Only written.
+    /// Encoded, but ignored when decoding.
     pub delivery_annotations: Vec<(AmqpValue, AmqpValue)>,
     pub annotations: Vec<(AmqpValue, AmqpValue)>,
     pub properties: AmqpProperties,
@@ -38,7 +38,7 @@ impl Default for AmqpBody {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AmqpProperties {
-    /// Text, a number, or 16 bytes.
+    /// A string, a number or a UUID.
     pub message_id: AmqpValue,
     pub user_id: AmqpValue,
     pub to: Option<String>,
@@ -47,39 +47,39 @@ pub struct AmqpProperties {
     pub correlation_id: AmqpValue,
     pub content_type: Option<String>,
     pub content_encoding: Option<String>,
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub expires_at: Option<i64>,
 }
 
 impl AmqpMessage {
     /// # Errors
-    /// The bytes hold no message.
+    /// The message is malformed.
     pub fn read(bytes: &[u8]) -> Result<Self, MalformedAmqp> {
         let (mut reader, mut message) = (AmqpReader::new(bytes), Self::default());
         let mut has_data = false;
         while !reader.is_empty() {
             let AmqpValue::Described(descriptor, value) = reader.value()? else {
-                return Err(MalformedAmqp("a message whose section is nameless"));
+                return Err(MalformedAmqp("message section without a descriptor"));
             };
             match (descriptor.as_u64(), *value) {
                 (Some(HEADER | DELIVERY_ANNOTATIONS | FOOTER), _) => {}
                 (Some(ANNOTATIONS), AmqpValue::Map(pairs)) => message.annotations = pairs,
                 (Some(PROPERTIES), AmqpValue::List(fields)) => message.properties = AmqpProperties::read(fields),
                 (Some(APPLICATION), AmqpValue::Map(pairs)) => message.application = pairs,
-                // There may be several, which are one.
+                // Multiple data sections are concatenated.
                 (Some(DATA), AmqpValue::Binary(bytes)) => match &mut message.body {
                     AmqpBody::Data(data) if has_data => data.extend(bytes),
                     body => (*body, has_data) = (AmqpBody::Data(bytes), true),
                 },
                 (Some(VALUE), value) => message.body = AmqpBody::Value(value),
                 (Some(SEQUENCE), value @ AmqpValue::List(_)) => message.body = AmqpBody::Value(value),
-                _ => return Err(MalformedAmqp("a message with an odd section")),
+                _ => return Err(MalformedAmqp("unknown or invalid message section")),
             }
         }
         Ok(message)
     }
 
-    /// The messages of a transfer. Azure's SDKs put several into one, each in a data section.
+    /// Decodes the messages of a transfer. Azure's SDKs batch several into one, each in a data section.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -123,7 +123,7 @@ impl AmqpMessage {
         out
     }
 
-    /// An application property, by its name.
+    /// Looks up an application property.
     pub fn application_property(&self, name: &str) -> Option<&AmqpValue> {
         let mut pairs = self.application.iter();
         pairs
@@ -131,7 +131,7 @@ impl AmqpMessage {
             .map(|(_, value)| value)
     }
 
-    /// An annotation, by its name.
+    /// Looks up a message annotation.
     pub fn annotation(&self, name: &str) -> Option<&AmqpValue> {
         let mut pairs = self.annotations.iter();
         pairs
@@ -141,17 +141,19 @@ impl AmqpMessage {
 }
 
 impl AmqpBody {
-    /// The content, whichever way the client wrote it.
+    /// Converts a binary or scalar body to bytes.
     ///
     /// # Errors
-    /// It is a list, a map or the like.
+    /// The body is a compound value, such as a list or map.
     pub fn into_bytes(self) -> Result<Vec<u8>, MalformedAmqp> {
         match self {
             Self::Data(bytes) | Self::Value(AmqpValue::Binary(bytes)) => Ok(bytes),
             Self::Value(AmqpValue::Null) => Ok(Vec::new()),
             Self::Value(value) => match value.to_text() {
                 Some(text) => Ok(text.into_bytes()),
-                None => Err(MalformedAmqp("a body of lists or maps; send bytes or text")),
+                None => Err(MalformedAmqp(
+                    "list and map bodies are not supported; send bytes or text",
+                )),
             },
         }
     }

@@ -1,4 +1,4 @@
-//! AMQP 1.0 in bytes: types, frames, messages. Knows no sockets.
+//! The AMQP 1.0 codec: types, frames and messages. Performs no I/O.
 
 pub mod frame;
 pub mod message;

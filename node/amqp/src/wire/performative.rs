@@ -1,4 +1,4 @@
-//! What frames say: the nine performatives, as far as anybody here reads or writes them.
+//! The nine AMQP performatives, with the fields that this server uses.
 
 use super::value::{AmqpReader, AmqpValue, MalformedAmqp};
 
@@ -19,12 +19,12 @@ pub enum Performative {
     BeginFrame(BeginFrame),
     Attach(Box<Attach>),
     FlowFrame(FlowFrame),
-    /// The message, or a part of it, follows in the frame.
+    /// The message, or part of it, follows in the frame.
     Transfer(Transfer),
     Disposition(Disposition),
     Detach {
         handle: u32,
-        /// The link is gone for good.
+        /// The link is closed permanently.
         closed: bool,
         error: Option<Error>,
     },
@@ -39,7 +39,7 @@ pub enum Performative {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct OpenFrame {
     pub container: String,
-    /// Whom the client means.
+    /// The host that the client wants to reach.
     pub hostname: Option<String>,
     pub frame_bytes_max: Option<u32>,
     pub channel_max: Option<u16>,
@@ -48,7 +48,7 @@ pub struct OpenFrame {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BeginFrame {
-    /// Of the other's session, in an answer.
+    /// In a response, the channel of the peer's session.
     pub remote_channel: Option<u16>,
     pub next_outgoing: u32,
     pub incoming_window: u32,
@@ -60,9 +60,9 @@ pub struct BeginFrame {
 pub struct Attach {
     pub name: String,
     pub handle: u32,
-    /// Whoever says it receives.
+    /// Whether the sender of this frame is the link's receiver.
     pub receives: bool,
-    /// 0: unsettled, 1: settled, 2: both.
+    /// 0: unsettled, 1: settled, 2: mixed.
     pub sender_settles: u8,
     pub receiver_settles: u8,
     pub source: AmqpValue,
@@ -82,7 +82,7 @@ impl Attach {
         }
     }
 
-    /// Where the link leads: the source of whoever receives, the target of whoever sends.
+    /// The link's address: the source for a receiver, the target for a sender.
     pub fn address(&self) -> &str {
         let terminus = if self.receives { &self.source } else { &self.target };
         match terminus.undescribed() {
@@ -101,7 +101,7 @@ pub struct FlowFrame {
     pub handle: Option<u32>,
     pub delivery_count: Option<u32>,
     pub credit: Option<u32>,
-    /// Credit that is not used is to be given back.
+    /// Requests that unused credit be returned.
     pub drain: bool,
     pub echo: bool,
 }
@@ -111,7 +111,7 @@ pub struct Transfer {
     pub handle: u32,
     pub delivery: Option<u32>,
     pub tag: Vec<u8>,
-    /// How the message is written: 0 is AMQP's own way.
+    /// The message format; 0 is standard AMQP.
     pub format: u32,
     pub settled: bool,
     pub more: bool,
@@ -120,7 +120,7 @@ pub struct Transfer {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Disposition {
-    /// Whoever says it received.
+    /// Whether the sender of this frame is the receiver of the deliveries.
     pub by_receiver: bool,
     pub first: u32,
     pub last: Option<u32>,
@@ -128,7 +128,7 @@ pub struct Disposition {
     pub state: AmqpValue,
 }
 
-/// What became of a delivery.
+/// Descriptors of delivery outcomes.
 pub const ACCEPTED: u64 = 0x24;
 pub const REJECTED: u64 = 0x25;
 pub const RELEASED: u64 = 0x26;
@@ -136,7 +136,7 @@ pub const MODIFIED: u64 = 0x27;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Error {
-    /// One of AMQP's, or of Azure's.
+    /// An AMQP or Azure error condition.
     pub condition: String,
     pub description: String,
     pub info: Vec<(AmqpValue, AmqpValue)>,
@@ -187,7 +187,7 @@ pub fn described(code: u64, fields: Vec<AmqpValue>) -> AmqpValue {
     AmqpValue::Described(AmqpValue::Ulong(code).into(), AmqpValue::List(fields).into())
 }
 
-/// The code and fields of a list that is described by a number.
+/// Returns the descriptor code and the fields of a described list.
 pub fn fields(value: AmqpValue) -> Option<(u64, Vec<AmqpValue>)> {
     match value {
         AmqpValue::Described(descriptor, value) => match (*descriptor, *value) {
@@ -198,7 +198,7 @@ pub fn fields(value: AmqpValue) -> Option<(u64, Vec<AmqpValue>)> {
     }
 }
 
-/// Fields by their places; those that are left out are null.
+/// Fields by position. Omitted fields are null.
 struct PerformativeFields(Vec<AmqpValue>);
 
 impl PerformativeFields {
@@ -214,7 +214,7 @@ impl PerformativeFields {
 
     fn required_u32(&mut self, at: usize) -> Result<u32, MalformedAmqp> {
         self.u32(at)
-            .ok_or(MalformedAmqp("a performative without a number that it needs"))
+            .ok_or(MalformedAmqp("performative lacks a mandatory numeric field"))
     }
 
     fn bool(&mut self, at: usize) -> bool {
@@ -231,12 +231,12 @@ impl PerformativeFields {
 }
 
 impl Performative {
-    /// Of a frame's body; what follows it there stays in `reader`.
+    /// Decodes the performative of a frame body. The payload remains in `reader`.
     ///
     /// # Errors
-    /// It is none, or lacks what it needs.
+    /// The performative is unknown or lacks a mandatory field.
     pub fn read(reader: &mut AmqpReader<'_>) -> Result<Self, MalformedAmqp> {
-        let (code, list) = fields(reader.value()?).ok_or(MalformedAmqp("a frame without a performative"))?;
+        let (code, list) = fields(reader.value()?).ok_or(MalformedAmqp("frame without a performative"))?;
         let mut fields = PerformativeFields(list);
         Ok(match code {
             OPEN => Self::OpenFrame(OpenFrame {
@@ -254,7 +254,7 @@ impl Performative {
                 handle_max: fields.u32(4),
             }),
             ATTACH => Self::Attach(Box::new(Attach {
-                name: fields.text(0).ok_or(MalformedAmqp("a link without a name"))?,
+                name: fields.text(0).ok_or(MalformedAmqp("attach without a link name"))?,
                 handle: fields.required_u32(1)?,
                 receives: fields.bool(2),
                 sender_settles: fields.u8(3).unwrap_or(2),
@@ -307,13 +307,13 @@ impl Performative {
             CLOSE => Self::Close {
                 error: Error::read(&fields.take(0)),
             },
-            _ => return Err(MalformedAmqp("a performative that does not exist")),
+            _ => return Err(MalformedAmqp("unknown performative")),
         })
     }
 
     pub fn write(self, out: &mut Vec<u8>) {
         let (code, mut fields) = self.fields();
-        // AMQP lets whoever writes leave out what is null at the end; Azure's SDK for Python wants all of it.
+        // AMQP allows omitting trailing null fields, but Azure's Python SDK requires all of them.
         let count = match code {
             OPEN => 10,
             BEGIN => 8,

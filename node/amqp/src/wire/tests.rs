@@ -1,4 +1,4 @@
-//! The parsers accept or reject randomly damaged input, and never panic. `HOLDFAST_SEED` chooses the seed.
+//! The parsers accept or reject randomly corrupted input and never panic. `HOLDFAST_SEED` sets the seed.
 
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};

@@ -1,10 +1,10 @@
-//! AMQP's types: what a value is, and how it lies in bytes.
+//! The AMQP type system and its binary encoding.
 //!
-//! Bytes come from anybody: a length counts only as far as there are bytes, and values lie in one another only so deep.
+//! Input is untrusted: lengths are checked against the available bytes, and nesting depth is limited.
 
-/// Lists, maps and descriptions within one another.
+/// Maximum nesting depth of lists, maps and described values.
 const DEPTH_MAX: usize = 16;
-/// Elements of an array that take no bytes.
+/// Maximum number of zero-width elements in an array.
 const EMPTY_MAX: usize = 1024;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -16,32 +16,32 @@ pub enum AmqpValue {
     Ushort(u16),
     Uint(u32),
     Ulong(u64),
-    /// Signed ones of one or two bytes, too.
+    /// Also holds signed 8-bit and 16-bit integers.
     Int(i32),
     Long(i64),
-    /// Single precision, too.
+    /// Also holds single-precision floats.
     Double(f64),
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     Timestamp(i64),
     Uuid([u8; 16]),
     Binary(Vec<u8>),
     Text(String),
     Symbol(String),
-    /// Arrays are read as lists.
+    /// Arrays are decoded as lists.
     List(Vec<AmqpValue>),
-    /// Only written, where a client casts to it.
+    /// Only encoded, for clients that require an array type.
     TextArray(Vec<String>),
     SymbolArray(Vec<String>),
     Map(Vec<(AmqpValue, AmqpValue)>),
     Described(Box<AmqpValue>, Box<AmqpValue>),
 }
 
-/// These bytes are no AMQP.
+/// The input is not valid AMQP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no AMQP: {0}")]
+#[error("invalid AMQP: {0}")]
 pub struct MalformedAmqp(pub &'static str);
 
-const TRUNCATED: MalformedAmqp = MalformedAmqp("a value ends early");
+const TRUNCATED: MalformedAmqp = MalformedAmqp("truncated value");
 
 impl AmqpValue {
     pub fn symbol(text: &str) -> Self {
@@ -56,7 +56,7 @@ impl AmqpValue {
         *self == Self::Null
     }
 
-    /// Of a string or symbol.
+    /// The text of a string or symbol.
     pub fn as_text(&self) -> Option<&str> {
         match self {
             Self::Text(text) | Self::Symbol(text) => Some(text),
@@ -64,7 +64,7 @@ impl AmqpValue {
         }
     }
 
-    /// Of any whole number that is not negative.
+    /// The value of any non-negative integer.
     pub fn as_u64(&self) -> Option<u64> {
         match *self {
             Self::Ubyte(number) => Some(number.into()),
@@ -88,7 +88,7 @@ impl AmqpValue {
         }
     }
 
-    /// Of a map, by a name that is a string or a symbol.
+    /// Looks up a map entry whose key is a string or symbol.
     pub fn get(&self, name: &str) -> Option<&AmqpValue> {
         match self {
             Self::Map(pairs) => pairs
@@ -99,7 +99,7 @@ impl AmqpValue {
         }
     }
 
-    /// What a description describes, and anything else itself.
+    /// Strips any descriptors from the value.
     pub fn undescribed(&self) -> &AmqpValue {
         match self {
             Self::Described(_, value) => value.undescribed(),
@@ -107,7 +107,7 @@ impl AmqpValue {
         }
     }
 
-    /// For people and for properties, which are text here.
+    /// Converts a scalar to text, for display and for message properties.
     pub fn to_text(&self) -> Option<String> {
         Some(match self {
             Self::Null | Self::List(_) | Self::Map(_) | Self::TextArray(_) | Self::SymbolArray(_) => return None,
@@ -130,7 +130,7 @@ impl AmqpValue {
     }
 }
 
-/// Reads values, one behind the other.
+/// Decodes consecutive values.
 #[derive(Clone)]
 pub struct AmqpReader<'b> {
     bytes: &'b [u8],
@@ -145,7 +145,7 @@ impl<'b> AmqpReader<'b> {
         self.bytes.is_empty()
     }
 
-    /// What is not read yet.
+    /// The unread input.
     pub fn rest(&self) -> &'b [u8] {
         self.bytes
     }
@@ -166,7 +166,7 @@ impl<'b> AmqpReader<'b> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    /// A length or count of one byte, or of four.
+    /// Reads a one-byte or four-byte length or count.
     fn count(&mut self, is_long: bool) -> Result<usize, MalformedAmqp> {
         match is_long {
             true => self.array().map(|bytes| u32::from_be_bytes(bytes) as usize),
@@ -175,7 +175,7 @@ impl<'b> AmqpReader<'b> {
     }
 
     /// # Errors
-    /// The bytes hold no value.
+    /// The value is malformed.
     pub fn value(&mut self) -> Result<AmqpValue, MalformedAmqp> {
         self.read_nested(DEPTH_MAX)
     }
@@ -190,10 +190,10 @@ impl<'b> AmqpReader<'b> {
         Ok(AmqpValue::Described(descriptor.into(), self.read_nested(depth)?.into()))
     }
 
-    /// What follows a constructor.
+    /// Decodes the value that follows the constructor `code`.
     fn read_typed(&mut self, code: u8, depth: usize) -> Result<AmqpValue, MalformedAmqp> {
         let text = |bytes: &[u8]| {
-            let text = std::str::from_utf8(bytes).map_err(|_| MalformedAmqp("text that is not UTF-8"))?;
+            let text = std::str::from_utf8(bytes).map_err(|_| MalformedAmqp("string is not valid UTF-8"))?;
             Ok(text.to_owned())
         };
         Ok(match code {
@@ -219,7 +219,7 @@ impl<'b> AmqpReader<'b> {
             0x82 => AmqpValue::Double(f64::from_be_bytes(self.array()?)),
             0x73 => {
                 let char = char::from_u32(u32::from_be_bytes(self.array()?));
-                AmqpValue::Text(char.ok_or(MalformedAmqp("a character that is none"))?.into())
+                AmqpValue::Text(char.ok_or(MalformedAmqp("invalid character"))?.into())
             }
             0x83 => AmqpValue::Timestamp(i64::from_be_bytes(self.array()?)),
             0x98 => AmqpValue::Uuid(self.array()?),
@@ -243,7 +243,7 @@ impl<'b> AmqpReader<'b> {
             0xc1 | 0xd1 => {
                 let (mut inside, count) = self.compound(code == 0xd1)?;
                 if count % 2 != 0 {
-                    return Err(MalformedAmqp("a map with half a pair"));
+                    return Err(MalformedAmqp("map with an odd number of elements"));
                 }
                 let mut values = inside.values(count, deeper(depth)?)?.into_iter();
                 let mut pairs = Vec::with_capacity(count / 2);
@@ -256,13 +256,13 @@ impl<'b> AmqpReader<'b> {
                 let (inside, count) = self.compound(code == 0xf0)?;
                 AmqpValue::List(inside.elements(count, deeper(depth)?)?)
             }
-            // Nobody here computes with them, and read wrongly they would be worse than refused.
-            0x74 | 0x84 | 0x94 => return Err(MalformedAmqp("decimal numbers are not understood")),
-            _ => return Err(MalformedAmqp("a type that does not exist")),
+            // Decimals are not needed here, and rejecting them is safer than misreading them.
+            0x74 | 0x84 | 0x94 => return Err(MalformedAmqp("decimal numbers are not supported")),
+            _ => return Err(MalformedAmqp("unknown type code")),
         })
     }
 
-    /// The bytes of a list, map or array, and how many elements they are said to hold.
+    /// Returns the contents of a list, map or array and its declared element count.
     fn compound(&mut self, is_long: bool) -> Result<(Self, usize), MalformedAmqp> {
         let length = self.count(is_long)?;
         let mut inside = Self::new(self.take(length)?);
@@ -271,14 +271,14 @@ impl<'b> AmqpReader<'b> {
     }
 
     fn values(&mut self, count: usize, depth: usize) -> Result<Vec<AmqpValue>, MalformedAmqp> {
-        // Each takes a byte at least.
+        // Every element takes at least one byte.
         if count > self.bytes.len() {
             return Err(TRUNCATED);
         }
         (0..count).map(|_| self.read_nested(depth)).collect()
     }
 
-    /// Of an array, whose elements have one constructor.
+    /// Decodes the elements of an array, which share one constructor.
     fn elements(mut self, count: usize, depth: usize) -> Result<Vec<AmqpValue>, MalformedAmqp> {
         if count == 0 {
             return Ok(Vec::new());
@@ -306,11 +306,11 @@ impl<'b> AmqpReader<'b> {
 fn deeper(depth: usize) -> Result<usize, MalformedAmqp> {
     depth
         .checked_sub(1)
-        .ok_or(MalformedAmqp("values too deep in one another"))
+        .ok_or(MalformedAmqp("values are nested too deeply"))
 }
 
 impl AmqpValue {
-    /// Appends it, in its shortest form.
+    /// Appends the value in its shortest encoding.
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Null => out.push(0x40),
@@ -363,11 +363,11 @@ fn put(out: &mut Vec<u8>, code: u8, bytes: &[u8]) {
 }
 
 fn length(bytes: usize) -> [u8; 4] {
-    let length = u32::try_from(bytes).expect("nothing that is told has gigabytes");
+    let length = u32::try_from(bytes).expect("encoded values are smaller than 4 GiB");
     length.to_be_bytes()
 }
 
-/// With its length in one byte, or in four.
+/// Writes `bytes` with a one-byte or four-byte length.
 fn sized(out: &mut Vec<u8>, (short, long): (u8, u8), bytes: &[u8]) {
     match u8::try_from(bytes.len()) {
         Ok(length) => out.extend([short, length]),
@@ -403,7 +403,7 @@ mod tests {
     fn read(bytes: &[u8]) -> Result<AmqpValue, MalformedAmqp> {
         let mut reader = AmqpReader::new(bytes);
         let value = reader.value()?;
-        assert!(reader.is_empty(), "{:?} is left", reader.rest());
+        assert!(reader.is_empty(), "unread input: {:?}", reader.rest());
         Ok(value)
     }
 
@@ -463,7 +463,7 @@ mod tests {
         ] {
             assert!(read(bytes).is_err(), "{bytes:?}");
         }
-        assert!(read(&[0; 100_000]).is_err(), "descriptions of descriptions");
+        assert!(read(&[0; 100_000]).is_err(), "nested descriptors");
         let mut deep = AmqpValue::Null;
         for _ in 0..=DEPTH_MAX {
             deep = AmqpValue::List(vec![deep]);
