@@ -1,24 +1,24 @@
-//! How long a destination that takes nothing is left alone.
+//! Exponential backoff for an unavailable destination.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// After the first failure; it doubles with each further one.
+/// Delay after the first failure. It doubles with each further failure.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 pub const PAUSE_MAX: Duration = Duration::from_secs(300);
 
-/// Since a destination takes nothing.
+/// Backoff state of an unavailable destination.
 #[derive(Clone, Copy, Debug)]
 pub struct DestinationBackoff {
     failures: u32,
-    /// Until then nobody tries.
+    /// No attempt is made before this time.
     pub until: Instant,
 }
 
 impl DestinationBackoff {
-    /// After one more failure. `wished`: how long the destination wants to be left alone. `chance` lies between 0 and 1:
-    /// nodes that failed together do not come back together.
+    /// Returns the state after one more failure. `retry_after` is the delay that the destination requested. `jitter`,
+    /// between 0 and 1, keeps nodes that failed together from retrying together.
     pub fn after_failure(previous: Option<Self>, now: Instant, retry_after: Option<Duration>, jitter: f64) -> Self {
         let failures = previous.map_or(0, |backoff| backoff.failures);
         let pause = PAUSE_MIN.saturating_mul(1 << failures.min(16)).min(PAUSE_MAX);

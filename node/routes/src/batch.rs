@@ -1,4 +1,4 @@
-//! What of a page of records goes out at once.
+//! Builds a batch for delivery from a page of feed records.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use cluster::api::FeedPage;
 use node_kafka::records::RecordOrigin;
 use node_live::record::to_json;
 
-/// Bytes that are sent at once, unless one record has more.
+/// Maximum batch size, unless a single record is larger.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
@@ -17,26 +17,26 @@ pub struct RouteRecord {
     pub number: u64,
     pub record: DecodedFeedRecord,
     pub kind: &'static str,
-    /// The record as JSON; there for changes, and for whoever wants it of telemetry.
+    /// The record as JSON. Always set for changes; for telemetry only if JSON is needed.
     pub text: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
 pub struct RouteBatch {
     pub source: RecordOrigin,
-    /// At least one unless nothing is wanted, in order.
+    /// The records in feed order. Empty only if none was selected.
     pub items: Vec<RouteRecord>,
-    /// Where to go on behind them.
+    /// The offset at which to continue after this batch.
     pub next: u64,
-    /// Numbers of those that the destination has, also of earlier attempts.
+    /// Offsets that the destination has acknowledged, including in earlier attempts.
     pub acknowledged: BTreeSet<u64>,
-    /// Records before `next` that are left out because they are corrupt.
+    /// Number of records before `next` that were omitted because they are corrupt.
     pub corrupt: u64,
     /// Records before `next` that are left out because the condition could not be evaluated.
     pub unevaluated: u64,
 }
 
-/// Which records are wanted, and as what.
+/// Selects the records of a batch and their format.
 #[derive(Clone, Copy)]
 pub struct RecordSelection<'a> {
     pub source: RecordOrigin,
@@ -44,10 +44,10 @@ pub struct RecordSelection<'a> {
     pub as_json: bool,
 }
 
-/// Keeps a batch that is tried again the same, or makes it smaller.
+/// Keeps a retried batch identical, or makes it smaller.
 #[derive(Clone, Copy, Debug)]
 pub struct RouteBatchLimits {
-    /// The last record that may be in it.
+    /// The highest offset allowed in the batch.
     pub last: u64,
     pub count: usize,
 }
@@ -62,7 +62,7 @@ impl Default for RouteBatchLimits {
 }
 
 impl RouteBatch {
-    /// Leaves out what the destination has `taken` already.
+    /// Omits the records that the destination has already `acknowledged`.
     pub fn build(
         page: &FeedPage,
         selection: RecordSelection<'_>,
@@ -79,10 +79,10 @@ impl RouteBatch {
             }
             let record = match DecodedFeedRecord::decode(source.topic, stored) {
                 Ok(record) => record,
-                // It was erased.
+                // The record was erased.
                 Err(_) if stored.is_empty() => continue,
                 Err(error) => {
-                    tracing::error!(shard = %source.shard, number, %error, "a record of a feed cannot be read");
+                    tracing::error!(shard = %source.shard, number, %error, "failed to decode a feed record");
                     corrupt += 1;
                     continue;
                 }
@@ -133,7 +133,7 @@ impl RouteBatch {
         }
     }
 
-    /// Those that the destination has not got yet.
+    /// The records that the destination has not acknowledged yet.
     pub fn pending(&self) -> impl Iterator<Item = &RouteRecord> {
         self.items
             .iter()
@@ -158,7 +158,7 @@ pub mod testing {
         shard: ShardId(3),
     };
 
-    /// Records from number 70, one for each device and body.
+    /// A page that starts at offset 70, with one record per device and body.
     pub fn page(sent: &[(&str, &str)]) -> FeedPage {
         let mut records = Vec::new();
         for (seq, (device, body)) in (1..).zip(sent) {
@@ -201,7 +201,7 @@ mod tests {
     use super::testing::{page, SOURCE};
     use super::*;
 
-    /// Numbers of what goes out, and where it goes on.
+    /// Returns the offsets in the batch and the next offset.
     fn build(condition: &str, limits: RouteBatchLimits, acknowledged: &[u64]) -> (Vec<u64>, u64) {
         let condition = Expr::parse(condition, ExprDialect::Event).expect("a condition");
         let selection = RecordSelection {

@@ -31,13 +31,13 @@ use super::route::ActiveRoute;
 use super::sink::SinkError;
 
 const DEADLINE: Duration = Duration::from_secs(5);
-/// Between two checks of the lists.
+/// Interval between checks of the lists.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while no route is defined.
+/// The check interval while no route is defined.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Prefix of a route's last error when a replay, not regular delivery, failed.
 const REPLAY_ERROR: &str = "failed to replay dead letters";
-/// Dead letters that a replay reads at once.
+/// Number of dead letters that a replay reads per page.
 const REPLAY_PAGE: u32 = 32;
 
 /// Shards of this node in which a route has dead letters that are marked for replay.
@@ -122,7 +122,7 @@ async fn replay_shard(route: &ActiveRoute, shard: ShardId) -> Result<(), CallErr
     };
     loop {
         let turn = route.limiter.acquire().await;
-        // After the wait for a turn, which can be long: what was purged or erased meanwhile is not sent.
+        // Read after the wait for a turn, which can be long, so that records purged or erased meanwhile are not sent.
         let query = query.clone();
         let letters = local(&*route.backend, ListDeadLetters { shard, query }).await?.0;
         if letters.is_empty() {
@@ -151,7 +151,7 @@ async fn replay_shard(route: &ActiveRoute, shard: ShardId) -> Result<(), CallErr
     }
 }
 
-/// Shows why a replay waits as the route's last error, or clears that. An error of regular delivery stays.
+/// Sets or clears the replay failure as the route's last error. An error of regular delivery is preserved.
 pub fn set_replay_error(route: &ActiveRoute, shard: ShardId, reason: Option<&str>) {
     let error = reason.map(|reason| truncate_error(format!("{REPLAY_ERROR}: {reason}")));
     route.update(shard, |progress| {

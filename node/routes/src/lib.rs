@@ -1,9 +1,10 @@
-//! Routes: records of the feeds are sent to a webhook, a Kafka cluster or an MQTT broker (`docs/adr/0063`); beside them
-//! [`notifications`] of alarms, by mail, too.
+//! Routes forward feed records to a webhook, a Kafka cluster or an MQTT broker (`docs/adr/0063`). [`notifications`]
+//! delivers alarm notifications, including by email.
 //!
-//! [`service`] follows what is defined and starts a [`worker`] for each route, which looks after the shards that this
-//! node leads; a [`forwarder`] reads one of them and hands batches to an [`sink`]. Knows nothing of how feeds are stored.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // destinations live in real time
+//! [`service`] watches the route definitions and starts a [`worker`] for each route, which manages the shards that this
+//! node leads. A [`forwarder`] reads one shard and passes batches to an [`sink`]. This crate does not depend on how
+//! feeds are stored.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // destinations run in real time
 
 mod backoff;
 mod batch;

@@ -1,5 +1,4 @@
-//! Whose turn it is to send: a bounded number of batches is on its way, and a destination that takes nothing holds up
-//! its own route only.
+//! Limits the batches in flight, so that an unavailable destination delays only its own route.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -13,11 +12,11 @@ use tokio::time::{sleep_until, Instant};
 
 use super::backoff::DestinationBackoff;
 
-/// Batches on their way from this node.
+/// Maximum batches in flight from this node.
 pub const BATCHES_MAX: usize = 32;
-/// Beside those: batches to destinations that took nothing the last time.
+/// Additional limit for retries to destinations that failed last time.
 pub const RETRIES_MAX: usize = 16;
-/// Batches of one route on their way from this node.
+/// Maximum batches of one route in flight from this node.
 const PER_ROUTE_MAX: usize = 4;
 
 /// Shared by all routes of a node.
@@ -40,7 +39,7 @@ impl RouteCapacity {
     }
 }
 
-/// A limit of the node, of which each tenant has a share.
+/// A node-wide limit, of which each tenant has a share.
 #[derive(Clone)]
 struct RouteBatchSlots {
     all: Arc<Semaphore>,
@@ -54,17 +53,17 @@ impl RouteBatchSlots {
     }
 }
 
-/// The turns of one route.
+/// Limits the batches of one route and applies its backoff.
 pub struct RouteLimiter {
     capacity: RouteCapacity,
     tenant: TenantId,
     route_slots: Arc<Semaphore>,
-    /// Who has it tries whether the destination is back.
+    /// The holder tests whether the destination has recovered.
     retry: Arc<tokio::sync::Mutex<()>>,
     backoff: Cell<Option<DestinationBackoff>>,
 }
 
-/// One batch may be read and sent while this is held.
+/// Permits reading and sending one batch.
 pub struct RouteSendPermit {
     _node_permit: (TenantPermit, OwnedSemaphorePermit),
     _route_permit: Option<OwnedSemaphorePermit>,
@@ -106,15 +105,15 @@ impl RouteLimiter {
         }
     }
 
-    /// The destination took something; says whether that is news.
+    /// Clears the backoff after a success. Returns whether the destination was unavailable.
     pub fn clear_backoff(&self) -> bool {
         self.backoff.take().is_some()
     }
 
-    /// It took nothing, and wants to be left alone for so long, if it says. Returns whether that is news.
+    /// Records a failure, with the retry delay that the destination requested. Returns whether it is the first.
     pub fn failed(&self, turn: &RouteSendPermit, retry_after: Option<Duration>) -> bool {
         let is_first = self.backoff.get().is_none();
-        // Batches that were on their way together fail together, which counts once.
+        // Concurrent batches fail together, which counts as one failure.
         if turn.retry.is_none() && !is_first {
             return false;
         }
@@ -127,7 +126,7 @@ impl RouteLimiter {
 
 async fn permit(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
     let permit = semaphore.clone().acquire_owned().await;
-    permit.expect("nobody closes it")
+    permit.expect("the semaphore is never closed")
 }
 
 #[cfg(test)]
@@ -158,12 +157,18 @@ mod tests {
         let [failing, healthy] = [(); 2].map(|()| RouteLimiter::new(capacity.clone(), TenantId::DEFAULT));
         let turns: Vec<RouteSendPermit> =
             futures::future::join_all((0..PER_ROUTE_MAX).map(|_| failing.acquire())).await;
-        assert!(failing.acquire().now_or_never().is_none(), "a route has its share");
+        assert!(
+            failing.acquire().now_or_never().is_none(),
+            "the per-route limit applies"
+        );
         assert_eq!(turns.iter().filter(|turn| failing.failed(turn, None)).count(), 1);
         drop(turns);
-        assert!(failing.acquire().now_or_never().is_none(), "it is left alone");
+        assert!(failing.acquire().now_or_never().is_none(), "the route backs off");
         let retry = failing.acquire().await;
-        assert!(failing.acquire().now_or_never().is_none(), "one tries for all");
+        assert!(
+            failing.acquire().now_or_never().is_none(),
+            "only one retry is in flight"
+        );
         assert!(healthy.acquire().now_or_never().is_some());
         assert!(failing.clear_backoff() && !failing.clear_backoff());
         drop(retry);

@@ -13,9 +13,9 @@ use tokio::time::Instant;
 const AMBIGUOUS_FAILURES_MIN: u32 = 3;
 /// Ambiguous failures of a single record, while others are accepted, before it is skipped.
 const CONFIRMATIONS: u32 = 5;
-/// Between two attempts while the destination accepts nothing.
+/// Maximum delay between attempts while the destination accepts nothing.
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// Devices that one scan remembers; it restarts at this number.
+/// Number of devices that one scan tracks; it restarts at this limit.
 const SCAN_DEVICES_MAX: usize = 10_000;
 
 /// What to do with a record that was rejected when it was sent alone.
@@ -106,7 +106,7 @@ impl RecordRejections {
     }
 }
 
-/// The search for a record that the destination accepts, behind one that it rejects.
+/// The search for a record that the destination accepts, after one that it rejects.
 #[derive(Debug)]
 pub struct Probes {
     /// Rounds that found none.
@@ -120,7 +120,7 @@ pub struct Probes {
 }
 
 impl Probes {
-    /// Behind record `number` of `device`.
+    /// Starts the search after record `number` of `device`.
     pub fn after(number: u64, device: &DeviceId) -> Self {
         let scan = |blocked| ProbeScan {
             start: number + 1,
@@ -148,13 +148,13 @@ impl Probes {
         }
     }
 
-    /// Before the next round.
+    /// The delay before the next round.
     pub fn backoff(&self) -> Duration {
         Duration::from_secs(1 << self.rounds.saturating_sub(1).min(8)).min(BACKOFF_MAX)
     }
 }
 
-/// A position in the feed that moves on with every round of probes.
+/// A position in the feed that advances with every round of probes.
 #[derive(Debug)]
 pub struct ProbeScan {
     start: u64,

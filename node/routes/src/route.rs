@@ -1,4 +1,4 @@
-//! One route on this node: what its carriers share.
+//! The state of one route on this node, shared by its shard forwarders.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -22,13 +22,13 @@ use super::dead_letters::PendingReplays;
 use super::limiter::{RouteLimiter, RouteSendPermit};
 use super::sink::{Sink, SinkError, SinkFactory};
 
-/// Connections that are kept for the next batch.
+/// Maximum idle connections retained for reuse.
 const IDLE_MAX: usize = 4;
 
 pub struct ActiveRoute {
     pub tenant: TenantId,
     pub name: String,
-    /// Of its definition.
+    /// Revision of the route's definition.
     pub revision: u64,
     pub topic: FeedTopic,
     pub condition: Option<Expr>,
@@ -39,7 +39,7 @@ pub struct ActiveRoute {
     pub limiter: RouteLimiter,
     pub backend: Arc<dyn Backend>,
     pub metrics: RouteMetrics,
-    /// Those that this node looks after.
+    /// Progress of the shards that this node forwards.
     pub offsets: RefCell<BTreeMap<ShardId, RouteOffset>>,
     pub idle: RefCell<Vec<Sink>>,
     /// When the latest request that the destination accepted was started.
@@ -49,17 +49,17 @@ pub struct ActiveRoute {
     pub replays: PendingReplays,
 }
 
-/// How far one shard's records have come.
+/// Delivery progress of one shard.
 #[derive(Clone, Debug, Default)]
 pub struct RouteOffset {
-    /// The record that comes next.
+    /// The next offset to deliver.
     pub next: u64,
-    /// Where the feed ended when somebody last looked.
+    /// The end of the feed at the last read.
     pub end: u64,
     /// Offsets before `end` that restores have skipped, as last measured.
     pub gaps: u64,
     pub status: RouteDeliveryStats,
-    /// The group says something else.
+    /// Differs from the committed state.
     pub is_dirty: bool,
 }
 
@@ -116,7 +116,7 @@ impl ActiveRoute {
         FeedId { tenant, topic }
     }
 
-    /// Where a shard begins of which the group knows nothing.
+    /// The start position of a shard without a committed offset.
     pub fn start_position(&self) -> FeedStart {
         match self.start_at {
             RouteStartOffset::End => FeedStart::End,
@@ -124,7 +124,7 @@ impl ActiveRoute {
         }
     }
 
-    /// Changes what is known of a shard, if this node looks after it.
+    /// Updates a shard's progress, if this node forwards the shard.
     pub fn update(&self, shard: ShardId, update: impl FnOnce(&mut RouteOffset)) {
         if let Some(progress) = self.offsets.borrow_mut().get_mut(&shard) {
             update(progress);
@@ -166,7 +166,7 @@ impl ActiveRoute {
                     route = self.name,
                     tenant = self.tenant.0,
                     destination = self.to,
-                    "the route's destination takes records again"
+                    "the route's destination accepts records again"
                 );
             }
         }
@@ -182,7 +182,7 @@ impl ActiveRoute {
                 tenant = self.tenant.0,
                 destination = self.to,
                 reason,
-                "the route's destination takes nothing; records wait in the feed"
+                "failed to deliver to the route's destination; records remain in the feed"
             );
         }
     }
@@ -196,7 +196,7 @@ impl ActiveRoute {
         idle.unwrap_or_else(|| self.sink_factory.create_sink())
     }
 
-    /// For the next batch.
+    /// Returns a sink to the idle pool.
     fn recycle(&self, sink: Sink) {
         let mut idle = self.idle.borrow_mut();
         if idle.len() < IDLE_MAX {
@@ -204,7 +204,7 @@ impl ActiveRoute {
         }
     }
 
-    /// Tells the metrics how many records are still to be looked at.
+    /// Updates the lag and blocked-shard gauges.
     pub fn report_lag(&self) {
         let offsets = self.offsets.borrow();
         let lag: u64 = offsets.values().map(RouteOffset::lag).sum();

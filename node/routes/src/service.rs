@@ -1,5 +1,5 @@
-//! Follows which routes are defined, where they lead, and which shards this node leads. On a thread of its own: a slow
-//! destination holds up no device and no request.
+//! Supervises routes: watches their definitions, their destinations and the shards that this node leads. It runs on its
+//! own thread, so that a slow destination does not delay devices or API requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -26,22 +26,22 @@ use super::route::{ActiveRoute, RouteMetrics};
 use super::sink::{RouteIdentity, SinkFactory};
 use super::worker::{self, LedShards};
 
-/// Whoever is written to waits for devices.
+/// Routes run at a lower priority than device traffic.
 const NICE: i32 = 10;
-/// Between looks at what is defined and who leads.
+/// Interval between checks of definitions and leadership.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The same while there is no route.
+/// The check interval while no route is running.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct RoutesConfig {
-    /// Tells this cluster's requests from another one's.
+    /// Distinguishes this cluster's requests from another cluster's.
     pub cluster_id: String,
     pub backend: Arc<dyn Backend>,
-    /// For firmware that rules have installed.
+    /// Creates links for the firmware that rules install.
     pub links: notifications::ImageLinkFactory,
 }
 
-/// All routes of this node. End them with [`Self::stop`].
+/// All routes of this node. Stop them with [`Self::stop`].
 pub struct Routes {
     arbiter: Arbiter,
     stop: CancellationToken,
@@ -62,9 +62,9 @@ impl Routes {
         };
         let scheduler_stop = stop.clone();
         arbiter.spawn(async move {
-            // Of this thread.
+            // Affects only this thread.
             if let Err(error) = rustix::process::nice(NICE) {
-                warn!(%error, "routes run at the priority of everything else");
+                warn!(%error, "failed to lower the priority of the routes thread");
             }
             let notices = actix_rt::spawn(notifications::run(scheduler, scheduler_stop));
             let _ = actix_rt::spawn(supervise(config, known, stopped)).await;
@@ -79,12 +79,12 @@ impl Routes {
         }
     }
 
-    /// Routes to destinations that have changed begin anew with them, where they are.
+    /// Routes whose destination has changed restart with it at their current offsets.
     pub fn set(&self, destinations: &Destinations) {
         self.destinations.send_replace(Arc::new(destinations.clone()));
     }
 
-    /// Lets what is on its way arrive, and notes how far each route has come.
+    /// Waits for batches in flight and commits each route's offsets.
     pub async fn stop(&self, deadline: Duration) {
         self.stop.cancel();
         let finished = self.finished.lock().expect("no holder of this lock panics").take();
@@ -95,11 +95,11 @@ impl Routes {
     }
 }
 
-/// What a courier was started with.
+/// The configuration that a route worker was started with.
 #[derive(PartialEq)]
 struct RouteWorkerSpec {
     revision: u64,
-    /// Or why there is none.
+    /// The destination, or why it is unavailable.
     destination: Result<Arc<Destination>, String>,
 }
 
@@ -116,7 +116,7 @@ struct RouteSupervisor {
     replays: PendingReplays,
     led: watch::Sender<LedShards>,
     running: BTreeMap<DefinitionKey, RunningRoute>,
-    /// What the couriers were started by, once all of them go by it.
+    /// The definitions version, tenants and destinations that all workers have converged to.
     converged: Option<(u64, Arc<Tenants>, Arc<Destinations>)>,
 }
 
@@ -153,9 +153,9 @@ async fn supervise(config: RoutesConfig, destinations: watch::Receiver<Arc<Desti
 impl RouteSupervisor {
     fn reconcile(&mut self, destinations: &Arc<Destinations>) {
         let backend = self.config.backend.clone();
-        // Before that a route may be known here that was deleted long ago.
+        // A node that has not caught up may still know a route that was deleted long ago.
         if !backend.serves_devices() || !backend.has_feeds() || backend.quarantine().is_some() {
-            // Routes that already run here leave their shards to the nodes that take them over.
+            // Running routes release their shards to the nodes that take them over.
             self.led.send_if_modified(|led| !std::mem::take(led).is_empty());
             return;
         }
@@ -185,7 +185,7 @@ impl RouteSupervisor {
         let mut desired = BTreeMap::new();
         let all = definitions.all(DefinitionKind::Route).take(ROUTES_MAX);
         for (key, definition) in all.filter(|(key, _)| tenants.is_enabled(key.0)) {
-            // Another version may write what this one does not understand.
+            // Another version may have written a definition that this one cannot parse.
             let Ok(route) = serde_json::from_str::<Defined>(&definition.text) else {
                 continue;
             };
@@ -254,11 +254,11 @@ fn name_of(tenants: &Tenants, tenant: TenantId) -> &str {
 
 fn destination(name: &str, tenant: &str, all: &Destinations, me: &Me) -> Result<Arc<Destination>, String> {
     let found = all.get(name);
-    let found = found.ok_or_else(|| format!("the configuration of node {} names no destination {name}", me.node))?;
+    let found = found.ok_or_else(|| format!("the configuration of node {} has no destination {name}", me.node))?;
     match found.allows_tenant(tenant) {
         true => Ok(found.clone()),
         false => Err(format!(
-            "on node {} the destination {name} is not for this tenant",
+            "on node {} the destination {name} is not available to this tenant",
             me.node
         )),
     }

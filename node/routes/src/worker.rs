@@ -1,7 +1,7 @@
-//! Looks after one route on this node: whose shards are carried here, and where their places are noted.
+//! Runs one route on this node: decides which shards are forwarded here and commits their offsets.
 //!
-//! A shard's records are sent by the node that leads it. Who stops leaves the shard to the next one by a note beside its
-//! place; of whoever could not write it the next one waits for the end, so that no device's records cross.
+//! A shard's leader forwards its records. A node that stops forwarding releases the shard in the offset metadata. If it
+//! could not, the next owner waits for it to exit, so that a device's records are not reordered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -23,19 +23,19 @@ use super::route::{ActiveRoute, RouteOffset};
 /// Shards that this node leads.
 pub type LedShards = Rc<BTreeSet<ShardId>>;
 
-/// From one writing of places to the next, all shards in one; and between looks at who leads.
+/// Interval between offset commits (one for all shards) and between leadership checks.
 const TICK: Duration = Duration::from_secs(1);
-/// Looks at places that nobody here has moved: an operator may have.
+/// Interval between reads of unchanged offsets, which an operator may have reset.
 const OFFSET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// For a question about the group.
+/// Timeout for requests about the route's consumer group.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// What is on its way when a shard is given up may arrive within this time.
+/// Time allowed for the batch in flight when a shard is released.
 const LAST_BATCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// For the same at the end, when others may be ending, too.
+/// The request timeout during shutdown, when other nodes may be stopping too.
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(1);
-/// A former carrier that lives and says nothing is waited for so long.
+/// Maximum wait for a previous owner that is alive but has not released the shard.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A group that is silent for a week may be forgotten.
+/// Offsets are committed at least this often, because a group that is inactive for a week may be deleted.
 const KEEPALIVE_COMMIT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 struct ForwarderTask {
@@ -48,19 +48,19 @@ pub struct RouteWorker {
     me: Me,
     led: watch::Receiver<LedShards>,
     tasks: BTreeMap<ShardId, ForwarderTask>,
-    /// Given up, and not noted yet; with the moment at which they are broken off.
+    /// Shards being released whose release is not committed yet, with the time at which their task is aborted.
     releasing: BTreeMap<ShardId, (ForwarderTask, Instant)>,
-    /// Since when somebody else has a shard that this node leads.
+    /// For each led shard that another node still owns, the time at which the wait started.
     waiting_since: BTreeMap<ShardId, Instant>,
-    /// Sends dead letters again.
+    /// The task that replays dead letters.
     replay: Option<JoinHandle<()>>,
     checked_at: Option<Instant>,
     committed_at: Instant,
     is_defined: Box<dyn Fn() -> bool>,
 }
 
-/// Runs until `stop`, and then for as long as its last batches take. `is_defined`: whether the route is still there,
-/// so that its places are worth a note.
+/// Runs until `stop` is cancelled and the last batches have finished. `is_defined` returns whether the route still
+/// exists; offsets are committed only while it does.
 pub async fn run(
     route: Rc<ActiveRoute>,
     me: Me,
@@ -126,11 +126,11 @@ impl RouteWorker {
         let group = self.route.backend.feed_group(self.route.group(), DEADLINE).await;
         match group {
             Ok(group) => self.reconcile(&group.unwrap_or_default(), unassigned).await,
-            Err(error) => debug!(route = self.route.name, %error, "it is not known how far the route has come"),
+            Err(error) => debug!(route = self.route.name, %error, "failed to read the route's offsets"),
         }
     }
 
-    /// Compares with how the group stands, and writes what is new.
+    /// Reconciles local state with the stored group and commits changes.
     async fn reconcile(&mut self, group: &FeedGroup, unassigned: Vec<ShardId>) {
         self.checked_at = Some(Instant::now());
         self.apply_external_changes(group);
@@ -168,10 +168,12 @@ impl RouteWorker {
                     route = self.route.name,
                     tenant = self.route.tenant.0,
                     reason = rejection.0,
-                    "the route's place cannot be kept"
+                    "failed to commit the route's offsets"
                 );
             }
-            Err(error) => return debug!(route = self.route.name, %error, "the route's place is not noted yet"),
+            Err(error) => {
+                return debug!(route = self.route.name, %error, "failed to commit the route's offsets; retrying")
+            }
         }
         self.committed_at = Instant::now();
         for (shard, next, status, is_released) in written {
@@ -188,12 +190,12 @@ impl RouteWorker {
             .for_each(|(shard, progress)| self.start_forwarder(shard, progress));
     }
 
-    /// Somebody else may have moved a shard's place, or have taken the shard over.
+    /// Applies external changes: an offset was reset, or another node took over a shard.
     fn apply_external_changes(&mut self, group: &FeedGroup) {
         let shards: Vec<ShardId> = self.route.offsets.borrow().keys().copied().collect();
         for shard in shards {
             let Some(cursor) = group.cursors.get(&self.part(shard)) else {
-                // Somebody has had the group forgotten.
+                // The group was deleted.
                 self.route.update(shard, |progress| progress.is_dirty = true);
                 continue;
             };
@@ -205,7 +207,7 @@ impl RouteWorker {
                 (Some(task), _) => (Some(task), false),
                 (None, left) => (left.map(|(task, _)| task), true),
             };
-            // What is on its way belongs to the former place.
+            // The batch in flight belongs to the old offset.
             task.inspect(|task| task.handle.abort());
             let progress = self.route.offsets.borrow_mut().remove(&shard).unwrap_or_default();
             if note.by.is_none() && !is_released {
@@ -220,7 +222,7 @@ impl RouteWorker {
         }
     }
 
-    /// Those of the wanted shards that nobody else carries, and where they begin.
+    /// Returns the `unassigned` shards that no other node owns, with their start positions.
     async fn acquire_shards(&mut self, group: &FeedGroup, unassigned: Vec<ShardId>) -> Vec<(ShardId, RouteOffset)> {
         self.waiting_since.retain(|shard, _| unassigned.contains(shard));
         let mut live_nodes: Option<BTreeSet<NodeId>> = None;
@@ -254,7 +256,7 @@ impl RouteWorker {
         starts
     }
 
-    /// Where a shard begins of which nothing is noted.
+    /// The start position of a shard without a committed offset.
     async fn initial_progress(&self, shard: ShardId) -> Option<RouteOffset> {
         let query = FeedQuery {
             shard,
@@ -291,7 +293,7 @@ impl RouteWorker {
         }
     }
 
-    /// A carrier that has ended by itself has met a fault of the program; others shall not suffer from it.
+    /// Restarts forwarders that exited on their own, which indicates a bug.
     fn restart_exited(&mut self) {
         let ended = self.tasks.iter().filter(|(_, task)| task.handle.is_finished());
         for shard in ended.map(|(shard, _)| *shard).collect::<Vec<_>>() {
@@ -339,7 +341,7 @@ impl RouteWorker {
             .await;
         let group = group.ok().flatten().unwrap_or_default();
         if !(self.is_defined)() {
-            // What was written here last may have come behind the word that forgot the group.
+            // This node's last commit may have recreated the group after its deletion.
             let mut notes = group
                 .cursors
                 .values()
@@ -353,7 +355,7 @@ impl RouteWorker {
             }
             return;
         }
-        // What somebody else has set since the last look stays.
+        // Preserves offsets that were set externally since the last check.
         let is_mine = |shard: ShardId| {
             let stored = group.cursors.get(&self.part(shard));
             stored.is_some_and(|cursor| RouteOffsetMetadata::read(&cursor.metadata).by == Some(self.me))
@@ -374,7 +376,7 @@ impl RouteWorker {
         if !matches!(committed, Ok(Ok(()))) {
             debug!(
                 route = self.route.name,
-                "whoever goes on with the route begins a little earlier"
+                "failed to commit the route's final offsets; the next owner will resend some records"
             );
         }
     }

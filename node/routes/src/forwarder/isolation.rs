@@ -14,7 +14,7 @@ use crate::limiter::RouteSendPermit;
 use crate::rejection::{ProbeScan, Probes, RejectionAction};
 use crate::sink::SinkError;
 
-/// Between two attempts with one record, and between checks whether a backoff can end early.
+/// Interval between attempts to send one record, and between checks whether a backoff can end early.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A scan starts no probe after this time in one round.
 const SCAN_TIME_MAX: Duration = Duration::from_secs(2);
@@ -22,7 +22,7 @@ const SCAN_TIME_MAX: Duration = Duration::from_secs(2);
 const SCAN_PAGES_MAX: usize = 16;
 const SCAN_PAGE_BYTES: usize = 256 << 10;
 
-/// A failed attempt that may be the fault of a record.
+/// A failed attempt that a record may have caused.
 pub(super) struct BatchRejection {
     pub reason: String,
     /// See [`SinkError::Ambiguous`].
@@ -77,7 +77,7 @@ impl ShardForwarder {
         }
     }
 
-    /// `batch` has one record.
+    /// Dead-letters the only record of `batch` and moves past it.
     async fn skip(&mut self, batch: RouteBatch, reason: String) -> Duration {
         let (route, shard, item) = (self.route.clone(), self.shard, &batch.items[0]);
         let (number, device) = (item.number, item.record.device().clone());
@@ -102,7 +102,7 @@ impl ShardForwarder {
         Duration::ZERO
     }
 
-    /// One round. The destination counts as down if it accepts no probe.
+    /// Runs one round of probes. The destination counts as down if it accepts none.
     async fn probe(&mut self, turn: &RouteSendPermit, mut probes: Probes, rejection: BatchRejection) -> Duration {
         let budgets = probes.budgets(rejection.is_ambiguous);
         let scans = [&mut probes.devices, &mut probes.records, &mut probes.retries];
@@ -124,7 +124,8 @@ impl ShardForwarder {
                         tenant = route.tenant.0,
                         destination = route.to,
                         reason = rejection.reason,
-                        "the route's destination rejects every record and counts as down; records wait in the feed"
+                        "the route's destination rejects every record and is considered down; records remain in the \
+                         feed"
                     );
                 }
                 route.metrics.failures.increment(1);

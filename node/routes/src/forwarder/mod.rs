@@ -1,4 +1,4 @@
-//! Reads the feed of one shard for one route, and has its records sent, in order.
+//! Reads one shard's feed for one route and delivers its records in order.
 
 mod isolation;
 
@@ -22,32 +22,32 @@ use super::route::ActiveRoute;
 use super::sink::SinkError;
 use isolation::BatchRejection;
 
-/// How long a look at the feed waits for something new.
+/// Long-poll timeout for new records.
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);
-/// After a read that failed.
+/// Delay after a failed read.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Bytes of the feed that are read per record while batches are limited after a rejection.
 const READ_BYTES_PER_RECORD: usize = 16 << 10;
-/// No feed has so many records: numbers leap after a restore from a backup.
+/// No feed has this many records; a larger gap is the offset jump after a restore.
 const RESTORE_JUMP_MIN: u64 = 1 << 40;
 
 pub struct ShardForwarder {
     route: Rc<ActiveRoute>,
     shard: ShardId,
-    /// Reads that failed, in a row.
+    /// Number of consecutive failed reads.
     attempt: usize,
     limits: RouteBatchLimits,
-    /// Records behind the place that the destination has, or never takes.
+    /// Records after the current offset that the destination has acknowledged or permanently rejects.
     acknowledged: BTreeSet<u64>,
     rejections: RecordRejections,
     /// Accepted probes that are ahead of the offset, with their devices.
     overtaking: Vec<(DeviceId, u64)>,
     has_more: bool,
-    /// Since the destination last took something, which is logged once.
+    /// Records were missed since the last successful delivery. Used to log this only once.
     has_missed: bool,
 }
 
-/// Until `stop`, or the end of what is on its way then.
+/// Forwards records until `stop` is cancelled and the batch in flight has finished.
 pub async fn forward(route: Rc<ActiveRoute>, shard: ShardId, stop: CancellationToken) {
     let mut forwarder = ShardForwarder {
         route: route.clone(),
@@ -95,7 +95,7 @@ impl ShardForwarder {
         page
     }
 
-    /// Whether there is something to look at, as soon as there is.
+    /// Waits for new records. Returns whether there is anything to process.
     async fn wait_for_records(&mut self) -> bool {
         match self.read(self.route.next(self.shard), 1, POLL_TIMEOUT).await {
             Ok(page) => {
@@ -112,7 +112,7 @@ impl ShardForwarder {
         }
     }
 
-    /// The offsets between `first` and `end` that restores have skipped; 0 also if the shard does not answer.
+    /// The number of offsets between `first` and `end` that restores have skipped; 0 if the shard does not respond.
     async fn restore_gaps(&self, first: u64, end: u64) -> u64 {
         let backend = &self.route.backend;
         if end.saturating_sub(first) < FEED_GAP_MIN || backend.definitions().restore_revision().is_none() {
@@ -145,7 +145,7 @@ impl ShardForwarder {
         self.route.deliver(self.shard, batch).await
     }
 
-    /// Sends the next batch. Says how long to wait with the one after it.
+    /// Sends the next batch. Returns the delay before the following one.
     async fn step(&mut self, turn: RouteSendPermit) -> Duration {
         self.limits.count = self.limits.count.min(self.route.sink_factory.records_max());
         let bytes_max = self.limits.count.saturating_mul(READ_BYTES_PER_RECORD);
@@ -224,12 +224,12 @@ impl ShardForwarder {
         self.advance(&batch);
     }
 
-    /// Counts what the feed has let go. `false`: the place was none, and is another one now.
+    /// Counts records lost to retention. Returns `false` if the offset was invalid and has been reset.
     fn reconcile_offset(&mut self, page: &FeedPage) -> bool {
         let (route, shard) = (self.route.clone(), self.shard);
         let next = route.next(shard);
         if next > page.upcoming {
-            warn!(route = route.name, tenant = route.tenant.0, %shard, next, "the route stood behind the feed's end, and begins at its oldest record");
+            warn!(route = route.name, tenant = route.tenant.0, %shard, next, "the route's offset is beyond the end of the feed; restarting from the oldest record");
             route.update(shard, |progress| {
                 (progress.next, progress.is_dirty) = (page.oldest, true)
             });
@@ -240,7 +240,8 @@ impl ShardForwarder {
             self.rejections = RecordRejections::default();
             let missed = if missed < RESTORE_JUMP_MIN { missed } else { 1 };
             if !std::mem::replace(&mut self.has_missed, true) {
-                warn!(route = route.name, tenant = route.tenant.0, %shard, next, missed, "records are no longer kept when the route comes to them; `holdfast route list` counts them");
+                warn!(route = route.name, tenant = route.tenant.0, %shard, next, missed, "retention deleted records \
+                     before the route delivered them; `holdfast route list` shows the count");
             }
             route.metrics.missed.increment(missed);
             route.update(shard, |progress| {
@@ -272,7 +273,7 @@ impl ShardForwarder {
         self.has_more = has_more;
     }
 
-    /// The destination is unavailable, so what is known about its rejections is outdated.
+    /// The destination is unavailable, so the rejection state is outdated.
     fn on_unavailable(&mut self, turn: &RouteSendPermit, reason: String, retry_after: Option<Duration>) -> Duration {
         self.rejections = RecordRejections::default();
         self.route.failed(turn, &reason, retry_after);
@@ -280,7 +281,7 @@ impl ShardForwarder {
         Duration::ZERO
     }
 
-    /// The next attempt has the same records, but for those that the destination has.
+    /// Makes the next attempt send the same records, except those already acknowledged.
     fn prepare_retry(&mut self, batch: RouteBatch) {
         self.limits.last = batch.items.last().map_or(self.limits.last, |item| item.number);
         self.acknowledged = batch.acknowledged;

@@ -25,9 +25,9 @@ const AGE_MIN_MS: u64 = 10_000;
 /// The input of one turn.
 pub struct RefreshRequest {
     pub tenant: TenantId,
-    /// The rules that send to this destination in its format.
+    /// The rules that send to this destination in Alertmanager format.
     pub rules: Vec<Arc<Rule>>,
-    /// By device and rule: alarms whose notification still waits, for example during quiet hours.
+    /// Alarms whose notification is still pending, for example during quiet hours, by device and rule.
     pub pending: BTreeSet<(DeviceId, Box<str>)>,
 }
 
@@ -48,7 +48,7 @@ impl RefreshCursor {
         (self.after, self.not_before) = (None, Some(Instant::now() + INTERVAL));
     }
 
-    /// Reads the next page of open alarms, and returns one parcel per rule. `to`: the destination's kind and name.
+    /// Reads the next page of open alarms and returns one batch per rule. `to` is the destination's kind and name.
     pub async fn next_page(
         &mut self,
         backend: &dyn Backend,

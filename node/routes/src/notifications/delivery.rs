@@ -30,17 +30,17 @@ use crate::sink::{unavailable_error, SinkError};
 
 /// Concurrent requests to one destination.
 pub const CONCURRENCY_MAX: usize = 16;
-/// For a device to write down what became of a notice.
+/// Timeout for a device to record the outcome of a notification.
 pub const DEADLINE: Duration = Duration::from_secs(10);
 
-/// One notice of one device.
+/// A pending notification of one device.
 #[derive(Clone, Debug)]
 pub struct DueNotification {
     pub device: DeviceKey,
     pub notification: PendingNotification,
 }
 
-/// Notices that go out as one, or one that goes out by itself.
+/// One or more notifications that are sent in a single request.
 #[derive(Clone, Debug)]
 pub struct NotificationBatch {
     pub notifications: Vec<DueNotification>,
@@ -49,7 +49,7 @@ pub struct NotificationBatch {
     pub body: Option<String>,
     /// The templates belong to an action in `after`.
     pub is_after: bool,
-    /// What the device is asked to do, for those that go to itself.
+    /// The action's channel, which holds the call for a notification that invokes a device method.
     pub channel: Option<Wanted>,
 }
 
@@ -79,14 +79,14 @@ impl Drop for FailureGauge {
     }
 }
 
-/// What is known of a destination from one time to the next.
+/// Delivery state of one destination, retained between attempts.
 #[derive(Default)]
 pub struct NotificationSender {
     is_busy: Cell<bool>,
     backoff: Cell<Option<DestinationBackoff>>,
-    /// Counts attempts, so that not always the same notice is tried first.
+    /// Counts attempts, to rotate the notification that is tried first.
     attempts: Cell<usize>,
-    /// The attempt that failed last: what was on its way together fails together, which counts once.
+    /// The last attempt that failed. Concurrent failures within one attempt count once.
     failed_at: Cell<usize>,
     rejections: RefCell<NotificationRejections>,
     /// Why the current attempt failed.
@@ -114,7 +114,7 @@ impl NotificationSender {
         self.refresh.borrow().is_due()
     }
 
-    /// Sends the parcels, or only one of them to a destination that is down; then refreshes an Alertmanager.
+    /// Sends the batches, or only one of them if the destination is down; then refreshes an Alertmanager.
     pub async fn send(
         self: Rc<Self>,
         backend: Arc<dyn Backend>,
@@ -148,7 +148,7 @@ impl NotificationSender {
     /// Publishes the result of an attempt, for the metric and the API.
     async fn report(&self, backend: &dyn Backend, tenant: TenantId, to: String) {
         let reason = self.error.take().map(truncate_error);
-        // First, because the new gauge may be the same series.
+        // Dropped first, because the new gauge may be the same series.
         drop(self.failure.take());
         if let Some(reason) = &reason {
             let labels = [
@@ -226,7 +226,7 @@ impl NotificationSender {
         Ok(sender)
     }
 
-    /// Ends the backoff if a reload has changed the destination, so that a fix takes effect at once.
+    /// Ends the backoff if a reload has changed the destination, so that a fix takes effect immediately.
     pub fn retry_if_changed(&self, destination: &Destination) {
         let mut cached = self.sender.borrow_mut();
         if cached.take_if(|(known, _)| **known != *destination).is_some() {
@@ -248,7 +248,7 @@ impl NotificationSender {
             warn!(
                 destination = to,
                 reason = reason,
-                "failed to deliver notifications; they are retried"
+                "failed to deliver notifications; retrying"
             );
         }
         let backoff = DestinationBackoff::after_failure(former, Instant::now(), retry_after, rand::random());
@@ -263,7 +263,7 @@ impl NotificationSender {
         batch: NotificationBatch,
         to: &str,
     ) {
-        // Otherwise each remaining parcel would wait for its own timeout.
+        // Otherwise each remaining batch would wait for its own timeout.
         if self.failed_at.get() == self.attempts.get() && self.backoff.get().is_some() {
             return;
         }
@@ -289,7 +289,7 @@ impl NotificationSender {
                 }
             }
             Err(SinkError::Rejected(cause)) if !others_accepted => {
-                // It is reachable, so new notifications do not wait.
+                // The destination is reachable, so new notifications do not wait.
                 self.backoff.set(None);
                 self.error.replace(Some(cause.clone()));
                 if self
@@ -309,7 +309,7 @@ impl NotificationSender {
                 warn!(
                     destination = to,
                     reason = cause,
-                    "a notice is refused; `holdfast delivery list` has it"
+                    "the destination rejected a notification; `holdfast delivery list` shows it"
                 );
                 return settle(&**backend, &batch.notifications, &|numbers| {
                     NotificationOutcome::Died(numbers, cause.clone())
@@ -330,7 +330,7 @@ impl Drop for BusyGuard<'_> {
     }
 }
 
-/// Has the devices write down what became of their notices.
+/// Records the outcome of notifications in their devices' state.
 pub async fn settle(
     backend: &dyn Backend,
     notifications: &[DueNotification],
@@ -348,7 +348,7 @@ pub async fn settle(
     let requests = numbers.into_iter().map(|(device, numbers)| async move {
         let command = Command::Rules(RuleRequest::Settle(make_outcome(numbers)));
         if let Err(error) = backend.call(device, command, DEADLINE).await {
-            tracing::debug!(%device, %error, "a notice is sent again, because it could not be noted that it was");
+            tracing::debug!(%device, %error, "failed to record the outcome of a notification; it will be sent again");
         }
     });
     stream::iter(requests)

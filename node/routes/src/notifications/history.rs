@@ -9,7 +9,7 @@ use std::sync::Arc;
 use actors::id::TenantId;
 use actors::rules::{AlarmTransition, NotificationAction, PendingNotification, Rule, RuleSet};
 
-/// Former revisions that are kept, of all tenants.
+/// Number of previous revisions retained, across all tenants.
 const REVISIONS_MAX: usize = 256;
 
 #[derive(Default)]
@@ -21,10 +21,10 @@ pub struct RuleHistory {
 
 #[derive(Clone, Copy)]
 pub struct ResolvedAction<'a> {
-    /// Among the rule's actions.
+    /// Index among the rule's actions.
     pub index: usize,
     pub notice: &'a NotificationAction,
-    /// It is in `after`, so it serves only cleared alarms.
+    /// The action is in `after`, so it applies only to cleared alarms.
     pub is_after: bool,
 }
 
@@ -85,7 +85,7 @@ pub mod tests {
     use super::*;
     use crate::notifications::scheduler::tests::due;
 
-    /// Revisions 1, 2, … of the rule `hot`, each given by its `then`. An empty text deletes the rule.
+    /// Revisions 1, 2, … of the rule `hot`, each given by its `then`. An empty string deletes the rule.
     pub fn history(revisions: &[&str]) -> RuleHistory {
         let mut history = RuleHistory::default();
         for (revision, then) in (1..).zip(revisions) {

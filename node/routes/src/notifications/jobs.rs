@@ -1,7 +1,8 @@
-//! Makes the jobs that rules want: one for all devices that owe it by now, or one for each alarm of a group.
+//! Creates the jobs that rules request: one for all devices with a pending request, or one for each group alarm.
 //!
-//! Once, whoever dies. A device gives up its notice in the commit in which it takes its share, so a second job finds
-//! nothing to take. A group's job bears the id of its notice, and the catalog makes no second one with that id.
+//! Each request takes effect once, even if a node fails. A device removes its notification in the commit that accepts
+//! its job execution, so a second job finds nothing to do. A group's job carries the ID of its notification, and the
+//! catalog rejects a duplicate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,10 +22,10 @@ use tokio::time::Instant;
 use super::delivery::{settle, DueNotification, DEADLINE};
 use super::scheduler::NotificationScheduler;
 
-/// Before a device that did not take its share causes another job.
+/// Delay before a device that did not accept its job execution triggers another job.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
-/// Makes a link to a tenant's image that is good until that moment.
+/// Creates a link to a tenant's image that is valid until the given time.
 pub type ImageLinkFactory =
     Arc<dyn Fn((TenantId, ImageId), Timestamp) -> Result<ImageLinkInfo, InvalidJob> + Send + Sync>;
 
@@ -33,24 +34,24 @@ type RuleJobKey = (TenantId, Box<str>, Box<str>);
 
 #[derive(Default)]
 pub struct RuleJobCreator {
-    /// When a job was made for notices that are owed still, by device and number.
+    /// When a job was created for notifications that are still pending, by device and number.
     created_at: BTreeMap<(DeviceKey, u64), Instant>,
 }
 
-/// What the rules of now say to a wish.
+/// The result of looking up a job request in the current rules.
 enum RuleJobLookup<'a> {
     Job {
         rule: &'a Rule,
         text: &'a str,
         wait_ms: u64,
     },
-    /// The rule is newer than what this node has read.
+    /// The rule is newer than the rules that this node has loaded.
     Unknown,
     Removed,
 }
 
 impl RuleJobCreator {
-    /// `jobs`: as they were before `dues` were collected.
+    /// `jobs` must have been read before `dues` were collected.
     pub async fn create_jobs(
         &mut self,
         scheduler: &NotificationScheduler,
@@ -66,7 +67,7 @@ impl RuleJobCreator {
                 RuleJobLookup::Job { rule, text, wait_ms } => (rule, text, wait_ms),
                 RuleJobLookup::Unknown => continue,
                 RuleJobLookup::Removed => {
-                    dead_letter(scheduler, &dues, "its rule has no such job any more").await;
+                    dead_letter(scheduler, &dues, "the rule no longer defines this job").await;
                     continue;
                 }
             };
@@ -104,7 +105,7 @@ impl RuleJobCreator {
             rule: rule.to_string(),
             to: to.to_string(),
         };
-        // The one before is still taking its devices.
+        // Waits while the previous job is still being dispatched to its devices.
         let shards = scheduler.backend.shard_count();
         let mut same = jobs
             .for_tenant(*tenant)
@@ -124,7 +125,8 @@ fn notification_key(due: &DueNotification) -> (DeviceKey, u64) {
     (due.device.clone(), due.notification.number)
 }
 
-/// Of each device and rule the oldest: the job for the end of an alarm does not overtake that for its beginning.
+/// Groups the oldest request of each device and rule, so that the job for a cleared alarm cannot overtake the job for
+/// its raising.
 fn group_requests(mut dues: Vec<DueNotification>) -> BTreeMap<RuleJobKey, Vec<DueNotification>> {
     dues.sort_by_key(|due| due.notification.number);
     let (mut seen, mut group_requests) = (BTreeSet::new(), BTreeMap::<RuleJobKey, Vec<DueNotification>>::new());
@@ -177,12 +179,17 @@ async fn for_groups(
         let only = std::slice::from_ref(due);
         let group = due.notification.alarm.group.as_deref();
         let Some(condition) = group.and_then(|group| group_filter(rule, group)) else {
-            dead_letter(scheduler, only, "its rule is about groups now").await;
+            dead_letter(scheduler, only, "the rule now applies to groups").await;
             continue;
         };
-        // A job whose condition no node can read would never end.
+        // A job whose condition no node can parse would never finish.
         if let Err(reason) = cluster::catalog::plan::condition(&condition) {
-            dead_letter(scheduler, only, &format!("the group cannot be addressed: {reason}")).await;
+            dead_letter(
+                scheduler,
+                only,
+                &format!("failed to select the group's devices: {reason}"),
+            )
+            .await;
             continue;
         }
         let mut job = job.clone();
@@ -201,7 +208,7 @@ async fn for_groups(
     }
 }
 
-/// Whether it is certainly there. The audit log names the rule.
+/// Returns whether the job certainly exists. The audit log names the rule as the actor.
 async fn create(scheduler: &NotificationScheduler, rule: &str, job: CreateJob) -> bool {
     let by = AuditOrigin {
         who: format!("rule:{rule}"),
@@ -214,7 +221,7 @@ async fn create(scheduler: &NotificationScheduler, rule: &str, job: CreateJob) -
     let result = scheduler.backend.admin(Some(by), Box::new(job).into(), DEADLINE).await;
     let is_created = matches!(result, Ok(Ok(_)));
     if !is_created {
-        tracing::debug!(rule, done = ?result, "a rule's job is made later");
+        tracing::debug!(rule, done = ?result, "failed to create a rule's job; retrying");
     }
     is_created
 }
@@ -224,7 +231,7 @@ async fn dead_letter(scheduler: &NotificationScheduler, dues: &[DueNotification]
     tracing::warn!(
         rule,
         reason = reason,
-        "a rule's job is not made; `holdfast delivery list` has its alarms"
+        "failed to create a rule's job; `holdfast delivery list` shows its alarms"
     );
     settle(&*scheduler.backend, dues, &|numbers| {
         NotificationOutcome::Died(numbers, reason.to_owned())
@@ -238,7 +245,9 @@ mod tests {
     use super::*;
 
     fn rule_set(defined: u64, rule: &str) -> RuleSet {
-        let rule = Rule::compile("hot", defined, rule).expect("a rule").expect("it is on");
+        let rule = Rule::compile("hot", defined, rule)
+            .expect("a rule")
+            .expect("the rule is enabled");
         let mut rule_set = RuleSet::new(1, [(TenantId::DEFAULT, Arc::new(rule))]);
         rule_set.definitions_version = defined;
         rule_set
@@ -263,7 +272,9 @@ mod tests {
     #[test]
     fn job_request_survives_unrelated_rule_edits() {
         let first = r#"{"raise":"true","then":[{"job":{"do":{"status":"disabled"}}}]}"#;
-        let rule = Rule::compile("hot", 1, first).expect("a rule").expect("it is on");
+        let rule = Rule::compile("hot", 1, first)
+            .expect("a rule")
+            .expect("the rule is enabled");
         let to = rule.notifications().map(|(_, notice)| notice.target.address()).next();
         let job_key = (TenantId::DEFAULT, "hot".into(), to.expect("a job").into());
         let dues = [due("hot", 1)];

@@ -1,4 +1,4 @@
-//! Sends mail over SMTP.
+//! Sends email over SMTP.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::sink::{unavailable_error, SinkError, RESPONSE_TIMEOUT};
 
-/// Before each retry for a recipient that the server deferred while it accepted others.
+/// Delays before each retry for a recipient that the server deferred while it accepted others.
 const RETRY_DELAYS_SECS: [u64; 4] = [5, 60, 300, 900];
 
 #[derive(Clone)]
@@ -31,7 +31,7 @@ pub struct Mailer {
     invalid: Vec<(String, SinkError)>,
 }
 
-/// The recipients that did not get a mail which others got.
+/// The recipients that did not receive an email that others received.
 #[derive(Default)]
 pub struct PartialDelivery {
     pub recipients: Vec<(String, SinkError)>,
@@ -44,7 +44,7 @@ impl PartialDelivery {
     }
 }
 
-/// `None` if there are none.
+/// Describes the failed recipients. Returns `None` if there are none.
 pub fn describe(recipients: &[(String, SinkError)]) -> Option<String> {
     let (address, failure) = recipients.first()?;
     let others = match recipients.len() - 1 {
@@ -57,10 +57,10 @@ pub fn describe(recipients: &[(String, SinkError)]) -> Option<String> {
 
 impl Mailer {
     /// # Errors
-    /// Why no mail can be sent.
+    /// The destination's addresses or certificates are invalid.
     pub fn new(destination: Arc<Destination>) -> Result<Self, String> {
         let (DestinationTarget::Mail { server, tls }, Some(mail)) = (&destination.target, &destination.mail) else {
-            return Err("it is no mail server".to_owned());
+            return Err("the destination is not a mail server".to_owned());
         };
         let (mut to, mut invalid) = (Vec::new(), Vec::new());
         for text in &mail.to {
@@ -100,10 +100,10 @@ impl Mailer {
         })
     }
 
-    /// `id`: the same for the same notices, so that mail programs can tell.
+    /// `id` is stable for the same notifications, so that mail clients can detect duplicates.
     ///
     /// # Errors
-    /// No recipient got the mail.
+    /// No recipient received the email.
     pub async fn send(&self, id: &str, email: AlarmEmail) -> Result<PartialDelivery, SinkError> {
         let addresses = self.to.iter().map(|to| to.email.clone()).collect();
         let envelope = Envelope::new(Some(self.from.email.clone()), addresses);
@@ -194,7 +194,7 @@ impl Mailer {
                 let reason = truncate_error(self.destination.redact(&format!("SMTP failed: {error}")));
                 (error.status().map(|code| code.to_string()).unwrap_or_default(), reason)
             }
-            Err(_) => (String::new(), "the mail server does not answer in time".to_owned()),
+            Err(_) => (String::new(), "timed out waiting for the mail server".to_owned()),
         };
         // 53x and 454 concern authentication or TLS, and so every mail.
         let is_rejected = code.starts_with('5') && !code.starts_with("53");
@@ -237,7 +237,7 @@ fn tls_parameters(host: &str, destination: &Destination) -> Result<TlsParameters
         Some(roots) => roots.clone(),
         None => https::roots(None)?,
     };
-    // Among those of a whole system are always some that nobody can use any more.
+    // System trust stores often contain unusable certificates, which are skipped.
     let mut usable = RootCertStore::empty();
     let mut builder = TlsParameters::builder(host.to_owned()).certificate_store(CertificateStore::None);
     for root in roots {

@@ -1,5 +1,5 @@
-//! Calls the methods that rules want called, each once: first its device writes down that it was called, and only whoever
-//! has caused that commit calls it.
+//! Invokes the direct methods that rules request, at most once each. The device first records the call, and only the
+//! node that caused that commit invokes the method.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
@@ -19,17 +19,17 @@ use tokio::sync::Semaphore;
 
 use super::delivery::{DueNotification, DEADLINE};
 
-/// Calls that are on their way, and those that wait for their turn with them.
+/// Limits on concurrent calls, and on calls that are running or queued.
 const CONCURRENCY_MAX: usize = 256;
 const ACTIVE_MAX: usize = 20_000;
-/// Before a device that could not be reached is tried again.
+/// Delay before an unreachable device is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 pub struct RuleMethodCaller {
-    /// By device and the number of the notice.
+    /// Running and queued calls, by device and notification number.
     active: RefCell<BTreeSet<(DeviceKey, u64)>>,
     slots: Semaphore,
-    /// The tenants' shares of `held` and of `turns`.
+    /// The tenants' shares of `active` and of `slots`.
     shares: OnceCell<[Arc<TenantPool>; 2]>,
 }
 
@@ -44,7 +44,8 @@ impl Default for RuleMethodCaller {
 }
 
 impl RuleMethodCaller {
-    /// Unless it has begun before, or there is no room: it is owed still at the next look.
+    /// Starts a call unless it is already active or the limit is reached. A skipped call stays pending for the next
+    /// poll.
     pub fn start(self: &Rc<Self>, backend: &Arc<dyn Backend>, due: DueNotification, channel: NotificationTarget) {
         let pools = || {
             [ACTIVE_MAX, CONCURRENCY_MAX]
@@ -85,14 +86,14 @@ async fn call(backend: &dyn Backend, due: &DueNotification, channel: Notificatio
     if !is_connected(backend, &due.device).await {
         return;
     }
-    let reason = "it was called, and no answer is known; it may have run".to_owned();
+    let reason = "the method was called but its result is unknown; it may have run".to_owned();
     let Ok(CallReply { receipt: Some(_), .. }) = record(NotificationOutcome::Died(numbers(), reason)).await else {
         return;
     };
     let response = backend.invoke(None, &due.device, (&name, payload), Duration::from_millis(timeout_ms));
     let (outcome, settled) = match response.await {
         Ok(answer) if (200..300).contains(&answer.status) => ("sent", Some(NotificationOutcome::Dropped(numbers()))),
-        // It has certainly not reached the device, and is tried again.
+        // The call certainly did not reach the device, so it is retried.
         Err(
             MethodError::NotConnected
             | MethodError::NotSubscribed
@@ -105,11 +106,11 @@ async fn call(backend: &dyn Backend, due: &DueNotification, channel: Notificatio
     metrics::counter!(names::NOTICES, "outcome" => outcome).increment(1);
     let Some(settled) = settled else { return };
     if let Err(error) = record(settled).await {
-        tracing::debug!(device = %due.device, %error, "what came of a method is not written; it stays among the dead");
+        tracing::debug!(device = %due.device, %error, "failed to record the result of a method call; it remains dead-lettered");
     }
 }
 
-/// Asking writes nothing, as trying would.
+/// Checked first, because a read causes no write, whereas an attempted call does.
 async fn is_connected(backend: &dyn Backend, device: &DeviceKey) -> bool {
     match backend.call(device, Command::ReadDevice, DEADLINE).await {
         Ok(CallReply {

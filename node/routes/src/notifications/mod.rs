@@ -1,8 +1,8 @@
-//! Delivers the notifications of alarms: each at least once and under one id, those of one alarm in order, with retries
-//! for three days.
+//! Delivers alarm notifications: at least once, with a stable ID, in order per alarm, and with retries for three days.
 //!
-//! A pending notification is stored with its device until it is delivered or dead, so no state here has to survive a
-//! restart. The catalog's leader collects them from all nodes, so that related notifications are sent together.
+//! Pending notifications are stored in the device's state until they are delivered or dead-lettered, so this module
+//! keeps no durable state. The catalog leader collects them from all nodes, so that related notifications are sent
+//! together.
 
 mod alertmanager;
 mod delivery;

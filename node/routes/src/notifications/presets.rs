@@ -12,7 +12,7 @@ use super::delivery::DueNotification;
 /// Slack recommends at most 4,000 characters, and Teams accepts 28 KB including the card's markup.
 const CHAT_TEXT_BYTES_MAX: usize = 3_000;
 const CARD_LINES_MAX: usize = 60;
-/// Of PagerDuty's details and Alertmanager's description.
+/// Size limit of PagerDuty's details and Alertmanager's description.
 const DETAIL_BYTES_MAX: usize = 8 * 1024;
 /// An alert that is not refreshed for this long is resolved by Alertmanager. An explicit end overrides its
 /// `resolve_timeout`, so an outage of Holdfast does not look like a recovery.
@@ -82,8 +82,8 @@ pub fn pagerduty(tenant: &str, due: &DueNotification, message: &AlarmEmail) -> V
     })
 }
 
-/// The elements of one alarm in the array that `POST /api/v2/alerts` takes. The labels identify an alert, so after an
-/// edit of the severity, the alert with the former one is resolved.
+/// The elements for one alarm in the array that `POST /api/v2/alerts` accepts. Labels identify an alert, so after a
+/// severity edit the alert with the previous severity is resolved.
 pub fn alerts(tenant: &str, due: &DueNotification, message: &AlarmEmail, now: Timestamp) -> Vec<Value> {
     let (notification, alarm) = (&due.notification, &due.notification.alarm);
     let alert = |severity: Severity, ends_at: Timestamp| {

@@ -1,4 +1,5 @@
-//! Test notifications, for `holdfast destination test`. They use the sender of real ones, and are not retried.
+//! Test notifications for `holdfast destination test`. They use the same sender as real notifications and are not
+//! retried.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Distinguishes a bad notification from a destination that rejects all of them, by the rule of routes
-//! (`docs/adr/0072`): a notification is dead only if the destination accepts others.
+//! Distinguishes a bad notification from a destination that rejects all of them, as routes do (`docs/adr/0072`): a
+//! notification is dead-lettered only if the destination accepts others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::delivery::{DueNotification, NotificationBatch};
 
-/// Between retries of rejected notifications while the destination accepts none.
+/// Interval between retries of rejected notifications while the destination accepts none.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 type NotificationKey = (DeviceKey, u64);

@@ -1,4 +1,5 @@
-//! Collects what devices owe, and decides what goes out now: one by one, together, or when the night is over.
+//! Collects pending notifications from devices and decides which to send now: individually, grouped, or after quiet
+//! hours.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -25,18 +26,18 @@ use super::history::{ResolvedAction, RuleHistory};
 use super::jobs::{ImageLinkFactory, RuleJobCreator};
 use super::methods::RuleMethodCaller;
 
-/// Between looks while somebody may be told something …
+/// Poll interval while any rule has a notification action.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// … and while no rule wants that.
+/// Poll interval while no rule has one.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(20);
-/// Notices that are looked at together.
+/// Maximum notifications collected per poll.
 const COLLECT_MAX: usize = 20_000;
 const DEADLINE: Duration = Duration::from_secs(5);
-/// A notice that nobody took for so long is dead.
+/// A notification that stays undelivered for this long is dead-lettered.
 const DELIVERY_TIMEOUT_MS: u64 = 3 * 86_400_000;
-/// The same for a method of a device that is not connected.
+/// The same timeout for a method call to a disconnected device.
 const CALL_TIMEOUT_MS: u64 = 10 * 60_000;
-/// Notifications in one request to a broker or an Alertmanager.
+/// Maximum notifications in one request to a broker or an Alertmanager.
 const GROUP_MAX: usize = 500;
 
 pub struct NotificationScheduler {
@@ -45,7 +46,7 @@ pub struct NotificationScheduler {
     pub links: ImageLinkFactory,
 }
 
-/// What is known from one look to the next. It can be lost at any time.
+/// State carried between polls. Losing it is harmless.
 #[derive(Default)]
 struct NotificationSchedulerState {
     senders: BTreeMap<TenantDestination, Rc<NotificationSender>>,
@@ -56,12 +57,12 @@ struct NotificationSchedulerState {
 }
 
 type TenantDestination = (TenantId, String);
-/// Where the list of a node goes on that is longer than one look takes.
+/// For each node whose list exceeded one poll, the position at which to resume.
 type NotificationCursors = BTreeMap<NodeId, NotificationCursor>;
-/// Rule, action and change of notices that may go out as one.
+/// Grouping key of notifications that may be sent together: rule, action and change.
 type NotificationGroupKey = (String, Option<usize>, &'static str);
 
-/// Works until `stop`.
+/// Runs until `stop` is cancelled.
 pub async fn run(scheduler: NotificationScheduler, stop: CancellationToken) {
     let mut state = NotificationSchedulerState::default();
     let (mut next, mut polled_at) = (aligned_tick::next_aligned(POLL_INTERVAL), None);
@@ -73,7 +74,7 @@ pub async fn run(scheduler: NotificationScheduler, stop: CancellationToken) {
         }
         // On every node, because any may become the sender.
         state.rules.update(scheduler.backend.rules());
-        // Also without a rule some may be owed something, of one that was there before.
+        // Polls even without such a rule, because a deleted rule may have left pending notifications.
         let is_idle = state.senders.is_empty() && !scheduler.has_notification_rules();
         if is_idle && polled_at.is_some_and(|at: Instant| at.elapsed() < IDLE_POLL_INTERVAL) {
             next = aligned_tick::next_aligned(POLL_INTERVAL);
@@ -86,13 +87,13 @@ pub async fn run(scheduler: NotificationScheduler, stop: CancellationToken) {
             () = stop.cancelled() => return,
             () = scheduler.poll(&mut state) => {}
         }
-        // A long list of what cannot be sent is not read all the time.
+        // Backs off in proportion to the poll's duration, so that a large backlog is not read continuously.
         next = Instant::now() + POLL_INTERVAL.max(started.elapsed() * 5);
     }
 }
 
 impl NotificationScheduler {
-    /// Whether a rule wants that.
+    /// Whether any rule has a notification action.
     fn has_notification_rules(&self) -> bool {
         let rules = self.backend.rules();
         let mut all = rules.tenants().flat_map(|(_, rules)| &rules.all);
@@ -107,7 +108,7 @@ impl NotificationScheduler {
         if backend.leader(ShardId::CATALOG) != Some(backend.node()) || backend.rules().restore().is_paused() {
             return senders.clear();
         }
-        // Before what is owed: the devices of a job that is addressed here are not among those.
+        // Read before the notifications, so that devices of a job that is already fully dispatched are not among them.
         let jobs = backend.jobs();
         let mut dues = self.collect(&mut state.cursors).await;
         dues.retain(|due| !due.notification.is_deferred());
@@ -189,8 +190,8 @@ impl NotificationScheduler {
         found
     }
 
-    /// What devices owe, as their leaders know it. Those without a leader come later, and so do those for whom there is
-    /// no room: what cannot be sent does not stand before the rest.
+    /// Collects pending notifications from the shard leaders. Shards without a leader and notifications beyond the
+    /// limit are left for later polls, which resume there, so undeliverable ones do not block the rest.
     async fn collect(&self, cursors: &mut NotificationCursors) -> Vec<DueNotification> {
         let (leaders, tenants) = (self.backend.leaders(), self.backend.tenants().borrow().clone());
         let node_limit = COLLECT_MAX / leaders.len().max(1);
@@ -231,7 +232,7 @@ impl NotificationScheduler {
         dues
     }
 
-    /// Gives up what nobody took for too long.
+    /// Dead-letters notifications that have timed out and returns the others.
     async fn expire(&self, dues: Vec<DueNotification>) -> Vec<DueNotification> {
         let (now, steps) = (now(), steps());
         let pause_end = self.backend.rules().restore().pause_end(now);
@@ -256,7 +257,7 @@ impl NotificationScheduler {
             .filter(|it| it.allows_tenant(&tenant) && it.target.kind() == kind);
         found.cloned().ok_or_else(|| {
             let node = self.backend.node();
-            format!("the configuration of node {node} names no destination {name} of this kind for this tenant")
+            format!("the configuration of node {node} has no destination {name} of this kind for this tenant")
         })
     }
 }
@@ -276,7 +277,7 @@ fn batches(
     for due in dues {
         let action = rules.resolve(due.device.tenant, &due.notification);
         let (index, notice) = action.map(|action| (action.index, action.notice)).unzip();
-        // The next one of the same alarm has its turn at the next look.
+        // The next notification of the same alarm waits for the next poll.
         if !seen.insert((due.device.clone(), due.notification.rule.clone(), index)) {
             continue;
         }
@@ -286,9 +287,9 @@ fn batches(
         let (to, wait_ms) = (&due.notification.to, notice.map_or(0, |notice| notice.wait_ms));
         let is_record = to.starts_with("mqtt/") || to.starts_with("kafka/");
         let is_grouped = match format.filter(|_| notice.is_none_or(|notice| notice.body.is_none())) {
-            // An event is about one alarm.
+            // A PagerDuty event covers one alarm.
             Some(WebhookFormat::PagerDuty) => false,
-            // A burst of alarms would exceed the rate limit of a chat.
+            // A burst of alarms would exceed the rate limit of a chat service.
             Some(_) => true,
             None => !is_record && (wait_ms > 0 || (notice.is_none() && to.starts_with("email/"))),
         };
@@ -400,7 +401,7 @@ pub mod tests {
         ));
     }
 
-    /// The sizes of the parcels for three alarms of revision 1, a minute after they were raised.
+    /// The batch sizes for three alarms of revision 1, a minute after they were raised.
     fn sizes(to: &str, format: Option<WebhookFormat>, revisions: &[&str]) -> Vec<usize> {
         let dues = ["a", "b", "c"].map(|id| {
             let mut due = due("hot", 1);
@@ -444,14 +445,18 @@ pub mod tests {
         assert_eq!(sizes("webhook/x", None, &[all]), [3]);
     }
 
-    /// One rule gathers for an hour, and another one of the same destination does not.
+    /// One rule groups notifications for an hour; another with the same destination does not.
     #[test]
     fn grouping_delay_of_one_rule_does_not_delay_another() {
         let all = [
             ("patient", r#"{"raise":"true","then":[{"kafka":"lake","wait":"1h"}]}"#),
             ("prompt", r#"{"raise":"true","then":[{"kafka":"lake"}]}"#),
         ];
-        let all = all.map(|(name, text)| Rule::compile(name, 1, text).expect("a rule").expect("it is on"));
+        let all = all.map(|(name, text)| {
+            Rule::compile(name, 1, text)
+                .expect("a rule")
+                .expect("the rule is enabled")
+        });
         let rule_set = RuleSet::new(1, all.map(|rule| (TenantId::DEFAULT, Arc::new(rule))));
         let mut rules = RuleHistory::default();
         rules.update(Arc::new(rule_set));

@@ -1,4 +1,4 @@
-//! Renders a parcel in its destination's format and makes one attempt to send it.
+//! Renders a notification batch in its destination's format and makes one attempt to send it.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ use super::presets;
 use crate::batch::{RouteBatch, RouteRecord};
 use crate::sink::{unavailable_error, RouteIdentity, Sink, SinkError, SinkFactory, Webhook};
 
-/// Alarms that one request lists.
+/// Maximum alarms listed in one request.
 const ALARMS_MAX: usize = 1_000;
 
 pub enum NotificationTransport {
@@ -55,7 +55,7 @@ impl NotificationTransport {
         })
     }
 
-    /// Whether parcels are sent one at a time: a broker has one connection, and chat services allow about one message
+    /// Whether batches are sent one at a time: a broker has one connection, and chat services allow about one message
     /// per second.
     pub fn is_sequential(&self) -> bool {
         match self {
@@ -65,10 +65,10 @@ impl NotificationTransport {
         }
     }
 
-    /// Returns the mail recipients that were rejected while others were accepted.
+    /// Returns the email recipients that were rejected while others were accepted.
     ///
     /// # Errors
-    /// The destination did not accept the parcel.
+    /// The destination did not accept the batch.
     pub async fn send(
         &self,
         backend: &dyn Backend,
@@ -110,7 +110,7 @@ async fn webhook_body(
         None => standard_body(notifications),
         Some(WebhookFormat::Slack) => presets::slack(&render_text(backend, notifications, dues).await),
         Some(WebhookFormat::Teams) => presets::teams(&render_text(backend, notifications, dues).await),
-        // The scheduler puts one alarm into each parcel.
+        // The scheduler puts one alarm into each batch.
         Some(WebhookFormat::PagerDuty) => {
             presets::pagerduty(tenant, &dues[0], &render_text(backend, notifications, dues).await)
         }
@@ -124,7 +124,7 @@ async fn webhook_body(
     Ok(body.to_string())
 }
 
-/// Of one notice its own; of several one that names them all.
+/// The ID of a single notification, or a digest of the IDs of several.
 fn id_of(notifications: &NotificationBatch) -> String {
     let mut ids = notifications
         .notifications
@@ -156,7 +156,7 @@ fn record(due: &DueNotification) -> DecodedFeedRecord {
     }))
 }
 
-/// `type`, `timestamp` and `data`, as the Standard Webhooks specification has them.
+/// The body with `type`, `timestamp` and `data`, as in the Standard Webhooks specification.
 fn standard_body(notifications: &NotificationBatch) -> Value {
     let first = &notifications.notifications[0].notification;
     let notice = |due: &DueNotification| json!(AlarmNotification::new(&due.device, &due.notification));
@@ -210,7 +210,7 @@ async fn send_as_records(
     Ok(())
 }
 
-/// Subject and text for some alarms of the parcel.
+/// Renders the subject and text for some alarms of the batch.
 async fn render_text(backend: &dyn Backend, notifications: &NotificationBatch, dues: &[DueNotification]) -> AlarmEmail {
     let build_template_context = template_context(backend, notifications, dues).await;
     let write = if notifications.is_after {
@@ -225,7 +225,7 @@ async fn render_text(backend: &dyn Backend, notifications: &NotificationBatch, d
     )
 }
 
-/// The context of the parcel's templates. Twins are read only for templates that name them.
+/// The context of the batch's templates. Twins are read only for templates that reference them.
 async fn template_context(
     backend: &dyn Backend,
     notifications: &NotificationBatch,

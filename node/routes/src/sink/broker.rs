@@ -1,4 +1,4 @@
-//! One connection to a broker of Kafka, and the few requests of a producer.
+//! One connection to a Kafka broker, with the few requests that a producer needs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,20 +13,20 @@ use super::dial::{dial, BrokerStream};
 use super::scram::{Scram, ScramHash};
 use super::{unavailable_error, SinkError, RESPONSE_TIMEOUT};
 
-/// Of an answer; one about a topic of thousands of partitions is the largest.
+/// Maximum response size. The largest is the metadata of a topic with thousands of partitions.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 const CLIENT: &str = "holdfast";
 
-/// A request's key and version: the oldest that Kafka 4 answers, or older ones that it answers too.
+/// A request's API key and version. The versions are old ones that Kafka 4 still supports.
 type ApiKeyVersion = (i16, i16);
 const PRODUCE: ApiKeyVersion = (0, 3);
 const METADATA: ApiKeyVersion = (3, 4);
 const SASL_HANDSHAKE: ApiKeyVersion = (17, 1);
 const SASL_AUTHENTICATE: ApiKeyVersion = (36, 0);
 
-/// By which a cluster calls its brokers.
+/// A Kafka broker ID.
 pub type KafkaBrokerId = i32;
-/// What became of a partition's batch.
+/// The Kafka error code for a partition's batch.
 pub type ProduceErrorCode = i16;
 
 pub struct KafkaBrokerConnection {
@@ -40,7 +40,7 @@ pub struct KafkaBrokerConnection {
 pub enum SaslError {
     /// The broker does not offer the mechanism.
     Unsupported,
-    /// The broker refused the credentials. The user may exist for another mechanism.
+    /// The broker rejected the credentials. The user may exist for another mechanism.
     Denied(String),
     Failed(SinkError),
 }
@@ -51,10 +51,10 @@ impl From<SinkError> for SaslError {
     }
 }
 
-/// Who leads the partitions of a topic.
+/// The brokers and partition leaders of a topic.
 pub struct KafkaTopicMetadata {
     pub brokers: BTreeMap<KafkaBrokerId, (String, u16)>,
-    /// By partition; at least one.
+    /// Indexed by partition; never empty.
     pub leaders: Vec<KafkaBrokerId>,
 }
 
@@ -113,18 +113,18 @@ impl KafkaBrokerConnection {
         match code {
             0 => Ok(reply),
             _ => Err(SaslError::Denied(format!(
-                "authentication failed, the broker does not let {user} in: {}",
+                "authentication failed, the broker rejected user {user}: {}",
                 reason.as_deref().unwrap_or("wrong password")
             ))),
         }
     }
 
     /// # Errors
-    /// There is no such topic, or nobody leads it.
+    /// The topic does not exist or has no leader.
     pub async fn topic(&mut self, name: &str) -> Result<KafkaTopicMetadata, SinkError> {
         let response = self.send_request(METADATA, |out| {
             out.list([name], KafkaWriter::text);
-            // The cluster's own settings say whether it makes topics.
+            // Allows automatic topic creation; the cluster's own settings decide.
             out.flag(true);
         });
         let response = response.await?;
@@ -133,7 +133,7 @@ impl KafkaBrokerConnection {
             let broker = |reader: &mut KafkaReader<'_>| {
                 let (node, host, port) = (reader.i32()?, reader.text()?, reader.i32()?);
                 reader.text_or_none()?;
-                let port = u16::try_from(port).map_err(|_| MalformedKafkaRequest("a port"))?;
+                let port = u16::try_from(port).map_err(|_| MalformedKafkaRequest("port"))?;
                 Ok((node, (host, port)))
             };
             let brokers = reader.list(broker)?;
@@ -151,7 +151,7 @@ impl KafkaBrokerConnection {
                 };
                 Ok((code, reader.list(part)?))
             })?;
-            Ok((brokers, topics.pop().ok_or(MalformedKafkaRequest("a topic"))?))
+            Ok((brokers, topics.pop().ok_or(MalformedKafkaRequest("topic"))?))
         })?;
         check_error_code(code)?;
         partitions.sort_unstable();
@@ -164,10 +164,10 @@ impl KafkaBrokerConnection {
         })
     }
 
-    /// Writes a batch to each partition. Returns once all replicas have them.
+    /// Writes a batch to each partition and returns once all in-sync replicas have them.
     ///
     /// # Errors
-    /// The connection ended, and nobody knows.
+    /// The connection failed, so the outcome is unknown.
     pub async fn produce(
         &mut self,
         topic: &str,
@@ -176,7 +176,7 @@ impl KafkaBrokerConnection {
         let deadline = i32::try_from(RESPONSE_TIMEOUT.as_millis()).unwrap_or(i32::MAX);
         let response = self.send_request(PRODUCE, |out| {
             out.text_or_none(None);
-            // All replicas that are in sync.
+            // acks=all.
             out.i16(-1);
             out.i32(deadline);
             out.list([topic], |out, topic| {
@@ -216,26 +216,29 @@ impl KafkaBrokerConnection {
         out.text(CLIENT);
         write(&mut out);
         let request = out.into_bytes();
-        let length = u32::try_from(request.len()).expect("batches are bounded");
+        let length = u32::try_from(request.len()).expect("batch size is limited");
         let exchange = async {
             self.stream.write_all(&length.to_be_bytes()).await?;
             self.stream.write_all(&request).await?;
             self.stream.flush().await?;
             let length = self.stream.read_u32().await? as usize;
             if !(4..=RESPONSE_BYTES_MAX).contains(&length) {
-                return Err(std::io::Error::other("this is no broker of Kafka"));
+                return Err(std::io::Error::other(
+                    "invalid response length; the server is not a Kafka broker",
+                ));
             }
             let mut response = vec![0; length];
             self.stream.read_exact(&mut response).await?;
             Ok(response)
         };
         let response = timeout(RESPONSE_TIMEOUT * 2, exchange).await;
-        let response = response.map_err(|_| unavailable_error("the broker does not answer in time"))?;
-        let mut response = response.map_err(|error| SinkError::Ambiguous(format!("the broker has gone: {error}")))?;
+        let response = response.map_err(|_| unavailable_error("timed out waiting for the broker"))?;
+        let mut response =
+            response.map_err(|error| SinkError::Ambiguous(format!("the connection to the broker failed: {error}")))?;
         let rest = response.split_off(4);
         match response == self.correlation.to_be_bytes() {
             true => Ok(rest),
-            false => Err(unavailable_error("the broker answers another question")),
+            false => Err(unavailable_error("the broker's response has the wrong correlation id")),
         }
     }
 }
@@ -244,21 +247,25 @@ fn read<T>(
     response: &[u8],
     read: impl FnOnce(&mut KafkaReader<'_>) -> Result<T, MalformedKafkaRequest>,
 ) -> Result<T, SinkError> {
-    read(&mut KafkaReader::new(response)).map_err(|_| unavailable_error("the broker's answer cannot be read"))
+    read(&mut KafkaReader::new(response)).map_err(|_| unavailable_error("failed to decode the broker's response"))
 }
 
 /// # Errors
-/// What the code means, and whether a record can be the cause.
+/// Describes the error code and classifies whether a record can be its cause.
 pub fn check_error_code(code: ProduceErrorCode) -> Result<(), SinkError> {
     let reason = match code {
         0 => return Ok(()),
-        2 => "the batch arrived damaged",
-        3 => "there is no such topic, and the cluster makes none",
-        5 | 6 => "the partition has no leader at the moment",
-        7 => "the replicas did not answer in time",
-        10 | 18 => return Err(SinkError::Rejected("it is larger than the topic allows".to_owned())),
-        17 => "this is no name of a topic",
-        19 | 20 => "the topic has too few replicas in sync",
+        2 => "the broker received a corrupt batch",
+        3 => "the topic does not exist, and the cluster does not create topics automatically",
+        5 | 6 => "the partition currently has no leader",
+        7 => "timed out waiting for the topic's replicas",
+        10 | 18 => {
+            return Err(SinkError::Rejected(
+                "the record is larger than the topic allows".to_owned(),
+            ))
+        }
+        17 => "invalid topic name",
+        19 | 20 => "the topic has too few in-sync replicas",
         29 => "the user may not write to the topic",
         31 => "the user may not write to the cluster",
         32 | 87 => {
@@ -267,12 +274,8 @@ pub fn check_error_code(code: ProduceErrorCode) -> Result<(), SinkError> {
             )))
         }
         56 => "the broker's disk has failed",
-        58 => "the broker does not let us in",
-        _ => {
-            return Err(unavailable_error(format!(
-                "the broker answers with Kafka's error {code}"
-            )))
-        }
+        58 => "SASL authentication failed",
+        _ => return Err(unavailable_error(format!("the broker returned Kafka error {code}"))),
     };
     Err(unavailable_error(reason))
 }
@@ -288,7 +291,7 @@ mod tests {
         assert!(matches!(check_error_code(6), Err(SinkError::Unavailable(..))));
         assert_eq!(
             check_error_code(99),
-            Err(unavailable_error("the broker answers with Kafka's error 99"))
+            Err(unavailable_error("the broker returned Kafka error 99"))
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Opens connections to brokers, plain or over TLS.
+//! Opens plaintext or TLS connections to brokers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 
 use super::{unavailable_error, SinkError};
 
-/// For a connection, its TLS handshake included.
+/// Timeout for connecting, including the TLS handshake.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 pub trait BrokerIo: AsyncRead + AsyncWrite + Unpin {}
@@ -22,10 +22,10 @@ impl<T: AsyncRead + AsyncWrite + Unpin> BrokerIo for T {}
 
 pub type BrokerStream = Box<dyn BrokerIo>;
 
-/// Whose certificates are believed, where there are any.
+/// Returns the TLS client configuration if TLS is `enabled`.
 ///
 /// # Errors
-/// Nobody's are.
+/// No usable CA certificates were found.
 pub fn tls(destination: &Destination, enabled: bool) -> Result<Option<Arc<ClientConfig>>, String> {
     if !enabled {
         return Ok(None);
@@ -38,23 +38,24 @@ pub fn tls(destination: &Destination, enabled: bool) -> Result<Option<Arc<Client
 }
 
 /// # Errors
-/// Says who is not there, or why nobody is believed.
+/// The host is unreachable, or the TLS handshake failed.
 pub async fn dial(host: &str, port: u16, tls: Option<&Arc<ClientConfig>>) -> Result<BrokerStream, SinkError> {
     let address = format!("{host}:{port}");
     let connect = async {
         let stream = TcpStream::connect((host, port)).await;
-        let stream = stream.map_err(|error| unavailable_error(format!("{address} cannot be reached: {error}")))?;
-        // Batches are written whole.
+        let stream = stream.map_err(|error| unavailable_error(format!("failed to connect to {address}: {error}")))?;
+        // Batches are written in one piece.
         let _ = stream.set_nodelay(true);
         let Some(tls) = tls else {
             return Ok(Box::new(stream) as BrokerStream);
         };
         let name = ServerName::try_from(host.trim_end_matches('.').to_owned());
-        let name = name.map_err(|_| unavailable_error(format!("{host} is no name that a certificate could have")))?;
+        let name = name.map_err(|_| unavailable_error(format!("{host} is not a valid TLS server name")))?;
         let stream = TlsConnector::from(tls.clone()).connect(name, stream).await;
-        let stream = stream.map_err(|error| unavailable_error(format!("no TLS with {address}: {error}")))?;
+        let stream =
+            stream.map_err(|error| unavailable_error(format!("TLS handshake with {address} failed: {error}")))?;
         Ok(Box::new(stream) as BrokerStream)
     };
-    let timed_out = |_| unavailable_error(format!("{address} does not answer"));
+    let timed_out = |_| unavailable_error(format!("timed out connecting to {address}"));
     timeout(DEADLINE, connect).await.map_err(timed_out)?
 }

@@ -1,5 +1,5 @@
-//! Writes to a topic of a Kafka cluster: a device's records to the partition that other producers would choose for its
-//! id. What all replicas have counts as taken.
+//! Produces to a Kafka topic. A device's records go to the partition that other producers would choose for its ID. A
+//! record counts as accepted once all in-sync replicas have it.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -12,7 +12,7 @@ use super::kafka_cluster::KafkaCluster;
 use super::{partition, unavailable_error, SinkError, IDLE_TIMEOUT};
 use crate::batch::{RouteBatch, RouteRecord};
 
-/// Upper bounds for the bytes of a produce request beside its record batches: in total, and per partition.
+/// Upper limits for a produce request's overhead in bytes: in total, and per partition.
 const REQUEST_OVERHEAD: usize = 512;
 const PARTITION_OVERHEAD: usize = 8;
 
@@ -21,7 +21,7 @@ const PARTITION_OVERHEAD: usize = 8;
 struct BrokerProduceRequest {
     /// The encoded record batch of each partition.
     batches: Vec<(usize, Vec<u8>)>,
-    /// The feed numbers of the records in each of them.
+    /// The feed offsets of the records in each batch.
     numbers: Vec<Vec<u64>>,
 }
 
@@ -59,7 +59,7 @@ impl KafkaSink {
     }
 
     /// # Errors
-    /// Some partitions have nothing of the batch; what the others have is noted.
+    /// Some partitions did not accept their records. Those that were accepted are marked in the batch.
     pub async fn send(&mut self, batch: &mut RouteBatch) -> Result<(), SinkError> {
         let topic = self.cluster.topic().await?;
         loop {
@@ -70,7 +70,7 @@ impl KafkaSink {
             let requests = requests_within(self.cluster.request_bytes_max(), batch.source, &topic, &pending);
             let (accepted, mut failures) = self.produce(&topic, &requests).await;
             batch.acknowledged.extend(accepted);
-            // What passes by itself comes first: only then is it known whether the rest is final.
+            // Transient failures are reported first; rejections are final only once those are resolved.
             failures.sort_by_key(|failure| matches!(failure, SinkError::Rejected(_)));
             if let Some(failure) = failures.into_iter().next() {
                 if !matches!(failure, SinkError::Rejected(_)) {
@@ -81,7 +81,7 @@ impl KafkaSink {
         }
     }
 
-    /// Sends the requests concurrently. Returns the numbers of the accepted records, and the failures.
+    /// Sends the requests concurrently. Returns the offsets of the accepted records, and the failures.
     async fn produce(
         &mut self,
         topic: &KafkaTopicMetadata,
@@ -95,7 +95,7 @@ impl KafkaSink {
                 let mut connection = match (existing, broker) {
                     (Some(connection), _) => connection,
                     (None, Some((host, port))) => cluster.connect(host, *port).await?,
-                    (None, None) => return Err(unavailable_error("the partition has no leader at the moment")),
+                    (None, None) => return Err(unavailable_error("the partition currently has no leader")),
                 };
                 let codes = connection.produce(cluster.topic_name(), &request.batches).await;
                 let records: usize = request.numbers.iter().map(Vec::len).sum();
@@ -121,7 +121,7 @@ impl KafkaSink {
             for ((partition, _), numbers) in request.batches.iter().zip(&request.numbers) {
                 let code = codes
                     .get(partition)
-                    .ok_or_else(|| unavailable_error("the broker says nothing of a partition"));
+                    .ok_or_else(|| unavailable_error("the broker's response omits a partition"));
                 match code.and_then(|code| check_error_code(*code)) {
                     Ok(()) => accepted.extend_from_slice(numbers),
                     Err(failure) => failures.push(failure),

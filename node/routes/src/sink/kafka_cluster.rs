@@ -1,5 +1,5 @@
-//! What all producers of one route share about their Kafka cluster: the topic's metadata, the SASL mechanism, and the
-//! size of requests. With one partition count per route, adding partitions moves a device once and not back and forth.
+//! State that all producers of one route share: the topic's metadata, the SASL mechanism and the request size limit.
+//! Because they share one partition count, adding partitions moves a device only once.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -26,7 +26,8 @@ const REDUCED_FOR: Duration = Duration::from_secs(600);
 pub struct KafkaCluster {
     destination: Arc<Destination>,
     tls: Option<Arc<ClientConfig>>,
-    /// With the time of the last refresh. Locked during a refresh, so an older answer never replaces a newer one.
+    /// The metadata and the time of its last refresh. Locked during a refresh, so an older response never replaces a
+    /// newer one.
     metadata: Mutex<Option<(Rc<KafkaTopicMetadata>, Instant)>>,
     is_stale: Cell<bool>,
     /// The mechanism that last succeeded.
@@ -125,9 +126,9 @@ impl KafkaCluster {
 
     async fn fetch_topic(&self) -> Result<Rc<KafkaTopicMetadata>, SinkError> {
         let DestinationTarget::Kafka { brokers, topic, .. } = &self.destination.target else {
-            return Err(unavailable_error("it is no Kafka cluster"));
+            return Err(unavailable_error("the destination is not a Kafka cluster"));
         };
-        let mut last = unavailable_error("it names no broker");
+        let mut last = unavailable_error("the destination has no bootstrap broker");
         for broker in brokers {
             let fetched = async { self.connect(&broker.host(), broker.port()).await?.topic(topic).await };
             match fetched.await {

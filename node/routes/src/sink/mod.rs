@@ -1,4 +1,4 @@
-//! Hands batches to a destination and says what it took.
+//! Sinks: deliver batches to a destination and report which records it accepted.
 
 mod broker;
 mod dial;
@@ -23,7 +23,7 @@ use kafka_cluster::KafkaCluster;
 use mqtt::MqttSink;
 pub use webhook::Webhook;
 
-/// How long a destination may take for an answer.
+/// Timeout for a destination's response.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// An unused connection to a broker is closed after this time. Azure drops it silently after 240 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,10 +31,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// With a body template each record is one request, and the route's offset advances only after a batch.
 const TEMPLATED_RECORDS_MAX: usize = 32;
 
-/// Why a destination did not take all of a batch.
+/// Why a destination did not accept an entire batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SinkError {
-    /// It takes nothing now; perhaps it says for how long.
+    /// The destination is unavailable, with the retry delay that it requested, if any.
     Unavailable(String, Option<Duration>),
     /// It rejected these records. The cause is one of them, or something that affects all, such as a wrong secret.
     Rejected(String),
@@ -62,18 +62,18 @@ pub fn unavailable_error(reason: impl Into<String>) -> SinkError {
     SinkError::Unavailable(reason.into(), None)
 }
 
-/// What tells a route's requests from all others.
+/// Identifies a route in its requests.
 #[derive(Clone, Debug)]
 pub struct RouteIdentity {
     pub cluster: String,
     pub route: String,
-    /// Of its definition.
+    /// Revision of the route's definition.
     pub revision: u64,
 }
 
-/// How to a destination; makes as many [`Sink`]s as are needed.
+/// Creates as many [`Sink`]s for a destination as are needed.
 pub enum SinkFactory {
-    /// Why it leads nowhere.
+    /// The destination is unusable, for this reason.
     Invalid(String),
     Webhook(Webhook),
     Kafka(Rc<KafkaCluster>),
@@ -91,7 +91,9 @@ impl SinkFactory {
             DestinationTarget::Mqtt { tls, .. } => {
                 dial::tls(&destination, *tls).map(|tls| Self::Mqtt(destination.clone(), tls))
             }
-            DestinationTarget::Mail { .. } => Err("mail tells of alarms, and takes no records of feeds".to_owned()),
+            DestinationTarget::Mail { .. } => {
+                Err("an email destination accepts only alarm notifications, not feed records".to_owned())
+            }
         };
         factory.unwrap_or_else(Self::Invalid)
     }
@@ -105,7 +107,7 @@ impl SinkFactory {
         self
     }
 
-    /// The most records in one batch.
+    /// Maximum number of records per batch.
     pub fn records_max(&self) -> usize {
         match self {
             Self::Webhook(webhook) if webhook.template.is_some() => TEMPLATED_RECORDS_MAX,
@@ -128,7 +130,7 @@ impl SinkFactory {
     }
 }
 
-/// One batch at a time. Keeps its connections from one to the next.
+/// Sends one batch at a time and reuses its connections.
 pub enum Sink {
     Invalid(String),
     Webhook(Webhook),
@@ -137,15 +139,16 @@ pub enum Sink {
 }
 
 impl Sink {
-    /// Returns once the destination has everything; what it took before a failure is noted in the batch.
+    /// Returns once the destination has accepted all records. Records accepted before a failure are marked in the
+    /// batch.
     ///
     /// # Errors
-    /// It has not.
+    /// Some records were not accepted.
     pub async fn send(&mut self, batch: &mut RouteBatch) -> Result<(), SinkError> {
         self.close_idle();
         let was_open = self.is_open();
         match self.try_send(batch).await {
-            // Brokers close connections that were silent for long.
+            // Brokers close idle connections, so one retry uses a new connection.
             Err(SinkError::Ambiguous(_)) if was_open => {
                 self.close();
                 self.try_send(batch).await

@@ -1,4 +1,4 @@
-//! Publishes to an MQTT broker with QoS 1. What it has acknowledged counts as taken.
+//! Publishes to an MQTT broker with QoS 1. A record counts as accepted once the broker acknowledges it.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
@@ -21,14 +21,14 @@ use super::packets::{BrokerPacket, PublisherCodec};
 use super::{unavailable_error, SinkError, IDLE_TIMEOUT, RESPONSE_TIMEOUT};
 use crate::batch::{RouteBatch, RouteRecord};
 
-/// Publishes without PUBACK, where the broker allows as many.
+/// Maximum unacknowledged publishes, if the broker allows that many.
 const WINDOW_MAX: usize = 100;
 
 pub struct MqttSink {
     destination: Arc<Destination>,
     tls: Option<Arc<ClientConfig>>,
     connection: Option<MqttBrokerConnection>,
-    /// The broker does not understand MQTT 5.
+    /// The broker does not support MQTT 5.
     is_v311: bool,
 }
 
@@ -65,11 +65,11 @@ impl MqttSink {
     }
 
     /// # Errors
-    /// Some publishes are not acknowledged; those that are, are noted.
+    /// Some publishes were not acknowledged. Those that were are marked in the batch.
     pub async fn send(&mut self, batch: &mut RouteBatch) -> Result<(), SinkError> {
         let destination = self.destination.clone();
         let DestinationTarget::Mqtt { topic, .. } = &destination.target else {
-            return Err(unavailable_error("it is no MQTT broker"));
+            return Err(unavailable_error("the destination is not an MQTT broker"));
         };
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
@@ -78,7 +78,7 @@ impl MqttSink {
         let mut accepted = Vec::new();
         let sent = connection.publish(batch, topic, &mut accepted).await;
         batch.acknowledged.extend(accepted);
-        // Behind any other failure are publishes whose answers would come later.
+        // After any other failure, acknowledgements may still be in flight, so the connection is dropped.
         if matches!(sent, Ok(()) | Err(SinkError::Rejected(_))) {
             connection.used_at = Instant::now();
             self.connection = Some(connection);
@@ -88,7 +88,7 @@ impl MqttSink {
 
     async fn open(&mut self) -> Result<MqttBrokerConnection, SinkError> {
         let first = match self.handshake().await {
-            // Some brokers say nothing when they do not understand.
+            // Some brokers close the connection without a response to an unsupported version.
             Ok(None) | Err(SinkError::Ambiguous(_)) if !self.is_v311 => {
                 self.is_v311 = true;
                 self.handshake().await
@@ -98,13 +98,13 @@ impl MqttSink {
         if !matches!(first, Ok(Some(_))) {
             self.is_v311 = false;
         }
-        first?.ok_or_else(|| unavailable_error("the broker understands neither MQTT 5 nor 3.1.1"))
+        first?.ok_or_else(|| unavailable_error("the broker supports neither MQTT 5 nor 3.1.1"))
     }
 
-    /// `None`: the broker does not understand this version.
+    /// Returns `None` if the broker does not support this protocol version.
     async fn handshake(&self) -> Result<Option<MqttBrokerConnection>, SinkError> {
         let DestinationTarget::Mqtt { broker, .. } = &self.destination.target else {
-            return Err(unavailable_error("it is no MQTT broker"));
+            return Err(unavailable_error("the destination is not an MQTT broker"));
         };
         let mut connection = MqttBrokerConnection {
             stream: dial(&broker.host(), broker.port(), self.tls.as_ref()).await?,
@@ -129,8 +129,10 @@ impl MqttSink {
                 Ok(Some(connection))
             }
             BrokerPacket::OtherVersion => Ok(None),
-            BrokerPacket::Refused(reason) => Err(unavailable_error(format!("the broker does not let us in: {reason}"))),
-            _ => Err(unavailable_error("the broker does not answer CONNECT")),
+            BrokerPacket::Refused(reason) => Err(unavailable_error(format!(
+                "the broker rejected the connection: {reason}"
+            ))),
+            _ => Err(unavailable_error("the broker did not respond to CONNECT with CONNACK")),
         }
     }
 }
@@ -149,7 +151,7 @@ impl MqttBrokerConnection {
         while items.peek().is_some() || !unacknowledged.is_empty() {
             // Other packets from the broker restart the timeout of a read, but not this one.
             if acknowledged_at.elapsed() > RESPONSE_TIMEOUT * 2 {
-                return Err(unavailable_error("the broker does not acknowledge in time"));
+                return Err(unavailable_error("timed out waiting for the broker to acknowledge"));
             }
             while unacknowledged.len() < self.window {
                 let Some(item) = items.next() else { break };
@@ -178,10 +180,10 @@ impl MqttBrokerConnection {
                 }
                 BrokerPacket::Refused(reason) => {
                     return Err(SinkError::Ambiguous(format!(
-                        "the broker ends the connection: {reason}"
+                        "the broker closed the connection: {reason}"
                     )))
                 }
-                BrokerPacket::OtherVersion => return Err(unavailable_error("the broker's answer cannot be read")),
+                BrokerPacket::OtherVersion => return Err(unavailable_error("failed to decode the broker's response")),
                 BrokerPacket::Connected { .. } | BrokerPacket::Other => {}
             }
         }
@@ -190,7 +192,7 @@ impl MqttBrokerConnection {
 
     fn packet_id(&mut self) -> NonZeroU16 {
         self.last_id = self.last_id.checked_add(1).unwrap_or(1);
-        NonZeroU16::new(self.last_id).expect("it begins anew at 1")
+        NonZeroU16::new(self.last_id).expect("packet ids wrap around to 1")
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Result<(), SinkError> {
@@ -200,7 +202,7 @@ impl MqttBrokerConnection {
         };
         let written = timeout(RESPONSE_TIMEOUT, written).await;
         written
-            .map_err(|_| unavailable_error("the broker does not read"))?
+            .map_err(|_| unavailable_error("timed out writing to the broker"))?
             .map_err(|error| connection_error(&error))
     }
 
@@ -211,22 +213,22 @@ impl MqttBrokerConnection {
                     return Ok(packet);
                 }
                 match self.stream.read_buf(&mut self.input).await {
-                    Ok(0) => return Err(SinkError::Ambiguous("the broker has closed the connection".to_owned())),
+                    Ok(0) => return Err(SinkError::Ambiguous("the broker closed the connection".to_owned())),
                     Ok(_) => {}
                     Err(error) => return Err(connection_error(&error)),
                 }
             }
         };
         let next = timeout(RESPONSE_TIMEOUT, next).await;
-        next.map_err(|_| unavailable_error("the broker does not answer in time"))?
+        next.map_err(|_| unavailable_error("timed out waiting for the broker"))?
     }
 }
 
 fn connection_error(error: &std::io::Error) -> SinkError {
-    SinkError::Ambiguous(format!("the connection to the broker has ended: {error}"))
+    SinkError::Ambiguous(format!("the connection to the broker failed: {error}"))
 }
 
-/// As back ends get it that read a feed from this cluster over MQTT.
+/// Builds the same PUBLISH that applications receive when they read a feed from this cluster over MQTT.
 fn packet(batch: &RouteBatch, item: &RouteRecord, topic: &TopicTemplate, packet_id: NonZeroU16) -> Publish {
     let record = &item.record;
     let (payload, stream, headers) = match record {
@@ -278,7 +280,7 @@ mod tests {
     use super::*;
     use crate::batch::testing::batch;
 
-    /// The next packet of a client that speaks MQTT 3.1.1.
+    /// Reads the next packet of an MQTT 3.1.1 client.
     fn packet(stream: &mut TcpStream, input: &mut BytesMut) -> v3::Packet {
         let mut codec = v3::Codec::new(0);
         loop {
@@ -286,8 +288,8 @@ mod tests {
                 return packet;
             }
             let mut some = [0; 1024];
-            let count = stream.read(&mut some).expect("the client goes on");
-            assert!(count > 0, "the client has gone");
+            let count = stream.read(&mut some).expect("the read succeeds");
+            assert!(count > 0, "the client disconnected");
             input.extend_from_slice(&some[..count]);
         }
     }
@@ -313,24 +315,24 @@ mod tests {
         assert_eq!(properties.content_type.as_deref(), Some("text/plain%00"));
     }
 
-    /// As brokers do that are older than MQTT 5, of which none is at hand: the first one says so, the second one ends.
+    /// Mocks brokers without MQTT 5: the first rejects the version, the second closes the connection.
     #[actix_rt::test]
     async fn falls_back_to_mqtt_311() {
         for refusal in [&[0x20, 2, 0, 1][..], &[]] {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-            let port = listener.local_addr().expect("it listens").port();
+            let port = listener.local_addr().expect("the listener is bound").port();
             let broker = std::thread::spawn(move || {
                 let (mut stream, _) = listener.accept().expect("a client");
                 let count = stream.read(&mut [0; 1024]).expect("CONNECT");
                 assert!(count > 0);
                 stream.write_all(refusal).expect("written");
                 drop(stream);
-                let (mut stream, mut input) = (listener.accept().expect("it comes back").0, BytesMut::new());
+                let (mut stream, mut input) = (listener.accept().expect("the client reconnects").0, BytesMut::new());
                 assert!(matches!(packet(&mut stream, &mut input), v3::Packet::Connect(_)));
                 stream.write_all(&[0x20, 2, 0, 0]).expect("written");
                 let publishes = (0..2).map(|_| {
                     let v3::Packet::Publish(publish) = packet(&mut stream, &mut input) else {
-                        panic!("something else comes");
+                        panic!("expected a PUBLISH");
                     };
                     let [high, low] = publish.packet_id.expect("QoS 1").get().to_be_bytes();
                     stream.write_all(&[0x40, 2, high, low]).expect("written");
@@ -339,7 +341,8 @@ mod tests {
                 publishes.collect::<Vec<_>>()
             });
             let destination = Destination {
-                target: DestinationTarget::parse(&format!("mqtt://127.0.0.1:{port}/a/{{device}}")).expect("a place"),
+                target: DestinationTarget::parse(&format!("mqtt://127.0.0.1:{port}/a/{{device}}"))
+                    .expect("a valid URL"),
                 user: None,
                 sasl_mechanism: None,
                 secret: None,

@@ -1,4 +1,4 @@
-//! The packets of a publisher, in MQTT 5 or 3.1.1.
+//! Encodes and decodes a publisher's packets in MQTT 5 or 3.1.1.
 
 use std::num::NonZeroU16;
 
@@ -11,7 +11,7 @@ use tokio_util::codec::{Decoder as _, Encoder as _};
 
 use super::{unavailable_error, SinkError};
 
-/// Nothing that a publisher is sent is long.
+/// A publisher receives only small packets.
 const PACKET_BYTES_MAX: u32 = 64 << 10;
 const PUBACK: u8 = 0x40;
 
@@ -20,16 +20,16 @@ pub enum PublisherCodec {
     V311(v3::Codec),
 }
 
-/// What a publisher can be told.
+/// A packet that a publisher can receive.
 #[derive(Debug)]
 pub enum BrokerPacket {
     Connected {
-        /// Publishes that may wait for their PUBACK.
+        /// Maximum number of unacknowledged publishes.
         window: usize,
     },
-    /// CONNECT was refused for its version.
+    /// CONNECT was rejected because of its protocol version.
     OtherVersion,
-    /// CONNECT was refused, or the connection ends.
+    /// CONNECT was rejected, or the broker is disconnecting.
     Refused(String),
     Acknowledged {
         packet_id: NonZeroU16,
@@ -46,11 +46,11 @@ impl PublisherCodec {
         }
     }
 
-    /// Nothing is kept of a session: what is not acknowledged is published anew. Without keep-alive: between two batches
-    /// nobody speaks.
+    /// Encodes CONNECT with a clean session, because unacknowledged records are published again, and without
+    /// keep-alive, because the connection is idle between batches.
     ///
     /// # Errors
-    /// User or password are too long.
+    /// The user name or password is too long.
     pub fn connect(
         &mut self,
         client_id: String,
@@ -81,11 +81,11 @@ impl PublisherCodec {
                 out,
             ),
         };
-        written.map_err(|error| format!("CONNECT cannot be written: {error:?}"))
+        written.map_err(|error| format!("failed to encode CONNECT: {error:?}"))
     }
 
     /// # Errors
-    /// The broker takes none of this size.
+    /// The packet exceeds the broker's maximum size.
     pub fn publish(&mut self, mut publish: Publish, out: &mut BytesMut) -> Result<(), String> {
         let written = match self {
             Self::V5(codec) => codec.encode(v5::Packet::Publish(Box::new(publish)), out),
@@ -95,15 +95,17 @@ impl PublisherCodec {
             }
         };
         written.map_err(|error| match error {
-            EncodeError::OverMaxPacketSize { size, max } => format!("it has {size} bytes, and the broker takes {max}"),
-            error => format!("it cannot be written: {error:?}"),
+            EncodeError::OverMaxPacketSize { size, max } => {
+                format!("the packet has {size} bytes; the broker accepts at most {max}")
+            }
+            error => format!("failed to encode PUBLISH: {error:?}"),
         })
     }
 
-    /// `None`: the packet is not whole yet.
+    /// Returns `None` if the packet is incomplete.
     ///
     /// # Errors
-    /// These are no packets.
+    /// The input is not valid MQTT.
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<BrokerPacket>, String> {
         let Some((head, length)) = complete_packet(input)? else {
             return Ok(None);
@@ -111,14 +113,14 @@ impl PublisherCodec {
         if input[0] == PUBACK && length >= 2 {
             let packet = input.split_to(head + length);
             let id = NonZeroU16::new(u16::from_be_bytes([packet[head], packet[head + 1]]));
-            let packet_id = id.ok_or("the broker acknowledges nothing")?;
+            let packet_id = id.ok_or("the broker sent a PUBACK with packet id 0")?;
             let outcome = acknowledged(packet.get(head + 2).copied().unwrap_or(0));
             return Ok(Some(BrokerPacket::Acknowledged { packet_id, outcome }));
         }
         let incoming = match self {
             Self::V5(codec) => match codec.decode(input) {
                 Ok(packet) => packet.map(|(packet, _)| from_v5(codec, packet)),
-                // Brokers from before MQTT 5 refuse it in their own words.
+                // Brokers without MQTT 5 reject it with a 3.1.1 CONNACK.
                 Err(_) if input.is_empty() => Some(BrokerPacket::OtherVersion),
                 Err(error) => return Err(decode_error(&error)),
             },
@@ -132,10 +134,10 @@ impl PublisherCodec {
 }
 
 fn decode_error(error: &DecodeError) -> String {
-    format!("the broker speaks no MQTT: {error:?}")
+    format!("invalid MQTT from the broker: {error:?}")
 }
 
-/// Length of the first packet's head and of what follows it, once all of it is there.
+/// Returns the first packet's header length and remaining length, once it is complete.
 fn complete_packet(input: &BytesMut) -> Result<Option<(usize, usize)>, String> {
     let mut length = 0;
     for (at, byte) in input.iter().skip(1).take(4).enumerate() {
@@ -143,34 +145,34 @@ fn complete_packet(input: &BytesMut) -> Result<Option<(usize, usize)>, String> {
         if byte & 0x80 == 0 {
             let head = at + 2;
             return match length > PACKET_BYTES_MAX as usize {
-                true => Err("the broker speaks no MQTT: its packet is too long".to_owned()),
+                true => Err("invalid MQTT from the broker: the packet is too long".to_owned()),
                 false => Ok((input.len() >= head + length).then_some((head, length))),
             };
         }
     }
     match input.len() > 4 {
-        true => Err("the broker speaks no MQTT: a length has no end".to_owned()),
+        true => Err("invalid MQTT from the broker: malformed remaining length".to_owned()),
         false => Ok(None),
     }
 }
 
-/// By the reason codes of PUBACK. The codec knows fewer than brokers send.
+/// Interprets a PUBACK reason code. The codec supports fewer codes than brokers send.
 fn acknowledged(reason: u8) -> Result<(), SinkError> {
     match reason {
         0..=0x7f => Ok(()),
         0x80 | 0x83 => Err(SinkError::Ambiguous(format!(
-            "the broker refuses a message with 0x{reason:02X}"
+            "the broker rejected a message with 0x{reason:02X}"
         ))),
         // An ACL can deny the topic of one device.
         0x87 => Err(SinkError::Rejected("the user may not publish to the topic".to_owned())),
-        0x90 => Err(SinkError::Rejected("the broker refuses the topic".to_owned())),
+        0x90 => Err(SinkError::Rejected("the broker rejected the topic".to_owned())),
         0x95 => Err(SinkError::Rejected(
             "the message is too large for the broker".to_owned(),
         )),
-        0x99 => Err(SinkError::Rejected("the broker refuses the payload".to_owned())),
-        0x97 => Err(unavailable_error("the broker has no room for more")),
+        0x99 => Err(SinkError::Rejected("the broker rejected the payload".to_owned())),
+        0x97 => Err(unavailable_error("the broker's quota is exceeded")),
         reason => Err(unavailable_error(format!(
-            "the broker refuses a message with 0x{reason:02X}"
+            "the broker rejected a message with 0x{reason:02X}"
         ))),
     }
 }
@@ -210,7 +212,7 @@ mod tests {
     fn read(is_v311: bool, bytes: &[u8]) -> Vec<String> {
         let (mut codec, mut input) = (PublisherCodec::new(is_v311), BytesMut::new());
         let mut found = Vec::new();
-        // As they may come: byte by byte.
+        // Feeds the input one byte at a time.
         for byte in bytes {
             input.extend_from_slice(&[*byte]);
             match codec.next(&mut input) {
@@ -249,12 +251,12 @@ mod tests {
             (
                 false,
                 &[0x40, 3, 0, 9, 0x95],
-                &["Acknowledged { packet_id: 9, outcome: Err(Refused(\"the message is too large for the broker\")) }"],
+                &["Acknowledged { packet_id: 9, outcome: Err(Rejected(\"the message is too large for the broker\")) }"],
             ),
             (
                 false,
                 &[0x20, 0xff, 0xff, 0xff, 0xff],
-                &["the broker speaks no MQTT: a length has no end"],
+                &["invalid MQTT from the broker: malformed remaining length"],
             ),
         ] {
             let found = read(is_v311, bytes);

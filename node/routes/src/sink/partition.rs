@@ -1,11 +1,11 @@
-//! To which partition of a topic a key belongs, as Kafka's Java clients and most others find it.
+//! Maps a key to a partition in the same way as Kafka's Java client and most others.
 
-/// `count`: partitions of the topic, at least one.
+/// `count` is the number of partitions and must be at least one.
 pub fn for_key(key: &[u8], count: usize) -> usize {
     (murmur2(key) & 0x7fff_ffff) as usize % count
 }
 
-/// Kafka's variant: 32 bits, and a seed of its own.
+/// Kafka's 32-bit variant, with its own seed.
 fn murmur2(data: &[u8]) -> u32 {
     const M: u32 = 0x5bd1_e995;
     const R: u32 = 24;
@@ -32,7 +32,7 @@ fn murmur2(data: &[u8]) -> u32 {
 mod tests {
     use super::*;
 
-    /// The values that Kafka's own tests have.
+    /// The expected values come from Kafka's own tests.
     #[test]
     fn keys_hash_as_in_java() {
         for (key, expected) in [

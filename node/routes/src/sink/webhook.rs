@@ -1,4 +1,4 @@
-//! POSTs records as JSON, signed as the Standard Webhooks specification says.
+//! POSTs records as JSON, signed according to the Standard Webhooks specification.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use super::{unavailable_error, RouteIdentity, SinkError, RESPONSE_TIMEOUT};
 use crate::batch::RouteBatch;
 
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
-/// Many servers close what was silent for five seconds, perhaps while the next request is on its way.
+/// Many servers close connections after five idle seconds, which could race with the next request.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
-/// How much of an error response is read, and for how long.
+/// Size and time limits for reading an error response.
 const ERROR_BODY_BYTES_MAX: usize = 16 * 1024;
 const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -41,7 +41,7 @@ pub struct Webhook {
 
 impl Webhook {
     /// # Errors
-    /// Nobody's certificates are believed.
+    /// No usable CA certificates were found.
     pub fn new(url: Url, destination: Arc<Destination>, identity: RouteIdentity) -> Result<Self, String> {
         let builder = Client::builder()
             .user_agent(concat!("holdfast/", env!("CARGO_PKG_VERSION")))
@@ -73,7 +73,7 @@ impl Webhook {
     }
 
     /// # Errors
-    /// A request failed. Records that were accepted before it are noted in the batch.
+    /// A request failed. Records that were accepted before it are marked in the batch.
     pub async fn send(&self, batch: &mut RouteBatch) -> Result<(), SinkError> {
         let Some(template) = &self.template else {
             let numbers = || batch.items.iter().map(|item| item.number);
@@ -119,10 +119,10 @@ impl Webhook {
         truncate_error(text.split_whitespace().collect::<Vec<_>>().join(" "))
     }
 
-    /// `id`: the same whenever the same is sent again.
+    /// `id` is the same for every retry of the same content.
     ///
     /// # Errors
-    /// It was not taken, as far as is known.
+    /// The destination did not confirm the request.
     pub async fn post(&self, id: &str, body: String) -> Result<(), SinkError> {
         let (at, body) = (clock::now().0 / 1_000, self.with_routing_key(body)?);
         let mut request = self
@@ -147,7 +147,7 @@ impl Webhook {
         Err(classify(status, retry_after, &self.error_body(response).await))
     }
 
-    /// The same for the same records of the same route, so that whoever gets them twice can tell.
+    /// A stable ID for the same records of the same route, so that receivers can deduplicate.
     fn id(&self, batch: &RouteBatch, (first, last): (u64, u64)) -> String {
         let RouteIdentity {
             cluster,
@@ -167,7 +167,7 @@ impl Webhook {
     }
 }
 
-/// As `GET /api/v1/feeds/…` has them in `items`.
+/// The records in the format of `items` in `GET /api/v1/feeds/…`.
 fn body(batch: &RouteBatch) -> String {
     let mut body = String::from("[");
     for item in &batch.items {
@@ -188,16 +188,16 @@ fn signature(key: &[u8], id: &str, at: u64, body: &str) -> String {
     format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes()))
 }
 
-/// Without the URL, which may be a secret.
+/// Describes a request error without the URL, which may be a secret.
 fn request_error(error: &reqwest::Error) -> SinkError {
     let mut cause = error.source();
     while let Some(inner) = cause.and_then(|cause| cause.source()) {
         cause = Some(inner);
     }
     let reason = match (error.is_timeout(), error.is_connect()) {
-        (true, _) => return unavailable_error("it does not answer in time"),
-        (false, true) => "it cannot be reached",
-        (false, false) => "it does not answer",
+        (true, _) => return unavailable_error("the request timed out"),
+        (false, true) => "failed to connect",
+        (false, false) => "the request failed",
     };
     unavailable_error(cause.map_or(reason.to_owned(), |cause| format!("{reason}: {cause}")))
 }
@@ -218,11 +218,11 @@ fn delay(text: &str, now: SystemTime) -> Option<Duration> {
 /// Classifies a response by whether a record can be its cause.
 fn classify(status: StatusCode, retry_after: Option<Duration>, body: &str) -> SinkError {
     let reason = match body {
-        "" => format!("it answers {status}"),
-        body => format!("it answers {status}: {body}"),
+        "" => format!("the server returned {status}"),
+        body => format!("the server returned {status}: {body}"),
     };
     match status.as_u16() {
-        300..=399 => unavailable_error(format!("it answers {status}, and redirects are not followed")),
+        300..=399 => unavailable_error(format!("the server returned {status}, and redirects are not followed")),
         _ if retry_after.is_some() => SinkError::Unavailable(reason, retry_after),
         400 | 413 | 415 | 422 => SinkError::Rejected(reason),
         // A firewall rule, a conflict or an exception in the handler can depend on the record.
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
     use crate::batch::testing::batch;
 
-    /// Values of the specification's own example.
+    /// Uses the example values of the specification.
     #[test]
     fn signature_matches_the_specification() {
         let key = signing_key(b"whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").expect("base64");
