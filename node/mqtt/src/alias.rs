@@ -1,6 +1,6 @@
-//! Topic aliases of MQTT 5: a client names a topic once and uses a number from then on.
+//! MQTT 5 topic aliases: a client sends a topic once and then refers to it by number.
 //!
-//! They belong to the connection. Alias 0 is looked for before decoding, in `peek`.
+//! Aliases are per connection. `peek` detects alias 0 before decoding.
 
 use actors::wire::topic::TOPIC_LEN_MAX;
 use bytestring::ByteString;
@@ -8,16 +8,15 @@ use rmqtt_codec::types::Publish;
 
 use super::reasons::ProtocolViolation;
 
-/// The topics a client gave numbers to; nothing until it does.
+/// The topics that a client has aliased. Allocates nothing until the first alias.
 #[derive(Debug, Default)]
 pub struct TopicAliases(Vec<Option<ByteString>>);
 
 impl TopicAliases {
-    /// Gives `publish` its topic, and takes its alias away; up to `max` are kept.
+    /// Resolves the alias of `publish` to its topic and removes the alias. Up to `max` aliases are stored.
     ///
     /// # Errors
-    /// An alias beyond `max`, one that stands for no topic yet, or one for a topic that no device has: it
-    /// would be kept for nothing.
+    /// The alias exceeds `max` or is undefined, or its topic is longer than any valid topic.
     pub fn resolve(&mut self, publish: &mut Publish, max: u16) -> Result<(), ProtocolViolation> {
         let alias = publish.properties.as_mut().and_then(|p| p.topic_alias.take());
         let Some(alias) = alias else {
@@ -38,7 +37,7 @@ impl TopicAliases {
         if self.0.len() <= at {
             self.0.resize(at + 1, None);
         }
-        // A copy of its own: the topic of a publish shares the memory of the whole packet.
+        // Copies the topic, because it shares the memory of the entire packet.
         self.0[at] = Some(ByteString::from(publish.topic.to_string()));
         Ok(())
     }

@@ -1,14 +1,14 @@
-//! The buffer memory of one connection, out of the node's common limit.
+//! Accounts one connection's buffer memory against the node-wide limit.
 
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 use super::shared::GatewayContext;
 
-/// What every connection may buffer, however many there are.
+/// Bytes that every connection may buffer, regardless of the number of connections.
 const SHARE_MIN: usize = 20 * 1024;
 
-/// Bytes that count as buffered for as long as this lives.
+/// Bytes that count as buffered until this is dropped.
 pub(super) struct ConnectionBufferUsage {
     shared: Arc<GatewayContext>,
     bytes: usize,
@@ -22,7 +22,8 @@ impl ConnectionBufferUsage {
         }
     }
 
-    /// So many there are now. `false`: all of the node's hold too much, and this one more than its share.
+    /// Updates the count. Returns `false` if it grew while the node is over its limit and this connection exceeds its
+    /// share.
     pub(super) fn set(&mut self, bytes: usize) -> bool {
         if bytes == self.bytes {
             return true;
@@ -42,7 +43,7 @@ impl ConnectionBufferUsage {
         self.bytes > share.max(SHARE_MIN)
     }
 
-    /// Whether room is short, and this connection takes more of it than its share.
+    /// Whether buffer memory is scarce and this connection exceeds its share.
     pub(super) fn is_over_share_under_pressure(&self) -> bool {
         let max = self.shared.limits.buffer_bytes_max;
         self.shared.buffered.load(Ordering::Relaxed) > max - max / 8 && self.exceeds_share()

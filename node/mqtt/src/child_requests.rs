@@ -1,5 +1,5 @@
-//! Requests of a gateway device for its children: which child a topic belongs to, and how the outcome in
-//! the lane of the child returns into the order of the connection.
+//! Requests that a gateway device makes for its children: finds the child that a topic belongs to, and merges each
+//! child's outcomes back into the connection's response order.
 
 use std::num::NonZeroU16;
 
@@ -16,17 +16,17 @@ use super::mailbox::{InFlightResponse, SessionChannel};
 use super::publish::{refusal_label, refusal_of};
 use super::reasons::{self, DisconnectCause};
 
-/// The child somebody acts for; `None`: for itself.
+/// The child that a request is for; `None` for the connected device itself.
 pub(super) type TargetChild = Option<DeviceId>;
 
-/// An answer whose parts come from several devices.
+/// A SUBACK or UNSUBACK that is assembled from the results of several devices.
 #[derive(Debug)]
 pub struct CombinedAck {
     pub packet_id: NonZeroU16,
-    /// Parts that are still missing.
+    /// Number of parts still outstanding.
     pub outstanding: usize,
     pub status: CombinedAckStatus,
-    /// Children that took their filters.
+    /// Children that accepted their filters.
     pub subscribed: Vec<DeviceId>,
 }
 
@@ -36,13 +36,13 @@ pub enum CombinedAckStatus {
     Unsubscribe(Vec<UnsubscribeAckReason>),
 }
 
-/// What one device contributes to such an answer.
+/// One device's part of a combined acknowledgement.
 #[derive(Debug)]
 pub struct SubscriptionPart {
-    /// The number of the entry that gathers.
+    /// The number of the in-flight entry that collects the parts.
     pub entry: u64,
     pub device: TargetChild,
-    /// Where its filters stand in the packet, in order.
+    /// Positions of its filters in the packet, in order.
     pub positions: Vec<usize>,
     pub filters: SubscriptionPartFilters,
 }
@@ -54,7 +54,7 @@ pub enum SubscriptionPartFilters {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
-    /// What a publish to this topic asks for, and for whom.
+    /// Parses a publish topic into the target device and the request.
     pub(super) fn parse_target(&self, name: &str) -> Result<(TargetChild, PublishTopic), TopicError> {
         match self.dialect.parse_publish(&self.key.device, name) {
             Ok(target) => Ok((None, target)),
@@ -67,7 +67,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// Whose filter it is.
+    /// The device that a filter belongs to.
     pub(super) fn subscriber(&self, filter: &str) -> Result<TargetChild, TopicError> {
         match self.dialect.check_filter(&self.key.device, filter) {
             Ok(()) => Ok(None),
@@ -80,7 +80,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// Whether there may be one more child, if it is one more, `beside` others that are new.
+    /// Whether the child limit admits `device`, in addition to `others_new` other new children.
     pub(super) fn has_capacity_for(&self, device: &TargetChild, others_new: usize) -> bool {
         let max = self.shared.limits.children_max;
         device.as_ref().is_none_or(|child| match &self.children {
@@ -89,7 +89,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         })
     }
 
-    /// As [`Self::has_capacity_for`]; if need be, another child that needs nothing gives way.
+    /// Like [`Self::has_capacity_for`], but evicts an idle child if necessary.
     pub(super) fn ensure_capacity_for(&mut self, device: &TargetChild, others_new: usize) -> bool {
         if self.has_capacity_for(device, others_new) {
             return true;
@@ -98,7 +98,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         evicted && self.has_capacity_for(device, others_new)
     }
 
-    /// Has a command carried out in its turn, for this device itself or for a child.
+    /// Queues a command, in order, for the connected device or for a child.
     pub(super) fn enqueue(
         &mut self,
         device: TargetChild,
@@ -116,7 +116,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.children().push(&child, after, now, command);
     }
 
-    /// As above, for a read.
+    /// Queues a read for a child.
     pub(super) fn read_for(&mut self, child: &DeviceId, after: CompletionAction, digest: u64, command: Command) {
         let now = self.now;
         let number = self.inflight.push_delegated(after, digest, 0, now);
@@ -124,7 +124,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.children().push_read(child, after, command, now);
     }
 
-    /// Has a part of a gathered answer carried out.
+    /// Queues the command for one part of a combined acknowledgement.
     pub(super) fn enqueue_part(&mut self, part: SubscriptionPart) {
         let now = self.now;
         let command = match &part.filters {
@@ -156,7 +156,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 will: None,
                 via: Some(self.key.device.clone()),
                 proof: AuthProof::Nothing,
-                // Each child's sessions have their own.
+                // Each child session gets its own ID.
                 connect_id: 0,
                 model: None,
             };
@@ -165,7 +165,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         })
     }
 
-    /// Tells the connection's own order what became of what.
+    /// Reports the children's outcomes to the connection's in-flight queue.
     pub(super) fn settle(&mut self, settled: Vec<ChildOutcome>) {
         for (after, outcome) in settled {
             match after {
@@ -213,7 +213,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                     for (index, filter) in filters.iter().enumerate() {
                         let before = current.len();
                         current.retain(|old| old.filter != *filter);
-                        // Marks come last and stand nowhere in the packet.
+                        // Child markers come last and have no position in the packet.
                         let at = part.positions.get(index).filter(|_| current.len() < before);
                         at.into_iter()
                             .for_each(|at| status[*at] = UnsubscribeAckReason::Success);
@@ -229,8 +229,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// All parts of an answer are here. Before it leaves, the own session remembers whom to wake
-    /// when the client comes back: those that took their filters, and nobody else.
+    /// All parts have arrived. Before the acknowledgement is sent, the gateway device's session stores a marker for
+    /// each child that accepted its filters, so that a reconnect reopens exactly those sessions.
     fn on_parts_complete(&mut self, number: u64, subscribed: &[DeviceId]) {
         let done = || InFlightOutcome::Local(PublishAckReason::Success);
         let marks = self.missing_markers(subscribed.iter());
@@ -259,7 +259,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// The own session forgets a child that is not this gateway's.
+    /// Removes the marker of a child that does not belong to this gateway device.
     fn remove_marker(&mut self, child: &DeviceId) {
         let mark = topic::tree(child);
         if self.subscriptions.iter().any(|existing| existing.filter == mark) {
@@ -272,7 +272,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 
     /// # Errors
-    /// The client takes no packet of that size.
+    /// The packet exceeds the client's maximum size.
     pub(super) fn send_combined_ack(&mut self, combined: CombinedAck) -> Result<(), DisconnectCause> {
         if self.is_client_disconnected() {
             return Ok(());
@@ -286,7 +286,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 
     /// # Errors
-    /// The connection has to end.
+    /// The connection must close.
     pub(super) fn on_child_response(&mut self, response: InFlightResponse) -> Result<(), DisconnectCause> {
         if let Some(children) = &mut self.children {
             let settled = children.on_response(response, self.now)?;
@@ -313,8 +313,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// After a reconnect that found its session: children whose subscriptions are older than this
-    /// connection get their sessions back.
+    /// After a reconnect that resumed the session, reopens the sessions of children that have subscriptions from an
+    /// earlier connection.
     pub(super) fn wake_children(&mut self) {
         let own = &self.key.device;
         let marks = self
@@ -327,7 +327,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// The marks that subscriptions of these children need in the own session, beside those there.
+    /// The markers for these children that the gateway device's session does not have yet.
     pub(super) fn missing_markers<'c>(&self, children: impl Iterator<Item = &'c DeviceId>) -> Vec<SessionSubscription> {
         let mark = |child| SessionSubscription {
             filter: topic::tree(child),
@@ -339,7 +339,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         children.map(mark).filter(|mark| !exists(mark)).collect()
     }
 
-    /// The mark of a child, if there is one and these are all the filters the child has.
+    /// The child's marker, if it exists and `leaving` contains all of the child's filters.
     pub(super) fn obsolete_marker(&self, child: &DeviceId, leaving: &[(usize, String)]) -> Option<String> {
         let mark = topic::tree(child);
         let existing = self
@@ -353,7 +353,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         (exists && !stays).then_some(mark)
     }
 
-    /// The generation of the session a note for this device is meant for.
+    /// The generation of this device's session on this connection.
     pub(super) fn generation_of(&self, device: &DeviceId) -> Option<u64> {
         if *device == self.key.device {
             return Some(self.session.generation);
@@ -361,7 +361,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.children.as_ref()?.generation(device)
     }
 
-    /// The subscriptions a publish to this topic has to match.
+    /// The subscriptions that a publish to this topic must match.
     pub(super) fn subscriptions_to(&self, name: &str) -> &[SessionSubscription] {
         let Some(children) = &self.children else {
             return &self.subscriptions;
@@ -372,10 +372,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// A child's session is not this connection's any more.
+    /// Handles a session that this connection no longer owns.
     ///
     /// # Errors
-    /// It is this device's own session, with which the connection ends.
+    /// It is the connected device's own session, so the connection closes.
     pub(super) fn session_lost(&mut self, device: &DeviceId, end: DisconnectCause) -> Result<(), DisconnectCause> {
         if *device == self.key.device {
             return Err(end);

@@ -1,9 +1,8 @@
-//! A gateway device's children: one lane per child, with a session of the child's own.
+//! The children of a gateway device. Each child has its own channel and its own session.
 //!
-//! A lane is opened by the first thing the gateway does for a child. It has its own generation and
-//! ordinals, so that order, dedupe and going back are those of a direct connection. What the
-//! gateway's client is told, and in which order, is the connection's business: a lane only says
-//! what became of what.
+//! A channel is opened by the gateway device's first request for the child. It has its own generation and ordinals, so
+//! ordering, deduplication and retries work as on a direct connection. A channel only reports outcomes; the connection
+//! decides what the client is sent, and in which order.
 
 use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroU16;
@@ -25,35 +24,35 @@ use super::{closer, metrics};
 
 mod messages;
 
-/// The number under which the answer to an `OpenSession` comes.
+/// The number that identifies the response to `OpenSession`.
 const OPENING: u64 = u64::MAX;
-/// The same for an announcement; commands count from 1.
+/// The number for a session announcement. Commands count from 1.
 const ANNOUNCEMENT: u64 = 0;
 
-/// The same for a look at whether a child is connected by itself.
+/// The number for a check whether a child is connected directly.
 const PRESENCE_CHECK: u64 = u64::MAX - 2;
 
-/// Sessions of woken children that are being opened at a time.
+/// Maximum sessions that are reopened concurrently after a reconnect.
 const CONCURRENT_REOPENS_MAX: usize = 64;
 
-/// What became of an entry of a lane.
+/// The outcome of an entry in a child's channel.
 pub type ChildOutcome = (CompletionAction, InFlightOutcome);
 
 pub struct GatewayChildren {
     shared: Arc<GatewayContext>,
     mailbox: Arc<ConnectionMailbox>,
     gateway: DeviceKey,
-    /// How the gateway itself is connected; its children are in the same way.
+    /// The gateway device's connection parameters, which its children inherit.
     open: OpenSession,
     channels: HashMap<DeviceId, SessionChannel>,
     children: HashMap<SessionChannel, GatewayChild>,
-    /// Lanes in which something waits or is due.
+    /// Channels with pending or scheduled work.
     busy: BTreeSet<SessionChannel>,
-    /// Lanes whose messages are to be asked for, sent or settled.
+    /// Channels with cloud-to-device messages to fetch, send or settle.
     messaging: BTreeSet<SessionChannel>,
-    /// Which of them is asked first: the one behind the one asked last.
+    /// The channel that fetched last. The next round starts after it.
     last_fetched: SessionChannel,
-    /// Whose message the client has not acknowledged.
+    /// The channel of each message that the client has not acknowledged.
     sent: HashMap<NonZeroU16, SessionChannel>,
     /// See [`Self::take_rejected`].
     rejected: Vec<(DeviceId, Option<Refusal>)>,
@@ -68,23 +67,23 @@ struct GatewayChild {
     session: ChildSessionState,
     inflight: InFlightQueue,
     subscriptions: Vec<SessionSubscription>,
-    /// Of its queue, what is on its way through this connection.
+    /// Its cloud-to-device messages in flight on this connection.
     messages: MessageDeliveryState,
     announce_at: Option<Instant>,
-    /// When to look whether the connection that took the session still holds it.
+    /// When to check whether the connection that took over the session still holds it.
     check_at: Option<Instant>,
-    /// It had a session in this connection.
+    /// The child has had a session on this connection.
     was_open: bool,
-    /// A session is to be opened though there is nothing to do yet.
+    /// A session must be opened although no request is pending.
     needs_session: bool,
-    /// How its session ends with the connection.
+    /// The close cause to record when the connection ends.
     end: CloseCause,
-    /// Grows with each thing that is done for a child.
+    /// Logical time of the last use, for LRU eviction.
     last_used: u64,
 }
 
 enum ChildSessionState {
-    /// None, until there is something to do.
+    /// No session until there is a request.
     Idle,
     Opening {
         requested: bool,
@@ -120,8 +119,7 @@ impl GatewayChildren {
         }
     }
 
-    /// Lets the child go for which nothing was done for longest, among those that need no session; says whether
-    /// there is one.
+    /// Evicts the least recently used idle child. Returns whether there was one.
     pub fn evict_idle(&mut self) -> bool {
         let idle = self.children.iter().filter(|(_, child)| child.is_idle());
         let oldest = idle
@@ -130,12 +128,12 @@ impl GatewayChildren {
         oldest.inspect(|channel| self.remove(*channel)).is_some()
     }
 
-    /// The client says goodbye, for itself and for its children.
+    /// Sets the close cause of all children when the client disconnects.
     pub fn set_close_cause(&mut self, cause: CloseCause) {
         self.children.values_mut().for_each(|child| child.end = cause);
     }
 
-    /// Whether something can be done for this child: it has a lane, or may get one.
+    /// Whether this child has a channel or may get one.
     pub fn has_capacity_for(&self, device: &DeviceId, others_new: usize) -> bool {
         self.channels.len() + others_new < self.shared.limits.children_max || self.channels.contains_key(device)
     }
@@ -145,7 +143,7 @@ impl GatewayChildren {
         self.channel(device).needs_session = true;
     }
 
-    /// Takes a command of the child's session.
+    /// Queues a command in the child's session.
     pub fn push(
         &mut self,
         device: &DeviceId,
@@ -162,7 +160,7 @@ impl GatewayChildren {
         child.inflight.push_read(after, command, now);
     }
 
-    /// The child's lane, which something is about to be done in.
+    /// Returns the child, creating its channel if necessary, and marks it busy.
     fn channel(&mut self, device: &DeviceId) -> &mut GatewayChild {
         let channel = *self.channels.entry(device.clone()).or_insert_with(|| {
             self.last_channel += 1;
@@ -202,8 +200,8 @@ impl GatewayChildren {
         Some(&mut child.subscriptions)
     }
 
-    /// The child's session is another connection's now, or the child is not this gateway's any
-    /// more. What waits is tried in a new session, which is refused if so it must be.
+    /// The child's session was taken over, or the child no longer belongs to this gateway device. Pending requests are
+    /// retried in a new session, which may be rejected.
     pub fn lost(&mut self, device: &DeviceId, taken_over: bool, now: Instant) {
         let Some(channel) = self.channels.get(device).copied() else {
             return;
@@ -219,8 +217,7 @@ impl GatewayChildren {
         }
     }
 
-    /// Children that have no session here any more, as it turned out since the last call, and why they were
-    /// refused one, if they were.
+    /// Returns the children that lost their session since the last call, each with the rejection, if any.
     pub fn take_rejected(&mut self) -> Vec<(DeviceId, Option<Refusal>)> {
         std::mem::take(&mut self.rejected)
     }
@@ -234,7 +231,7 @@ impl GatewayChildren {
         }
     }
 
-    /// A leader changed for this child's shard.
+    /// Handles a leader change in this child's shard.
     pub fn leader_changed(&mut self, channel: SessionChannel, now: Instant) {
         let Some(child) = self.children.get_mut(&channel) else {
             return;
@@ -248,7 +245,7 @@ impl GatewayChildren {
         self.busy.insert(channel);
     }
 
-    /// Sends what may be sent.
+    /// Submits all commands that are due.
     pub fn submit_due(&mut self, now: Instant) {
         let mut idle = Vec::new();
         let mut opening = self.busy_children().filter(|child| child.is_opening()).count();
@@ -273,7 +270,7 @@ impl GatewayChildren {
         }
     }
 
-    /// When there is something to be sent, beside what messages need.
+    /// The next time that something is due, excluding cloud-to-device messages.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.busy_children().filter_map(GatewayChild::next_deadline).min()
     }
@@ -282,10 +279,10 @@ impl GatewayChildren {
         self.busy.iter().filter_map(|channel| self.children.get(channel))
     }
 
-    /// Takes the answer to one attempt; gives what became of what, in the child's order.
+    /// Handles the response to one attempt. Returns the finished entries in the child's order.
     ///
     /// # Errors
-    /// The whole connection has to end.
+    /// The entire connection must close.
     pub fn on_response(
         &mut self,
         response: InFlightResponse,
@@ -345,7 +342,7 @@ impl GatewayChildren {
         };
         match handled {
             Ok(()) => Ok(child.finished()),
-            // Somebody else's session, or none of ours any more: a new one is tried for what waits.
+            // The session was taken over or revoked. Pending requests are retried in a new one.
             Err(end @ (DisconnectCause::TakenOver | DisconnectCause::NotAuthorised)) => {
                 let settled = child.finished();
                 child.abandon_session(end == DisconnectCause::TakenOver, now);
@@ -379,7 +376,7 @@ impl GatewayChild {
         }
     }
 
-    /// It has nothing under way, and nothing is to be sent to it.
+    /// Whether the child has no pending work and no subscriptions.
     fn is_idle(&self) -> bool {
         let is_needed = self.needs_session || self.is_opening() || !self.messages.is_idle();
         self.inflight.is_empty() && self.subscriptions.is_empty() && !is_needed
@@ -453,7 +450,7 @@ impl GatewayChild {
     }
 
     /// # Errors
-    /// There will be no session for this child.
+    /// The session was rejected.
     fn opened(&mut self, result: CallResult, now: Instant) -> Result<(), Refusal> {
         let ChildSessionState::Opening {
             requested,
@@ -493,7 +490,7 @@ impl GatewayChild {
                 self.session = ChildSessionState::Idle;
                 Err(refusal)
             }
-            // Even if this attempt committed: the next one finds its session.
+            // Safe even if this attempt committed: the next one finds its session.
             _ => {
                 *requested = false;
                 *retry_at = Some(now + *pause);
@@ -511,7 +508,7 @@ impl GatewayChild {
         if present && !self.was_open {
             self.subscriptions = stored;
         } else if !present && !self.subscriptions.is_empty() {
-            // Taken over meanwhile: the gateway's client knows nothing of it, and asked once.
+            // The session was replaced meanwhile. The client is unaware of that, so its subscriptions are restored.
             let subscriptions = self.subscriptions.clone();
             self.inflight
                 .push(CompletionAction::Nothing, 0, 0, now, |fence| Command::Subscribe {
@@ -538,7 +535,7 @@ impl GatewayChild {
         }
     }
 
-    /// The session is of no use any more; the device knows already if it was taken over.
+    /// Abandons the session. After a takeover, the device actor has already closed it.
     fn abandon_session(&mut self, taken_over: bool, now: Instant) {
         self.announce_at = None;
         self.check_at =
@@ -549,16 +546,15 @@ impl GatewayChild {
         }
     }
 
-    /// What the client acknowledged in the session that ends is still committed; the rest is handed
-    /// over again in the next one.
+    /// Commits the acknowledgements received in the closing session. Other messages are redelivered in the next one.
     fn flush_settlements(&mut self, generation: u64) {
         if let Some(command) = std::mem::take(&mut self.messages).unsettled(generation) {
             closer::submit_in_background(&self.shared, self.key.clone(), command);
         }
     }
 
-    /// The connection that took the session is looked at. Once it is gone, the child is this
-    /// gateway's to speak for again: what it subscribed to for it would reach nobody otherwise.
+    /// Handles a check of the connection that took over the session. Once that is gone, this gateway device reopens the
+    /// session, so that its subscriptions for the child receive messages again.
     fn on_presence_checked(&mut self, result: CallResult, now: Instant) {
         if !matches!(self.session, ChildSessionState::Idle) {
             return;
@@ -577,7 +573,7 @@ impl GatewayChild {
         let mut settled = Vec::new();
         while let Some(finished) = self.inflight.pop_finished() {
             if matches!(finished.after, CompletionAction::Nothing) {
-                // Its subscriptions are back.
+                // The subscriptions were restored.
                 self.messages.mark_available();
             }
             settled.push((finished.after, finished.outcome));
@@ -617,7 +613,7 @@ impl Drop for GatewayChild {
         metrics::child_channel_closed();
         match std::mem::replace(&mut self.session, ChildSessionState::Idle) {
             ChildSessionState::Idle => {}
-            // It may commit behind our back; nobody would hold it then.
+            // The pending open may still commit, which would leave a session without a connection.
             ChildSessionState::Opening { connect_id, .. } => {
                 self.shared.registry.remove(&self.key, &self.mailbox);
                 closer::close_orphan(&self.shared, self.key.clone(), connect_id);

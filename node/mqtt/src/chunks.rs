@@ -1,7 +1,7 @@
-//! Images of firmware over topics, piece by piece, for devices that speak nothing else.
+//! Downloads firmware images over MQTT in chunks, for devices without HTTP.
 //!
-//! A piece comes when it is its turn, whatever else the connection does meanwhile. What is refused is told on a
-//! topic of its own: a piece is nothing but bytes of the image.
+//! A chunk is sent as soon as the bandwidth limiter allows, independently of other traffic on the connection. Errors go
+//! to a separate topic, because a chunk's payload contains only image bytes.
 
 use std::time::Duration;
 
@@ -21,24 +21,24 @@ use super::connection::MqttConnection;
 use super::inflight::{CompletionAction, InFlightOutcome};
 use super::port::{call_device, DevicePort};
 
-/// Pieces that one connection may wait for.
+/// Maximum pending chunk requests per connection.
 const CHUNKS_MAX: usize = 4;
 /// How long a request waits for the device's twin.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What came of a request for a piece.
+/// The result of a chunk request.
 #[derive(Debug)]
 pub struct ImageChunkResult {
     to: DeviceId,
     id: ImageId,
     rid: String,
-    /// Bytes set aside for it.
+    /// Bytes reserved for the chunk.
     reserved: usize,
     result: Result<Bytes, DownloadError>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
-    /// The request is acknowledged in its turn; nothing is written.
+    /// Handles a chunk request. It is acknowledged in order, and nothing is committed.
     pub(super) fn on_chunk_request(&mut self, publish: &Publish, device: TargetChild, (id, rid): (ImageId, String)) {
         if let Some(packet_id) = publish.packet_id {
             let after = CompletionAction::PubAck { packet_id };
@@ -90,7 +90,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         });
     }
 
-    /// One that was asked for is here.
+    /// Handles a chunk that has been read.
     pub(super) fn on_chunk_read(&mut self, chunk: ImageChunkResult) {
         self.session.release_response(chunk.reserved);
         self.pending_chunks -= 1;

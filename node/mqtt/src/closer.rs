@@ -1,4 +1,4 @@
-//! Commits the end of sessions, and retries until that succeeds: presence must converge.
+//! Commits the close of sessions and retries until it succeeds, so that presence converges.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,26 +14,26 @@ use super::shared::GatewayContext;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Says in the background that a session has ended. To be called on an arbiter.
+/// Closes a session in the background. Must be called on an arbiter.
 pub fn close(shared: &Arc<GatewayContext>, key: DeviceKey, generation: u64, cause: CloseCause) {
     in_background(shared, move |shared| async move {
         let command = Command::CloseSession { generation, cause };
-        // A refusal means that the session has ended already, or belongs to somebody else.
+        // A rejection means that the session is already closed or was taken over.
         call_with_retry(&shared, &key, command).await.ok();
     });
 }
 
-/// Carries out in the background what a connection that has ended still owes its device.
+/// Runs a command of a closed connection in the background.
 pub fn submit_in_background(shared: &Arc<GatewayContext>, key: DeviceKey, command: Command) {
     in_background(shared, move |shared| async move {
-        // A refusal means that the device is gone.
+        // A rejection means that the device was deleted.
         call_with_retry(&shared, &key, command).await.ok();
     });
 }
 
-/// After a CONNECT whose outcome stayed unknown: if it did commit, there is a session that no connection
-/// knows of. Finds it by reading, and ends it without its will: the client was told to come back, and is on
-/// its way. What it began is forgotten, for a client that is told of a session does not subscribe.
+/// Cleans up after a CONNECT with an unknown outcome. If it committed, a session exists without a connection. That
+/// session is closed without its will, because the client was asked to reconnect. A newly created session is discarded,
+/// because a client that sees "session present" does not subscribe.
 pub fn close_orphan(shared: &Arc<GatewayContext>, key: DeviceKey, connect_id: u64) {
     in_background(shared, move |shared| async move {
         let Ok(reply) = call_with_retry(&shared, &key, Command::ReadDevice).await else {
@@ -76,7 +76,7 @@ async fn call_with_retry(shared: &GatewayContext, key: &DeviceKey, command: Comm
     let mut pause = PAUSE_MIN;
     let limiter = shared.limiters.for_shard(shared.devices.shard_of(key));
     loop {
-        // Held for one attempt; nobody closes the semaphore.
+        // Held for one attempt. The semaphore is never closed.
         let permit = limiter.closing.acquire().await.ok();
         let result = call_device(&*shared.devices, key, command.clone()).await;
         drop(permit);

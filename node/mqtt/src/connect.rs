@@ -1,7 +1,6 @@
-//! Reads the first packet, with little buffer and a deadline.
+//! Reads the first packet, with a small buffer and a deadline.
 //!
-//! What it asks for is told in one shape for both versions; whether it is granted is decided in
-//! `handshake`.
+//! It converts CONNECT of either protocol version to one type. `handshake` decides whether to accept it.
 
 use std::future::poll_fn;
 use std::num::NonZeroU16;
@@ -19,7 +18,7 @@ use super::reasons::ConnectRejection;
 use super::shared::GatewayContext;
 use super::socket::{PacketFrame, Socket};
 
-/// What a CONNECT asks for, in either version.
+/// The contents of a CONNECT of either protocol version.
 pub(super) struct MqttConnectRequest {
     pub(super) client_id: ByteString,
     pub(super) clean_start: bool,
@@ -32,7 +31,7 @@ pub(super) struct MqttConnectRequest {
     pub(super) user_properties: usize,
     pub(super) auth_method: bool,
     pub(super) wants_response_info: bool,
-    /// User properties may come with what is no PUBLISH (MQTT 5).
+    /// Packets other than PUBLISH may carry user properties (MQTT 5).
     pub(super) wants_problem_info: bool,
 }
 
@@ -45,16 +44,16 @@ pub(super) struct WillRequest {
     pub(super) properties: v5::UserProperties,
 }
 
-/// Why there is no CONNECT to decide on.
+/// Why no valid CONNECT was read.
 pub(super) enum ConnectReadError {
-    /// Not even MQTT: closed without a word.
+    /// The connection is closed without a response.
     Silent(&'static str),
-    /// A CONNECT, of this protocol level, as it was said.
+    /// The client gets a CONNACK for the protocol level that it sent.
     WithConnack(u8, ConnectRejection),
 }
 
 /// # Errors
-/// The connection is to be closed, with or without a word.
+/// The connection must be closed, with or without a CONNACK.
 pub(super) async fn read_connect<S>(
     shared: &GatewayContext,
     socket: &mut Socket<S>,
@@ -79,12 +78,12 @@ where
     decode(level, shared, &mut socket.input)
 }
 
-/// Set in the protocol level by a broker that passes messages on (mosquitto's `try_private`). It changes nothing:
-/// a device never hears its own publishes anyway.
+/// Set in the protocol level by a bridging broker (Mosquitto's `try_private`). It has no effect, because a device never
+/// receives its own publishes.
 const BRIDGE: u8 = 0x80;
 
-/// Judges what is there of the first packet: `None` while more is needed, else its protocol level
-/// once all of it is here.
+/// Checks the received part of the first packet. Returns `None` while more input is needed, and the protocol level once
+/// the packet is complete.
 fn check_first_packet(input: &[u8], bytes_max: u32) -> Option<Result<u8, ConnectReadError>> {
     const CONNECT: u8 = 0x10;
     if input.first().is_some_and(|first| *first != CONNECT) {
@@ -103,7 +102,7 @@ fn check_first_packet(input: &[u8], bytes_max: u32) -> Option<Result<u8, Connect
     let body = &input[header..];
     let level = protocol_level(body);
     if remaining > bytes_max {
-        // At once, with what is known of the version by now.
+        // Rejects immediately, using the protocol level if it is known yet.
         return Some(Err(match level {
             Some(Ok(level)) => ConnectReadError::WithConnack(level, ConnectRejection::PacketTooLarge),
             _ => ConnectReadError::Silent("packet_too_large"),
@@ -121,7 +120,7 @@ fn check_first_packet(input: &[u8], bytes_max: u32) -> Option<Result<u8, Connect
     }
 }
 
-/// `None` while it is not there yet, `Err` when this is no MQTT.
+/// Returns `None` if the level has not arrived yet, and `Err` if this is not MQTT.
 fn protocol_level(body: &[u8]) -> Option<Result<u8, ()>> {
     let [high, low, rest @ ..] = body else {
         return None;
@@ -150,7 +149,7 @@ fn decode(
         PacketFrame::Packet { header, .. } => (header, input.get(header + 7).copied().unwrap_or(0)),
         _ => (0, 0),
     };
-    // The codec knows no bridges.
+    // The codec does not support the bridge flag.
     if let Some(level_byte) = input.get_mut(header + 6) {
         *level_byte = level;
     }
@@ -159,7 +158,7 @@ fn decode(
     }
     if level == 5 {
         if let Some(at) = peek::will_expiry_zero(input, header) {
-            // It becomes telemetry, which is kept as long as the retention says.
+            // The will becomes telemetry, which is subject to normal retention.
             input[at] = 1;
         }
         let mut codec = v5::Codec::new(limits.packet_bytes_max, 0);
@@ -171,7 +170,7 @@ fn decode(
         }
         return Ok((MqttProtocol::V5(codec), request5(*connect)));
     }
-    // A password needs a user name in 3.1.1, which the codec does not check.
+    // In 3.1.1 a password requires a user name, which the codec does not check.
     let mut codec = v3::Codec::new(limits.packet_bytes_max);
     let decoded = codec.decode(input).map_err(|error| match error {
         rmqtt_codec::error::DecodeError::InvalidClientId => {
@@ -197,7 +196,7 @@ fn request3(connect: v3::Connect) -> MqttConnectRequest {
         username: connect.username,
         password: connect.password,
         will: connect.last_will.map(|will| WillRequest {
-            // Wills become telemetry, whatever their QoS; 3.1.1 cannot be told.
+            // Wills become telemetry regardless of QoS, and 3.1.1 has no way to report a downgrade.
             qos: will.qos.less_value(QoS::AtLeastOnce),
             topic: will.topic,
             payload: will.message,

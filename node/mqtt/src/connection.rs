@@ -1,8 +1,8 @@
-//! One connection after CONNACK: a single loop over socket, mailbox and clock.
+//! One device connection after CONNACK: a single loop over the socket, the mailbox and timers.
 //!
-//! Each turn takes all answers that came, tells the client what is due, in order, decodes all
-//! packets that are here, submits their commands, and writes everything in one go. What a packet
-//! means is decided in `publish`, `subscribe` and `twin`; what may be sent again in `inflight`.
+//! Each iteration takes the responses that have arrived, acknowledges to the client in order, decodes all buffered
+//! packets, submits their commands, and writes all output at once. `publish`, `subscribe` and `twin` interpret packets;
+//! `inflight` handles retries.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -39,12 +39,12 @@ use super::shared::GatewayContext;
 use super::socket::{PacketFrame, Socket};
 use super::waiting::{ConnectionTimer, ReadThrottle};
 
-/// The number under which the answer to an announcement comes; commands count from 1.
+/// The number that identifies the response to an announcement. Commands count from 1.
 const ANNOUNCEMENT: u64 = 0;
-/// Pause before an announcement is tried again.
+/// Delay before an announcement is retried.
 pub(super) const ANNOUNCE_RETRY: Duration = Duration::from_millis(500);
 
-/// Who is taken over within this time may have a rival under the same id.
+/// A takeover within this time after connecting suggests that two clients use the same ID.
 const DUPLICATE_ID_WINDOW: Duration = Duration::from_secs(60);
 
 pub struct MqttConnection<S> {
@@ -52,11 +52,11 @@ pub struct MqttConnection<S> {
     pub(super) key: DeviceKey,
     pub(super) session: SessionGuard,
     pub(super) peer: IpAddr,
-    /// Why it was refused something for good; log and audit log know.
+    /// Reasons of permanent rejections that were already logged and audited.
     pub(super) logged_rejections: Vec<&'static str>,
-    /// Of the tenant's connections.
+    /// The slot in the tenant's connection quota.
     pub(super) slot: ConnectionSlot,
-    /// The tenant's quota was found used up.
+    /// Set while reading pauses because the tenant's quota is exhausted.
     pub(super) quota_pause: Option<ReadThrottle>,
     pub(super) protocol: MqttProtocol,
     pub(super) dialect: Dialect,
@@ -65,41 +65,41 @@ pub struct MqttConnection<S> {
     pub(super) downlinks: DownlinkQueue,
     pub(super) methods: ConnectionMethodCalls,
     pub(super) messages: MessageDeliveryState,
-    /// Pieces of images that are on their way.
+    /// Number of image chunks being read.
     pub(super) pending_chunks: usize,
     pub(super) subscriptions: Vec<SessionSubscription>,
     pub(super) aliases: TopicAliases,
-    /// What waits for its turn, or for room.
+    /// Packets that wait for their turn or for capacity.
     pub(super) input: InputQueue,
-    /// A packet that is read past.
+    /// An oversized packet that is being skipped.
     pub(super) oversized: Option<Box<OversizedPublish>>,
-    /// Since when nothing is taken from the socket as it comes.
+    /// Since when packets have not been processed as they arrive.
     pub(super) backlogged_since: Option<Instant>,
-    /// When the socket was last looked at.
+    /// When the socket was last polled.
     pub(super) polled_at: Instant,
-    /// An answer came since the socket was last looked at.
+    /// A response arrived since the socket was last polled.
     pub(super) got_response: bool,
     pub(super) now: Instant,
     connected_at: Instant,
-    /// Silence after which the client is taken for gone.
+    /// Time without input after which the client is considered disconnected.
     pub(super) idle_timeout: Option<Duration>,
     pub(super) last_received_at: Instant,
-    /// When what the client has proven itself with ends.
+    /// When the client's credentials expire.
     pub(super) valid_until: Option<Instant>,
     pub(super) expiry_secs: u32,
     pub(super) keep_alive_secs: u16,
     /// A PUBACK may carry its receipt.
     pub(super) wants_receipts: bool,
-    /// The session began with this connection.
+    /// The session was created by this connection.
     pub(super) is_fresh: bool,
     pub(super) desired: DesiredVersionTracker,
-    /// Those it acts for, once it does.
+    /// The children of a gateway device, created on first use.
     pub(super) children: Option<Box<GatewayChildren>>,
-    /// Set once nothing more is read from the socket: how this ends when all is answered.
+    /// Set once reading has stopped: the reason to close with after all commands are answered.
     pub(super) ending: Option<DisconnectCause>,
-    /// The client said goodbye: nothing is said any more.
+    /// The client sent DISCONNECT, so nothing more is sent.
     pub(super) client_disconnected: bool,
-    /// Since when the client has not read what it must.
+    /// Since when the client has been reading too slowly.
     pub(super) slow_since: Option<Instant>,
     pub(super) announce_at: Option<Instant>,
     pub(super) alarm: ConnectionTimer,
@@ -155,11 +155,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// Serves the client until the end, and says goodbye. The session's end is committed in the
+    /// Serves the client until the connection ends, then disconnects. The session's close is committed in the
     /// background.
     ///
-    /// In a box, and its end in another: a future keeps room for everything it will ever hold, and
-    /// most connections are idle.
+    /// The connection and its shutdown future are boxed separately, because a future reserves memory for its largest
+    /// state and most connections are idle.
     pub async fn run(mut self: Box<Self>) {
         self.wake_children();
         self.catch_up();
@@ -181,7 +181,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.drain_mailbox()?;
         self.acknowledge_finished()?;
         self.read_packets()?;
-        // What was decided here has its answer already, and may have kept packets from being read.
+        // Locally decided entries are already finished and may have blocked further reads.
         while self.inflight.has_finished() {
             self.acknowledge_finished()?;
             self.read_packets()?;
@@ -206,8 +206,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// Whether a packet waits that the connection has to outlast. A client that is sent elsewhere takes it
-    /// along, unless its turn comes: for room on the disk or in a quota it might wait for hours.
+    /// Whether a queued packet must be processed before closing. On drain or shutdown, only a packet that is already
+    /// queued at the limiter is awaited: waiting for disk space or quota could take hours, and the client resends
+    /// elsewhere.
     fn is_awaited(&self, end: &DisconnectCause) -> bool {
         let is_redirected = matches!(end, DisconnectCause::Draining | DisconnectCause::ShuttingDown);
         !self.input.is_empty() && (!is_redirected || self.session.is_queued())
@@ -286,7 +287,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 if *device == self.key.device && !self.desired.changed(version) {
                     return Err(DisconnectCause::Missed);
                 }
-                // One that finds no room is dropped and counted; the client is told all once it takes something again.
+                // A change that does not fit is dropped and counted. The client gets the entire section after its next
+                // acknowledgement.
                 let own = (*device == self.key.device).then_some(version);
                 let topic = self.dialect.desired(device, version);
                 let patch = self.dialect.desired_patch(json, version);
@@ -300,7 +302,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             DownlinkBody::Message(_) | DownlinkBody::MessagesWaiting => {
                 if *device == self.key.device {
                     self.messages.mark_available();
-                    // Nothing is asked for then, which would tell that the device is here.
+                    // Without subscriptions there is no fetch to show that the device is connected, so the session is
+                    // announced.
                     if self.subscriptions.is_empty() {
                         self.announce_at.get_or_insert(self.now);
                     }
@@ -318,8 +321,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         match_subscriptions(&self.subscriptions, &topic).is_some()
     }
 
-    /// Publishes to the device at the QoS it subscribed with, if it did; with properties for MQTT 5. `desired` is
-    /// the version that it tells of the device's desired properties.
+    /// Publishes to the device at its subscribed QoS, if it is subscribed. `properties` apply to MQTT 5. `desired` is
+    /// the version of the desired properties in the payload.
     pub(super) fn publish_to_device(
         &mut self,
         topic: String,
@@ -372,13 +375,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         Ok(())
     }
 
-    /// Takes the packet at the front of the input; says whether there was one.
+    /// Processes the packet at the front of the input. Returns whether there was one.
     fn read_packet(&mut self) -> Result<bool, DisconnectCause> {
         self.drop_oversized();
         match self.socket.front() {
             PacketFrame::Malformed => return Err(self.protocol_violation(ProtocolViolation::Malformed)),
             PacketFrame::Packet { remaining, .. } if remaining > self.shared.limits.packet_bytes_max => {
-                // In its turn, as all are.
+                // Handled in order, like any other packet.
                 return Ok(self.processes_immediately() && self.skip_oversized()?);
             }
             PacketFrame::Packet { is_complete: true, .. } => {}
@@ -408,7 +411,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         Ok(true)
     }
 
-    /// Does what it asks for, or holds it until there is room.
+    /// Processes a packet, or holds it until there is capacity.
     pub(super) fn process_packet(&mut self, incoming: ClientPacket) -> Result<(), DisconnectCause> {
         match incoming {
             ClientPacket::Publish(publish) => self.on_publish(publish),
@@ -437,7 +440,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// What was sent before the goodbye is still carried out.
+    /// Packets received before DISCONNECT are still processed.
     fn on_disconnect(&mut self, with_will: bool, expiry_secs: Option<u32>) -> Result<(), DisconnectCause> {
         if self.expiry_secs == 0 && expiry_secs.is_some_and(|secs| secs > 0) {
             return Err(self.protocol_violation(ProtocolViolation::Protocol));
@@ -453,12 +456,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     pub(super) fn protocol_violation(&self, violation: ProtocolViolation) -> DisconnectCause {
         metrics::violation(violation.label());
-        tracing::debug!(device = %self.key, reason = violation.label(), "client broke the protocol");
+        tracing::debug!(device = %self.key, reason = violation.label(), "MQTT protocol violation by the client");
         DisconnectCause::ProtocolViolation(violation)
     }
 
     /// # Errors
-    /// An answer does not fit the packets that the client takes, which would wait for it for ever.
+    /// The response exceeds the client's maximum packet size, so the client would wait for it forever.
     pub(super) fn ensure_fits(&self, fits: bool) -> Result<(), DisconnectCause> {
         match fits {
             true => Ok(()),
@@ -466,16 +469,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// For log and audit log, once for a connection and reason: what it asked for is refused for good, and a
-    /// client of MQTT 3.1.1 may not have been told.
+    /// Logs and audits a permanent rejection, once per connection and reason. An MQTT 3.1.1 client may not have been
+    /// notified.
     pub(super) fn log_rejection(&mut self, operation: &'static str, reason: &'static str, topic: &str) {
         if self.logged_rejections.contains(&reason) {
             return;
         }
         self.logged_rejections.push(reason);
-        // Quoted: it may hold whatever a client writes.
+        // Logged with quoting, because the topic is untrusted input.
         let shown: String = topic.chars().take(256).collect();
-        tracing::info!(device = %self.key, why = reason, topic = ?shown, "{operation} refused for good");
+        tracing::info!(device = %self.key, why = reason, topic = ?shown, "{operation} permanently rejected");
         let device = self.key.device.as_str();
         let denial = Denial {
             actor: format!("device:{device}"),
@@ -490,10 +493,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.client_disconnected
     }
 
-    /// Whether another packet may be looked at: there is room for what it causes.
+    /// Whether there is capacity to process another packet.
     pub(super) fn can_process_packet(&self) -> bool {
         let limits = &self.shared.limits;
-        // MQTT 5 clients that exceed the window are told; 3.1.1 ones know none and have to wait.
+        // MQTT 5 clients know the window. 3.1.1 has none, so those clients are made to wait.
         let window = usize::from(limits.receive_maximum);
         let fits_window = self.inflight.unacknowledged() < window;
         fits_window
@@ -505,7 +508,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             && self.socket.output.len() <= limits.write_buffer_bytes_max
     }
 
-    /// Whether what is read is taken as it comes, because nothing waits before it.
+    /// Whether packets are processed as they arrive, because none is queued.
     pub(super) fn processes_immediately(&self) -> bool {
         self.input.is_empty() && self.can_process_packet()
     }
@@ -580,8 +583,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if end == DisconnectCause::TakenOver && lifetime < DUPLICATE_ID_WINDOW {
             tracing::info!(
                 device = %self.key, peer = %self.peer, lived_secs = lifetime.as_secs(),
-                "another connection took this device over soon after it had connected; if that goes on, two clients \
-                 use one id: look for the addresses of both in these lines"
+                "another connection took over this device shortly after it connected; if this repeats, two clients \
+                 use the same id: these log lines show both addresses"
             );
         }
         if self.client_disconnected {

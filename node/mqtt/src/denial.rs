@@ -1,4 +1,4 @@
-//! Audit records of refused clients.
+//! Audit records of rejected clients.
 
 use std::net::IpAddr;
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::shared::GatewayContext;
 
-/// What a client was refused, as the audit log tells it.
+/// A rejected client action, as recorded in the audit log.
 pub(super) struct Denial<'a> {
     pub(super) actor: String,
     pub(super) operation: &'static str,

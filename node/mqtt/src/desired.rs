@@ -1,10 +1,9 @@
-//! Whether a connection has heard of every change of its device's desired properties. Changes are
-//! sent once; one that got lost is noticed by the next one, or when the session is announced again, and
-//! then the client has to come back and read them, because what was deleted meanwhile cannot be told
-//! otherwise.
+//! Detects whether a connection has missed a change of its device's desired properties. Each change is sent once. A
+//! lost one is detected by the next change or the next session announcement. The client must then reconnect and read
+//! the section, because deletions cannot be conveyed otherwise.
 //!
-//! A session that outlives its connections remembers which version its client has acknowledged. One that is
-//! behind is told the whole section when it is back.
+//! A persistent session stores the version that its client acknowledged. A client that is behind receives the entire
+//! section when it reconnects.
 
 use std::time::{Duration, Instant};
 
@@ -21,24 +20,24 @@ use super::connection::MqttConnection;
 use super::downlink::match_subscriptions;
 use super::inflight::{CompletionAction, InFlightOutcome};
 
-/// How long a change that is not here yet may be on its way.
+/// How long to wait for a change that may still be in flight.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct DesiredVersionTracker {
-    /// The newest version that was heard of.
+    /// The latest version received.
     received: u64,
-    /// The next change that is heard of has to be the next version: each one raises it by one. Not so after
-    /// a client has subscribed to them, because nobody told it of changes before.
+    /// The next change must have the next version. Not so right after the client subscribes, because it received no
+    /// earlier changes.
     is_complete: bool,
-    /// There is this version, and until then it may come.
+    /// A version that is known to exist, and the deadline for its arrival.
     expected: Option<(u64, Instant)>,
-    /// A change found no room on its way to the client.
+    /// A change was dropped because the downlink queue was full.
     has_dropped_change: bool,
 }
 
 impl DesiredVersionTracker {
-    /// `version`: as of the session's opening.
+    /// `version` is the version when the session was opened.
     pub(super) fn new(version: u64) -> Self {
         Self {
             received: version,
@@ -52,7 +51,7 @@ impl DesiredVersionTracker {
         self.has_dropped_change = true;
     }
 
-    /// The client subscribes, perhaps to changes; it has not before.
+    /// The client subscribes, possibly to changes that it did not receive before.
     pub(super) fn subscribing(&mut self) {
         self.is_complete = false;
     }
@@ -63,14 +62,14 @@ impl DesiredVersionTracker {
         self.is_complete = true;
     }
 
-    /// There was a change, to this version. `false`: one before it got lost.
+    /// Records a change to `version`. Returns `false` if an earlier change was lost.
     pub(super) fn changed(&mut self, version: u64) -> bool {
         let is_next = !self.is_complete || version <= self.received.saturating_add(1);
         self.read(version);
         is_next
     }
 
-    /// The device's actor says so.
+    /// Records the current version that the device actor reports.
     pub(super) fn expect_version(&mut self, version: u64, now: Instant) {
         if version > self.received {
             self.expected = Some((version, now + ARRIVAL_TIMEOUT));
@@ -81,7 +80,7 @@ impl DesiredVersionTracker {
         self.expected.map(|(_, until)| until)
     }
 
-    /// Whether a change did not come in time.
+    /// Whether an expected change did not arrive in time.
     pub(super) fn missed(&mut self, now: Instant) -> bool {
         match self.expected {
             Some((version, until)) if now >= until => {
@@ -94,7 +93,7 @@ impl DesiredVersionTracker {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
-    /// Tells the device's actor that the client has this version; only jobs want to know.
+    /// Reports to the device actor that the client has this version. Only jobs need this.
     pub(super) fn report_seen(&self, version: u64) {
         if !self.shared.policy.get().active_jobs.jobs.is_empty() {
             let seen = Command::JobExecution(ExecutionRequest::Delivered { version });
@@ -102,8 +101,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// Asks for the desired properties where the client has not acknowledged their version. Azure's SDKs read
-    /// their twin by themselves.
+    /// Reads the desired properties if the client has not acknowledged their version. Azure's SDKs read their twin
+    /// themselves.
     pub(super) fn catch_up(&mut self) {
         if self.persists_desired_version() && !self.is_fresh && self.desired.received > u64::from(self.stored_version())
         {
@@ -122,7 +121,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         };
         let desired = &view.sections[TwinSection::Desired as usize];
         if desired.version < self.desired.received {
-            // A change has overtaken the answer; what was there before it must not come behind it.
+            // A change overtook the response. Older state must not be sent after it, so read again.
             return self
                 .inflight
                 .push_read(CompletionAction::Desired, Command::ReadTwin, self.now);
@@ -139,8 +138,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.publish_to_device(topic, payload, None, Some(desired.version));
     }
 
-    /// The client has acknowledged something, and perhaps this version with it. There is room again for a change
-    /// that found none.
+    /// Handles a PUBACK, which may acknowledge `version`. It also frees capacity to resend a dropped change.
     pub(super) fn desired_acknowledged(&mut self, version: Option<u64>) {
         if std::mem::take(&mut self.desired.has_dropped_change) {
             self.inflight
@@ -151,7 +149,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// The client has this version, and the session shall know it when it is back.
+    /// Stores the acknowledged version in the session, for the next reconnect.
     fn store_desired_version(&mut self, version: u64) {
         let version = u32::try_from(version).unwrap_or(u32::MAX);
         if !self.persists_desired_version() || version <= self.stored_version() {
@@ -176,7 +174,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         is_persistent && grant.is_some_and(|grant| grant.qos == Qos::AtLeastOnce)
     }
 
-    /// As a subscription that matches nothing, whose identifier is the version.
+    /// The stored version: the identifier of a marker subscription that matches no topic.
     fn stored_version(&self) -> u32 {
         let marker = topic::tree(&self.key.device);
         let marker = self.subscriptions.iter().find(|existing| existing.filter == marker);
@@ -195,7 +193,10 @@ mod tests {
         desired.expect_version(3, now);
         assert_eq!(desired.check_at(), None);
         desired.expect_version(5, now);
-        assert!(!desired.missed(now + ARRIVAL_TIMEOUT / 2), "it may be on its way");
+        assert!(
+            !desired.missed(now + ARRIVAL_TIMEOUT / 2),
+            "the change may still be in flight"
+        );
         assert!(desired.changed(4));
         assert!(desired.missed(now + ARRIVAL_TIMEOUT));
         assert!(!desired.missed(now + ARRIVAL_TIMEOUT * 2), "once");
@@ -208,9 +209,9 @@ mod tests {
     fn version_gap_reveals_a_lost_change() {
         let mut desired = DesiredVersionTracker::new(3);
         assert!(desired.changed(4));
-        assert!(desired.changed(4), "late, and not lost");
+        assert!(desired.changed(4), "a repeated version is not a loss");
         assert!(!desired.changed(6));
-        // Of what changed before, nobody told it.
+        // Changes before the subscription were not sent.
         desired.subscribing();
         assert!(desired.changed(9));
         assert!(!desired.changed(11));

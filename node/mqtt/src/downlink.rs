@@ -1,7 +1,7 @@
-//! PUBLISH packets to one device: packet ids, the client's window, a bounded queue.
+//! Outgoing PUBLISH packets of one connection: packet IDs, the client's receive window, and a bounded queue.
 //!
-//! Volatile: what does not fit is dropped and counted. Requests are asked again, desired properties are told when
-//! the client is back.
+//! The queue is volatile: packets that do not fit are dropped and counted. Clients repeat their requests, and desired
+//! properties are resent on reconnect.
 
 use std::collections::VecDeque;
 use std::num::{NonZeroU16, NonZeroU32};
@@ -17,18 +17,18 @@ use super::proto::{MqttProtocol, OutgoingPublish};
 
 #[derive(Debug)]
 pub struct DownlinkQueue {
-    /// With the version of the desired properties that it tells, if it does.
+    /// Each packet with the version of the desired properties that it carries, if any.
     queue: VecDeque<(OutgoingPublish, Option<u64>)>,
     queued_bytes: usize,
     unacknowledged: Vec<NonZeroU16>,
-    /// Of those, what tells desired properties, and which version.
+    /// Unacknowledged packets that carry desired properties, with their versions.
     desired: Vec<(NonZeroU16, u64)>,
     last_id: u16,
     window: usize,
 }
 
 impl DownlinkQueue {
-    /// `receive_maximum`: what the client allows.
+    /// `receive_maximum` is the client's receive window.
     pub fn new(limits: &MqttLimits, receive_maximum: u16) -> Self {
         Self {
             queue: VecDeque::new(),
@@ -40,11 +40,11 @@ impl DownlinkQueue {
         }
     }
 
-    /// The newest is dropped when too many wait; says whether there was room.
+    /// Queues a packet, or drops it if the queue is full. Returns whether it was queued.
     pub fn push(&mut self, limits: &MqttLimits, outgoing: OutgoingPublish, desired: Option<u64>) -> bool {
         let bytes = outgoing.payload.len();
         let full = self.queue.len() >= limits.down_queue_max || self.queued_bytes + bytes > limits.down_queue_bytes_max;
-        // The first always fits, or a large one could never be sent.
+        // An empty queue accepts any size; otherwise a large packet could never be sent.
         if full && !self.queue.is_empty() {
             metrics::downlink_dropped("queue_full");
             return false;
@@ -82,27 +82,27 @@ impl DownlinkQueue {
         self.queued_bytes
     }
 
-    /// Something could be sent, were there room in the write buffer.
+    /// Whether a packet is ready and waits only for space in the write buffer.
     pub fn is_waiting(&self) -> bool {
         self.queue
             .front()
             .is_some_and(|(next, _)| !next.at_least_once || self.unacknowledged.len() < self.window)
     }
 
-    /// A PUBACK of the client; one for nothing we sent is ignored. Gives the version of the desired properties
-    /// that it has now, if the packet told one.
+    /// Handles a PUBACK; unknown IDs are ignored. Returns the version of the desired properties that the packet
+    /// carried, if any.
     pub fn acknowledged(&mut self, packet_id: NonZeroU16) -> Option<u64> {
         self.unacknowledged.retain(|id| *id != packet_id);
         let index = self.desired.iter().position(|(id, _)| *id == packet_id)?;
         Some(self.desired.swap_remove(index).1)
     }
 
-    /// QoS 1 publishes the client takes unacknowledged.
+    /// Maximum unacknowledged QoS 1 publishes.
     pub fn window(&self) -> usize {
         self.window
     }
 
-    /// How many more it takes now.
+    /// The free part of the window.
     pub fn free_window(&self) -> usize {
         self.window.saturating_sub(self.unacknowledged.len())
     }
@@ -111,17 +111,17 @@ impl DownlinkQueue {
         self.unacknowledged.contains(&packet_id)
     }
 
-    /// Counts a publish that was sent past the queue.
+    /// Counts a publish that bypassed the queue.
     pub fn track(&mut self, packet_id: NonZeroU16) {
         self.unacknowledged.push(packet_id);
     }
 
-    /// A packet id that is in nobody's use.
+    /// Returns an unused packet ID.
     pub fn free_id(&mut self) -> NonZeroU16 {
         loop {
-            // The upper half belongs to messages.
+            // The upper half of the range is reserved for cloud-to-device messages.
             self.last_id = self.last_id % (*PACKET_IDS.start() - 1) + 1;
-            // The window is far smaller than the number of ids, so that one is free.
+            // The window is far smaller than the ID range, so a free ID exists.
             if let Some(id) = NonZeroU16::new(self.last_id).filter(|id| !self.unacknowledged.contains(id)) {
                 return id;
             }
@@ -129,8 +129,7 @@ impl DownlinkQueue {
     }
 }
 
-/// How a client gets a publish: at the highest QoS of the subscriptions that match, with the
-/// identifiers of all of them.
+/// How a publish is delivered: at the highest QoS of the matching subscriptions, with all their identifiers.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SubscriptionMatch {
     pub qos: Qos,
@@ -138,7 +137,7 @@ pub struct SubscriptionMatch {
 }
 
 impl SubscriptionMatch {
-    /// `properties` with the identifiers.
+    /// Adds the subscription identifiers to `properties`.
     pub fn properties(self, properties: Option<Box<PublishProperties>>) -> Option<Box<PublishProperties>> {
         if self.identifiers.is_empty() {
             return properties;
@@ -149,8 +148,7 @@ impl SubscriptionMatch {
     }
 }
 
-/// What a client that holds these subscriptions gets of a publish to `topic`; `None`: it did not
-/// ask for it.
+/// Matches `topic` against the subscriptions. Returns `None` if none matches.
 pub fn match_subscriptions(subscriptions: &[SessionSubscription], topic: &str) -> Option<SubscriptionMatch> {
     let mut matching = subscriptions
         .iter()

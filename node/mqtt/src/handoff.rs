@@ -1,5 +1,5 @@
-//! Devices that others took in: by the HTTPS listener, where a connection turns out to be MQTT over WebSocket, and by
-//! those who translate another protocol.
+//! Accepts device connections from other components: MQTT over WebSocket from the HTTPS listener, and bridges that
+//! translate another protocol.
 
 use std::fmt;
 use std::future::Future;
@@ -21,7 +21,7 @@ use super::shared::GatewayContext;
 use super::stream::{ClientStream, ClientTransport, RecordSizedTls};
 use super::upgrade::{self, UpgradedStream};
 
-/// Takes such connections.
+/// Assigns handed-over connections to arbiters.
 pub struct Handoff {
     shared: Arc<GatewayContext>,
     arbiters: Vec<ArbiterHandle>,
@@ -43,7 +43,7 @@ impl Handoff {
         }
     }
 
-    /// Has the next arbiter serve a connection, if there is room for one more.
+    /// Serves a connection on the next arbiter, unless the connection limit is reached.
     fn spawn_connection<F: Future<Output = ()> + 'static>(
         &self,
         serve: impl FnOnce(ConnectionGuard) -> F + Send + 'static,
@@ -92,7 +92,7 @@ async fn serve(guard: ConnectionGuard, mut stream: TlsStream, peer: SocketAddr, 
     }
 }
 
-/// AMQP goes to whoever speaks it.
+/// Hands AMQP connections to the AMQP server.
 pub(super) async fn serve_websocket(guard: ConnectionGuard, upgraded: UpgradedStream, peer: SocketAddr) {
     let stream = ClientStream::WebSocket(Box::new(upgraded.stream));
     let amqp = guard.shared().amqp.get().filter(|_| upgraded.is_amqp).cloned();
@@ -111,11 +111,11 @@ async fn forward_to_pipe(to: &dyn PipeAcceptor, mut stream: ClientStream, peer: 
         server_name: stream.dialled().server_name.map(str::to_owned),
         is_encrypted: stream.is_private(),
     });
-    // Whichever side ends it, the other one notices.
+    // When either side closes, the other notices.
     let _ = tokio::io::copy_bidirectional(&mut stream, &mut own).await;
 }
 
-/// The socket is watched by the thread that accepted it: from now on by this one, and as a device's.
+/// Moves the socket from the accepting thread's reactor to this one and applies the socket options for devices.
 fn adopt_socket(stream: &mut TlsStream) -> io::Result<()> {
     let (tcp, _) = stream.get_mut();
     let own = std::net::TcpStream::from(tcp.as_fd().try_clone_to_owned()?);

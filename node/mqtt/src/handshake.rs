@@ -1,6 +1,6 @@
-//! CONNECT: from the first byte of a connection to a committed session and its CONNACK.
+//! Handles CONNECT, from the first byte of a connection to a committed session and its CONNACK.
 //!
-//! Who it is, whether it may, and a session generation that is committed before the CONNACK.
+//! It authenticates and authorizes the client, and commits a new session generation before sending the CONNACK.
 
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
@@ -49,37 +49,37 @@ pub struct AdmittedDevice {
     pub generation: u64,
     pub protocol: MqttProtocol,
     pub dialect: Dialect,
-    /// How long what the client has proven itself with lasts; `None`: for good.
+    /// Remaining validity of the client's credentials; `None` if they do not expire.
     pub valid_for: Option<Duration>,
     pub mailbox: Arc<ConnectionMailbox>,
     pub subscriptions: Vec<SessionSubscription>,
-    /// Seconds; 0: none.
+    /// In seconds; 0 disables keep-alive.
     pub keep_alive_secs: u16,
-    /// As granted.
+    /// The granted session expiry.
     pub expiry_secs: u32,
-    /// QoS 1 downlinks the client takes unacknowledged.
+    /// Maximum unacknowledged QoS 1 downlinks.
     pub client_receive_maximum: u16,
-    /// User properties may come with a PUBACK.
+    /// A PUBACK may carry user properties.
     pub wants_receipts: bool,
-    /// The session began with this connection.
+    /// The session was created by this connection.
     pub is_fresh: bool,
-    /// No CONNACK fits the packets the client takes.
+    /// The CONNACK exceeds the client's maximum packet size and was not sent.
     pub is_connack_unsent: bool,
-    /// In the device's queue.
+    /// Number of messages in the device's queue.
     pub messages: u32,
     /// Version of the desired section.
     pub desired: u64,
 }
 
-/// Who was let in.
+/// The kind of client that was admitted.
 pub enum AdmittedClient {
-    /// Boxed: it moves about.
+    /// Boxed because it is moved several times.
     Device(Box<AdmittedDevice>),
     Registration(Box<DpsConnection>),
     Application(Box<MqttFeedReader>),
 }
 
-/// `None`: the connection is to be closed; an answer, if there is one, is in the output.
+/// Returns `None` if the connection must be closed. Any response is in the output buffer.
 pub async fn admit(
     shared: &Arc<GatewayContext>,
     socket: &mut Socket<ClientStream>,
@@ -117,14 +117,14 @@ pub async fn admit(
         Err(ConnectDenial { entry, detail }) => {
             metrics::connect(protocol.name(), entry.label());
             let detail = detail.map(|detail| detail.to_string()).unwrap_or_default();
-            tracing::debug!(client = ?&*request.client_id, reason = entry.label(), why = detail, "CONNECT refused");
+            tracing::debug!(client = ?&*request.client_id, reason = entry.label(), why = detail, "CONNECT rejected");
             write_rejection(&mut protocol, entry, &mut socket.output);
             None
         }
     }
 }
 
-/// Lets a client in that wants to be registered; whether it may be is told when it asks.
+/// Admits a client that wants to register. Its registration request is authorized later.
 fn register(
     shared: &GatewayContext,
     protocol: MqttProtocol,
@@ -159,7 +159,7 @@ fn register(
         .map(|registration| AdmittedClient::Registration(Box::new(registration)))
 }
 
-/// Tells a client for which there is no room to come back, in words of its own version.
+/// Sends a "busy" CONNACK in the client's protocol version when the connection limit is reached.
 pub async fn reject_busy<S>(shared: &GatewayContext, socket: &mut Socket<S>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -178,7 +178,7 @@ fn reject(cause: ConnectReadError, out: &mut BytesMut) {
         ConnectReadError::Silent(detail) => metrics::rejected(detail),
         ConnectReadError::WithConnack(level, rejection) => {
             metrics::rejected(rejection.label());
-            // Beyond are private levels of 3.1 and 3.1.1.
+            // Higher levels are private variants of 3.1 and 3.1.1.
             let mut protocol = if (5..0x80).contains(&level) {
                 MqttProtocol::V5(v5::Codec::default())
             } else {
@@ -204,7 +204,7 @@ fn write_rejection(protocol: &mut MqttProtocol, rejection: ConnectRejection, out
     });
 }
 
-/// What a client that is refused hears, and why, which only operators are told.
+/// A rejected CONNECT: the reason sent to the client, and the cause that only operators see.
 struct ConnectDenial {
     entry: ConnectRejection,
     detail: Option<AuthFailure>,
@@ -318,7 +318,7 @@ async fn open(
     };
     let QuotaGrant { slot, takes_over } = QuotaGrant::request(shared, &key).await?;
     let opened = commit(shared, (key, slot), command).await.map_err(audit_denial);
-    // Who is connected is nobody else's business, so that all are told the same.
+    // All failures look the same here, so that they do not reveal whether the device is connected.
     let opened = opened.map_err(|rejection| match takes_over {
         true => ConnectDenial {
             entry: ConnectRejection::Busy,
@@ -326,7 +326,7 @@ async fn open(
         },
         false => rejection,
     })?;
-    // Disabled meanwhile: whoever told the connections of it may not have found this one yet.
+    // If the tenant was disabled meanwhile, the task that closes its connections may have missed this one.
     if !tenants.borrow().is_enabled(tenant) {
         opened.mailbox.stop(ConnectionStop::Disabled);
     }
@@ -334,19 +334,19 @@ async fn open(
         shared
             .registry
             .set_delegated_key(&opened.key, &opened.mailbox, by.clone());
-        // Likewise.
+        // The same race applies to a removed policy key.
         if !by.is_valid(&shared.devices.access().borrow(), tenant) {
             opened.mailbox.stop(ConnectionStop::Disabled);
         }
     }
-    // A token lasts a little longer than it says, because the device's clock may differ.
+    // A token stays valid slightly beyond its expiry, to tolerate device clock skew.
     let tolerance_ms = u64::from(shared.policy.get().token_tolerance_secs) * 1000;
     let token_end = identity.expires_at.map(|end| end.plus_millis(tolerance_ms));
     let valid_for = token_end.or(certificate.map(|it| it.validity.end)).map(remaining);
     Ok((opened, identity.dialect, valid_for))
 }
 
-/// The key of a shared access policy that speaks for the device, if it brings one in the place of its own.
+/// Verifies the shared access policy key, if the device presents one instead of its own.
 fn policy_key(
     shared: &GatewayContext,
     identity: &ClaimedIdentity,
@@ -374,8 +374,8 @@ fn policy_key(
     }
 }
 
-/// Turns away whom the catalog does not know, for good only while its leader is heard of: without one, who
-/// was let in lately may not be known here.
+/// The rejection for a client that the catalog does not know. It is permanent only while the catalog leader is
+/// reachable; otherwise this node may have missed a recent change.
 fn unknown_client_rejection(shared: &GatewayContext) -> ConnectRejection {
     match shared.devices.is_catalog_reachable() {
         true => ConnectRejection::NotAuthorised,
@@ -383,7 +383,7 @@ fn unknown_client_rejection(shared: &GatewayContext) -> ConnectRejection {
     }
 }
 
-/// For the audit log: somebody was not who they said, or may not come in.
+/// Records a failed authentication or authorization in the audit log.
 fn audit_rejection(
     shared: &GatewayContext,
     tenant: TenantId,
@@ -402,12 +402,12 @@ fn audit_rejection(
 /// The time until `end`.
 fn remaining(end: Timestamp) -> Duration {
     let remaining = end.0.saturating_sub(now().0);
-    // Longer than any process lives, and short enough to be added to a time.
+    // Capped at a value that outlasts any process and cannot overflow an `Instant`.
     Duration::from_millis(remaining).min(Duration::from_secs(100 * 365 * 24 * 3600))
 }
 
-/// Azure's SDKs subscribe once in a program's life, and their hub ends no session for being away: nor is one of
-/// theirs ended here while there is the device.
+/// Azure's SDKs subscribe once per process, and IoT Hub does not expire sessions, so their sessions last as long as the
+/// device exists.
 fn requested_expiry(dialect: Dialect, requested_secs: u32) -> u32 {
     match (dialect, requested_secs) {
         (_, 0) => 0,
@@ -433,7 +433,7 @@ fn will_of(identity: &ClaimedIdentity, will: &WillRequest) -> Result<Will, Conne
     })
 }
 
-/// Registered before it is opened, so that no takeover note for the new generation is missed.
+/// Registers the mailbox before opening the session, so that no takeover downlink for the new generation is missed.
 async fn commit(
     shared: &Arc<GatewayContext>,
     (key, slot): (DeviceKey, ConnectionSlot),
@@ -468,7 +468,7 @@ async fn commit(
     })
 }
 
-/// Takes the registry's entry back unless the session was opened.
+/// Removes the registry entry on drop, unless the session was opened.
 struct RegistryEntryGuard<'a> {
     shared: &'a GatewayContext,
     key: &'a DeviceKey,
@@ -514,7 +514,7 @@ async fn open_until(
     let limiter = shared.limiters.for_shard(shared.devices.shard_of(key));
     let rejection = loop {
         let remaining = deadline.saturating_duration_since(Instant::now());
-        // Held for one attempt, so that a shard without a leader keeps nobody waiting here.
+        // Held for one attempt only, so that a shard without a leader does not block others here.
         let Ok(permit) = tokio::time::timeout(remaining, limiter.opening.acquire()).await else {
             break ConnectRejection::Busy;
         };
@@ -545,7 +545,7 @@ async fn open_until(
     Err(rejection)
 }
 
-/// The largest whole packet whose remaining length is no more than this.
+/// The size of the largest packet with this remaining length, including its header.
 fn packet_size_max(remaining_max: u32) -> u32 {
     let header = match remaining_max {
         0..=0x7f => 2,

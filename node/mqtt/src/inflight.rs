@@ -1,10 +1,10 @@
-//! Commands on their way, in the order they came: ordinals, go-back-N, answers in order.
+//! The in-flight commands of a session, in arrival order: assigns ordinals, retries with go-back-N, and releases
+//! responses in order.
 //!
-//! Pure: no socket, no clock, no task. A command with an ordinal is sent again, with the same
-//! ordinal, until there is an answer to it: the device accepts the next ordinal, acknowledges
-//! older ones again and refuses later ones, so that sending again is safe even when the outcome of
-//! the first attempt is unknown. Reads carry no ordinal; they are sent again with what precedes
-//! them, so that a client reads its own writes.
+//! Pure: no socket, clock or task. A command is resent with the same ordinal until it gets a response. The device actor
+//! accepts the next ordinal, acknowledges older ones again and rejects later ones, so a resend is safe even if the
+//! first outcome is unknown. Reads have no ordinal. They are resent with the commands before them, so that a client
+//! reads its own writes.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU16;
@@ -18,25 +18,25 @@ use super::child_requests::{CombinedAck, SubscriptionPart};
 use super::reasons::{self, DisconnectCause};
 use super::response::ResponseTo;
 
-/// What to tell the client once the answer is there.
+/// The action to take once an entry has its outcome.
 #[derive(Debug)]
 pub enum CompletionAction {
-    /// In a child's lane: what comes of it is told under this number of the connection.
+    /// In a child's channel: the outcome is reported to this entry of the connection.
     ForChild {
         number: u64,
     },
-    /// A SUBACK or UNSUBACK of filters of several devices.
+    /// A SUBACK or UNSUBACK for filters of several devices.
     CombinedAck(Box<CombinedAck>),
     Part(Box<SubscriptionPart>),
-    /// The own session shall remember which children have subscriptions.
+    /// Stores markers in the connected device's session, such as for children with subscriptions.
     StoreMarkers(Vec<SessionSubscription>),
-    /// The own session need not remember this child's mark any more.
+    /// Removes a child's marker from the connected device's session.
     RemoveMarker(String),
-    /// The client was away, and its desired properties have changed.
+    /// Resends the desired properties, which changed while the client was offline.
     Desired,
-    /// A publish that is recorded before the answer if it is rejected.
+    /// A publish that, if rejected, is recorded before the response is sent.
     Sampled(Box<(CompletionAction, RejectedMessage)>),
-    /// The answer to a rejected publish, due once its record is committed.
+    /// The response to a rejected publish, due once its record is committed.
     Recorded(Box<(CompletionAction, InFlightOutcome)>),
     /// A QoS 0 publish.
     Nothing,
@@ -45,20 +45,20 @@ pub enum CompletionAction {
     },
     SubAck {
         packet_id: NonZeroU16,
-        /// One per filter; the granted ones are taken back if the device refuses.
+        /// One per filter. Granted ones are revoked if the device actor rejects the command.
         status: Vec<SubscribeAckReason>,
         granted: Vec<SessionSubscription>,
     },
     UnsubAck {
         packet_id: NonZeroU16,
-        /// One per filter; `None` is not a filter this device could have.
+        /// One per filter; `None` if the filter is invalid for this device.
         filters: Vec<Option<String>>,
     },
     TwinRead {
         to: ResponseTo,
-        /// Bytes set aside for the answer.
+        /// Bytes reserved for the response.
         reserved: usize,
-        /// Set where the request is acknowledged only now.
+        /// Set if the request is acknowledged only with the response.
         packet_id: Option<NonZeroU16>,
     },
     TwinReported {
@@ -81,46 +81,46 @@ impl CompletionAction {
     }
 }
 
-/// What came of an entry.
+/// The outcome of an entry.
 #[derive(Debug)]
 pub enum InFlightOutcome {
-    /// Decided here, without asking the device.
+    /// Decided by the gateway, without calling the device actor.
     Local(PublishAckReason),
-    /// A twin request that was refused here: status and why.
+    /// A twin request that the gateway rejected, with status and reason.
     LocalTwin(u16, String),
-    /// `Ok`, or a refusal of a read.
+    /// `Ok`, or the rejection of a read.
     Device(CallResult),
 }
 
 #[derive(Debug)]
 enum InFlightState {
     Waiting,
-    /// Sent at this time, and not answered.
+    /// Submitted at this time; no response yet.
     Submitted(Instant),
     Done(InFlightOutcome),
 }
 
 #[derive(Debug)]
 struct InFlightEntry {
-    /// `None` for what is decided here.
+    /// `None` if the gateway decides the outcome.
     command: Option<Command>,
     /// 0 for reads.
     ordinal: u64,
     state: InFlightState,
     after: CompletionAction,
-    /// Tells a repeated publish from another one with the same packet id.
+    /// Distinguishes a retransmitted publish from another one with the same packet ID.
     digest: u64,
     bytes: usize,
     since: Instant,
 }
 
-/// An entry whose turn has come.
+/// A finished entry from the front of the queue.
 #[derive(Debug)]
 pub struct FinishedCommand {
     pub after: CompletionAction,
     pub outcome: InFlightOutcome,
     pub since: Instant,
-    /// To be given back to the node's budget.
+    /// Bytes to return to the node's budget.
     pub bytes: usize,
 }
 
@@ -138,28 +138,28 @@ pub struct RetryDelayRange {
     pub max: Duration,
 }
 
-/// What was sent until then may have gone to a leader that answers nobody.
+/// Commands submitted until `sent_until` may have gone to an unresponsive former leader.
 #[derive(Clone, Copy, Debug)]
 struct StaleLeaderCheck {
     sent_until: Instant,
     due: Instant,
 }
 
-/// How long a former leader may still answer: longer than a commit usually takes.
+/// How long to wait for a former leader's response; longer than a typical commit.
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub struct InFlightQueue {
     generation: u64,
-    /// Without memory while it is empty, as in most connections.
+    /// Deallocated while empty, as it is on most connections.
     entries: VecDeque<InFlightEntry>,
-    /// How many there were at most since it was empty last; a guess at the next time.
+    /// Peak length since the queue was last empty, used to size the next allocation.
     depth: usize,
     unacknowledged: usize,
     /// Number of the front entry; numbers are never reused.
     first: u64,
     next_ordinal: u64,
-    /// Raised by going back; answers to earlier attempts are ignored.
+    /// Incremented on each go-back. Responses to earlier attempts are ignored.
     attempt: u32,
     /// Entries before this offset were submitted in this attempt.
     cursor: usize,
@@ -167,8 +167,7 @@ pub struct InFlightQueue {
     pause: RetryDelayRange,
     next_pause: Duration,
     overloaded: bool,
-    /// After going back, one command goes ahead of the others: what cannot be carried out yet is
-    /// not sent a windowful at a time.
+    /// After a go-back, only one command is sent until it succeeds, so that a full window is not resent in vain.
     probing: bool,
     stale_check: Option<StaleLeaderCheck>,
     /// Number of the last entry that was ever submitted.
@@ -217,7 +216,7 @@ impl InFlightQueue {
             .map(|e| e.digest)
     }
 
-    /// Takes a command of the session; it gets the next ordinal.
+    /// Queues a session command with the next ordinal.
     pub fn push(
         &mut self,
         after: CompletionAction,
@@ -243,7 +242,7 @@ impl InFlightQueue {
         });
     }
 
-    /// Takes a read: no ordinal.
+    /// Queues a read, which has no ordinal.
     pub fn push_read(&mut self, after: CompletionAction, command: Command, now: Instant) {
         self.append(InFlightEntry {
             command: Some(command),
@@ -256,7 +255,7 @@ impl InFlightQueue {
         });
     }
 
-    /// Takes an answer that only waits for its turn.
+    /// Queues a finished entry that only waits for its turn.
     pub fn push_local(&mut self, after: CompletionAction, outcome: InFlightOutcome, now: Instant) {
         self.append(InFlightEntry {
             command: None,
@@ -313,10 +312,10 @@ impl InFlightQueue {
         None
     }
 
-    /// Takes the answer to one attempt.
+    /// Handles the response to one attempt.
     ///
     /// # Errors
-    /// The connection has to end.
+    /// The connection must close.
     pub fn on_response(
         &mut self,
         number: u64,
@@ -342,7 +341,7 @@ impl InFlightQueue {
         match &error {
             CallError::Refused(Refusal::OrdinalGap { expected, .. }) if ordinal != 0 => {
                 let from = self.entries.iter().position(|e| e.ordinal == *expected);
-                // The device lacks what it once acknowledged, or something not sent yet.
+                // The device actor expects an ordinal that it already acknowledged, or one that was not sent yet.
                 let from = from
                     .filter(|from| *from <= offset)
                     .ok_or(DisconnectCause::Broken("ordinal_lost"))?;
@@ -354,7 +353,7 @@ impl InFlightQueue {
                     return Err(end);
                 }
                 if ordinal != 0 {
-                    // Its ordinal was not consumed, so that all later ones would be gaps.
+                    // The ordinal was not consumed, so all later ones would be gaps.
                     return Err(DisconnectCause::Broken("refused_without_ordinal"));
                 }
                 self.probing = false;
@@ -368,9 +367,8 @@ impl InFlightQueue {
         }
     }
 
-    /// The shard has a new leader: what waits may go at once. What was sent to the former one and
-    /// stays unanswered is sent again shortly: it may be stopped rather than dead, and answer
-    /// nobody.
+    /// Handles a leader change: waiting commands are sent immediately. Commands that the former leader has not answered
+    /// are resent shortly, because it may be paused rather than dead.
     pub fn leader_changed(&mut self, now: Instant) {
         self.resend_at = None;
         self.stale_check = Some(StaleLeaderCheck {
@@ -406,7 +404,7 @@ impl InFlightQueue {
             .iter()
             .position(|e| matches!(e.state, InFlightState::Waiting));
         self.cursor = waiting.unwrap_or(self.entries.len());
-        // A read that overtook a lost write did not see it.
+        // A read that overtook a lost write did not see it and must be repeated.
         let later = self.entries.iter_mut().skip(self.cursor);
         for read in later.filter(|e| e.ordinal == 0 && e.command.is_some()) {
             read.state = InFlightState::Waiting;
@@ -421,7 +419,7 @@ impl InFlightQueue {
             .is_some_and(|e| matches!(e.state, InFlightState::Done(_)))
     }
 
-    /// The front entry, once it is answered.
+    /// Removes the front entry if it is finished.
     pub fn pop_finished(&mut self) -> Option<FinishedCommand> {
         self.record_front_rejection();
         if !self.has_finished() {
@@ -448,18 +446,18 @@ impl InFlightQueue {
         })
     }
 
-    /// When to send again.
+    /// The time of the next resend.
     pub fn resend_at(&self) -> Option<Instant> {
         let stale_at = self.stale_check.map(|s| s.due);
         [self.resend_at, stale_at].into_iter().flatten().min()
     }
 
-    /// Since when the oldest entry waits for its answer.
+    /// When the oldest entry was queued.
     pub fn oldest(&self) -> Option<Instant> {
         self.entries.front().map(|e| e.since)
     }
 
-    /// What to say when the oldest has waited too long.
+    /// The close reason when the oldest entry times out.
     pub fn timeout_reason(&self) -> DisconnectCause {
         DisconnectCause::Unanswered {
             overloaded: self.overloaded,

@@ -1,8 +1,8 @@
-//! Packets of a client that wait to be processed: in order, bounded, in memory only.
+//! A bounded in-memory queue of a client's packets that wait to be processed in order.
 //!
-//! The front waits for room: in the tenant's quota, at the shard's gate, in the node's budget, on the disk.
-//! None of that is the client's fault, so that nothing is refused for it. After a moment the socket is read on
-//! all the same, so that pings are answered and an end is noticed.
+//! The front packet waits for capacity: the tenant's quota, the shard's limiter, the node's budget or disk space. The
+//! client is not at fault, so nothing is rejected. After a short time the socket is read again, so that pings are
+//! answered and a disconnect is detected.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU16;
@@ -16,19 +16,19 @@ use super::proto::ClientPacket;
 use super::publish::digest;
 use super::reasons::DisconnectCause;
 
-/// How long a client is not read from, before what it sends is read into the queue: pings have to be answered
-/// within its keep-alive, and what comes soon need not be held here.
+/// How long reading pauses before input is read into the queue. Pings must be answered within the keep-alive, and a
+/// short wait needs no buffering here.
 pub(super) const READ_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Bytes that wait for one client; beyond, it is not read from.
+/// Maximum queued bytes per client. Beyond it, the socket is not read.
 pub(super) const INPUT_BYTES_MAX: usize = 1024 * 1024;
-/// What a packet in the queue costs beside its bytes.
+/// Accounting overhead of a queued packet.
 const OVERHEAD_BYTES: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct QueuedPacket {
     pub(super) packet: ClientPacket,
     bytes: usize,
-    /// Since when there is no room for it; `None`: it was not its turn yet.
+    /// When the packet first found no capacity; `None` if it has not been tried yet.
     since: Option<Instant>,
 }
 
@@ -36,11 +36,11 @@ pub(super) struct QueuedPacket {
 pub(super) struct InputQueue {
     packets: VecDeque<QueuedPacket>,
     bytes: usize,
-    /// There was no room for the front when it was last tried.
+    /// The last attempt to process the front packet found no capacity.
     is_blocked: bool,
-    /// Of the packet that is being tried.
+    /// Size and `since` of the packet being processed.
     current: (usize, Option<Instant>),
-    /// Since when the client has gone; what waits is tried a little longer.
+    /// When the client disconnected. Queued packets are retried a little longer.
     disconnected_at: Option<Instant>,
 }
 
@@ -53,27 +53,27 @@ impl InputQueue {
         self.bytes
     }
 
-    /// Whether the front was tried in vain.
+    /// Whether the last attempt to process the front packet failed.
     pub(super) fn is_blocked(&self) -> bool {
         self.is_blocked
     }
 
-    /// Something may have changed.
+    /// Allows the front packet to be retried.
     pub(super) fn try_again(&mut self) {
         self.is_blocked = false;
     }
 
-    /// A packet of so many bytes is tried that has just come.
+    /// Notes the size of a newly received packet that is about to be processed.
     pub(super) fn start_new(&mut self, bytes: usize) {
         self.current = (bytes, None);
     }
 
-    /// Since when there is no room for the packet that is being tried; `None`: it is tried for the first time.
+    /// When the current packet first found no capacity; `None` on its first attempt.
     pub(super) fn blocked_since(&self) -> Option<Instant> {
         self.current.1
     }
 
-    /// The front, to be tried.
+    /// Removes the front packet for processing.
     pub(super) fn next(&mut self) -> Option<ClientPacket> {
         let next = self.packets.pop_front()?;
         self.bytes -= next.bytes + OVERHEAD_BYTES;
@@ -81,7 +81,7 @@ impl InputQueue {
         Some(next.packet)
     }
 
-    /// There is no room for what was tried: it stays the front.
+    /// Returns the current packet to the front for lack of capacity.
     fn put_back(&mut self, packet: ClientPacket, now: Instant) {
         let (bytes, since) = self.current;
         self.bytes += bytes + OVERHEAD_BYTES;
@@ -102,7 +102,7 @@ impl InputQueue {
         });
     }
 
-    /// Whether the very publish waits already, under its packet id.
+    /// Whether an identical publish with this packet ID is already queued.
     fn contains(&self, packet_id: NonZeroU16, publish: &Publish) -> bool {
         let is_same = |waiting: &QueuedPacket| match &waiting.packet {
             ClientPacket::Publish(queued) => queued.packet_id == Some(packet_id) && digest(queued) == digest(publish),
@@ -111,7 +111,7 @@ impl InputQueue {
         self.packets.iter().any(is_same)
     }
 
-    /// Gives up what waits; gives the client's goodbye, if that was among it.
+    /// Discards all packets. Returns the client's DISCONNECT if it was among them.
     fn clear(&mut self) -> Option<ClientPacket> {
         let packets = std::mem::take(&mut self.packets);
         (self.bytes, self.is_blocked) = (0, false);
@@ -121,12 +121,12 @@ impl InputQueue {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
-    /// There is no room for the packet that is being taken: it waits, and what comes after it as well.
+    /// Queues the current packet for lack of capacity. Later packets wait behind it.
     pub(super) fn hold(&mut self, packet: ClientPacket) {
         self.input.put_back(packet, self.now);
     }
 
-    /// Whether the client is read from although what it sends has to wait.
+    /// Whether the socket is read although its packets have to be queued.
     pub(super) fn reads_ahead(&self) -> bool {
         let has_waited = self
             .backlogged_since
@@ -139,12 +139,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             && !self.session.buffered.is_over_share_under_pressure()
     }
 
-    /// Takes what needs no turn, and lines up the rest.
+    /// Processes packets that need no ordering and queues the rest.
     pub(super) fn queue_packet(&mut self, packet: ClientPacket, bytes: usize) -> Result<(), DisconnectCause> {
         match &packet {
             ClientPacket::Ping | ClientPacket::PubAck { .. } => return self.process_packet(packet),
             ClientPacket::Publish(publish) if self.is_method_response(publish) => return self.process_packet(packet),
-            // Some clients send again what is not answered soon.
+            // Some clients retransmit publishes that are not acknowledged quickly.
             ClientPacket::Publish(publish) if publish.dup => {
                 let is_known = |packet_id: NonZeroU16| {
                     self.inflight.publish_with(packet_id) == Some(digest(publish))
@@ -161,19 +161,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         Ok(())
     }
 
-    /// What waits has not much time left.
+    /// Starts the deadline for queued packets.
     pub(super) fn on_client_disconnected(&mut self) {
         self.input.disconnected_at.get_or_insert(self.now);
     }
 
-    /// A client that has gone without an answer has kept what it sent, or has given it up.
+    /// When the queue is discarded after a disconnect. The client has either retained its unacknowledged packets or
+    /// abandoned them.
     pub(super) fn input_deadline(&self) -> Option<Instant> {
         let disconnected_at = self.input.disconnected_at.filter(|_| !self.input.is_empty())?;
         Some(disconnected_at + self.shared.limits.commit_timeout)
     }
 
+    /// Discards the queue once its deadline has passed.
+    ///
     /// # Errors
-    /// The client had broken the protocol with its last word.
+    /// The queued DISCONNECT violates the protocol.
     pub(super) fn expire_input(&mut self) -> Result<(), DisconnectCause> {
         if self.input_deadline().is_none_or(|end| self.now < end) {
             return Ok(());
@@ -190,7 +193,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods)] // any time will do
+#[allow(clippy::disallowed_methods)] // any instant works
 mod tests {
     use rmqtt_codec::types::QoS;
 
@@ -208,7 +211,7 @@ mod tests {
         })
     }
 
-    /// What is tried in vain stays the front, and what it costs is counted once.
+    /// A packet without capacity stays at the front, and its size is counted once.
     #[test]
     fn blocked_packet_stays_at_the_front() {
         let (mut input, now) = (InputQueue::default(), Instant::now());

@@ -1,10 +1,9 @@
 //! The MQTT gateway, through which devices connect.
 //!
-//! The gateway holds the socket and what is in flight; everything that outlives a connection
-//! (subscriptions, expiry, will, presence) is the device's replicated state. It knows nothing of
-//! Raft or disks: commands leave through [`port::Devices`], answers and downlinks come back into
-//! a connection's mailbox.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // sockets live in real time
+//! The gateway owns the socket and in-flight packets. Everything that outlives a connection (subscriptions, expiry,
+//! will, presence) is part of the device's replicated state. The gateway does not depend on Raft or storage: it submits
+//! commands through [`port::Devices`], and responses and downlinks arrive in a connection's mailbox.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // sockets run in real time
 
 mod alias;
 mod buffered;

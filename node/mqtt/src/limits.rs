@@ -1,80 +1,80 @@
-//! Every bound of the gateway in one place, with its unit and default.
+//! All limits of the gateway, with their units and defaults.
 
 use std::time::Duration;
 
-/// What one gateway, and one connection, may hold. `node::config` checks the ranges.
+/// Limits of one gateway and of each connection. `node::config` validates the ranges.
 #[derive(Clone, Debug)]
 pub struct MqttLimits {
-    /// Open connections of this node; each one costs a file descriptor. Default 18,000.
+    /// Open connections on this node; each uses a file descriptor. Default 18,000.
     pub connections_max: usize,
-    /// Clients beyond that which are told so at once; others are just closed. Default 256.
+    /// Clients beyond that limit that are sent a "busy" CONNACK concurrently; others are just closed. Default 256.
     pub busy_rejections_max: usize,
     /// Connections accepted per second; further ones wait in the listen backlog. Default 4,000.
     pub accepts_per_sec_max: u32,
-    /// Connections accepted per second at the TLS listeners, for a handshake takes about half a
-    /// millisecond of a thread that also runs shards. Default 1,000; others wait as above.
+    /// Connections accepted per second on the TLS listeners, because a handshake takes about half a millisecond on a
+    /// thread that also runs shards. Default 1,000; others wait in the listen backlog.
     pub tls_accepts_per_sec_max: u32,
-    /// TLS handshakes that were begun and have not ended. Default 4,096; beyond, clients wait, at
-    /// most `tls_handshake_timeout`, and cost a socket.
+    /// Concurrent TLS handshakes. Default 4,096. Further clients hold a socket and wait for up to
+    /// `tls_handshake_timeout`.
     pub tls_handshakes_max: usize,
-    /// Clients whose CONNECT is being decided. Default 1,024; beyond, they are told to come back,
-    /// and before it comes to that nobody more is accepted.
+    /// CONNECTs processed concurrently. Default 1,024. Further clients are asked to retry; accepting pauses before the
+    /// limit is reached.
     pub handshakes_max: usize,
-    /// From accept to the end of a TLS handshake: small devices compute for seconds. Default 30 s.
+    /// Time from accept to the end of the TLS handshake; small devices need seconds. Default 30 s.
     pub tls_handshake_timeout: Duration,
-    /// From there to a whole CONNECT; before it, as long again for a WebSocket's request. Default 5 s.
+    /// Time from then to a complete CONNECT. A WebSocket upgrade request gets the same time before it. Default 5 s.
     pub connect_timeout: Duration,
-    /// From CONNECT to the committed session; then the client is told to come back. Default 2 s.
+    /// Time from CONNECT to the committed session; after it, the client is asked to retry. Default 2 s.
     pub open_timeout: Duration,
     /// Remaining length of a CONNECT. Default 64 KiB.
     pub connect_bytes_max: u32,
-    /// Remaining length of every later packet. Default 320 KiB, 1 KiB..=16 MiB: a payload as large as an
-    /// HTTP body may be, with the longest topic.
+    /// Remaining length of every later packet. Default 320 KiB, which fits the largest HTTP body with the longest
+    /// topic. Range 1 KiB..=16 MiB.
     pub packet_bytes_max: u32,
     /// QoS 1 publishes an MQTT 5 client may have unacknowledged. Default 32.
     pub receive_maximum: u16,
-    /// Commands of one connection not yet answered; beyond, its socket is not read. Default 256.
+    /// In-flight commands per connection; beyond this, its socket is not read. Default 256.
     pub in_flight_max: usize,
-    /// As above, from where on QoS 0 publishes are dropped. Default 128.
+    /// In-flight commands per connection beyond which QoS 0 publishes are dropped. Default 128.
     pub qos0_in_flight_max: usize,
     /// Payload bytes in flight over all connections of this node. Default 256 MiB.
     pub node_in_flight_bytes_max: usize,
-    /// Children one connection of a gateway device acts for. Default 1,000.
+    /// Children per connection of a gateway device. Default 1,000.
     pub children_max: usize,
-    /// How often a child that took its session away is looked at: is it still there? Default 10 s.
+    /// Interval between checks whether a child that took over its session is still connected. Default 10 s.
     pub child_check_interval: Duration,
     /// Topic aliases a client may use in one connection (MQTT 5). Default 16.
     pub topic_alias_max: u16,
-    /// How long a question may wait for room before its client is told to ask later. Default 1 s.
+    /// How long a request may wait for capacity before the client is asked to retry. Default 1 s.
     pub admission_wait: Duration,
-    /// Bytes that all connections of this node buffer: packets not complete yet or waiting for
-    /// their turn, answers and downlinks not read yet. Beyond, the connections with most are closed. Default 256 MiB.
+    /// Bytes buffered by all connections of this node: incomplete or queued packets, and unread responses and
+    /// downlinks. Beyond this, the connections that buffer most are closed. Default 256 MiB.
     pub buffer_bytes_max: usize,
     /// User properties of one packet. Default 64.
     pub user_properties_max: usize,
-    /// Bytes waiting for one client to read them; beyond, it is not read from. Default 128 KiB.
+    /// Unsent bytes per client; beyond this, its socket is not read. Default 128 KiB.
     pub write_buffer_bytes_max: usize,
-    /// Bytes reserved for answers to one client, or not read by it; beyond, its next request waits
-    /// in its socket. Default 256 KiB; one answer always fits.
+    /// Bytes of reserved or unread responses per client; beyond this, its next request is not read. Default 256 KiB;
+    /// one response always fits.
     pub response_bytes_max: usize,
-    /// How long that buffer may be over its bound, or make no progress. Default 30 s.
+    /// How long the write buffer may exceed its limit or make no progress. Default 30 s.
     pub slow_reader_timeout: Duration,
     /// Downlinks waiting for a client's window. Default 64; the newest are dropped.
     pub down_queue_max: usize,
     /// Bytes of those downlinks. Default 512 KiB.
     pub down_queue_bytes_max: usize,
-    /// QoS 1 downlinks without PUBACK, where the client allows as many. Default 16.
+    /// Unacknowledged QoS 1 downlinks, if the client allows that many. Default 16.
     pub down_in_flight_max: usize,
-    /// How long a command is retried before its connection is closed unanswered. Default 10 s.
+    /// How long a command is retried before its connection is closed without a response. Default 10 s.
     pub commit_timeout: Duration,
-    /// First and longest pause before a command is sent again. Default 20 ms and 200 ms.
+    /// Initial and maximum delay before a command is resent. Default 20 ms and 200 ms.
     pub retry_min: Duration,
     pub retry_max: Duration,
-    /// How long a closed connection may take to flush and to say goodbye. Default 1 s.
+    /// How long a closing connection may take to flush and disconnect. Default 1 s.
     pub linger: Duration,
-    /// Over how long the re-announcements to a new leader are spread. Default 1 s.
+    /// Period over which session announcements to a new leader are spread. Default 1 s.
     pub announce_spread: Duration,
-    /// Ended sessions whose end is not committed yet. Default 65,536; beyond, dropped and counted.
+    /// Session closes waiting to be committed. Default 65,536; further ones are dropped and counted.
     pub closes_max: usize,
 }
 

@@ -34,53 +34,53 @@ use super::socket::Socket;
 use super::stream::{ClientStream, ClientTransport, RecordSizedTls};
 use super::{handshake, metrics, upgrade};
 
-/// How often the metrics of what waits are set.
+/// Interval between updates of the load gauges.
 const LOAD_POLL: Duration = Duration::from_millis(500);
-/// How often a draining node is asked whether its connections may go.
+/// Interval between checks whether a draining node may close its connections.
 const DRAIN_POLL: Duration = Duration::from_millis(100);
 /// How often the catalog lease is checked, and how long connections outlast it.
 const CATALOG_POLL: Duration = Duration::from_secs(1);
 const CATALOG_GRACE: Duration = Duration::from_secs(10);
-/// Pause after an accept that failed (out of descriptors, mostly).
+/// Delay after a failed accept, usually caused by running out of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
-/// How often waiting connections are counted.
+/// Poll interval while accepting is paused because of too many handshakes.
 const HANDSHAKE_POLL: Duration = Duration::from_millis(5);
 /// Accepts are spread over each second in windows of this length.
 const ACCEPT_WINDOW: Duration = Duration::from_millis(20);
-/// Silence after which TCP asks for a client without keep-alive. It is given up after a quarter of an hour, which is as
-/// long as the device remembers packets of a connection that broke off.
+/// Idle time before TCP probes a client without MQTT keep-alive. The connection is dropped after 15 minutes in total,
+/// which is how long the device actor remembers the packets of a broken connection.
 const PROBE_SILENT_AFTER: Duration = Duration::from_secs(10 * 60);
-/// The same for others: twice their keep-alive, within these bounds; the upper one is the kernel's.
+/// For other clients the idle time is twice their keep-alive, within these limits. The upper one is the kernel's.
 const PROBE_AFTER_MIN: Duration = Duration::from_secs(120);
 const PROBE_AFTER_MAX: Duration = Duration::from_secs(32_767);
-/// What the kernel may hold of one connection, in each direction; Linux doubles it for its own use.
+/// Kernel socket buffer size per direction. Linux doubles it for bookkeeping.
 pub(super) const SOCKET_BUFFER_BYTES: usize = 64 * 1024;
-/// Connections that the kernel keeps until they are accepted.
+/// Size of the listen backlog.
 const BACKLOG: i32 = 4096;
 
 pub struct GatewayConfig {
-    /// Where MQTT over TCP is spoken; port 0 takes a free one.
+    /// Address for MQTT over TCP. Port 0 selects a free port.
     pub listen: SocketAddr,
-    /// Where MQTT over WebSocket is spoken, if anywhere.
+    /// Address for MQTT over WebSocket, if enabled.
     pub listen_ws: Option<SocketAddr>,
-    /// The same over TLS, if anywhere.
+    /// The TLS listeners, if enabled.
     pub tls: Option<GatewayTls>,
-    /// Whose pages may open a WebSocket, beside those of this machine; `*` is everybody's.
+    /// Origins that may open a WebSocket, in addition to this machine's. `*` allows all.
     pub ws_origins: Vec<String>,
     pub limits: MqttLimits,
     pub policy: LivePolicy,
     pub authenticator: Authenticator,
-    /// Where devices register themselves, if they may.
+    /// Handles device self-registration, if enabled.
     pub registrar: Option<Arc<Registrar>>,
-    /// Hands images of firmware out; `None`: there are none.
+    /// Serves firmware images, if available.
     pub images: Option<Arc<ImageServer>>,
-    /// The one the cluster delivers downlinks into.
+    /// The registry into which the cluster delivers downlinks.
     pub registry: Arc<Registry>,
-    /// What is let through to each shard, by this gateway and by HTTP together.
+    /// Per-shard concurrency limiters, shared with HTTP.
     pub gates: Arc<ShardLimiters>,
-    /// Where refusals are noted.
+    /// Audit buffer for rejections.
     pub audit: Arc<AuditBuffer>,
-    /// Lets in back ends that read feeds; `None`: there are none.
+    /// Authenticates applications that read feeds. `None` disables them.
     pub consumer_auth: Option<Arc<ConsumerAuthenticator>>,
 }
 
@@ -101,24 +101,24 @@ pub struct MqttGateway {
     wss_address: Option<SocketAddr>,
 }
 
-/// What is spoken below MQTT.
+/// The transport layers beneath MQTT.
 #[derive(Clone)]
 struct MqttTransport {
     tls: Option<Arc<MqttTlsAcceptor>>,
     websocket: bool,
 }
 
-/// What TLS connections need.
+/// TLS configuration and handshake limits.
 struct MqttTlsAcceptor {
     tls: Arc<ServerTls>,
     handshake: TlsHandshakeLimiter,
 }
 
 impl MqttGateway {
-    /// Listens, and serves connections on the arbiters in turn.
+    /// Starts the listeners and assigns connections to the arbiters round-robin.
     ///
     /// # Errors
-    /// The address cannot be listened on, or there is no arbiter.
+    /// An address cannot be bound, or `arbiters` is empty.
     pub fn start(
         config: GatewayConfig,
         devices: Arc<dyn DevicePort>,
@@ -159,7 +159,7 @@ impl MqttGateway {
             listeners.push((listener, MqttTransport { tls, websocket }, rate_limiters));
         }
         let [address, ws_address, tls_address, wss_address] = bound;
-        let address = address.expect("the first one is always there");
+        let address = address.expect("the TCP listener is always configured");
         let shared = Arc::new(GatewayContext::new(
             config.limits,
             config.policy,
@@ -196,36 +196,36 @@ impl MqttGateway {
         })
     }
 
-    /// For another listener that accepts devices.
+    /// Lets another listener hand over WebSocket connections.
     #[must_use]
     pub fn websockets(&self) -> Arc<dyn WebSocketAcceptor> {
         self.handoff.clone()
     }
 
-    /// For whoever translates another protocol.
+    /// Lets a protocol bridge hand over connections.
     #[must_use]
     pub fn pipes(&self) -> Arc<dyn PipeAcceptor> {
         self.handoff.clone()
     }
 
-    /// AMQP that comes over WebSocket goes there from now on. Set once.
+    /// Sets the server for AMQP over WebSocket. Only the first call has an effect.
     pub fn pass_amqp_to(&self, amqp: Arc<dyn PipeAcceptor>) {
         let _ = self.shared.amqp.set(amqp);
     }
 
-    /// Where MQTT over TLS is spoken.
+    /// The address for MQTT over TLS.
     #[must_use]
     pub fn tls_address(&self) -> Option<SocketAddr> {
         self.tls_address
     }
 
-    /// Where MQTT over WebSocket over TLS is spoken.
+    /// The address for MQTT over secure WebSocket.
     #[must_use]
     pub fn wss_address(&self) -> Option<SocketAddr> {
         self.wss_address
     }
 
-    /// Where MQTT over WebSocket is spoken.
+    /// The address for MQTT over WebSocket.
     #[must_use]
     pub fn ws_address(&self) -> Option<SocketAddr> {
         self.ws_address
@@ -241,40 +241,38 @@ impl MqttGateway {
         self.shared.registry.clone()
     }
 
-    /// Open connections, those before CONNACK included.
+    /// Open connections, including those before CONNACK.
     #[must_use]
     pub fn connections(&self) -> usize {
         self.shared.connections.used()
     }
 
-    /// How many there may be.
+    /// The connection limit.
     #[must_use]
     pub fn connections_max(&self) -> usize {
         self.shared.connections.max()
     }
 
-    /// Ends of sessions that are not committed yet.
+    /// Session closes that are not committed yet.
     #[must_use]
     pub fn closes_pending(&self) -> usize {
         self.shared.closes.used()
     }
 
-    /// From now on: so many connections, and so many bytes in flight over all of them. What is
-    /// over a lowered bound stays until it is done.
+    /// Changes the limits on connections and on in-flight bytes. Usage above a lowered limit is not interrupted.
     pub fn set_limits(&self, connections_max: usize, in_flight_bytes_max: usize) {
         self.shared.connections.set_max(connections_max);
         self.shared.in_flight_bytes.set_limit(in_flight_bytes_max);
     }
 
-    /// Every connection answers what it received, says "use another server", and closes; at
-    /// `deadline` the rest is cut. Says whether all went in time. New connections are refused
-    /// only while the node is marked as draining.
+    /// Makes every connection answer what it has received, send "use another server" and close. Connections that remain
+    /// at `deadline` are cut off. Returns whether all closed in time. New connections are rejected only while the node
+    /// is marked as draining.
     pub async fn drain(&self, deadline: Duration) -> bool {
         self.close_all(ConnectionStop::Draining, deadline).await
     }
 
-    /// As [`Self::drain`], for the end of the process; accepts nothing any more, and waits for
-    /// the ends of sessions to be committed.
+    /// Like [`Self::drain`], for process exit: also stops accepting and waits for session closes to be committed.
     pub async fn shutdown(&self, deadline: Duration) -> bool {
         self.shared.stop_accepting();
         let until = Instant::now() + deadline;
@@ -285,7 +283,7 @@ impl MqttGateway {
 
     async fn close_all(&self, stop: ConnectionStop, deadline: Duration) -> bool {
         let ordered = self.wait_until(deadline, || {
-            // Again each time: a connection may have been between CONNECT and its registration.
+            // Repeated on every poll, because a connection may have been between CONNECT and its registration.
             self.shared.registry.stop(stop);
             self.shared.registry.is_empty() && (stop == ConnectionStop::Draining || self.connections() == 0)
         });
@@ -315,8 +313,8 @@ fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     let socket = socket2::Socket::new(domain, socket2::Type::STREAM, Some(socket2::Protocol::TCP))?;
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
-    // Accepted connections inherit both. What a client has sent beyond its window would wait here,
-    // and the kernel lets it be tens of megabytes each.
+    // Accepted connections inherit both sizes. Otherwise the kernel would buffer tens of megabytes per client that
+    // exceeds its window.
     socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
     socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
     socket.bind(&address.into())?;
@@ -329,7 +327,7 @@ struct MqttAcceptor {
     arbiters: Vec<ArbiterHandle>,
     next: usize,
     transport: MqttTransport,
-    /// Each shared by several listeners; the slowest counts.
+    /// Rate limiters, each shared by several listeners. The strictest applies.
     rate_limiters: Vec<Arc<Mutex<AcceptRateLimiter>>>,
 }
 
@@ -350,7 +348,7 @@ impl MqttAcceptor {
         let listener = match TcpListener::from_std(listener) {
             Ok(listener) => listener,
             Err(error) => {
-                tracing::error!(%error, "MQTT listener failed; this node takes no devices");
+                tracing::error!(%error, "MQTT listener failed; this node accepts no devices");
                 return;
             }
         };
@@ -384,7 +382,7 @@ impl MqttAcceptor {
         }
     }
 
-    /// Whoever waits in the kernel's backlog costs nothing; who was accepted costs a handshake.
+    /// Whether to pause accepting. A client in the kernel's backlog costs nothing; an accepted one costs a handshake.
     fn has_too_many_handshakes(&self) -> bool {
         let max = self.shared.limits.handshakes_max;
         self.shared.stopping().is_none() && self.shared.handshakes.used() > max / 2
@@ -397,7 +395,7 @@ impl MqttAcceptor {
         let guard = ConnectionGuard::new(self.shared.clone());
         let stream = match prepare(stream) {
             Ok(stream) => stream,
-            // The peer has gone already.
+            // The peer has already disconnected.
             Err(_) => return metrics::rejected("closed_before_connect"),
         };
         self.next = (self.next + 1) % self.arbiters.len();
@@ -412,14 +410,14 @@ impl MqttAcceptor {
 }
 
 impl MqttAcceptor {
-    /// Says in the client's own protocol that there is no room, as far as that costs little.
+    /// Rejects a connection over the limit, with a CONNACK if that is cheap.
     fn reject_over_limit(&self, stream: TcpStream) {
         metrics::rejected("too_many_connections");
         let shared = self.shared.clone();
         let is_bare = self.transport.tls.is_none() && !self.transport.websocket;
         actix_rt::spawn(async move {
-            // Without a free slot there, it is just closed; so is TLS and a WebSocket, where more than
-            // a CONNECT would have to be read first.
+            // Without a free slot it is just closed. So are TLS and WebSocket connections, which would need more than a
+            // CONNECT to be read.
             let (Some(_slot), true) = (shared.rejecting.try_guard(), is_bare) else {
                 return;
             };
@@ -435,8 +433,8 @@ fn prepare(stream: TcpStream) -> io::Result<std::net::TcpStream> {
     stream.into_std()
 }
 
-/// Finds peers that are dead and did not promise to speak, or whose silence is ours. Whoever sleeps is not woken
-/// for it before its keep-alive has long passed.
+/// Enables TCP keep-alive to detect dead peers that have no MQTT keep-alive or are not being read. A sleeping device is
+/// not probed until long after its keep-alive.
 fn enable_tcp_keepalive(stream: &ClientStream, keep_alive_secs: u16) {
     let idle_time = match u64::from(keep_alive_secs) {
         0 => PROBE_SILENT_AFTER,
@@ -446,10 +444,10 @@ fn enable_tcp_keepalive(stream: &ClientStream, keep_alive_secs: u16) {
         .with_time(idle_time)
         .with_interval(Duration::from_secs(60))
         .with_retries(5);
-    // Without probes the connection is as good, until its peer is gone.
+    // The connection works without probes; only a dead peer goes unnoticed.
     let Some(tcp) = stream.tcp() else { return };
     if let Err(error) = socket2::SockRef::from(tcp).set_tcp_keepalive(&probes) {
-        tracing::debug!(%error, "no TCP keep-alive");
+        tracing::debug!(%error, "failed to enable TCP keep-alive");
     }
 }
 
@@ -459,7 +457,7 @@ pub(super) struct ConnectionGuard {
 }
 
 impl ConnectionGuard {
-    /// For a connection that is counted there.
+    /// The connection must already be counted.
     pub(super) fn new(shared: Arc<GatewayContext>) -> Self {
         metrics::connection_opened();
         Self { shared }
@@ -477,7 +475,8 @@ impl Drop for ConnectionGuard {
     }
 }
 
-/// All but plain MQTT is boxed: the task keeps room for all that it ever holds, as long as the connection lasts.
+/// Everything except plain MQTT is boxed, because the task reserves memory for its largest state as long as the
+/// connection lasts.
 async fn serve(guard: ConnectionGuard, stream: std::net::TcpStream, peer: SocketAddr, transport: MqttTransport) {
     let Ok(stream) = TcpStream::from_std(stream) else {
         return metrics::rejected("closed_before_connect");
@@ -497,16 +496,16 @@ async fn upgrade_and_serve(guard: ConnectionGuard, carrier: ClientTransport, pee
     }
 }
 
-/// MQTT, from its first byte to the last.
+/// Serves an MQTT connection from start to finish.
 pub(super) async fn serve_mqtt(guard: ConnectionGuard, stream: ClientStream, peer: SocketAddr) {
-    // Boxed apart: most of a connection's life needs only the second.
+    // Boxed separately, because the handshake's memory is not needed afterwards.
     if let Some(connection) = Box::pin(admit_client(guard.shared.clone(), stream, peer)).await {
         connection.run().await;
     }
     drop(guard);
 }
 
-/// Lets a device in. Everybody else is served to the end here.
+/// Runs the handshake and returns a device's connection. Other kinds of client are served to completion here.
 async fn admit_client(
     shared: Arc<GatewayContext>,
     stream: ClientStream,
@@ -532,7 +531,7 @@ async fn admit_client(
     None
 }
 
-/// `None`: there is no TLS with this client.
+/// Performs the TLS handshake, if configured. Returns `None` if it fails.
 async fn establish_transport(stream: TcpStream, transport: &MqttTransport) -> Option<ClientTransport> {
     let Some(secure) = &transport.tls else {
         return Some(ClientTransport::Tcp(stream));
@@ -558,8 +557,8 @@ async fn stopped(shared: &GatewayContext) {
     }
 }
 
-/// Tells the sessions of a shard that its leader changed: they announce themselves to it, and
-/// send again what waits. So do those of shards whose notes got lost.
+/// Notifies sessions when their shard's leader changes, so that they announce themselves and resend pending commands.
+/// Sessions whose downlinks were lost are notified too.
 async fn watch_leaders(shared: Arc<GatewayContext>) {
     let mut changes = shared.devices.leadership_changes();
     let mut misses = shared.registry.subscribe_missed();
@@ -588,7 +587,7 @@ async fn watch_leaders(shared: Arc<GatewayContext>) {
     }
 }
 
-/// Tells the metrics what waits.
+/// Updates the load gauges.
 async fn watch_load(shared: Arc<GatewayContext>) {
     while shared.stopping() != Some(ConnectionStop::ShuttingDown) {
         metrics::load(shared.limiters.waiting(), shared.buffered.load(Ordering::Relaxed));
@@ -597,7 +596,7 @@ async fn watch_load(shared: Arc<GatewayContext>) {
     }
 }
 
-/// Ends the sessions of tenants that are disabled, for as long as the node runs.
+/// Closes the sessions of disabled tenants, for as long as the node runs.
 async fn watch_tenants(shared: Arc<GatewayContext>) {
     let mut changes = shared.devices.tenants();
     while changes.changed().await.is_ok() {
@@ -608,7 +607,7 @@ async fn watch_tenants(shared: Arc<GatewayContext>) {
     }
 }
 
-/// Ends the sessions of devices for which a policy's key vouched that is gone.
+/// Closes the sessions of devices that authenticated with a policy key that no longer exists.
 async fn watch_policies(shared: Arc<GatewayContext>) {
     let mut changes = shared.devices.access();
     while changes.changed().await.is_ok() {
@@ -636,7 +635,7 @@ async fn watch_catalog(shared: Arc<GatewayContext>) {
     }
 }
 
-/// A drained node leads nothing any more; its connections go elsewhere.
+/// Closes the connections once a draining node leads no shard.
 async fn watch_drain(shared: Arc<GatewayContext>) {
     while shared.stopping() != Some(ConnectionStop::ShuttingDown) {
         if shared.devices.drained() {
@@ -662,7 +661,7 @@ impl AcceptRateLimiter {
         }
     }
 
-    /// How long to accept nothing.
+    /// Counts an accept and returns how long to pause, if at all.
     fn accepted(&mut self, now: Instant) -> Option<Duration> {
         let since = *self.since.get_or_insert(now);
         if now.duration_since(since) >= ACCEPT_WINDOW {

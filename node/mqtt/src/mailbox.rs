@@ -1,7 +1,7 @@
-//! What reaches a connection from other threads: answers, downlinks, orders to end.
+//! The mailbox through which other threads reach a connection: responses, downlinks and stop requests.
 //!
-//! Costs nothing while empty. Answers are bounded by what is in flight, downlinks by `deliver`,
-//! orders by their being coalesced here.
+//! It allocates nothing while empty. Responses are limited by the commands in flight, downlinks by `deliver`, and stop
+//! requests are coalesced.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,17 +14,17 @@ use node_base::limiter::LimiterWaiter;
 
 use super::chunks::ImageChunkResult;
 
-/// Downlinks one mailbox holds before its connection has looked at them, beside one per child.
+/// Maximum unprocessed downlinks per mailbox, plus one per child.
 const DOWNLINKS_MAX: usize = 64;
-/// Method calls, likewise.
+/// Maximum unprocessed method calls per mailbox.
 const CALLS_MAX: usize = super::methods::CALLS_MAX;
 
-/// Whose session something is about: the connection's own, or that of a child it acts for.
+/// Identifies a session on a connection: the connected device's or a child's.
 pub type SessionChannel = u32;
-/// The connection's own.
+/// The connected device's own session.
 pub const OWN_CHANNEL: SessionChannel = 0;
 
-/// The answer to one attempt of one in-flight command.
+/// The response to one attempt of an in-flight command.
 #[derive(Debug)]
 pub struct InFlightResponse {
     pub channel: SessionChannel,
@@ -33,22 +33,22 @@ pub struct InFlightResponse {
     pub result: CallResult,
 }
 
-/// The answer to a question for messages.
+/// The result of fetching cloud-to-device messages.
 #[derive(Debug)]
 pub struct MessageFetchResult {
     pub channel: SessionChannel,
-    /// Of the session that asked.
+    /// Generation of the session that fetched.
     pub generation: u64,
     pub result: Result<MessagesTaken, CallError>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConnectionStop {
-    /// Answer what was received, then close: use another server.
+    /// Answer received packets, then close with "use another server".
     Draining,
-    /// As above, because this process ends.
+    /// Like `Draining`, because the process is exiting.
     ShuttingDown,
-    /// Close now; the device's tenant is disabled, or what vouched for it counts no more.
+    /// Close now: the tenant is disabled, or the policy key is no longer valid.
     Disabled,
     /// Close now; the deadline has passed.
     Now,
@@ -61,12 +61,12 @@ pub struct MailboxContents {
     pub calls: Vec<(MethodCall, MethodReply)>,
     /// Sessions whose shard has a new leader.
     pub leader_changed: Vec<SessionChannel>,
-    /// Answers to questions for messages; each session asks one at a time.
+    /// Fetch results. Each session has at most one fetch in flight.
     pub fetched: Vec<MessageFetchResult>,
-    /// Pieces of images; a connection waits for a few.
+    /// Image chunks. A connection has only a few in flight.
     pub chunks: Vec<ImageChunkResult>,
     pub stop: Option<ConnectionStop>,
-    /// Commands the gate lets through.
+    /// Number of commands that the shard's limiter has admitted.
     pub granted: usize,
     closed: bool,
 }
@@ -97,7 +97,7 @@ impl ConnectionMailbox {
         self.waker.wake();
     }
 
-    /// Says whether there was room.
+    /// Returns whether the downlink was queued.
     pub fn deliver(&self, downlink: Downlink) -> bool {
         let mut contents = self.lock();
         if contents.downlinks.len() >= DOWNLINKS_MAX + self.children.load(Ordering::Relaxed) {
@@ -109,14 +109,14 @@ impl ConnectionMailbox {
         true
     }
 
-    /// Takes no more grants; returns those that nobody has looked at.
+    /// Rejects further grants and returns the number of unused ones.
     pub fn close(&self) -> usize {
         let mut contents = self.lock();
         contents.closed = true;
         std::mem::take(&mut contents.granted)
     }
 
-    /// Refuses the call when too many are there.
+    /// Queues a method call, or rejects it if too many are queued.
     pub fn invoke(&self, call: MethodCall, reply: MethodReply) {
         let mut contents = self.lock();
         if contents.calls.len() >= CALLS_MAX {
@@ -149,7 +149,7 @@ impl ConnectionMailbox {
         self.waker.wake();
     }
 
-    /// The most urgent order counts.
+    /// The most urgent stop request wins.
     pub fn stop(&self, stop: ConnectionStop) {
         let mut contents = self.lock();
         contents.stop = contents.stop.max(Some(stop));
@@ -157,7 +157,7 @@ impl ConnectionMailbox {
         self.waker.wake();
     }
 
-    /// How many children the connection acts for.
+    /// Sets the number of children of the connection.
     pub fn set_children(&self, count: usize) {
         self.children.store(count, Ordering::Relaxed);
     }
@@ -166,14 +166,14 @@ impl ConnectionMailbox {
         std::mem::take(&mut *self.lock())
     }
 
-    /// Remembers whom to wake; says whether something is there already.
+    /// Registers the waker. Returns whether the mailbox has content.
     pub fn poll(&self, waker: &Waker) -> bool {
         self.waker.register(waker);
         !self.lock().is_empty()
     }
 
     fn lock(&self) -> MutexGuard<'_, MailboxContents> {
-        // Nothing panics while it holds this lock; a poisoned one is as good.
+        // No code panics while holding this lock, so poisoning is ignored.
         self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

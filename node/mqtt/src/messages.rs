@@ -1,8 +1,8 @@
-//! Messages of a device's queue on their way through one connection: asked for, sent in order, and
-//! settled by what the client answers. The device is the connection's own, or a child of it.
+//! Cloud-to-device messages on one connection: fetched from the device's queue, sent in order, and settled by the
+//! client's acknowledgements. The device is the connected one or one of its children.
 //!
-//! The queue is the device's, and replicated; here is only what this connection holds of it. All
-//! of it may get lost at any time: what is not settled is handed to the next connection.
+//! The queue itself is replicated device state. The state here is volatile: unsettled messages are redelivered on the
+//! next connection.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU16;
@@ -26,36 +26,36 @@ use super::reasons::{self, DisconnectCause};
 use super::session::SessionGuard;
 use super::shared::GatewayContext;
 
-/// The number under which the answer to a settlement comes; see `connection`.
+/// The number that identifies the response to a settlement; see `connection`.
 pub(super) const SETTLEMENT: u64 = u64::MAX - 1;
-/// Pause before a question or a settlement that failed is tried again.
+/// Delay before a failed fetch or settlement is retried.
 const RETRY: Duration = Duration::from_millis(200);
-/// Pause when the node has no room for the content.
+/// Delay when the node has no memory budget for the content.
 const NO_MEMORY_RETRY: Duration = Duration::from_secs(1);
-/// What a message costs the node beside its content.
+/// Accounting overhead of a message.
 const OVERHEAD_BYTES: usize = 512;
 
-/// What a connection holds of its device's queue.
+/// The part of a device's queue that a connection holds.
 #[derive(Debug, Default)]
 pub(super) struct MessageDeliveryState {
-    /// Handed to this connection, and not answered by the client.
+    /// Fetched and not acknowledged by the client.
     unacked: Vec<UnackedMessage>,
-    /// Of those, what is not sent yet, in order.
+    /// Fetched and not sent yet, in order.
     ready: VecDeque<(TakenMessage, CloudToDeviceMessage)>,
-    /// The highest number this connection was handed.
+    /// The highest message number fetched.
     last: u64,
-    /// The queue may hold more.
+    /// The queue may hold more messages.
     waiting: bool,
-    /// The last question brought nothing; it is asked again when something has changed.
+    /// The last fetch returned nothing. It is repeated only after a change.
     blocked: bool,
-    /// A question for so many is on its way.
+    /// The number of messages requested by the fetch in flight.
     fetching: Option<usize>,
-    /// Bytes set aside for its answer.
+    /// Bytes reserved for its result.
     reserved: usize,
     fetch_at: Option<Instant>,
-    /// Answered by the client, and not yet committed. At most the client's window.
+    /// Acknowledged by the client and not committed yet. At most the client's window.
     settled: Vec<Settlement>,
-    /// So many of them, from the front, are on their way.
+    /// Number of those, from the front, whose commit is in flight.
     settling: usize,
     settle_at: Option<Instant>,
 }
@@ -67,7 +67,7 @@ struct UnackedMessage {
 }
 
 impl MessageDeliveryState {
-    /// `queued`: how many the device's queue held when the session was opened.
+    /// `queued` is the queue length when the session was opened.
     pub(super) fn new(queued: u32) -> Self {
         Self {
             waiting: queued > 0,
@@ -75,20 +75,20 @@ impl MessageDeliveryState {
         }
     }
 
-    /// There may be something to ask for.
+    /// The queue may have messages to fetch.
     pub(super) fn mark_available(&mut self) {
         self.waiting = true;
         self.blocked = false;
     }
 
-    /// The device's queue holds so many; some of them are here.
+    /// Compares the reported queue length with the messages held here.
     pub(super) fn on_queue_length(&mut self, queued: u32) {
         if queued as usize > self.unacked.len() + self.settled.len() {
             self.mark_available();
         }
     }
 
-    /// What did not interest the client before may do so now.
+    /// A new subscription may match messages that were skipped before.
     pub(super) fn subscribed(&mut self) {
         self.blocked = false;
     }
@@ -97,8 +97,8 @@ impl MessageDeliveryState {
         !self.ready.is_empty()
     }
 
-    /// When to try again. `may_ask`: the client subscribed to something, and has room. Until it does, there
-    /// is no time for a question: its packet will be the occasion.
+    /// The time of the next retry. `may_fetch` means that the client has a subscription and a free window. Otherwise no
+    /// fetch is scheduled, because the client's next packet triggers it.
     pub(super) fn due_at(&self, may_fetch: bool) -> Option<Instant> {
         let take = self.fetch_at.filter(|_| may_fetch && self.needs_fetch());
         let settle = self
@@ -107,7 +107,7 @@ impl MessageDeliveryState {
         [take, settle].into_iter().flatten().min()
     }
 
-    /// Takes a message that was sent along with the news of it, if it is the next one.
+    /// Accepts a message that was pushed with its notification, if it is the next one.
     fn pushed(&mut self, pushed: MessagePushed, session: &mut SessionGuard, capacity: usize, now: Instant) {
         let next = pushed.taken.number > self.last && pushed.previous <= self.last;
         if next && self.fetching.is_none() && self.unacked.len() < capacity {
@@ -117,7 +117,7 @@ impl MessageDeliveryState {
         }
     }
 
-    /// `false`: the node has no room for it now; it is asked for again.
+    /// Returns `false` if the node has no memory budget for it. It is then fetched again.
     fn hold(
         &mut self,
         taken: TakenMessage,
@@ -136,7 +136,7 @@ impl MessageDeliveryState {
         self.last = self.last.max(taken.number);
         self.unacked.push(UnackedMessage {
             number: taken.number,
-            // Until it is sent, nothing acknowledges it: the id may be another message's meanwhile.
+            // No ID until it is sent, because another message may use the ID meanwhile.
             packet_id: 0,
         });
         self.ready.push_back((taken, message));
@@ -147,7 +147,7 @@ impl MessageDeliveryState {
         self.unacked.iter().any(|unacked| unacked.number == number) || self.settled.iter().any(|s| s.number == number)
     }
 
-    /// Whether there is something to ask for now.
+    /// Whether a fetch is due now.
     pub(super) fn is_fetch_due(&self, now: Instant) -> bool {
         let early = self.fetch_at.is_some_and(|at| now < at);
         !early && self.needs_fetch()
@@ -157,14 +157,15 @@ impl MessageDeliveryState {
         self.waiting && !self.blocked && self.fetching.is_none() && !self.is_ready()
     }
 
-    /// Asks for so many, of up to so many bytes each. `None`: the node has no room for them now.
+    /// Builds a fetch for up to `capacity` messages of at most `bytes_max` each. Returns `None` if the node has no
+    /// memory budget.
     pub(super) fn start_fetch(
         &mut self,
         session: &mut SessionGuard,
         (capacity, bytes_max): (usize, usize),
         now: Instant,
     ) -> Option<TakeMessages> {
-        // What is handed over comes at once, so that there has to be room for it before.
+        // The result arrives in one piece, so its memory is reserved first.
         let mut counts = [capacity, 1].into_iter();
         let reserved = counts.find_map(|count| Some((count, session.hold_up_to(count * bytes_max)?)));
         let Some((count, reserved)) = reserved else {
@@ -181,17 +182,17 @@ impl MessageDeliveryState {
         })
     }
 
-    /// How many are to be sent soon.
+    /// Number of messages that are ready or being fetched.
     pub(super) fn expected(&self) -> usize {
         self.ready.len() + self.fetching.unwrap_or(0)
     }
 
-    /// Neither something to ask for nor to send nor to settle, until something changes.
+    /// Whether there is nothing to fetch, send or settle.
     pub(super) fn is_idle(&self) -> bool {
         (!self.waiting || self.blocked) && self.fetching.is_none() && self.ready.is_empty() && self.settled.is_empty()
     }
 
-    /// The next one to send; what it cost the node is given back.
+    /// Takes the next message to send and releases its memory budget.
     pub(super) fn next_ready(&mut self, session: &mut SessionGuard) -> Option<(TakenMessage, CloudToDeviceMessage)> {
         let (taken, message) = self.ready.pop_front()?;
         session.release(cost(&message));
@@ -208,7 +209,7 @@ impl MessageDeliveryState {
         session.release(std::mem::take(&mut self.reserved));
         match result {
             Ok(taken) => {
-                // The answer may know nothing of what was queued while the question was on its way.
+                // The result may miss messages that were queued during the fetch.
                 let mark_available = self.waiting;
                 self.waiting |= taken.more;
                 self.blocked = taken.messages.is_empty() && !mark_available;
@@ -229,7 +230,7 @@ impl MessageDeliveryState {
         }
     }
 
-    /// The client's answer to a packet; says whether it was one of ours.
+    /// Handles a PUBACK. Returns whether it was for one of these messages.
     pub(super) fn acknowledged(&mut self, packet_id: NonZeroU16, accepted: bool) -> bool {
         let position = self
             .unacked
@@ -243,8 +244,8 @@ impl MessageDeliveryState {
         true
     }
 
-    /// The client did not want it, and nothing behind it overtakes it: it is the next to be asked for, once
-    /// the client has subscribed to more. It may have asked for that already, and the answer be on its way.
+    /// Returns a message that the client is not subscribed to. Later messages do not overtake it: it is fetched first
+    /// once the client subscribes again, which may already be in progress.
     pub(super) fn put_back(&mut self, number: u64) {
         self.remove(number);
         self.last = self.last.min(number.saturating_sub(1));
@@ -255,14 +256,14 @@ impl MessageDeliveryState {
         self.unacked.retain(|unacked| unacked.number != number);
     }
 
-    /// It was sent under this packet id.
+    /// The message was sent with this packet ID.
     pub(super) fn sent_as(&mut self, number: u64, packet_id: NonZeroU16) {
         if let Some(unacked) = self.unacked.iter_mut().find(|unacked| unacked.number == number) {
             unacked.packet_id = packet_id.get();
         }
     }
 
-    /// It was sent and nobody will acknowledge it.
+    /// The message was sent and will not be acknowledged.
     pub(super) fn sent_without_ack(&mut self, number: u64, accepted: bool) {
         self.remove(number);
         self.settle(number, accepted);
@@ -272,7 +273,7 @@ impl MessageDeliveryState {
         self.settled.push(Settlement { number, accepted });
     }
 
-    /// What is to be committed now.
+    /// The settlement command that is due, if any.
     pub(super) fn settlement(&mut self, generation: u64, now: Instant) -> Option<Command> {
         let early = self.settle_at.is_some_and(|at| now < at);
         if self.settling > 0 || self.settled.is_empty() || early {
@@ -290,7 +291,7 @@ impl MessageDeliveryState {
         }
     }
 
-    /// Settling again is harmless, so that any failure is tried again.
+    /// Settlement is idempotent, so any failure is retried.
     pub(super) fn on_settlement_response(&mut self, result: &CallResult, now: Instant) {
         let count = std::mem::take(&mut self.settling);
         match result {
@@ -299,7 +300,7 @@ impl MessageDeliveryState {
         }
     }
 
-    /// What was answered and may not be committed yet, for the time after the connection.
+    /// The command for acknowledgements that may be uncommitted when the connection closes.
     pub(super) fn unsettled(self, generation: u64) -> Option<Command> {
         (!self.settled.is_empty()).then(|| self.command(generation))
     }
@@ -331,7 +332,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.messages.on_settlement_response(result, self.now);
     }
 
-    /// Asks and settles, where that is due.
+    /// Submits the fetches and settlements that are due.
     pub(super) fn submit_messages(&mut self) {
         let generation = self.session.generation;
         if let Some(command) = self.messages.settlement(generation, self.now) {
@@ -350,7 +351,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// How many the client takes now; none any more once the connection is ending.
+    /// The client's free window; 0 once the connection is closing.
     fn message_capacity(&self) -> usize {
         match self.ending {
             None => self.downlinks.free_window(),
@@ -358,7 +359,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// When to ask or to settle again, for the device itself and for its children.
+    /// The next time to fetch or settle, for the device and its children.
     pub(super) fn messages_due_at(&self) -> Option<Instant> {
         let capacity = self.message_capacity();
         let own = self.messages.due_at(capacity > 0 && !self.subscriptions.is_empty());
@@ -368,7 +369,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         [own, children].into_iter().flatten().min()
     }
 
-    /// Sends what the client's window and the write buffer have room for.
+    /// Sends as many messages as the client's window and the write buffer allow.
     pub(super) fn send_messages(&mut self) {
         let limit = self.shared.limits.write_buffer_bytes_max;
         while self.messages.is_ready() && self.downlinks.free_window() > 0 && self.socket.output.len() < limit {
@@ -379,7 +380,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// As above, for the children.
+    /// Like [`Self::send_messages`], for the children.
     pub(super) fn send_messages_of_children(&mut self) {
         let limit = self.shared.limits.write_buffer_bytes_max;
         while self.downlinks.free_window() > 0 && self.socket.output.len() < limit {
@@ -423,8 +424,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// Sends it under `packet_id`, as it was sent before in this session. Where another device's
-    /// message is on its way under the same, it gets another id, and is a new one to the client.
+    /// Sends a message with `packet_id`, as in earlier deliveries in this session. If another device's message is in
+    /// flight with that ID, it gets a different one and appears new to the client.
     fn write_message(
         &mut self,
         (taken, message): (&TakenMessage, CloudToDeviceMessage),
@@ -443,36 +444,36 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 self.downlinks.track(packet_id);
                 MessageWriteResult::AwaitingAck(packet_id)
             }
-            // Without a PUBACK to wait for it is settled as it is sent; and one that is too large
-            // for the client counts as sent in MQTT, but was not accepted.
+            // Without a PUBACK to wait for, it is settled immediately. A message that is too large for the client
+            // counts as sent in MQTT, but not as accepted.
             _ => MessageWriteResult::Settled(sent),
         }
     }
 }
 
-/// What became of a message that was to be sent.
+/// The result of writing a message.
 enum MessageWriteResult {
     /// The client will acknowledge this packet id.
     AwaitingAck(NonZeroU16),
-    /// Nobody will; whether it counts as accepted.
+    /// No acknowledgement will follow. Holds whether the message counts as accepted.
     Settled(bool),
 }
 
-/// The queue of each device counts its packet ids from the same one on. Those of a child are shifted
-/// by its name: they seldom meet others, and are the same in each connection of the gateway's session.
+/// Every device's queue numbers its packet IDs from the same start. A child's IDs are shifted by a hash of its name, so
+/// they rarely collide and are stable across the connections of a session.
 fn id_for_child(child: &DeviceId, packet_id: u16) -> u16 {
     let (first, count) = (*PACKET_IDS.start(), PACKET_IDS.len() as u64);
     let shift = xxhash_rust::xxh3::xxh3_64(child.as_str().as_bytes()) % count;
     let offset = (u64::from(packet_id.saturating_sub(first)) + shift) % count;
-    first + u16::try_from(offset).expect("there are less than 2^16 of them")
+    first + u16::try_from(offset).expect("there are fewer than 2^16 packet ids")
 }
 
-/// What one message may cost the node.
+/// The maximum memory cost of one message.
 pub(super) fn bytes_max(shared: &GatewayContext) -> usize {
     shared.policy.get().message_bytes_max + OVERHEAD_BYTES
 }
 
-/// Sends a question on its way; the answer comes as a note.
+/// Submits a fetch. The result arrives in the mailbox.
 pub(super) fn submit_fetch(
     shared: &GatewayContext,
     mailbox: &Arc<ConnectionMailbox>,
@@ -511,9 +512,9 @@ fn publish_of(
     })
 }
 
-/// The rest of its life is told too, so that a client with a queue of its own can let it expire.
+/// Includes the remaining lifetime, so that a client with its own queue can expire the message.
 fn properties(taken: &TakenMessage, message: &CloudToDeviceMessage) -> PublishProperties {
-    // Never longer than it was given, also where this node's time is a moment behind the leader's.
+    // Never exceeds the original lifetime, even if this node's clock is slightly behind the leader's.
     let from = node_base::clock::now().max(taken.enqueued_at);
     let left_ms = taken.expires_at.0.saturating_sub(from.0);
     let left_secs = u32::try_from(left_ms.div_ceil(1000)).unwrap_or(u32::MAX);
@@ -534,8 +535,7 @@ fn properties(taken: &TakenMessage, message: &CloudToDeviceMessage) -> PublishPr
 mod tests {
     use super::*;
 
-    /// A time that has passed, for a question that cannot be asked, would wake its connection again and
-    /// again.
+    /// A past deadline for a fetch that cannot run would wake the connection in a busy loop.
     #[test]
     fn no_deadline_is_set_for_an_impossible_fetch() {
         let now = Instant::now();
@@ -544,11 +544,11 @@ mod tests {
             ..MessageDeliveryState::new(1)
         };
         assert_eq!(messages.due_at(true), Some(now));
-        assert_eq!(messages.due_at(false), None, "no room, or no subscription");
+        assert_eq!(messages.due_at(false), None, "no free window, or no subscription");
         messages.blocked = true;
-        assert_eq!(messages.due_at(true), None, "nothing that the client wants");
+        assert_eq!(messages.due_at(true), None, "no message matches a subscription");
         messages.sent_without_ack(1, true);
         messages.settle_at = Some(now);
-        assert_eq!(messages.due_at(false), Some(now), "to settle takes neither");
+        assert_eq!(messages.due_at(false), Some(now), "settlement needs neither");
     }
 }

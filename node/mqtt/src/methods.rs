@@ -1,9 +1,8 @@
-//! Method calls on one connection: down to the device, and its answers back to who called.
+//! Direct method calls on one connection: sends them to the device and returns its responses to the callers.
 //!
-//! A call is sent at most once, with QoS 0, and lives no longer than the connection. What waits
-//! for room in the write buffer was certainly not sent; what is in it may have been. Request ids
-//! carry the session's generation, so that an answer of an earlier session meets no call of this
-//! one.
+//! A call is sent at most once, with QoS 0, and does not outlive the connection. A call that still waits for the write
+//! buffer was certainly not sent; one in the buffer may have been. Request IDs contain the session generation, so a
+//! response from an earlier session matches no call of this one.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -23,10 +22,10 @@ use super::inflight::{CompletionAction, InFlightOutcome};
 use super::metrics;
 use super::proto::OutgoingPublish;
 
-/// Calls of one connection that are not answered.
+/// Maximum unanswered calls per connection.
 pub(super) const CALLS_MAX: usize = 16;
 
-/// The calls of one connection. Takes no memory before the first.
+/// The calls of one connection. Allocates nothing before the first call.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionMethodCalls(Option<Box<MethodCallQueues>>);
 
@@ -34,13 +33,13 @@ pub(super) struct ConnectionMethodCalls(Option<Box<MethodCallQueues>>);
 struct MethodCallQueues {
     waiting: VecDeque<PendingMethodCall>,
     sent: Vec<PendingMethodCall>,
-    /// Calls sent so far: the last part of the last request id.
+    /// Number of calls sent so far, which is the suffix of the last request ID.
     count: u64,
 }
 
 #[derive(Debug)]
 struct PendingMethodCall {
-    /// The connection's own device, or a child of it.
+    /// The connected device or one of its children.
     device: DeviceId,
     generation: u64,
     /// Empty until it is sent.
@@ -51,7 +50,7 @@ struct PendingMethodCall {
     until: Instant,
 }
 
-/// What a device answers, as JSON.
+/// The JSON of a device's response.
 #[derive(Deserialize)]
 struct MethodResponseBody<'a> {
     status: i32,
@@ -87,12 +86,12 @@ impl ConnectionMethodCalls {
         });
     }
 
-    /// Ends what has waited long enough.
+    /// Fails the calls that have timed out.
     fn expire(&mut self, now: Instant) {
         let Some(calls) = &mut self.0 else { return };
         let late = |call: &PendingMethodCall| call.until <= now;
         while let Some(at) = calls.waiting.iter().position(late) {
-            let call = calls.waiting.remove(at).expect("it was found there");
+            let call = calls.waiting.remove(at).expect("the index was just found");
             call.reply.send(Err(MethodError::NotDelivered {
                 reason: "the device did not read its connection in time, so the call was not sent".into(),
             }));
@@ -105,7 +104,7 @@ impl ConnectionMethodCalls {
         }
     }
 
-    /// Ends the calls of sessions that are not this connection's any more.
+    /// Drops the calls of sessions that this connection no longer owns.
     fn retain_live(&mut self, is_live: impl Fn(&DeviceId, u64) -> bool) {
         if let Some(calls) = &mut self.0 {
             calls.waiting.retain(|call| is_live(&call.device, call.generation));
@@ -127,7 +126,7 @@ impl ConnectionMethodCalls {
         self.0.get_or_insert_default().sent.push(call);
     }
 
-    /// Takes out the call that is answered.
+    /// Removes the call that a response belongs to.
     fn take_reply(&mut self, device: &DeviceId, rid: &str) -> Option<MethodReply> {
         let calls = self.0.as_mut()?;
         let is_match = |call: &PendingMethodCall| call.rid == rid && call.device == *device;
@@ -135,7 +134,7 @@ impl ConnectionMethodCalls {
         Some(calls.sent.swap_remove(at).reply)
     }
 
-    /// Why nobody waits for an answer: it is late, or answers nothing this session was asked.
+    /// Classifies an unmatched response: late, or unknown to this session.
     fn ignore_reason(&self, generation: Option<u64>, rid: &str) -> &'static str {
         let count = self.0.as_ref().map_or(0, |calls| calls.count);
         let number = rid.split_once('-').and_then(|(session, number)| {
@@ -151,7 +150,7 @@ impl ConnectionMethodCalls {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     pub(super) fn on_method_call(&mut self, call: MethodCall, reply: MethodReply) {
-        // Dropped unsent, it tells the caller to look for the device elsewhere.
+        // Dropping the reply unsent makes the caller look for the device elsewhere.
         let device = &call.key.device;
         if self.generation_of(device) != Some(call.generation) || self.ending.is_some() || self.is_client_disconnected()
         {
@@ -164,7 +163,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.methods.enqueue(call, reply, self.now);
     }
 
-    /// Writes the calls that fit the write buffer, and ends those that are late.
+    /// Writes the calls that fit the write buffer and fails those that have timed out.
     pub(super) fn send_calls(&mut self) {
         if self.methods.0.is_none() {
             return;
@@ -205,11 +204,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
         metrics::downlink_dropped("packet_too_large");
         Err(MethodError::NotDelivered {
-            reason: "the call is larger than the packets the device takes".into(),
+            reason: "the call exceeds the device's maximum packet size".into(),
         })
     }
 
-    /// The device answers a call. It is acknowledged in its turn, whatever comes of it.
+    /// Handles a device's method response. It is acknowledged in order, whatever the result.
     pub(super) fn on_method_response(
         &mut self,
         publish: &Publish,
@@ -222,7 +221,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 .push_local(after, InFlightOutcome::Local(PublishAckReason::Success), self.now);
         }
         let correlation = publish.properties.as_ref().and_then(|p| p.correlation_data.as_ref());
-        // The correlation data names the call where it is given.
+        // Correlation data, if present, identifies the call.
         let rid = match correlation {
             Some(data) => std::str::from_utf8(data).unwrap_or_default(),
             None => rid,
@@ -235,7 +234,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             None => {
                 let reason = self.methods.ignore_reason(self.generation_of(device), rid);
                 metrics::method_response_ignored(reason);
-                tracing::debug!(%device, rid, why = reason, "method answer ignored");
+                tracing::debug!(%device, rid, why = reason, "method response ignored");
             }
         }
     }
@@ -248,20 +247,20 @@ fn invalid_response(reason: String) -> MethodError {
 fn check_size(payload: &[u8]) -> Result<(), MethodError> {
     if payload.len() > METHOD_BYTES_MAX {
         return Err(invalid_response(format!(
-            "the device's answer has {} bytes, at most {METHOD_BYTES_MAX} are allowed",
+            "the device's response has {} bytes, at most {METHOD_BYTES_MAX} are allowed",
             payload.len()
         )));
     }
     Ok(())
 }
 
-/// An answer whose status came beside it: any JSON, or nothing, which is null.
+/// Parses a response whose status is in the topic. The payload is any JSON; an empty one means null.
 fn read_payload(status: i32, payload: &[u8]) -> MethodResult {
     check_size(payload)?;
     let payload = match payload.trim_ascii() {
         [] => "null",
         some => serde_json::from_slice::<&RawValue>(some)
-            .map_err(|error| invalid_response(format!("the device's answer is no JSON: {error}")))?
+            .map_err(|error| invalid_response(format!("the device's response is not valid JSON: {error}")))?
             .get(),
     };
     Ok(DeviceMethodResponse {
@@ -273,10 +272,10 @@ fn read_payload(status: i32, payload: &[u8]) -> MethodResult {
 fn parse_response(payload: &[u8]) -> MethodResult {
     check_size(payload)?;
     if payload.trim_ascii_start().first() != Some(&b'{') {
-        return Err(invalid_response("the device's answer is no JSON object".into()));
+        return Err(invalid_response("the device's response is not a JSON object".into()));
     }
     let received: MethodResponseBody<'_> = serde_json::from_slice(payload)
-        .map_err(|error| invalid_response(format!("the device's answer cannot be read: {error}")))?;
+        .map_err(|error| invalid_response(format!("failed to parse the device's response: {error}")))?;
     Ok(DeviceMethodResponse {
         status: received.status,
         payload: received.payload.map_or("null", RawValue::get).to_owned(),
@@ -288,7 +287,7 @@ fn parse_response(payload: &[u8]) -> MethodResult {
 mod tests {
     use super::*;
 
-    /// `answer -> what the caller learns`
+    /// `response -> result for the caller`
     fn check(row: &str) {
         let (given, expected) = row.rsplit_once(" -> ").unwrap();
         let got = match parse_response(given.as_bytes()) {
@@ -346,8 +345,7 @@ mod tests {
         (MethodReply::new(move |result| drop(tx.send(result))), rx)
     }
 
-    /// What was not sent in time certainly was not; what was sent may have been carried out. An
-    /// answer that comes later meets nobody.
+    /// A call that times out unsent was certainly not delivered; a sent one may have run. A later response is ignored.
     #[test]
     fn timeout_distinguishes_sent_from_unsent_calls() {
         let now = Instant::now();

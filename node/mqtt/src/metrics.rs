@@ -1,4 +1,4 @@
-//! The gateway's metrics, one function per thing that is counted. Their names are in `observe::mqtt`.
+//! The gateway's metrics, with one function per event. Their names are in `observe::mqtt`.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -13,8 +13,7 @@ use node_base::observe::mqtt::{
     PUBLISH_BYTES, READERS, READER_MESSAGES, REGISTRATIONS, REJECTED, RESENDS, VIOLATIONS, WAITING, WEBSOCKET_FAILURES,
 };
 
-/// What is counted with every message, looked up once: finding a metric by its labels costs more
-/// than counting.
+/// Per-message metrics, looked up once, because a lookup by labels costs more than the update.
 struct PerMessageMetrics {
     admission_seconds: Histogram,
     ack_seconds: Histogram,
@@ -38,13 +37,13 @@ pub(super) const SUCCESS: &str = "success";
 /// The usual outcome of a message.
 pub(super) const ACKNOWLEDGED: &str = "acknowledged";
 
-/// What is waiting now.
+/// Sets the gauges of waiting commands and buffered bytes.
 pub(super) fn load(waiting: usize, buffered: usize) {
     gauge!(WAITING).set(waiting as f64);
     gauge!(BUFFERED).set(buffered as f64);
 }
 
-/// From the bytes of a turn being at hand to its last command being on its way.
+/// Time from the start of a loop iteration to the submission of its last command.
 pub(super) fn admitted(after: Duration) {
     PER_MESSAGE.admission_seconds.record(after.as_secs_f64());
 }
@@ -145,7 +144,7 @@ pub(super) fn method_response_ignored(reason: &'static str) {
     counter!(METHOD_ANSWERS_IGNORED, "reason" => reason).increment(1);
 }
 
-/// A message of the queue was put into the write buffer, or was too large for the client.
+/// A cloud-to-device message was written to the buffer, or was too large for the client.
 pub(super) fn message_sent(sent: bool, enqueued_at: Timestamp, resent: bool) {
     if !sent {
         return downlink_dropped("packet_too_large");
@@ -157,7 +156,7 @@ pub(super) fn message_sent(sent: bool, enqueued_at: Timestamp, resent: bool) {
     }
 }
 
-/// An attempt of a device to register itself.
+/// Counts a self-registration attempt.
 pub fn registration(done: bool) {
     let outcome = if done { "assigned" } else { "refused" };
     counter!(REGISTRATIONS, "outcome" => outcome).increment(1);

@@ -1,5 +1,5 @@
-//! Skips a publish that exceeds the size limit and refuses it like any other: if the connection were closed, its
-//! client would send the same publish again.
+//! Skips a publish that exceeds the size limit and rejects it like any other. If the connection were closed instead,
+//! the client would resend the same publish.
 
 use std::num::NonZeroU16;
 
@@ -14,13 +14,13 @@ use super::reasons::{DisconnectCause, ProtocolViolation};
 use super::rejection::sample;
 use super::socket::PacketFrame;
 
-/// Bytes of a packet that is read past; a larger one ends the connection.
+/// Maximum size of a packet that is skipped. A larger one closes the connection.
 const SKIP_BYTES_MAX: u32 = 16 * 1024 * 1024;
 
-/// A packet of which the rest is thrown away.
+/// A packet whose remaining bytes are being discarded.
 #[derive(Debug)]
 pub(super) struct OversizedPublish {
-    /// Without its payload.
+    /// The publish without its payload.
     publish: Publish,
     left: usize,
     payload_bytes: usize,
@@ -28,11 +28,10 @@ pub(super) struct OversizedPublish {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
-    /// Begins to read past the packet at the front of the input; `false`: too little of it is here to know what
-    /// it is.
+    /// Starts to skip the packet at the front of the input. Returns `false` if too little has arrived to identify it.
     ///
     /// # Errors
-    /// It is no publish, or far too large.
+    /// The packet is not a publish, or exceeds `SKIP_BYTES_MAX`.
     pub(super) fn skip_oversized(&mut self) -> Result<bool, DisconnectCause> {
         const PUBLISH: u8 = 3;
         let too_large = Err(ProtocolViolation::PacketTooLarge);
@@ -64,7 +63,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         Ok(true)
     }
 
-    /// Throws away what has come of such a packet, and refuses it once that is all.
+    /// Discards the received bytes of such a packet, and rejects it once all have arrived.
     pub(super) fn drop_oversized(&mut self) {
         let Some(oversized) = &mut self.oversized else {
             return;
@@ -155,7 +154,7 @@ mod tests {
         for cut in 0..7 {
             assert!(matches!(head(0x32, &body[..cut], false), Ok(None)), "{cut}");
         }
-        let (publish, _) = head(0x3a, &body, false).ok().flatten().expect("all of it is here");
+        let (publish, _) = head(0x3a, &body, false).ok().flatten().expect("the header is complete");
         assert_eq!(
             (&*publish.topic, publish.packet_id, publish.dup),
             ("a/b", NonZeroU16::new(7), true)
@@ -167,6 +166,6 @@ mod tests {
         assert!(matches!(head(0x32, &body, true), Ok(Some((_, 9)))));
         assert!(matches!(head(0x32, &body[..7], true), Ok(None)));
         assert!(head(0x32, &[0, 1, b'a', 0, 0], false).is_err(), "no packet id");
-        assert!(head(0x32, &[0, 1, 0xff, 0, 1], false).is_err(), "no text");
+        assert!(head(0x32, &[0, 1, 0xff, 0, 1], false).is_err(), "invalid UTF-8");
     }
 }

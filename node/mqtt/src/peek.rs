@@ -1,37 +1,35 @@
 //! Checks packets before the codec decodes them, where the codec is more lenient or stricter than the protocol.
 
-/// The flag of a CONNECT that says that a will follows.
+/// The will flag of CONNECT.
 const WILL: u8 = 0x04;
 
-/// MQTT 5 wants lengths in as few bytes as they take. 3.1.1 does not say so, and some of its
-/// clients keep room.
+/// Whether the remaining length uses more bytes than necessary. MQTT 5 forbids this; 3.1.1 does not, and some of its
+/// clients pad.
 pub fn is_padded(packet: &[u8], header: usize) -> bool {
     header > 2 && packet.get(header - 1) == Some(&0)
 }
 
-/// Whether the flags of a CONNECT contradict each other, in either version: QoS or RETAIN of a will
-/// that is not there.
+/// Whether a CONNECT of either version sets will QoS or will retain without a will.
 pub fn has_will_flags_without_will(flags: u8) -> bool {
     const WILL_OPTIONS: u8 = 0x38;
     flags & WILL == 0 && flags & WILL_OPTIONS != 0
 }
 
-/// Whether the whole MQTT 5 packet is a PUBLISH with alias 0: the protocol has a code of its own for
-/// it. What is malformed otherwise is not.
+/// Whether a complete MQTT 5 packet is a PUBLISH with topic alias 0, which has its own reason code. Returns `false` for
+/// other malformed packets.
 pub fn has_alias_zero(packet: &[u8], header: usize) -> bool {
     const ALIAS: u8 = 0x23;
     let value = properties(packet, header).and_then(|found| find(found, ALIAS));
     value.is_some_and(|value| value.starts_with(&[0, 0]))
 }
 
-/// Where the whole MQTT 5 packet, if it is a PUBLISH, says that it expires after no time at all: the
-/// place of the last of the interval's four bytes. The codec takes a 0 for malformed, and a client
-/// that was closed for it would send it again, and again.
+/// If a complete MQTT 5 PUBLISH has a message expiry interval of 0, returns the offset of the interval's last byte. The
+/// codec treats 0 as malformed, and a client that is disconnected for it would resend it forever.
 pub fn expiry_zero(packet: &[u8], header: usize) -> Option<usize> {
     zero_in(packet, after_topic(packet, header)?)
 }
 
-/// The same for the will of a whole MQTT 5 CONNECT.
+/// Like [`expiry_zero`], for the will of a complete MQTT 5 CONNECT.
 pub fn will_expiry_zero(packet: &[u8], header: usize) -> Option<usize> {
     // "MQTT", level, flags, keep alive.
     let (flags, rest) = (*packet.get(header + 7)?, packet.get(header + 10..)?);
@@ -43,11 +41,12 @@ pub fn will_expiry_zero(packet: &[u8], header: usize) -> Option<usize> {
     zero_in(packet, number(rest)?)
 }
 
-/// Where an expiry interval of 0 ends, among the properties that begin `rest`, the end of `packet`.
+/// The offset of the last byte of a zero expiry interval. `rest` is the suffix of `packet` that starts with the
+/// properties.
 fn zero_in(packet: &[u8], (length, rest): (usize, &[u8])) -> Option<usize> {
     const EXPIRY: u8 = 0x02;
     let value = find(rest.get(..length)?, EXPIRY)?;
-    // Each is the end of what it was cut from.
+    // `rest` is a suffix of `packet`, and `value` is a suffix of the properties.
     let end = packet.len() - rest.len() + length;
     value.starts_with(&[0; 4]).then_some(end - value.len() + 3)
 }
@@ -58,7 +57,7 @@ fn properties(packet: &[u8], header: usize) -> Option<&[u8]> {
     rest.get(..length)
 }
 
-/// How long the properties of a PUBLISH are, and what begins with them.
+/// The length of a PUBLISH's properties, and the bytes from their start.
 fn after_topic(packet: &[u8], header: usize) -> Option<(usize, &[u8])> {
     let first = *packet.first()?;
     if first & 0xf0 != 0x30 {
@@ -69,8 +68,8 @@ fn after_topic(packet: &[u8], header: usize) -> Option<(usize, &[u8])> {
     number(rest)
 }
 
-/// The value of the first property of a kind, and what follows; `None` too where neither a PUBLISH nor
-/// a will may have what stands before it.
+/// The bytes from the value of the first property of a kind. Also returns `None` if an earlier property is invalid in a
+/// PUBLISH or will.
 fn find(mut rest: &[u8], target: u8) -> Option<&[u8]> {
     while let Some((&kind, value)) = rest.split_first() {
         if kind == target {
@@ -89,13 +88,13 @@ fn find(mut rest: &[u8], target: u8) -> Option<&[u8]> {
     None
 }
 
-/// Bytes with their length in front, and what follows.
+/// Splits off a length-prefixed field.
 fn text(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let length = u16::from_be_bytes([*bytes.first()?, *bytes.get(1)?]);
     bytes[2..].split_at_checked(usize::from(length))
 }
 
-/// A number of variable length, and what follows.
+/// Splits off a variable byte integer.
 fn number(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let mut number = 0;
     for (at, byte) in bytes.iter().take(4).enumerate() {

@@ -1,4 +1,4 @@
-//! The devices as the gateway uses them, as a trait: implemented by the cluster, and in memory for tests.
+//! The gateway's interface to device actors. The cluster implements it; tests use an in-memory implementation.
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use tokio::sync::{oneshot, watch};
 /// Called once, from any thread.
 pub type FetchCallback = Box<dyn FnOnce(Result<MessagesTaken, CallError>) + Send>;
 
-/// How long messages are asked for before the connection asks anew.
+/// Timeout of a message fetch, after which the connection retries.
 const TAKE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// Routes commands to devices. See [`cluster::Cluster::submit`] for the promises of order.
+/// Routes commands to devices. See [`cluster::Cluster::submit`] for the ordering guarantees.
 pub trait DevicePort: Send + Sync + 'static {
     /// One attempt; `reply` is called once, from any thread, possibly before this returns.
     fn submit(&self, device: DeviceKey, command: Command, reply: ReplyTo);
@@ -31,7 +31,7 @@ pub trait DevicePort: Send + Sync + 'static {
     /// The cluster's feature level.
     fn level(&self) -> Level;
     fn draining(&self) -> bool;
-    /// Draining, and nothing is led here any more.
+    /// Whether the node is draining and leads no shard any more.
     fn drained(&self) -> bool;
     /// Whether this node's catalog lease is valid. Without it no token, policy or enrollment group is honoured.
     fn caught_up(&self) -> bool {
@@ -41,23 +41,23 @@ pub trait DevicePort: Send + Sync + 'static {
     fn serves_devices(&self) -> bool {
         self.caught_up()
     }
-    /// Whether it knows what the cluster decided lately.
+    /// Whether this node has heard from the catalog leader recently.
     fn is_catalog_reachable(&self) -> bool {
         true
     }
-    /// Whose devices there may be, as far as this node knows.
+    /// The tenants, as far as this node knows.
     fn tenants(&self) -> watch::Receiver<Arc<Tenants>> {
         watch::channel(Arc::default()).1
     }
-    /// Which policies may vouch for devices, likewise.
+    /// The shared access policies, as far as this node knows.
     fn access(&self) -> watch::Receiver<Arc<AccessControl>> {
         watch::channel(Arc::default()).1
     }
-    /// Counts what the tenant uses of this node, and holds it to its rate.
+    /// Meters the tenant's usage of this node and enforces its rate limit.
     fn meter(&self, _tenant: TenantId) -> Arc<Meter> {
         Arc::new(Meter::new(std::time::Instant::now()))
     }
-    /// A place for one more connection of the tenant; `None`: it has as many as it may.
+    /// A slot for one more connection of the tenant; `None` if its quota is exhausted.
     fn connection_slot(&self, tenant: TenantId) -> BoxFuture<'_, Option<ConnectionSlot>> {
         Box::pin(std::future::ready(Some(self.meter(tenant).acquire())))
     }
@@ -65,16 +65,15 @@ pub trait DevicePort: Send + Sync + 'static {
     fn local_connections(&self) -> Vec<(TenantId, u64)> {
         Vec::new()
     }
-    /// Whether the tenant may have another device.
+    /// Whether the tenant's quota allows another device.
     fn has_device_quota(&self, _tenant: TenantId) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(true))
     }
-    /// Why new telemetry is refused before it is given an ordinal, if it is: the disk is nearly
-    /// full, or the memory.
+    /// The reason why new telemetry is not admitted, if any: disk or memory is nearly full.
     fn refuses_telemetry(&self) -> Option<&'static str> {
         None
     }
-    /// Hands messages of the device's queue to a connection. To be called on an arbiter.
+    /// Fetches messages from the device's queue for a connection. Must be called on an arbiter.
     fn take_messages(&self, device: DeviceKey, take: TakeMessages, reply: FetchCallback);
 }
 
@@ -147,7 +146,7 @@ impl DevicePort for cluster::Cluster {
 pub(super) async fn call_device(devices: &dyn DevicePort, device: &DeviceKey, command: Command) -> CallResult {
     let (sender, receiver) = oneshot::channel();
     let reply = ReplyTo::new(move |result| {
-        // Nobody waits any more: the asker gave up and counted it.
+        // The caller may have timed out, and has counted that.
         let _ = sender.send(result);
     });
     devices.submit(device.clone(), command, reply);

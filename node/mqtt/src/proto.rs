@@ -1,7 +1,8 @@
-//! MQTT 3.1.1 and 5.0 behind one face: packets in as [`ClientPacket`], packets out by what they say.
+//! One interface for MQTT 3.1.1 and 5.0: decodes packets to [`ClientPacket`] and has one method for each outgoing
+//! packet.
 //!
-//! Whole packets only: the socket looks at the length first. Strings with U+0000 are refused here
-//! because the codec lets them pass.
+//! It decodes complete packets only; the socket checks the length first. Strings with U+0000 are rejected here because
+//! the codec accepts them.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
@@ -21,7 +22,7 @@ pub enum ClientPacket {
     Publish(Box<Publish>),
     PubAck {
         packet_id: NonZeroU16,
-        /// Always, in 3.1.1.
+        /// Always true in 3.1.1.
         accepted: bool,
     },
     SubscribePacket(SubscribePacket),
@@ -35,7 +36,7 @@ pub enum ClientPacket {
         expiry_secs: Option<u32>,
     },
     Connect,
-    /// Only servers send it, or it belongs to QoS 2 or to enhanced authentication.
+    /// A packet that only servers send, or one for QoS 2 or enhanced authentication.
     Unexpected,
 }
 
@@ -43,18 +44,18 @@ pub enum ClientPacket {
 pub struct SubscribePacket {
     pub packet_id: NonZeroU16,
     pub filters: Vec<(ByteString, QoS)>,
-    /// 0: none.
+    /// The subscription identifier; 0 if there is none.
     pub identifier: u32,
     pub properties: usize,
 }
 
-/// Something to publish to the device.
+/// A message to publish to the device.
 #[derive(Clone, Debug)]
 pub struct OutgoingPublish {
     pub topic: String,
     pub payload: Vec<u8>,
     pub at_least_once: bool,
-    /// What MQTT 5 clients get to know beside; `None`: nothing.
+    /// Properties for MQTT 5 clients, if any.
     pub properties: Option<Box<v5::PublishProperties>>,
 }
 
@@ -77,10 +78,10 @@ impl MqttProtocol {
         }
     }
 
-    /// Decodes the whole packet at the front of `input`.
+    /// Decodes the complete packet at the front of `input`.
     ///
     /// # Errors
-    /// Says what the client did wrong; the connection cannot go on.
+    /// The client violated the protocol, so the connection must close.
     pub fn decode(&mut self, input: &mut BytesMut) -> Result<ClientPacket, ProtocolViolation> {
         self.check_empty(input)?;
         if let (MqttProtocol::V5(_), PacketFrame::Packet { header, .. }) = (&*self, front(input)) {
@@ -91,7 +92,7 @@ impl MqttProtocol {
                 return Err(ProtocolViolation::TopicAlias);
             }
             if let Some(at) = peek::expiry_zero(input, header) {
-                // Telemetry is kept as long as the retention says, whatever the device thinks.
+                // Telemetry is subject to normal retention, regardless of the expiry interval.
                 input[at] = 1;
             }
         }
@@ -107,7 +108,7 @@ impl MqttProtocol {
         }
     }
 
-    /// The codec ignores bodies where there must be none.
+    /// The codec ignores the body of packets that must not have one.
     fn check_empty(&self, packet: &[u8]) -> Result<(), ProtocolViolation> {
         match packet {
             [0xc0, length, ..] if *length > 0 => Err(ProtocolViolation::Malformed),
@@ -123,8 +124,8 @@ impl MqttProtocol {
         };
     }
 
-    /// `reason` is told in MQTT 5 only. Says whether it fits
-    /// the client's maximum packet size, as all answers do: where one does not, the client waits for it in vain.
+    /// `reason` is sent only in MQTT 5. Like the other acknowledgement methods, returns whether the packet fits the
+    /// client's maximum packet size. If not, it is not sent.
     pub fn puback(
         &mut self,
         out: &mut BytesMut,
@@ -184,7 +185,7 @@ impl MqttProtocol {
         }
     }
 
-    /// Says whether it fits the client's maximum packet size; one that does not is not sent.
+    /// Returns whether the packet fits the client's maximum packet size. If not, it is not sent.
     pub fn publish(&mut self, out: &mut BytesMut, outgoing: OutgoingPublish, packet_id: Option<NonZeroU16>) -> bool {
         let publish = Box::new(Publish {
             dup: false,
@@ -204,7 +205,7 @@ impl MqttProtocol {
         self.publish_packet(out, publish)
     }
 
-    /// As [`Self::publish`], for a packet that is complete.
+    /// Like [`Self::publish`], for a prebuilt packet.
     pub fn publish_packet(&mut self, out: &mut BytesMut, publish: Box<Publish>) -> bool {
         match self {
             MqttProtocol::V3(codec) => put(codec, v3::Packet::Publish(publish), out),
@@ -216,7 +217,7 @@ impl MqttProtocol {
         out.extend_from_slice(&[0xd0, 0]);
     }
 
-    /// Nothing in 3.1.1, where servers have no DISCONNECT. In words as well, if the client has room for them.
+    /// Sends DISCONNECT, with a reason string if it fits. Does nothing in 3.1.1, where servers send none.
     pub fn disconnect(&mut self, out: &mut BytesMut, reason: v5::DisconnectReasonCode, description: &'static str) {
         if let MqttProtocol::V5(codec) = self {
             let mut packet = v5::Disconnect::new(reason);
@@ -228,7 +229,7 @@ impl MqttProtocol {
     }
 }
 
-/// Encodes, or leaves `out` as it was.
+/// Encodes the packet, or leaves `out` unchanged if that fails.
 fn put<P, C: Encoder<P>>(codec: &mut C, packet: P, out: &mut BytesMut) -> bool {
     let before = out.len();
     let fits = codec.encode(packet, out).is_ok();
@@ -238,15 +239,15 @@ fn put<P, C: Encoder<P>>(codec: &mut C, packet: P, out: &mut BytesMut) -> bool {
     fits
 }
 
-/// As [`put`]. From the client's maximum the codec subtracts what these answers take at least, without
-/// looking whether it is that much.
+/// Like [`put`]. The codec subtracts the minimum size of these acknowledgements from the client's maximum without an
+/// underflow check.
 fn put5(codec: &mut v5::Codec, packet: v5::Packet, out: &mut BytesMut) -> bool {
     let min_size = match &packet {
         v5::Packet::PublishAck(_) => 7,
         v5::Packet::SubscribeAck(ack) => 3 + ack.status.len(),
         _ => 0,
     };
-    // 0: there is none.
+    // 0 means no limit.
     let max = codec.max_outbound_size() as usize;
     (max == 0 || min_size <= max) && put(codec, packet, out)
 }

@@ -1,7 +1,7 @@
-//! PUBLISH from a device: what it is, whether it is admitted, and how it is answered.
+//! Handles PUBLISH from a device: classification, admission and acknowledgement.
 //!
-//! Everything that can be refused without the device's state is refused before an ordinal is
-//! given; what has an ordinal is carried out, or the connection ends without a PUBACK.
+//! Everything that can be rejected without the device's state is rejected before an ordinal is assigned. A command with
+//! an ordinal is executed, or the connection closes without a PUBACK.
 
 use std::fmt::Write as _;
 
@@ -30,7 +30,7 @@ use super::waiting::ReadThrottle;
 
 /// User property of a PUBACK: the receipt as text.
 const RECEIPT: ByteString = ByteString::from_static("holdfast-receipt");
-/// User properties that name the message: ours, and Azure's.
+/// User properties that carry the message ID: Holdfast's and Azure's.
 const MESSAGE_ID: [&str; 2] = ["message-id", "$.mid"];
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
@@ -63,7 +63,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 return Ok(());
             }
         };
-        // An answer to a call is asked for, and the call has a place already.
+        // A method response bypasses the quota, because its call was already admitted.
         let is_response = matches!(target, PublishTopic::MethodResponse { .. });
         if !is_response && self.slot.meter().wait(self.now).is_some() {
             self.on_quota_exceeded(publish, &target);
@@ -83,7 +83,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 
     /// # Errors
-    /// What no well-behaved client sends; it ends the connection.
+    /// The publish violates the protocol, which closes the connection.
     fn check_publish(&self, publish: &Publish) -> Result<PublishNovelty, DisconnectCause> {
         if publish.qos == QoS::ExactlyOnce {
             return Err(self.protocol_violation(ProtocolViolation::Qos2));
@@ -92,21 +92,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             return Err(self.protocol_violation(ProtocolViolation::TopicName));
         }
         let Some(packet_id) = publish.packet_id else {
-            // DUP says nothing without a packet id [MQTT-3.3.1-2].
+            // DUP is invalid without a packet ID [MQTT-3.3.1-2].
             return match publish.dup {
                 true => Err(self.protocol_violation(ProtocolViolation::Malformed)),
                 false => Ok(PublishNovelty::First),
             };
         };
         Ok(match self.inflight.publish_with(packet_id) {
-            // It will be answered once; that answers both.
+            // One PUBACK acknowledges both.
             Some(in_flight) if publish.dup && in_flight == digest(publish) => PublishNovelty::Retransmission,
             Some(_) => PublishNovelty::IdInUse,
             None => PublishNovelty::First,
         })
     }
 
-    /// Whether it answers a method call, which waits for nothing.
+    /// Whether the publish is a method response, which is never queued.
     pub(super) fn is_method_response(&self, publish: &Publish) -> bool {
         let is_free = |packet_id| self.inflight.publish_with(packet_id).is_none();
         matches!(
@@ -157,8 +157,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         });
     }
 
-    /// The publish, and the bytes it takes, if there is room for it. Otherwise it waits for its turn, and what its
-    /// client sends after it; unless that `may_be_lost`: then one of QoS 0 is dropped.
+    /// Returns the publish and its reserved bytes if there is capacity. Otherwise it is queued, with all later packets
+    /// behind it, unless it has QoS 0 and `may_be_lost`; then it is dropped.
     pub(super) fn admit(&mut self, publish: Box<Publish>, may_be_lost: bool) -> Option<(Box<Publish>, usize)> {
         let payload = publish.payload.len();
         let bytes = payload + OVERHEAD_BYTES;
@@ -185,8 +185,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         None
     }
 
-    /// The tenant has sent as much as its quota allows. What has no acknowledgement to wait for is dropped, all
-    /// that is at hand in one go, and then the socket rests; so that costs little, however much comes.
+    /// Handles a publish over the tenant's quota. QoS 0 telemetry that is already buffered is dropped in one batch and
+    /// reading pauses, so any volume is cheap to discard.
     fn on_quota_exceeded(&mut self, publish: Box<Publish>, target: &PublishTopic) {
         if self.input.blocked_since().is_none() {
             self.slot.meter().refused(QuotaKind::Messages);
@@ -205,8 +205,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         metrics::publish_dropped("tenant_quota");
     }
 
-    /// The node takes no telemetry for now. To refuse it would lose it, in MQTT 5 as well: no client sends again
-    /// what was refused.
+    /// The node currently accepts no telemetry. A rejection would lose the message, even in MQTT 5, because clients do
+    /// not resend rejected publishes.
     fn defer(&mut self, publish: Box<Publish>, label: &'static str) {
         match publish.packet_id {
             Some(_) => self.hold(ClientPacket::Publish(publish)),
@@ -214,7 +214,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// Tells the client what came of the entry whose turn it is.
+    /// Sends the client the outcome of the front entry.
     pub(super) fn send_outcome(
         &mut self,
         after: CompletionAction,
@@ -249,7 +249,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 Err(DisconnectCause::Broken("rejection_not_recorded"))
             }
             CompletionAction::Recorded(recorded) => self.send_outcome(recorded.0, recorded.1),
-            // Only in lanes.
+            // Occurs only in children's channels.
             CompletionAction::ForChild { .. } => Ok(()),
             CompletionAction::PubAck { packet_id } => self.acknowledge(packet_id, &outcome),
             CompletionAction::SubAck {
@@ -296,7 +296,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 }
 
-/// As `holdfast_ingest_messages_total` names it.
+/// The `outcome` label of `holdfast_ingest_messages_total`.
 fn outcome_label(outcome: &InFlightOutcome) -> Option<&'static str> {
     match outcome {
         InFlightOutcome::Device(Ok(CallReply {
@@ -308,7 +308,7 @@ fn outcome_label(outcome: &InFlightOutcome) -> Option<&'static str> {
     }
 }
 
-/// How a topic of a device is counted that one may not act for.
+/// The metric label for a topic of a device that the client may not act for.
 pub(super) const FOREIGN: &str = "foreign_topic";
 
 pub(super) fn refusal_label(refusal: &Refusal) -> &'static str {
@@ -319,16 +319,16 @@ pub(super) fn refusal_label(refusal: &Refusal) -> &'static str {
     }
 }
 
-/// What a packet id says of its publish.
+/// The classification of a publish by its packet ID.
 enum PublishNovelty {
     First,
-    /// It is on its way already.
+    /// A retransmission of a publish in flight.
     Retransmission,
-    /// Another one under the same packet id has no answer yet.
+    /// A different publish with the same packet ID is still in flight.
     IdInUse,
 }
 
-/// Telemetry as a device sent it; `None` when the topic is not telemetry.
+/// Converts a publish to telemetry. Returns `None` if the topic is not a telemetry topic.
 pub(super) fn telemetry(
     target: PublishTopic,
     content_type: Option<&ByteString>,
@@ -353,7 +353,7 @@ pub(super) fn telemetry(
             if let Some(text) = bag.created_at {
                 let of_user = event_time::from_properties(&telemetry.properties).ok().flatten();
                 telemetry.device_time = of_user.or_else(|| event_time::parse_azure(&text));
-                // An unreadable time stays visible, and rules count it.
+                // An unparsable time is retained as a property, and rules count it.
                 if telemetry.device_time.is_none() {
                     telemetry.properties.push((AZURE_BAG_TIME_PROPERTY.to_owned(), text));
                 }
@@ -381,7 +381,7 @@ fn find<'u>(user: &'u [(ByteString, ByteString)], target: &str) -> Option<&'u st
         .map(|(_, value)| &**value)
 }
 
-/// Tells a repetition from another message: over topic, properties and payload.
+/// Hashes topic, properties and payload, to distinguish a retransmission from a different message.
 pub(super) fn digest(publish: &Publish) -> u64 {
     let mut hasher = xxhash_rust::xxh3::Xxh3::new();
     let mut field = |bytes: &[u8]| {
@@ -400,7 +400,7 @@ pub(super) fn digest(publish: &Publish) -> u64 {
     hasher.digest()
 }
 
-/// The refusal in an answer, whether it consumed an ordinal or not.
+/// The rejection in an outcome, whether or not it consumed an ordinal.
 pub(super) fn refusal_of(outcome: &InFlightOutcome) -> Option<&actors::device::Refusal> {
     match outcome {
         InFlightOutcome::Device(Ok(CallReply {
@@ -420,7 +420,7 @@ fn receipt_of(outcome: &InFlightOutcome) -> Option<Receipt> {
 }
 
 fn receipt_property(receipt: Receipt) -> UserProperties {
-    // Room for the usual ones: `to_string` would grow twice.
+    // Preallocated for a typical receipt; `to_string` would reallocate twice.
     let mut text = String::with_capacity(32);
     write!(text, "{receipt}").expect("writing to memory cannot fail");
     vec![(RECEIPT, ByteString::from(text))]

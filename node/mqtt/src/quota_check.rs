@@ -1,4 +1,4 @@
-//! Whether a tenant's quotas let one more connection in, before anything of it is committed.
+//! Checks a tenant's quotas for a new connection before anything is committed.
 
 use actors::device::{Command, CommandResponse};
 use actors::id::{DeviceKey, TenantId};
@@ -12,18 +12,18 @@ use super::shared::GatewayContext;
 /// A connection that the quotas of the tenant admit.
 pub(super) struct QuotaGrant {
     pub(super) slot: ConnectionSlot,
-    /// The quota is used up, but the device is connected already, and its new connection replaces the old one.
+    /// The quota is exhausted, but the device is already connected, and the new connection replaces the old one.
     pub(super) takes_over: bool,
 }
 
 impl QuotaGrant {
     /// # Errors
-    /// `Busy`: there is none.
+    /// `Busy`: a quota is exhausted.
     pub(super) async fn request(shared: &GatewayContext, key: &DeviceKey) -> Result<Self, ConnectRejection> {
         let (devices, tenant) = (&*shared.devices, key.tenant);
         let slot = devices.connection_slot(tenant).await;
         let slot = slot.filter(|_| is_within_share(shared, tenant));
-        // A device that nobody knows is registered by this.
+        // With auto-registration, the connection may create a device.
         let has_device_quota = !shared.policy.get().auto_register || devices.has_device_quota(tenant).await;
         let slot = match slot {
             Some(slot) if has_device_quota => {

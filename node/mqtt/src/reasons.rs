@@ -1,7 +1,7 @@
-//! The one table from refusals, errors and offences to MQTT reason codes.
+//! Maps rejections, errors and protocol violations to MQTT reason codes.
 //!
-//! MQTT 5 gets the code; 3.1.1 has none for most cases, so that the connection is closed. What is
-//! unavailable never becomes 2, 4 or 5 in a CONNACK: real SDKs take those as final.
+//! MQTT 5 clients receive the code. MQTT 3.1.1 has none for most cases, so the connection is just closed. Temporary
+//! unavailability never maps to CONNACK code 2, 4 or 5, because SDKs treat those as permanent.
 
 use actors::device::{CloseCause, Refusal};
 use actors::ports::CallError;
@@ -11,7 +11,7 @@ use rmqtt_codec::v5::{
     ConnectAckReason as Connack5, DisconnectReasonCode as Bye, PublishAckReason, SubscribeAckReason,
 };
 
-/// What a client did against the protocol or the bounds. Each ends the connection.
+/// A client's violation of the protocol or of a limit. Each one closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolViolation {
     Malformed,
@@ -19,9 +19,9 @@ pub enum ProtocolViolation {
     SecondConnect,
     /// A packet that only servers send, or one of the QoS 2 exchange.
     UnexpectedPacket,
-    /// Or one that has to be answered with a packet larger than the client takes.
+    /// The packet is too large, or its response would exceed the client's maximum packet size.
     PacketTooLarge,
-    /// A wildcard, nothing, or U+0000 in the topic of a publish.
+    /// The topic of a publish is empty or contains a wildcard or U+0000.
     TopicName,
     TopicAlias,
     Qos2,
@@ -39,7 +39,7 @@ impl ProtocolViolation {
             ProtocolViolation::TopicName => Bye::TopicNameInvalid,
             ProtocolViolation::TopicAlias => Bye::TopicAliasInvalid,
             ProtocolViolation::Qos2 => Bye::QosNotSupported,
-            // No code says "too many properties"; 0x83 is the honest one, and the reason is counted.
+            // There is no code for "too many properties", so use 0x83. Metrics record the exact reason.
             ProtocolViolation::TooManyProperties => Bye::ImplementationSpecificError,
         }
     }
@@ -73,12 +73,12 @@ impl From<DecodeError> for ProtocolViolation {
 /// Why a connection ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DisconnectCause {
-    /// DISCONNECT, and the session expiry it may change.
+    /// The client sent DISCONNECT, which may change the session expiry.
     Goodbye {
         expiry_secs: Option<u32>,
-        /// Its reason is not 0 (0x04: publish the will).
+        /// The reason code is not 0 (0x04: publish the will).
         with_will: bool,
-        /// All that was sent before it had been answered.
+        /// All earlier packets had been acknowledged.
         is_answered: bool,
     },
     /// The socket was closed or failed.
@@ -86,26 +86,26 @@ pub enum DisconnectCause {
     ProtocolViolation(ProtocolViolation),
     KeepAlive,
     SlowReader,
-    /// The node buffers as much as it may, and this connection more than its share.
+    /// The node's buffer limit is reached, and this connection uses more than its share.
     BuffersFull,
     TakenOver,
-    /// A change of desired properties was lost on its way; the client reads them when it is back.
+    /// A desired-properties update was lost; the client reads the twin after reconnecting.
     Missed,
     NotAuthorised,
-    /// The node cannot serve a back end's feeds at present; the client reconnects.
+    /// The node cannot currently serve feeds to an application; the client reconnects.
     Unavailable,
     Draining,
     ShuttingDown,
-    /// Nothing came of a command within its deadline; it may have been committed.
+    /// A command timed out; it may have been committed.
     Unanswered {
         overloaded: bool,
     },
-    /// The device refuses in a way that leaves this session without a next ordinal.
+    /// The device actor rejected a command in a way that leaves this session without a next ordinal.
     Broken(&'static str),
 }
 
 impl DisconnectCause {
-    /// What an MQTT 5 client is told; `None` when it spoke last or cannot hear.
+    /// Returns the DISCONNECT reason for an MQTT 5 client, or `None` if the client disconnected or the socket was lost.
     pub fn code(&self) -> Option<Bye> {
         Some(match self {
             DisconnectCause::Goodbye { .. } | DisconnectCause::Lost => return None,
@@ -144,8 +144,8 @@ impl DisconnectCause {
         }
     }
 
-    /// How the session ends; `None` when it is no longer this connection's. A goodbye that was `said` counts,
-    /// whatever became of what came before it: its client wants no will.
+    /// Returns the cause with which to close the session, or `None` after a takeover. A DISCONNECT in `received` takes
+    /// precedence even if earlier packets failed, because the client does not want its will published.
     pub fn close_cause_after(&self, received: Option<&DisconnectCause>) -> Option<CloseCause> {
         match (self, received) {
             (DisconnectCause::TakenOver, _) => None,
@@ -174,7 +174,7 @@ impl DisconnectCause {
     }
 }
 
-/// A refusal that ends the session, whatever was asked.
+/// Returns the disconnect reason if the rejection ends the session regardless of the command.
 pub fn ends_session(refusal: &Refusal) -> Option<DisconnectCause> {
     match refusal {
         Refusal::StaleSession { .. } => Some(DisconnectCause::TakenOver),
@@ -183,7 +183,7 @@ pub fn ends_session(refusal: &Refusal) -> Option<DisconnectCause> {
     }
 }
 
-/// Why a publish was not carried out.
+/// Returns the PUBACK reason for a rejected publish.
 pub fn puback(refusal: &Refusal) -> PublishAckReason {
     match refusal {
         Refusal::NotRegistered
@@ -228,7 +228,7 @@ pub fn suback(refusal: &Refusal) -> SubscribeAckReason {
     }
 }
 
-/// The `status` of a twin response, after HTTP.
+/// Returns the `status` of a twin response, using HTTP status codes.
 pub fn twin_status(refusal: &Refusal) -> u16 {
     match refusal {
         Refusal::NotRegistered
@@ -257,32 +257,32 @@ pub fn twin_status(refusal: &Refusal) -> u16 {
     }
 }
 
-/// A CONNECT that is not accepted.
+/// Reason for rejecting a CONNECT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectRejection {
     UnsupportedProtocol,
     BadClientId,
     NotAuthorised,
-    /// No leader, too much load, an unknown outcome: come back.
+    /// No leader, overload or an unknown outcome; the client should retry.
     Unavailable,
     Draining,
-    /// As many connections as there may be, or too many at once: come back.
+    /// The connection limit or connection rate limit is reached; the client should retry.
     Busy,
     PacketTooLarge,
     Malformed,
     BadAuthMethod,
-    /// The will's topic is not telemetry of this device.
+    /// The will's topic is not a telemetry topic of this device.
     WillTopic,
-    /// Its properties or size break the rules of telemetry.
+    /// The will's properties or size are not valid for telemetry.
     WillInvalid,
     WillQos,
     TooManyProperties,
-    /// A device whose state is damaged.
+    /// The device's state is corrupt.
     Quarantined,
 }
 
 impl ConnectRejection {
-    /// `None`: 3.1.1 has no code for it, the connection is closed.
+    /// Returns `None` if MQTT 3.1.1 has no matching code; the connection is then just closed.
     pub fn code3(self) -> Option<Connack3> {
         Some(match self {
             ConnectRejection::UnsupportedProtocol => Connack3::UnacceptableProtocolVersion,
@@ -334,7 +334,7 @@ impl ConnectRejection {
     }
 }
 
-/// What a failed `OpenSession` means: `None`, try again.
+/// Maps a failed `OpenSession` to a rejection, or to `None` if it should be retried.
 pub fn connect_rejection(error: &CallError) -> Option<ConnectRejection> {
     match error {
         CallError::Refused(Refusal::NotRegistered | Refusal::Disabled | Refusal::NotProven) => {
@@ -343,12 +343,12 @@ pub fn connect_rejection(error: &CallError) -> Option<ConnectRejection> {
         CallError::Refused(Refusal::IdReserved { .. }) => Some(ConnectRejection::BadClientId),
         CallError::Refused(Refusal::Quarantined) => Some(ConnectRejection::Quarantined),
         CallError::Refused(_) => Some(ConnectRejection::Unavailable),
-        // Even if the first attempt committed: the next one finds its session, by the CONNECT's id.
+        // Safe even if the first attempt committed: the retry finds its session by the CONNECT's id.
         CallError::NotLeader { .. } | CallError::Overloaded { .. } | CallError::Unknown => None,
     }
 }
 
-/// Why a command has to be sent again.
+/// Returns the metric label for a retried command.
 pub fn retry_label(error: &CallError) -> &'static str {
     match error {
         CallError::Refused(_) => "ordinal_gap",

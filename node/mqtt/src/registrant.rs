@@ -1,7 +1,7 @@
-//! A connection of a client of Azure's Device Provisioning Service: a few requests and answers, no
-//! session, no device.
+//! Serves clients of Azure's Device Provisioning Service (DPS). These connections exchange a few requests and responses
+//! and have no session or device.
 //!
-//! Everything is bounded and short: one request at a time, small packets, a few minutes.
+//! Resources are limited: one request at a time, small packets, and a lifetime of a few minutes.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -22,24 +22,24 @@ use super::proto::{ClientPacket, MqttProtocol, OutgoingPublish};
 use super::shared::GatewayContext;
 use super::socket::{PacketFrame, Socket};
 
-/// How long a connection may last, and how long it may be silent.
+/// Maximum lifetime of a connection, and its idle timeout.
 const LIFETIME_MAX: Duration = Duration::from_secs(300);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Requests of one connection.
+/// Maximum number of requests per connection.
 const REQUESTS_MAX: u32 = 64;
-/// Largest packet.
+/// Maximum packet size.
 const PACKET_BYTES_MAX: u32 = 16 * 1024;
 
-/// A client that wants to be registered.
+/// The connection of a DPS client.
 pub struct DpsConnection {
     pub protocol: MqttProtocol,
     registrar: Arc<Registrar>,
-    /// `None`: what it presented proves nothing, and it is told so in its own words.
+    /// `None` if the credentials are invalid; requests then receive a DPS error response.
     registrant: Option<Registrant>,
     is_subscribed: bool,
 }
 
-/// `{scope}/registrations/{id}/api-version=…`; `None`: it wants something else.
+/// Parses `{scope}/registrations/{id}/api-version=…`. Returns `None` for other user names.
 fn parse_username(username: &str) -> Option<(&str, &str)> {
     let (scope, rest) = username.split_once("/registrations/")?;
     let (id, query) = rest.split_once('/')?;
@@ -48,14 +48,15 @@ fn parse_username(username: &str) -> Option<(&str, &str)> {
     is_azure.then_some((scope, id))
 }
 
-/// Whether this CONNECT is of a client that wants to be registered.
+/// Returns whether the CONNECT is from a DPS client.
 pub(super) fn is_dps_request(request: &MqttConnectRequest) -> bool {
     request.username.as_deref().and_then(parse_username).is_some()
 }
 
 impl DpsConnection {
     /// # Errors
-    /// Nobody is registered here, or not under this name; the protocol to say so in.
+    /// Returns the protocol for sending the rejection if provisioning is disabled, or the scope or client id does not
+    /// match.
     pub(super) fn new(
         shared: &GatewayContext,
         protocol: MqttProtocol,
@@ -81,10 +82,10 @@ impl DpsConnection {
         })
     }
 
-    /// Serves until the client has what it came for.
+    /// Serves requests until the client disconnects or a limit is reached.
     pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(mut self, socket: &mut Socket<S>) {
         let served = tokio::time::timeout(LIFETIME_MAX, async {
-            // The CONNACK.
+            // Flush the CONNACK.
             if poll_fn(|cx| socket.poll_flush(cx)).await.is_err() {
                 return;
             }
@@ -93,11 +94,12 @@ impl DpsConnection {
                 requests += 1;
             }
         });
-        // Whoever stays longer is cut off.
+        // A timeout just closes the connection.
         let _ = served.await;
     }
 
-    /// Answers one packet; `false`: it is over, as where the client takes no packets of the answer's size.
+    /// Handles one packet. Returns `false` if the connection must close, for example because the response exceeds the
+    /// client's maximum packet size.
     async fn handle_packet<S: AsyncRead + AsyncWrite + Unpin>(&mut self, socket: &mut Socket<S>) -> bool {
         let is_complete = tokio::time::timeout(IDLE_TIMEOUT, wait_for_packet(socket)).await;
         if !matches!(is_complete, Ok(true)) {
@@ -162,7 +164,7 @@ impl DpsConnection {
         true
     }
 
-    /// An operation is over when it is answered: asking for it tells what the device is by now.
+    /// Registration completes synchronously, so a status request returns the device's current registration.
     async fn respond(&self, request: RegistrationRequestKind, payload: &[u8]) -> (u16, Option<u32>, serde_json::Value) {
         let attempt = match request {
             RegistrationRequestKind::Register => RegistrationOperation::Register,
@@ -183,7 +185,7 @@ impl DpsConnection {
     }
 }
 
-/// Azure's SDK for .NET acknowledges answers that ask for nothing, with a packet id that is none.
+/// Skips a PUBACK. Azure's .NET SDK acknowledges QoS 0 responses, with an invalid packet id.
 fn skip_puback<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>) -> bool {
     const PUBACK: u8 = 0x40;
     let bytes = match socket.front() {
@@ -196,7 +198,7 @@ fn skip_puback<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>) -> boo
     true
 }
 
-/// Whether a whole packet of a lawful size is there.
+/// Waits for a complete packet. Returns `false` if it is malformed or too large, or the socket closes.
 async fn wait_for_packet<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>) -> bool {
     loop {
         match socket.front() {

@@ -1,4 +1,4 @@
-//! The live connections of this node, by device: where downlinks go.
+//! Registry of this node's live connections by device, used to deliver downlinks and method calls.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher;
@@ -15,23 +15,23 @@ use super::metrics;
 
 const STRIPES: usize = 64;
 
-/// A connection that is still opening its session: its generation is not known yet, so that it
-/// is shown every note for its device and keeps those of its own generation.
+/// Placeholder generation of a connection that is still opening its session. It receives all downlinks for its device
+/// and later keeps those of its own generation.
 const OPENING: u64 = 0;
 
 struct RegisteredConnection {
     generation: u64,
     worker: SessionChannel,
     mailbox: Arc<ConnectionMailbox>,
-    /// By whose key it was opened in the place of the device's own.
+    /// The key that authenticated the connection, if it was not the device's own.
     delegated_key: Option<Box<VerifiedPolicyKey>>,
 }
 
-/// Created before the cluster, which delivers into it; filled by the gateway.
+/// Created before the cluster, which delivers downlinks to it. The gateway adds the connections.
 pub struct Registry {
     stripes: Vec<Mutex<HashMap<DeviceKey, Vec<RegisteredConnection>>>>,
     hasher: std::hash::RandomState,
-    /// Nodes of which notes were lost; see [`DownlinkSink::missed`].
+    /// Nodes from which downlinks were lost; see [`DownlinkSink::missed`].
     missed: watch::Sender<BTreeSet<NodeId>>,
 }
 
@@ -68,7 +68,7 @@ impl Registry {
         self.change(key, mailbox, |live| live.generation = generation);
     }
 
-    /// The connection ends with this key.
+    /// Records the key that authenticated the connection, so that revoking the key closes it.
     pub(super) fn set_delegated_key(&self, key: &DeviceKey, mailbox: &Arc<ConnectionMailbox>, by: VerifiedPolicyKey) {
         self.change(key, mailbox, |live| live.delegated_key = Some(Box::new(by)));
     }
@@ -108,7 +108,7 @@ impl Registry {
         }
     }
 
-    /// Tells of nodes in [`Self::take_missed`].
+    /// Returns a receiver that is notified when [`Self::take_missed`] has new nodes.
     pub(super) fn subscribe_missed(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.missed.subscribe()
     }
@@ -128,7 +128,7 @@ impl Registry {
         }
     }
 
-    /// Stops the connections of some tenants.
+    /// Stops the connections of the matching tenants.
     pub(super) fn stop_tenants(&self, mut of: impl FnMut(TenantId) -> bool, stop: ConnectionStop) {
         for stripe in &self.stripes {
             for (_, all) in lock(stripe).iter().filter(|(key, _)| of(key.tenant)) {
@@ -137,7 +137,7 @@ impl Registry {
         }
     }
 
-    /// Stops the connections whose key vouches for nobody any more.
+    /// Stops the connections whose authenticating key is no longer valid.
     pub(super) fn stop_revoked(&self, is_valid: impl Fn(TenantId, &VerifiedPolicyKey) -> bool, stop: ConnectionStop) {
         for stripe in &self.stripes {
             for (key, all) in lock(stripe).iter() {
@@ -149,7 +149,7 @@ impl Registry {
         }
     }
 
-    /// Connections whose device is known.
+    /// Returns the number of connections whose device is known.
     #[must_use]
     pub fn len(&self) -> usize {
         self.stripes
@@ -164,7 +164,7 @@ impl Registry {
     }
 
     fn stripe(&self, key: &DeviceKey) -> MutexGuard<'_, HashMap<DeviceKey, Vec<RegisteredConnection>>> {
-        let at = usize::try_from(self.hasher.hash_one(key) % STRIPES as u64).expect("a small remainder");
+        let at = usize::try_from(self.hasher.hash_one(key) % STRIPES as u64).expect("stripe index fits in usize");
         lock(&self.stripes[at])
     }
 }
@@ -184,7 +184,7 @@ impl DownlinkSink for Registry {
         self.missed.send_if_modified(|missed| missed.insert(from));
     }
 
-    /// Only to the connection of this very session; nobody else may answer.
+    /// Delivers the call only to the connection of the same session generation.
     fn invoke(&self, call: MethodCall, reply: MethodReply) {
         let mailbox = {
             let stripe = self.stripe(&call.key);
@@ -199,6 +199,6 @@ impl DownlinkSink for Registry {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing panics while it holds this lock; a poisoned one is as good.
+    // No code panics while holding this lock, so poisoning can be ignored.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

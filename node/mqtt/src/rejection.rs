@@ -1,4 +1,4 @@
-//! Publishes that are permanently rejected: the reasons, and the record that the device keeps of them.
+//! Handles permanently rejected publishes: explains the reason and records the message in the device's state.
 
 use actors::device::RejectedMessage;
 use actors::level::Level;
@@ -12,18 +12,19 @@ use super::inflight::{CompletionAction, InFlightOutcome};
 use super::metrics;
 use super::publish::FOREIGN;
 
-/// Entries in flight from which a rejected QoS 0 publish is only counted, so that it displaces no valid one.
+/// With this many entries in flight, a rejected QoS 0 publish is counted but not recorded, so that it displaces no
+/// valid one.
 const QOS0_RECORDS_IN_FLIGHT_MAX: usize = 32;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
-    /// Rejects a publish permanently. MQTT 3.1.1 gets a normal PUBACK: it has no negative one, and a client without
-    /// an answer would resend the publish indefinitely, ahead of all others.
+    /// Rejects a publish permanently. MQTT 3.1.1 gets a normal PUBACK: it has no negative one, and an unacknowledged
+    /// client would resend the publish indefinitely, blocking all later ones.
     pub(super) fn refuse(&mut self, publish: &Publish, reason: PublishAckReason, label: &'static str) {
         let message = sample(publish).with_reason(label, &self.explain(label));
         self.reject(publish, (reason, label), message);
     }
 
-    /// As [`Self::refuse`], with a record that the caller has prepared.
+    /// Like [`Self::refuse`], with a record prepared by the caller.
     pub(super) fn reject(
         &mut self,
         publish: &Publish,
@@ -40,7 +41,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 CompletionAction::Nothing
             }
         };
-        // Bridges publish their state by default; it is no data of the device.
+        // Bridges publish their state by default. This is not device data, so it is not recorded.
         let after = match topic::is_bridge_state(&publish.topic) {
             true => after,
             false => {

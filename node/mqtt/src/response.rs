@@ -1,5 +1,5 @@
-//! Where the answer to a request goes: the topic with its request id, or, in MQTT 5, the response
-//! topic the request names, with its correlation data.
+//! Determines the destination of a response: the topic with the request id or, in MQTT 5, the request's response topic
+//! and correlation data.
 
 use actors::id::DeviceId;
 use actors::wire::topic::{self, TopicError};
@@ -8,7 +8,7 @@ use node_base::identity::dialect::ResponseTarget;
 use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::{PublishAckReason, PublishProperties};
 
-/// Bytes of correlation data: it is kept until the request is answered.
+/// Maximum size of correlation data, which is held in memory until the response is sent.
 const CORRELATION_BYTES_MAX: usize = 4 * 1024;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -18,10 +18,11 @@ pub struct ResponseTo {
 }
 
 impl ResponseTo {
-    /// Of a request to `device`; `by_rid` is what goes with its request id, if it has one.
+    /// Determines the destination for a request to `device`. `by_rid` is the destination derived from the request id,
+    /// if there is one.
     ///
     /// # Errors
-    /// The request does not say where to, or says what it may not; for the PUBACK, and to count.
+    /// Returns the PUBACK reason and a metric label if the destination is missing or not allowed.
     pub fn of(
         device: &DeviceId,
         by_rid: Option<ResponseTarget>,
@@ -44,12 +45,12 @@ impl ResponseTo {
             (None, Some(by_rid)) => by_rid,
             (None, None) => return Err((PublishAckReason::TopicNameInvalid, "no_response_topic")),
         };
-        // A copy of its own: the data share the memory of the whole packet.
+        // Copy the data, which would otherwise keep the whole packet's buffer alive.
         let correlation = correlation.map(|data| Bytes::copy_from_slice(data));
         Ok(Self { to, correlation })
     }
 
-    /// The properties of the answer.
+    /// Returns the properties of the response.
     pub fn properties(&self) -> Option<Box<PublishProperties>> {
         let correlation_data = Some(self.correlation.clone()?);
         Some(Box::new(PublishProperties {

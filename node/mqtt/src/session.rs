@@ -15,36 +15,35 @@ use super::closer;
 use super::mailbox::ConnectionMailbox;
 use super::shared::GatewayContext;
 
-/// What a command costs the node beside what it carries.
+/// Memory that a command uses in addition to its payload.
 pub(super) const OVERHEAD_BYTES: usize = 512;
 
-/// What a connection holds on behalf of its session, given back however it ends: even a panic
-/// leaves no ghost.
+/// Holds a session's resources and releases them on drop, so that even a panic leaks nothing.
 pub(super) struct SessionGuard {
     shared: Arc<GatewayContext>,
     key: DeviceKey,
     pub(super) generation: u64,
     pub(super) mailbox: Arc<ConnectionMailbox>,
     cause: Option<CloseCause>,
-    /// The tenant's part of the node's bytes in flight.
+    /// The tenant's share of the node's in-flight bytes.
     budget: Arc<TenantBudget>,
-    /// Of that budget.
+    /// Bytes acquired from `budget`.
     bytes: usize,
     /// Bytes in this connection's own buffers.
     pub(super) buffered: ConnectionBufferUsage,
-    /// Bytes of answers on their way to it, for which there is room.
+    /// Bytes reserved for pending responses.
     reserved: usize,
     shard: ShardId,
-    /// Commands that went through the gate and are not answered.
+    /// Commands admitted by the concurrency limiter that await a response.
     admitted: usize,
-    /// Commands that may still go through in this turn.
+    /// Permits granted for this turn and not yet used.
     granted: usize,
     queued: bool,
-    /// Answered in this turn: how many, and their latency all together.
+    /// Number and total latency of the commands completed in this turn.
     completed: (usize, Duration),
-    /// As how many messages of the tenant those count.
+    /// Number of messages that the completed commands count as for the tenant.
     completed_messages: u64,
-    /// The connection is another device's, and goes on without this session.
+    /// The connection belongs to a gateway device and outlives this session.
     is_child: bool,
 }
 
@@ -75,14 +74,13 @@ impl SessionGuard {
         }
     }
 
-    /// The session is that of a child, over the connection of its gateway.
+    /// Marks this as the session of a child device on its gateway's connection.
     pub(super) fn into_child(mut self) -> Self {
         self.is_child = true;
         self
     }
 
-    /// Reserves bytes for an answer, out of the bytes that connections may buffer. Returns whether there
-    /// was enough.
+    /// Reserves bytes for a response from the node's connection buffer limit. Returns whether it succeeded.
     pub(super) fn reserve_response(&mut self, bytes: usize) -> bool {
         let max = self.shared.limits.buffer_bytes_max;
         let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= max);
@@ -92,13 +90,13 @@ impl SessionGuard {
         is_reserved
     }
 
-    /// Releases the bytes of an answer that [`Self::reserve_response`] reserved.
+    /// Releases bytes reserved by [`Self::reserve_response`].
     pub(super) fn release_response(&mut self, bytes: usize) {
         self.reserved -= bytes;
         self.shared.buffered.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes reserved for answers.
+    /// Returns the bytes reserved for responses.
     pub(super) fn reserved(&self) -> usize {
         self.reserved
     }
@@ -112,7 +110,7 @@ impl SessionGuard {
         self.budget.try_acquire(bytes, enabled_tenants).is_ok()
     }
 
-    /// Takes a place at the gate and bytes of the node's budget for a command.
+    /// Acquires a concurrency permit and in-flight bytes for a command.
     pub(super) fn admit(&mut self, bytes: usize) -> CommandAdmission {
         if self.granted > 0 {
             self.granted -= 1;
@@ -128,7 +126,7 @@ impl SessionGuard {
         CommandAdmission::Admitted
     }
 
-    /// The answer to a command that took its place and bytes has come.
+    /// Releases the bytes of a completed command and records its latency.
     pub(super) fn complete(&mut self, bytes: usize, latency: Duration) {
         if bytes == 0 {
             return;
@@ -141,7 +139,7 @@ impl SessionGuard {
         self.completed_messages += billable_messages(bytes.saturating_sub(OVERHEAD_BYTES));
     }
 
-    /// Takes from the node's budget for something on its way down; says whether there was room.
+    /// Acquires in-flight bytes for a downlink. Returns whether it succeeded.
     pub(super) fn hold(&mut self, bytes: usize) -> bool {
         let held = self.acquire(bytes);
         if held {
@@ -150,20 +148,20 @@ impl SessionGuard {
         held
     }
 
-    /// As [`Self::hold`], for something that may turn out smaller. No single one takes more than
-    /// half of the budget, or it might never get it; says how much it took.
+    /// Like [`Self::hold`], for data that may turn out smaller. The amount is capped at half of the budget, or it might
+    /// never be granted. Returns the amount acquired.
     pub(super) fn hold_up_to(&mut self, bytes: usize) -> Option<usize> {
         let bytes = bytes.min(self.shared.in_flight_bytes.limit() / 2);
         self.hold(bytes).then_some(bytes)
     }
 
-    /// Undoes [`Self::hold`].
+    /// Releases bytes acquired by [`Self::hold`].
     pub(super) fn release(&mut self, bytes: usize) {
         self.bytes -= bytes;
         self.budget.release(bytes);
     }
 
-    /// Stands in the gate's queue from now on, if it does not yet.
+    /// Joins the concurrency limiter's queue, unless already queued.
     pub(super) fn queue(&mut self) {
         if !self.queued {
             self.queued = true;
@@ -182,8 +180,8 @@ impl SessionGuard {
         }
     }
 
-    /// The turn ends: the gate learns what was answered, and gets back what was not used. Says as how
-    /// many messages of the tenant that counts.
+    /// Ends the turn: reports completed commands to the concurrency limiter and returns unused permits. Returns the
+    /// number of messages to count for the tenant.
     pub(super) fn finish_turn(&mut self, now: Instant) -> u64 {
         let (commands, latency) = std::mem::take(&mut self.completed);
         if commands > 0 {
@@ -196,19 +194,19 @@ impl SessionGuard {
         std::mem::take(&mut self.completed_messages)
     }
 
-    /// How the session ends; `NoCapacity` when it is no longer this connection's.
+    /// Closes the session with `cause`; `NoCapacity` if another connection has taken it over.
     pub(super) fn end(mut self, cause: Option<CloseCause>) {
         self.cause = cause;
     }
 }
 
-/// Whether a command may be submitted.
+/// Result of admission control for a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CommandAdmission {
     Admitted,
-    /// The shard has enough on its way; wait for a turn.
+    /// The shard's concurrency limit is reached; wait for a permit.
     Queue,
-    /// The node, or the tenant, holds as many bytes as it may.
+    /// The node's or the tenant's limit of in-flight bytes is reached.
     NoCapacity,
 }
 
@@ -216,7 +214,7 @@ impl Drop for SessionGuard {
     fn drop(&mut self) {
         self.budget.release(self.bytes);
         self.shared.buffered.fetch_sub(self.reserved, Ordering::Relaxed);
-        // A child's session may end while its gateway's connection goes on.
+        // A child's session may end while its gateway's connection stays open.
         let unclaimed = if self.is_child { 0 } else { self.mailbox.close() };
         let permits = self.admitted + self.completed.0 + self.granted + unclaimed;
         if permits > 0 {

@@ -1,4 +1,4 @@
-//! What all connections of one gateway share.
+//! State shared by all connections of one gateway.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,39 +24,39 @@ use super::registry::Registry;
 
 pub struct GatewayContext {
     pub limits: MqttLimits,
-    /// For the checks of twin writes that need no state.
+    /// Used for stateless validation of twin writes.
     pub policy: LivePolicy,
     pub devices: Arc<dyn DevicePort>,
     pub authenticator: Authenticator,
-    /// Where devices register themselves, if they may.
+    /// Handles device self-registration; `None` if provisioning is disabled.
     pub registrar: Option<Arc<Registrar>>,
-    /// Hands images of firmware out; `None`: there are none.
+    /// Serves firmware images; `None` if unavailable.
     pub images: Option<Arc<ImageServer>>,
     pub registry: Arc<Registry>,
-    /// Who takes AMQP that comes over WebSocket, if anybody does.
+    /// Handler for AMQP over WebSocket, if enabled.
     pub amqp: OnceLock<Arc<dyn PipeAcceptor>>,
-    /// Whose pages may open a WebSocket, beside those of this machine.
+    /// Origins that may open a WebSocket, in addition to localhost.
     pub ws_origins: Vec<String>,
     /// Payload bytes in flight over all connections.
     pub in_flight_bytes: Arc<SharedBudget>,
-    /// Each tenant's part of them. A session looks its tenant up once.
+    /// Each tenant's share of the in-flight bytes. A session looks up its tenant once.
     tenant_bytes: Mutex<BTreeMap<TenantId, Arc<TenantBudget>>>,
     /// Bytes that connections buffer; see [`super::buffered::ConnectionBufferUsage`].
     pub buffered: AtomicUsize,
-    /// What is let through to each shard.
+    /// Concurrency limiters, one per shard.
     pub limiters: Arc<ShardLimiters>,
-    /// Where refusals are noted.
+    /// Audit buffer for rejections.
     pub audit: Arc<AuditBuffer>,
-    /// Lets in back ends that read feeds; `None`: there are none.
+    /// Authenticates applications that read feeds; `None` if they are not accepted.
     pub consumer_authenticator: Option<Arc<ConsumerAuthenticator>>,
     pub readers: SlotPool,
     pub connections: BoundedCounter,
-    /// Clients whose CONNECT is being decided.
+    /// Clients whose CONNECT is being processed.
     pub handshakes: BoundedCounter,
     pub handshake_shares: Arc<TenantPool>,
-    /// Clients that are being told that there is no room.
+    /// Clients that are being sent a rejection because the node is at capacity.
     pub rejecting: BoundedCounter,
-    /// Ends of sessions that are not committed yet.
+    /// Session closes that are not yet committed.
     pub closes: BoundedCounter,
     stopping: OnceLock<ConnectionStop>,
 }
@@ -101,14 +101,14 @@ impl GatewayContext {
         }
     }
 
-    /// The tenant's part of [`Self::in_flight_bytes`].
+    /// Returns the tenant's share of [`Self::in_flight_bytes`].
     pub fn in_flight_budget(&self, tenant: TenantId) -> Arc<TenantBudget> {
         let mut budgets = self.tenant_bytes.lock().unwrap_or_else(PoisonError::into_inner);
         let create = || TenantBudget::new(&self.in_flight_bytes);
         budgets.entry(tenant).or_insert_with(create).clone()
     }
 
-    /// Adds the refusals by those budgets since the last call to the metric.
+    /// Adds the tenant budgets' rejections since the last call to the metric.
     pub fn report_share_refusals(&self) {
         let budgets = self.tenant_bytes.lock().unwrap_or_else(PoisonError::into_inner);
         for (tenant, budget) in budgets.iter() {
@@ -118,19 +118,19 @@ impl GatewayContext {
         }
     }
 
-    /// Why no new connection is accepted any more.
+    /// Returns the reason if the gateway has stopped accepting connections.
     pub fn stopping(&self) -> Option<ConnectionStop> {
         let draining = || self.devices.draining().then_some(ConnectionStop::Draining);
         self.stopping.get().copied().or_else(draining)
     }
 
     pub fn stop_accepting(&self) {
-        // The first call wins; there is one reason only.
+        // Repeated calls are harmless: they would set the same reason.
         let _ = self.stopping.set(ConnectionStop::ShuttingDown);
     }
 }
 
-/// A count that never grows beyond its bound; the bound may be moved.
+/// An atomic counter with an adjustable upper limit.
 #[derive(Debug)]
 pub struct BoundedCounter {
     used: AtomicUsize,
@@ -145,7 +145,7 @@ impl BoundedCounter {
         }
     }
 
-    /// Says whether there was room.
+    /// Acquires `amount` units. Returns `false` if that would exceed the limit.
     pub fn try_acquire(&self, amount: usize) -> bool {
         let max = self.max.load(Ordering::Relaxed);
         let add = |used: usize| used.checked_add(amount).filter(|sum| *sum <= max);
@@ -162,7 +162,7 @@ impl BoundedCounter {
         self.max.store(max, Ordering::Relaxed);
     }
 
-    /// Takes one for as long as the returned value lives; `None`: there was no room.
+    /// Acquires one unit until the returned guard is dropped. Returns `None` at the limit.
     pub fn try_guard(&self) -> Option<CounterGuard<'_>> {
         self.try_acquire(1).then(|| CounterGuard(self))
     }
@@ -176,7 +176,7 @@ impl BoundedCounter {
     }
 }
 
-/// One of a budget, given back however its holder ends.
+/// One unit of a counter, released on drop.
 pub struct CounterGuard<'a>(&'a BoundedCounter);
 
 impl Drop for CounterGuard<'_> {

@@ -1,6 +1,6 @@
-//! Bytes in and out of one connection, with bounds; knows packets only by their length.
+//! Buffered I/O for one connection. It parses only the fixed header of a packet, to find its length.
 //!
-//! An idle connection holds no buffer: they are allocated by need and freed once empty.
+//! Buffers are allocated on demand and freed when empty, so an idle connection holds none.
 
 use std::future::poll_fn;
 use std::io;
@@ -11,25 +11,25 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes one read asks for.
+/// Buffer size of one read.
 const READ_BYTES: usize = 16 * 1024;
-/// Bytes that a peer may still send after our goodbye: as much as the largest packet there can be.
+/// Maximum input to discard after shutdown; equal to the largest possible packet.
 const UNREAD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 pub struct Socket<S> {
     stream: S,
     pub input: BytesMut,
     pub output: BytesMut,
-    /// The peer sends nothing more: it closed, or the connection failed.
+    /// No more input will arrive: the peer closed the connection, or it failed.
     pub ended: bool,
 }
 
-/// What is at the front of the input.
+/// Framing state of the first packet in the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PacketFrame {
-    /// Not even a whole fixed header.
+    /// The fixed header is incomplete.
     Partial,
-    /// A packet with this first byte; `whole` when all of it is here.
+    /// A packet with this first byte; `is_complete` if all of it has arrived.
     Packet {
         first: u8,
         header: usize,
@@ -50,7 +50,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
         }
     }
 
-    /// Reads once; `Ready` with the number of bytes (0: the end).
+    /// Reads once and returns the number of bytes, or 0 at the end of the stream.
     pub fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<usize> {
         if self.ended {
             return Poll::Pending;
@@ -75,12 +75,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
         }
     }
 
-    /// What is read from and written to.
     pub fn stream(&self) -> &S {
         &self.stream
     }
 
-    /// Writes what it can; `Ready` when the output is empty or can never be written.
+    /// Writes as much as possible. Returns `Ready` when the output is empty or a write fails.
     pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.output.is_empty() {
             match Pin::new(&mut self.stream).poll_write(cx, &self.output) {
@@ -94,25 +93,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Frees the input buffer when nothing is in it.
+    /// Frees the input buffer if it is empty.
     pub fn release_input_buffer(&mut self) {
         if self.input.is_empty() && self.input.capacity() > 0 {
             self.input = BytesMut::new();
         }
     }
 
-    /// Bytes that both buffers take.
+    /// Returns the capacity of both buffers in bytes.
     pub fn buffered(&self) -> usize {
         self.input.capacity() + self.output.capacity()
     }
 
-    /// Looks at the front of the input without consuming it.
+    /// Inspects the first packet without consuming it.
     pub fn front(&self) -> PacketFrame {
         front(&self.input)
     }
 
-    /// Flushes, says that nothing more comes, and waits briefly for the peer to do the same, reading what
-    /// it still sends: a reset makes some SDKs give up for good.
+    /// Flushes, shuts down the write side, and discards input for up to `linger` until the peer closes. This avoids a
+    /// TCP reset, after which some SDKs never reconnect.
     pub async fn close_gracefully(mut self, linger: Duration) {
         let shutdown = async {
             if poll_fn(|cx| self.poll_flush(cx)).await.is_err() {
@@ -124,7 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
             {
                 return;
             }
-            // A stream that ended because of what the peer sent has more of it.
+            // If invalid input ended the stream, more input may still be pending.
             self.ended = false;
             let mut unread = 0;
             while !self.ended && unread < UNREAD_BYTES_MAX {
@@ -132,7 +131,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
                 unread += poll_fn(|cx| self.poll_fill(cx)).await;
             }
         };
-        // A peer that reads nothing, or never stops sending, is cut off.
+        // The timeout covers a peer that does not read or never stops sending.
         let _ = tokio::time::timeout(linger, shutdown).await;
         self.release_input_buffer();
     }

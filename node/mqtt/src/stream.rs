@@ -1,4 +1,4 @@
-//! The byte stream under a connection: TCP or TLS as it is, or the messages of a WebSocket in it.
+//! The byte stream of a connection: plain TCP or TLS, or a WebSocket on top of either.
 
 use std::io;
 use std::pin::Pin;
@@ -14,30 +14,31 @@ use tokio::net::TcpStream;
 use super::socket::{front, PacketFrame};
 use super::websocket::WebSocketAdapter;
 
-/// What carries bytes as they are.
+/// The underlying transport of a connection.
 pub enum ClientTransport {
     Tcp(TcpStream),
     TlsTransport(Box<RecordSizedTls>),
-    /// From whoever translates another protocol.
+    /// An in-process pipe from a protocol translator.
     Pipe(Box<Pipe>),
 }
 
-/// Bytes that a TLS record carries at most: small devices have no room for 16 KiB.
+/// Maximum payload of a TLS record. Small devices cannot buffer 16 KiB.
 const RECORD_BYTES_MAX: usize = 4 * 1024;
-/// Up to so many, packets share one. Otherwise a record ends with its packet, so that a client with room for its
-/// packets has room for its records.
+/// Packets share a record up to this total size. Otherwise a record ends with its packet, so that a client that can
+/// buffer its packets can also buffer its records.
 const SHARED_BYTES_MAX: usize = 1024;
 
 pub struct RecordSizedTls {
     stream: TlsStream,
     records: RecordSplitter,
-    /// Bytes of the caller's buffer that TLS has and the kernel has not. They are reported as
-    /// written once it has, so that what waits is counted where it is bounded.
+    /// Bytes of the caller's buffer accepted by TLS but not yet by the kernel. They are reported as written only after
+    /// the flush, so that they count towards the caller's buffer limit.
     sending: usize,
 }
 
 impl RecordSizedTls {
-    /// `record_max`: what the client has room for, if it says so; `is_bare`: what is written are MQTT packets.
+    /// `record_max` is the record size that the client requested, if any. `is_bare` means that the stream carries MQTT
+    /// packets without WebSocket framing.
     pub fn new(stream: TlsStream, record_max: Option<usize>, is_bare: bool) -> Self {
         Self {
             stream,
@@ -58,7 +59,7 @@ impl AsyncRead for RecordSizedTls {
 }
 
 impl AsyncWrite for RecordSizedTls {
-    /// To be called with the same bytes at the front until they are written.
+    /// Must be called with the same leading bytes until they are written.
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         if this.sending == 0 {
@@ -74,22 +75,22 @@ impl AsyncWrite for RecordSizedTls {
         Pin::new(&mut self.get_mut().stream).poll_flush(cx)
     }
 
-    /// Says `close_notify`, then FIN.
+    /// Sends `close_notify`, then FIN.
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.get_mut().stream).poll_shutdown(cx)
     }
 }
 
-/// Where records end.
+/// Chooses TLS record boundaries.
 struct RecordSplitter {
     bytes_max: usize,
     is_bare: bool,
-    /// Bytes of the packet that was begun and is longer than a record.
+    /// Remaining bytes of a packet that spans several records.
     left: usize,
 }
 
 impl RecordSplitter {
-    /// How many of these bytes go into the next record.
+    /// Returns how many of these bytes go into the next record.
     fn next(&mut self, bytes: &[u8]) -> usize {
         if self.left == 0 {
             self.left = self.packets(bytes);
@@ -101,7 +102,7 @@ impl RecordSplitter {
         self.left = self.left.saturating_sub(bytes);
     }
 
-    /// The first packet, and those behind it that fit beside it.
+    /// Returns the length of the first packet plus any following packets that fit in the same record.
     fn packets(&self, bytes: &[u8]) -> usize {
         let shared_max = SHARED_BYTES_MAX.min(self.bytes_max);
         let mut end = 0;
@@ -127,7 +128,7 @@ pub enum ClientStream {
 }
 
 impl ClientTransport {
-    /// What the client proved to hold the key of, its own certificate first; empty without one.
+    /// Returns the client's certificate chain, leaf first, or an empty slice.
     pub fn certificates(&self) -> &[CertificateDer<'static>] {
         match self {
             Self::Tcp(_) => &[],
@@ -136,7 +137,7 @@ impl ClientTransport {
         }
     }
 
-    /// `None`: whoever translates has the socket.
+    /// Returns `None` for a pipe, whose socket belongs to the protocol translator.
     fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Tcp(stream) => Some(stream),
@@ -145,7 +146,7 @@ impl ClientTransport {
         }
     }
 
-    /// Nobody on the way can read what is sent.
+    /// Returns whether the connection is encrypted.
     pub fn is_private(&self) -> bool {
         match self {
             Self::Tcp(_) => false,
@@ -171,12 +172,12 @@ impl ClientStream {
         }
     }
 
-    /// As [`ClientTransport::certificates`].
+    /// See [`ClientTransport::certificates`].
     pub fn certificates(&self) -> &[CertificateDer<'static>] {
         self.carrier().certificates()
     }
 
-    /// The host names that the client used.
+    /// Returns the host names that the client connected to.
     pub fn dialled(&self) -> RequestedHosts<'_> {
         RequestedHosts {
             server_name: self.carrier().server_name(),
@@ -187,18 +188,18 @@ impl ClientStream {
         }
     }
 
-    /// What carries it all, where that is a socket.
+    /// Returns the underlying TCP socket, if there is one.
     pub fn tcp(&self) -> Option<&TcpStream> {
         self.carrier().tcp()
     }
 
-    /// As [`ClientTransport::is_private`].
+    /// See [`ClientTransport::is_private`].
     pub fn is_private(&self) -> bool {
         self.carrier().is_private()
     }
 }
 
-/// Both kinds do the same with whatever they hold.
+/// Implements `AsyncRead` and `AsyncWrite` for an enum by delegating to its variants.
 macro_rules! delegate {
     ($kind:ident: $($variant:ident),*) => {
         impl AsyncRead for $kind {
@@ -238,7 +239,7 @@ delegate!(ClientStream: Bare, WebSocket);
 mod tests {
     use super::*;
 
-    /// Lengths of the records that packets of these lengths end up in.
+    /// Returns the record lengths produced for packets of the given lengths.
     fn records(bytes_max: usize, packets: &[usize]) -> Vec<usize> {
         let packet = |length: &usize| {
             let rest = length - if *length > 129 { 3 } else { 2 };
@@ -268,7 +269,7 @@ mod tests {
 
     #[test]
     fn records_end_with_their_packets_and_fit_the_client() {
-        assert_eq!(records(4096, &[4, 4, 100]), [108], "small ones share a record");
+        assert_eq!(records(4096, &[4, 4, 100]), [108], "small packets share a record");
         assert_eq!(records(4096, &[1000, 1000, 20, 1500, 4]), [1000, 1020, 1500, 4]);
         assert_eq!(records(4096, &[4, 10_000, 4]), [4, 4096, 4096, 1808, 4]);
         assert_eq!(records(512, &[300, 300, 600]), [300, 300, 512, 88]);

@@ -1,6 +1,7 @@
-//! SUBSCRIBE and UNSUBSCRIBE: filters inside the device's own tree, committed before the answer.
+//! Handles SUBSCRIBE and UNSUBSCRIBE of devices. Filters must be inside the device's own topic tree, and changes are
+//! committed before they are acknowledged.
 //!
-//! What changes subscriptions is replicated as telemetry is, and takes its turn with it.
+//! Subscription changes are replicated and go through the same admission control as telemetry.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
@@ -23,7 +24,7 @@ use super::reasons::{self, DisconnectCause, ProtocolViolation};
 use super::session::{CommandAdmission, OVERHEAD_BYTES};
 use super::waiting::ReadThrottle;
 
-/// Filters that may be had, each with its place in the packet; and a code for each of the packet's.
+/// The permitted filters by device, each with its index in the packet, and a reason code for every filter.
 struct ClassifiedFilters {
     status: Vec<SubscribeAckReason>,
     own: Vec<(usize, SessionSubscription)>,
@@ -32,7 +33,7 @@ struct ClassifiedFilters {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// # Errors
-    /// Ends the connection: too many user properties.
+    /// Fails, closing the connection, if there are too many user properties.
     pub(super) fn on_subscribe(&mut self, subscribe: SubscribePacket) -> Result<(), DisconnectCause> {
         if subscribe.properties > self.shared.limits.user_properties_max {
             return Err(self.protocol_violation(ProtocolViolation::TooManyProperties));
@@ -118,10 +119,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// Whether there is room for a change of these filters, and how many bytes it takes. Where there is
-    /// none, the packet waits for it, and its socket with it; in either version, because clients that are
-    /// refused a subscription seldom ask again. For the same reason it is let in where the tenant's quota
-    /// is used up, and the socket rests at once.
+    /// Admits a subscription change and returns the bytes acquired. Without capacity, the packet waits and reading
+    /// pauses, in both MQTT versions, because clients rarely retry a rejected subscription. For the same reason the
+    /// change is admitted even if the tenant's quota is exhausted; reading then pauses immediately.
     fn admit_filters<'f>(&mut self, filters: impl Iterator<Item = &'f ByteString>) -> Option<usize> {
         let filter_bytes: usize = filters.map(|filter| filter.len()).sum();
         let bytes = filter_bytes + OVERHEAD_BYTES;
@@ -216,8 +216,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.gather(entry, CombinedAckStatus::Unsubscribe(status), parts);
     }
 
-    /// Asks each device for its part; the own one first, because it has to be answered before. Of the
-    /// packet: its id, and the bytes it was let in with.
+    /// Submits each device's part of the packet. The connection's own device goes first, because its response must be
+    /// processed first. `bytes` is the amount acquired at admission.
     fn gather(
         &mut self,
         (packet_id, bytes): (NonZeroU16, usize),
@@ -245,7 +245,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 
     /// # Errors
-    /// The client takes no packet of that size; so below.
+    /// Fails if the SUBACK exceeds the client's maximum packet size.
     pub(super) fn send_suback(
         &mut self,
         packet_id: NonZeroU16,
@@ -290,8 +290,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 }
 
-/// What each device contributes, numbered later. `own` comes with marks, which stand nowhere in
-/// the packet.
+/// Splits the filters into one part per device; the caller numbers the parts. The device's own part includes the child
+/// markers, which have no index in the packet.
 fn parts_of<T>(
     (own, marks): (Vec<(usize, T)>, Vec<T>),
     of_children: BTreeMap<DeviceId, Vec<(usize, T)>>,

@@ -1,4 +1,5 @@
-//! Twin requests over topics: read, report, and the responses, which go to who subscribed to them.
+//! Handles twin requests over MQTT: reads and reported-property updates. Responses are sent only if the client has
+//! subscribed to them.
 
 use std::num::NonZeroU16;
 
@@ -21,23 +22,23 @@ use super::reasons::{self, DisconnectCause};
 use super::rejection::sample;
 use super::response::ResponseTo;
 
-/// The status of a request for whose answer there is no room.
+/// Status returned when there is no buffer capacity for the response.
 pub(super) const TOO_MANY_REQUESTS: u16 = 429;
-/// What an answer has beside the documents.
+/// Size of a response in addition to its documents.
 const OVERHEAD_BYTES: usize = 1024;
 
-/// Whether an answer may be asked for.
+/// Result of reserving buffer space for a response.
 enum ResponseReservation {
-    /// So many bytes are set aside for it.
+    /// This many bytes were reserved.
     Reserved(usize),
-    /// The client has to read what it asked for before.
+    /// The client must first read its earlier responses.
     Unread,
     /// The node's buffers are full.
     NoCapacity,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
-    /// The request is acknowledged in its turn, the response follows; nothing is written.
+    /// Handles a twin read. The request is acknowledged in order and the response follows; nothing is written.
     pub(super) fn on_twin_get(&mut self, publish: Box<Publish>, device: TargetChild, rid: Option<String>) {
         let to = match self.response_to(&publish, &device, rid) {
             Ok(to) => to,
@@ -48,7 +49,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             ResponseReservation::NoCapacity if self.may_wait() => return self.hold(ClientPacket::Publish(publish)),
             ResponseReservation::NoCapacity => {
                 let packet_id = publish.packet_id;
-                let detail = "this node holds as many answers as it may; ask again later".to_owned();
+                let detail = "the node's response buffers are full; retry later".to_owned();
                 let after = CompletionAction::TwinRead {
                     to,
                     reserved: 0,
@@ -57,16 +58,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 let refused = InFlightOutcome::LocalTwin(TOO_MANY_REQUESTS, detail);
                 return self.inflight.push_local(after, refused, self.now);
             }
-            // Whoever asks more than it reads waits for itself.
+            // Apply backpressure to a client that sends requests faster than it reads responses.
             ResponseReservation::Unread => return self.hold(ClientPacket::Publish(publish)),
         };
         let meter = self.slot.meter();
         let messages = billable_messages(publish.payload.len());
         meter.take(messages, self.now);
-        // Others are counted when what they hold of the budget is given back.
+        // Other commands are counted when their in-flight bytes are released.
         meter.count(messages);
         if let Some(child) = device {
-            // Whether it may ask at all, only the child can tell.
+            // Only the child's actor can check that the gateway may act for it.
             let packet_id = publish.packet_id;
             let after = CompletionAction::TwinRead {
                 to,
@@ -88,12 +89,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.inflight.push_read(after, Command::ReadTwin, self.now);
     }
 
-    /// Sets room aside for the largest answer there can be, before anybody is asked for it.
+    /// Reserves space for the largest possible response before the read is submitted.
     fn reserve_twin_response(&mut self) -> ResponseReservation {
         let policy = self.shared.policy.get();
         let bytes = 2 * policy.section_bytes_max + policy.tags_bytes_max + OVERHEAD_BYTES;
-        // What waits for a PUBACK of the client waits in a queue of its own, with its own bound; to
-        // wait for that here would keep the PUBACK from being read.
+        // Messages that wait for the client's PUBACK have their own bounded queue. Blocking on them here would prevent
+        // that PUBACK from being read.
         let queued = if self.downlinks.is_waiting() {
             self.downlinks.queued_bytes()
         } else {
@@ -115,7 +116,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.input.blocked_since().is_none_or(|since| self.now < since + wait)
     }
 
-    /// A patch that breaks the rules is answered with a status, and in MQTT 5 in its PUBACK.
+    /// Handles a reported-properties patch. An invalid patch gets an error status and, in MQTT 5, a failure reason in
+    /// the PUBACK.
     pub(super) fn on_twin_reported(
         &mut self,
         publish: Box<Publish>,
@@ -137,7 +139,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             }
         };
         let digest = digest(&publish);
-        // Its client waits for an answer, also without a PUBACK.
+        // The client expects a response even at QoS 0.
         let Some((publish, bytes)) = self.admit(publish, false) else {
             return;
         };
@@ -178,7 +180,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 
     /// # Errors
-    /// The client takes no PUBACK of that size.
+    /// Fails if the PUBACK exceeds the client's maximum packet size.
     pub(super) fn complete_twin_get(
         &mut self,
         to: ResponseTo,
@@ -200,7 +202,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 })),
                 _,
             ) => {
-                // It may be that of a child.
+                // The twin may belong to a child device.
                 if view.id == self.key.device {
                     let version = view.sections[TwinSection::Desired as usize].version;
                     self.desired.read(version);
@@ -208,14 +210,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 }
                 TwinOutcome::Twin(view)
             }
-            _ => TwinOutcome::Refused(500, "the device gave no twin".to_owned()),
+            _ => TwinOutcome::Refused(500, "internal error: the twin read returned no twin".to_owned()),
         };
         self.respond(to, &result);
         Ok(())
     }
 
     /// # Errors
-    /// As above.
+    /// Fails if the PUBACK exceeds the client's maximum packet size.
     pub(super) fn complete_twin_reported(
         &mut self,
         to: ResponseTo,
@@ -227,10 +229,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             (InFlightOutcome::LocalTwin(status, detail), _) => TwinOutcome::Refused(*status, detail.clone()),
             (InFlightOutcome::Device(Ok(reply)), _) => TwinOutcome::Reported(match &reply.answer {
                 CommandResponse::TwinUpdated { versions, .. } => Some(versions[TwinSection::Reported as usize]),
-                // Acknowledged again: done before.
+                // A duplicate of an update that was already applied.
                 _ => None,
             }),
-            _ => TwinOutcome::Refused(500, "the device gave no answer".to_owned()),
+            _ => TwinOutcome::Refused(500, "internal error: the twin update returned no result".to_owned()),
         };
         if let Some(packet_id) = packet_id {
             self.acknowledge(packet_id, &outcome)?;

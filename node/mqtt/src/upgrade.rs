@@ -1,7 +1,7 @@
-//! Upgrades an HTTP request to a WebSocket that carries MQTT, or AMQP where somebody speaks it, with little buffer and a
-//! deadline.
+//! Upgrades an HTTP request to a WebSocket that carries MQTT or, if enabled, AMQP. The handshake has a size limit and a
+//! timeout.
 //!
-//! Whoever asks for something else gets a 4xx that says what to ask for.
+//! Any other request gets a 4xx response that explains what is expected.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -19,23 +19,24 @@ use super::shared::GatewayContext;
 use super::stream::ClientTransport;
 use super::websocket::WebSocketAdapter;
 
-/// Bytes of a request's head.
+/// Maximum size of the request line and headers.
 const HEAD_BYTES_MAX: usize = 8 * 1024;
 const HEADERS_MAX: usize = 64;
-/// The first is ours, the others those of clients that leave the path out, and of Azure's SDKs.
+/// The standard path, the path of clients that specify none, and the paths of Azure's SDKs.
 const PATHS: [&str; 4] = ["/mqtt", "/", "/$iothub/websocket", "/$servicebus/websocket"];
-/// Subprotocols, in the order of our preference. The second is what clients of MQTT 3.1 offer.
+/// Subprotocols in order of preference. MQTT 3.1 clients offer the second.
 const PROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
-/// What Azure's SDKs call AMQP.
+/// The AMQP subprotocol name used by Azure's SDKs.
 const AMQP: &str = "AMQPWSB10";
 
 pub struct UpgradedStream {
     pub stream: WebSocketAdapter,
-    /// It carries AMQP, not MQTT.
+    /// The WebSocket carries AMQP instead of MQTT.
     pub is_amqp: bool,
 }
 
-/// `head` is what was read of the request before. `None`: it was refused, told so, and is closed.
+/// Performs the handshake. `head` holds the request bytes already read. Returns `None` if the upgrade was rejected or
+/// failed; the connection is then closed.
 pub async fn accept(
     shared: &Arc<GatewayContext>,
     mut stream: ClientTransport,
@@ -64,7 +65,7 @@ pub async fn accept(
         }
         Ok(Err(rejection)) => Err(rejection),
         Err(_) if head.is_empty() => Err(UpgradeRejection::Close),
-        Err(_) => Err(UpgradeRejection::new(408, "the request did not arrive in time")),
+        Err(_) => Err(UpgradeRejection::new(408, "timed out waiting for the request")),
     };
     match validated {
         Ok((
@@ -83,20 +84,20 @@ pub async fn accept(
         Err(rejection) => {
             metrics::rejected("websocket_refused");
             if let UpgradeRejection::Respond { status, reason, .. } = &rejection {
-                tracing::debug!(%peer, status, why = reason, "WebSocket refused");
+                tracing::debug!(%peer, status, why = reason, "WebSocket upgrade rejected");
                 if *status == FORBIDDEN {
                     audit_rejection(shared, peer, reason);
                 }
             }
             let sending = rejection.send(&mut stream);
-            // A peer that reads nothing is cut off.
+            // The timeout covers a peer that does not read.
             let _ = tokio::time::timeout(limits.linger, sending).await;
             None
         }
     }
 }
 
-/// For the audit log: a page that is not welcome, or a device whose hub has another name.
+/// Audits a rejected origin: a web page that is not allowed, or a device that uses the wrong hub name.
 fn audit_rejection(shared: &GatewayContext, peer: SocketAddr, reason: &str) {
     let by = AuditOrigin {
         who: "nobody".into(),
@@ -114,14 +115,14 @@ fn audit_rejection(shared: &GatewayContext, peer: SocketAddr, reason: &str) {
         .note((CLUSTER, AuditRecordKind::Refused), by, details, now());
 }
 
-/// Reads until the head is whole; says where it ends.
+/// Reads until the headers are complete and returns their end offset.
 async fn read_head(stream: &mut ClientTransport, head: &mut Vec<u8>) -> Result<usize, UpgradeRejection> {
     loop {
         if let Some(at) = head.windows(4).position(|four| four == b"\r\n\r\n") {
             return Ok(at + 4);
         }
         if head.len() >= HEAD_BYTES_MAX {
-            return Err(UpgradeRejection::new(431, "the request's head is larger than 8 KiB"));
+            return Err(UpgradeRejection::new(431, "the request headers are larger than 8 KiB"));
         }
         let read = stream.read_buf(head).await;
         if !read.is_ok_and(|bytes| bytes > 0) {
@@ -132,12 +133,12 @@ async fn read_head(stream: &mut ClientTransport, head: &mut Vec<u8>) -> Result<u
 
 #[derive(Debug, PartialEq, Eq)]
 enum UpgradeRejection {
-    /// There is nobody to tell.
+    /// Close without a response.
     Close,
     Respond {
         status: u16,
         reason: String,
-        /// Whole lines.
+        /// Complete header lines, each ending in CRLF.
         headers: &'static str,
     },
 }
@@ -173,7 +174,7 @@ impl UpgradeRejection {
         if stream.write_all(response.as_bytes()).await.is_err() || stream.shutdown().await.is_err() {
             return;
         }
-        // What the peer still sends is read, or it would meet a reset instead of our answer.
+        // Drain the input, or the peer could see a TCP reset instead of the response.
         let mut rest = [0; 1024];
         while stream.read(&mut rest).await.is_ok_and(|bytes| bytes > 0) {}
     }
@@ -195,22 +196,23 @@ const UPGRADE: &str = "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n";
 
 #[derive(Debug)]
 struct UpgradeAccepted {
-    /// Makes it a WebSocket.
+    /// The `101 Switching Protocols` response.
     response: String,
-    /// The name that was dialled, without a port.
+    /// The `Host` header without its port.
     host: Option<Box<str>>,
     is_amqp: bool,
 }
 
-/// Who may come in here, beside those that name no page.
+/// Determines which origins and subprotocols are accepted. Requests without an `WriteOrigin` header pass the origin
+/// check.
 struct UpgradePolicy<'a> {
-    /// As configured.
+    /// The origins in `listen.ws_origins`.
     origins: &'a [String],
-    /// The connection is TLS: whoever dialled a name has seen a certificate for it.
+    /// The connection uses TLS, so the client has seen a certificate for the host name.
     is_private: bool,
-    /// Somebody here speaks AMQP.
+    /// AMQP is enabled.
     has_amqp: bool,
-    /// Whether this is the name of a hub.
+    /// Returns whether a host name is the name of a hub.
     is_hub: &'a dyn Fn(&str) -> bool,
 }
 
@@ -222,13 +224,13 @@ fn validate_request(head: &[u8], policy: &UpgradePolicy<'_>) -> Result<UpgradeAc
     match request.parse(head) {
         Ok(httparse::Status::Complete(_)) => {}
         Err(httparse::Error::TooManyHeaders) => return Err(UpgradeRejection::new(431, "more than 64 headers")),
-        _ => return Err(UpgradeRejection::new(400, "this is no HTTP/1.1 request")),
+        _ => return Err(UpgradeRejection::new(400, "not a valid HTTP/1.1 request")),
     }
     let path = request.path.unwrap_or_default();
     if request.method != Some("GET") {
         return Err(UpgradeRejection::with_headers(
             405,
-            "a WebSocket is opened with GET",
+            "a WebSocket upgrade must use GET",
             "Allow: GET\r\n",
         ));
     }
@@ -239,13 +241,13 @@ fn validate_request(head: &[u8], policy: &UpgradePolicy<'_>) -> Result<UpgradeAc
     let headers = Headers(request.headers);
     let has_token = |name: &str, token: &str| headers.list(name).any(|item| item.eq_ignore_ascii_case(token));
     if !has_token("upgrade", "websocket") || !has_token("connection", "upgrade") {
-        let reason = "this port speaks MQTT over WebSocket; the operators' HTTP API is on another";
+        let reason = "this port serves MQTT over WebSocket; the HTTP API is on another port";
         return Err(UpgradeRejection::with_headers(426, reason, UPGRADE));
     }
     if !has_token("sec-websocket-version", "13") {
         return Err(UpgradeRejection::with_headers(
             426,
-            "only WebSocket version 13 is spoken",
+            "only WebSocket version 13 is supported",
             UPGRADE,
         ));
     }
@@ -257,7 +259,7 @@ fn validate_request(head: &[u8], policy: &UpgradePolicy<'_>) -> Result<UpgradeAc
     };
     if let Some(origin) = headers.one("origin") {
         if !policy.allows_origin(origin, headers.one("host")) {
-            let reason = format!("pages of {origin} may not connect; listen.ws_origins names those that may");
+            let reason = format!("origin {origin} is not allowed; add it to listen.ws_origins");
             return Err(UpgradeRejection::new(FORBIDDEN, reason));
         }
     }
@@ -309,19 +311,19 @@ impl<'h> Headers<'h> {
         self.all(name).next()
     }
 
-    /// The items of a list, over all lines that carry it.
+    /// Returns the comma-separated items of all headers with this name.
     fn list(&self, name: &str) -> impl Iterator<Item = &'h str> + use<'h, '_> {
         self.all(name).flat_map(|line| line.split(',')).map(str::trim)
     }
 }
 
 impl UpgradePolicy<'_> {
-    /// Only browsers must tell where a page came from, and any page may try to connect. Welcome are
-    /// pages of this machine, pages of the very address that was dialled (not of its name, which may
-    /// be made to point here), and those the operator named.
+    /// Checks the `WriteOrigin` header, which browsers must send, since any web page can try to connect. Allowed
+    /// origins are localhost, the IP address that the client connected to (not a host name, because of DNS rebinding),
+    /// and the configured origins.
     ///
-    /// Azure's SDK for Python names the hub that it dials as if it were a page of it. A hub's own name is no
-    /// stranger's, and over TLS no other name can be made to point here: the certificate would not fit.
+    /// Azure's Python SDK sends the hub's name as its origin. A hub's own name is trusted. Over TLS, so is the name
+    /// that the client connected to, because the certificate would not match a rebound name.
     fn allows_origin(&self, origin: &str, host: Option<&str>) -> bool {
         let is_named = |one: &String| one == "*" || one.eq_ignore_ascii_case(origin);
         if self.origins.iter().any(is_named) {
@@ -339,7 +341,7 @@ impl UpgradePolicy<'_> {
     }
 }
 
-/// Without port and brackets.
+/// Strips the port and IPv6 brackets.
 fn host_of(authority: &str) -> &str {
     if let Ok(address) = authority.parse::<SocketAddr>() {
         // `[::1]:80` or `1.2.3.4:80`
@@ -379,7 +381,7 @@ mod tests {
         }
     }
 
-    /// `GOOD`, with `old` replaced and lines added.
+    /// Returns the status for `GOOD` with `old` replaced by `new`.
     fn status(old: &str, new: &str) -> u16 {
         status_over(old, new, false)
     }
@@ -403,7 +405,7 @@ mod tests {
             response,
             host,
             is_amqp,
-        } = validate_request(format!("{GOOD}\r\n").as_bytes(), &policy(&[], false)).expect("a good request");
+        } = validate_request(format!("{GOOD}\r\n").as_bytes(), &policy(&[], false)).expect("the request is valid");
         assert_eq!((host.as_deref(), is_amqp), (Some("10.0.0.7"), false));
         assert!(
             response.contains("Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"),
@@ -421,7 +423,7 @@ mod tests {
             ..policy(&[], false)
         };
         assert!(validate_request(head.as_bytes(), &with_amqp).is_ok_and(|accepted| accepted.is_amqp));
-        // Who offers both gets what most here speak.
+        // MQTT is preferred if both are offered.
         let both = format!("{}\r\n", GOOD.replace("mqttv3.1, mqtt", "AMQPWSB10, mqtt"));
         assert!(validate_request(both.as_bytes(), &with_amqp).is_ok_and(|accepted| !accepted.is_amqp));
     }
@@ -463,7 +465,7 @@ mod tests {
         check("null", 403);
     }
 
-    /// As Azure's SDK for Python asks, with the name that it dialled.
+    /// Azure's Python SDK sends the host name that it connects to as its origin.
     #[test]
     fn hub_name_is_accepted_as_origin() {
         let check = |origin: &str, host: &str, is_private, expected| {
@@ -471,11 +473,11 @@ mod tests {
             let got = status_over("Host: 10.0.0.7:18833", &lines, is_private);
             assert_eq!(got, expected, "{origin} {host} {is_private}");
         };
-        // A hub's own name, also behind a balancer that ends TLS or writes another Host.
+        // A hub's own name is allowed, even behind a load balancer that terminates TLS or rewrites `Host`.
         check("https://hub.example:443", "hub.example", true, 101);
         check("https://hub.example:443", "10.0.0.7", false, 101);
         check("http://hub.example", "hub.example", false, 403);
-        // The name that was dialled, where the certificate vouches for it.
+        // The requested host name is allowed if the TLS certificate covers it.
         check("https://dps.example:443", "dps.example", true, 101);
         check("https://DPS.example:443", "dps.example:443", true, 101);
         check("https://dps.example:443", "dps.example", false, 403);

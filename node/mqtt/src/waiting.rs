@@ -1,7 +1,7 @@
-//! The events a connection waits for: bytes, room to write, mailbox notes and deadlines.
+//! Waits for a connection's next event: input, writability, mailbox items or a deadline.
 //!
-//! One timer serves all deadlines; it is set again only when an earlier one appears, so that a
-//! busy connection does not touch the timer wheel for every packet.
+//! One timer serves all deadlines. It is reset only when an earlier deadline appears, so that a busy connection does
+//! not touch the timer wheel for every packet.
 
 use std::future::{poll_fn, Future};
 use std::task::{Context, Poll};
@@ -14,17 +14,18 @@ use super::connection::MqttConnection;
 use super::input_queue::READ_PAUSE_MAX;
 use super::reasons::DisconnectCause;
 
-/// How often a packet that found no room is tried again.
+/// Retry interval for a packet that is waiting for capacity.
 const HELD_RETRY: Duration = Duration::from_millis(100);
 
-/// How long a client may be behind while room is short.
+/// How long a client may be slow to read while the node's buffers are full.
 const SLOW_READER_GRACE: Duration = Duration::from_secs(1);
 
-/// The socket is left alone for a while, because the tenant's quota was found used up.
+/// A pause in reading from the socket because the tenant's quota is exhausted.
 #[derive(Clone, Copy)]
 pub(super) struct ReadThrottle {
     pub(super) since: Instant,
-    /// In that turn, what is at hand is still looked at, to be refused together.
+    /// In the turn that starts the pause, packets already received are still processed, so that they are rejected
+    /// together.
     pub(super) rejects_buffered: bool,
 }
 
@@ -35,11 +36,11 @@ impl ReadThrottle {
     }
 }
 
-/// The timer of a connection, made when it is first needed.
+/// The timer of a connection, created on first use.
 #[derive(Default)]
 pub(super) struct ConnectionTimer {
     sleep: Option<std::pin::Pin<Box<tokio::time::Sleep>>>,
-    /// When `sleep` fires; later than the next deadline never, earlier often.
+    /// When `sleep` fires: never after the next deadline, but often before it.
     armed: Option<Instant>,
 }
 
@@ -67,13 +68,13 @@ impl ConnectionTimer {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
-    /// Until there is something to do. Writes meanwhile what the client takes.
+    /// Waits until there is work to do, flushing output in the meantime.
     pub(super) async fn wait(&mut self) {
         poll_fn(|cx| {
             let has_mail = self.session.mailbox.poll(cx.waker());
             let wrote = self.poll_write(cx);
             let read = self.poll_read(cx);
-            // Looked once; what comes from now on may wait for the next answer.
+            // The socket has been polled; further input may wait until the next response.
             self.got_response = false;
             if has_mail || wrote || read {
                 return Poll::Ready(());
@@ -102,14 +103,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         match polled {
             Poll::Ready(Ok(())) => {
                 self.slow_since = None;
-                // Room again for packets or downlinks that waited for it.
+                // There is buffer space again for waiting packets or downlinks.
                 full || self.downlinks.is_waiting()
                     || self.methods.is_waiting()
                     || self.messages.is_ready()
                     || self.children.as_ref().is_some_and(|children| children.has_ready())
             }
             Poll::Ready(Err(_)) => {
-                // Nobody hears us; what was received is still carried out.
+                // The write failed, but packets already received are still processed.
                 self.socket.ended = true;
                 self.client_disconnected = true;
                 self.ending.get_or_insert(DisconnectCause::Lost);
@@ -142,7 +143,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// Whether the socket is read.
+    /// Returns whether the socket should be read.
     fn should_read(&self) -> bool {
         let reads = match self.processes_immediately() {
             true => !self.defers_reads(),
@@ -156,8 +157,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             .is_some_and(|rest| rest.is_active(self.now, self.slot.meter().throttle_delay()))
     }
 
-    /// While answers come late, the socket is read when one has come, and not for every packet: a
-    /// read costs as much as several messages do, and none of them would be answered sooner. Only a ping would.
+    /// While commits are slow, the socket is read only when a response arrives, not for every packet. A read costs as
+    /// much as several messages, and only a ping would be answered any sooner.
     fn defers_reads(&self) -> bool {
         let polled_recently = self.now < self.polled_at + READ_PAUSE_MAX;
         polled_recently
@@ -167,7 +168,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 
     /// # Errors
-    /// The connection has to end: something took too long.
+    /// Fails, closing the connection, if a timeout has expired.
     pub(super) fn check_deadlines(&mut self) -> Result<(), DisconnectCause> {
         let limits = &self.shared.limits;
         let passed = |since: Option<Instant>, after: Duration| since.is_some_and(|since| self.now >= since + after);
@@ -199,18 +200,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         Ok(())
     }
 
-    /// When to try the front of the queue again. A turn comes as a note.
+    /// Returns when to retry the first queued packet. A permit from the concurrency limiter arrives through the mailbox
+    /// instead.
     fn queue_retry_at(&self) -> Option<Instant> {
         if self.input.is_empty() || self.session.is_queued() {
             return None;
         }
         let meter = self.slot.meter();
         let retry = self.now + meter.wait(self.now).map_or(HELD_RETRY, |_| meter.throttle_delay());
-        // A client that does not read is looked at again once it has.
+        // A slow reader is retried once it has read its output.
         self.slow_since.is_none().then_some(retry)
     }
 
-    /// When the socket is read on although what comes has to wait.
+    /// Returns when to resume reading even though new packets must be queued.
     fn reads_ahead_at(&self) -> Option<Instant> {
         let begins = self.backlogged_since? + READ_PAUSE_MAX;
         (begins > self.now).then_some(begins)
@@ -236,7 +238,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             self.input_deadline(),
             self.reads_ahead_at(),
             self.messages_due_at(),
-            // Answers that stop coming wake nobody.
+            // If responses stall, nothing else would wake the connection.
             self.defers_reads().then(|| self.now + limiter::STALLED),
             self.quota_pause
                 .map(|rest| rest.since + self.slot.meter().throttle_delay())
@@ -260,7 +262,10 @@ mod tests {
             since,
             rejects_buffered,
         };
-        assert!(rest(false).is_active(since, length), "what is at hand would be let in");
+        assert!(
+            rest(false).is_active(since, length),
+            "packets already received would be admitted"
+        );
         assert!(!rest(true).is_active(since, length));
         for rest in [rest(false), rest(true)] {
             assert!(rest.is_active(since + length / 2, length));

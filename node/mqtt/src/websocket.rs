@@ -1,7 +1,8 @@
-//! A WebSocket as a byte stream: MQTT packets in binary messages, which they may span or share.
+//! Adapts a WebSocket to a byte stream. MQTT packets travel in binary messages; a packet may span messages, and a
+//! message may hold several packets.
 //!
-//! Pings are answered by the library. Text, an oversized message or a broken frame ends the
-//! stream; the peer is told why in the closing frame. What there is of a message counts as buffered.
+//! The library answers pings. A text message, an oversized message or an invalid frame ends the stream, with the reason
+//! in the close frame. Partial messages count towards the node's buffer limit.
 
 use std::io;
 use std::pin::Pin;
@@ -21,38 +22,38 @@ use super::buffered::ConnectionBufferUsage;
 use super::shared::GatewayContext;
 use super::stream::ClientTransport;
 
-/// Bytes one frame of ours carries at most.
+/// Maximum payload of an outgoing frame.
 const FRAME_BYTES_OUT: usize = 16 * 1024;
-/// Bytes read from the socket at once; each connection keeps that much.
+/// Size of the read buffer that each connection retains.
 const READ_BUFFER_BYTES: usize = 4 * 1024;
-/// Bytes of our frames that may wait for the peer; at most one data frame does, beside pongs.
+/// Limit of unsent frames in bytes. At most one data frame is pending, plus pongs.
 const WRITE_BUFFER_BYTES_MAX: usize = 4 * FRAME_BYTES_OUT;
-/// What a message may hold beyond the largest packet: clients may put several into one.
+/// Allowance beyond the maximum packet size, because clients may put several packets into one message.
 const MESSAGE_SPARE_BYTES: usize = 64 * 1024;
-/// What a ping or a pong has beside its payload.
+/// Header size of a ping or pong frame.
 const CONTROL_HEAD_BYTES: usize = 6;
 
 pub struct WebSocketAdapter {
     frames: WebSocketStream<CountingTransport>,
     buffered: ConnectionBufferUsage,
-    /// Of the message that is being read.
+    /// The unread part of the current message.
     received: Bytes,
-    /// Bytes of the caller's buffer that are in a frame which is not wholly written yet. They are
-    /// reported as written once it is, so that what waits is counted where it is bounded.
+    /// Bytes of the caller's buffer in a frame that is not fully written. They are reported as written only after the
+    /// flush, so that they count towards the caller's buffer limit.
     sending: usize,
     close_state: CloseState,
-    /// The name that the client dialled.
+    /// The host name that the client connected to.
     host: Option<Box<str>>,
 }
 
-/// How far the closing has come.
+/// Whether the close frame has been sent and, if not, its code and reason.
 enum CloseState {
     Open(CloseCode, &'static str),
     Sent,
 }
 
 impl WebSocketAdapter {
-    /// Takes over after the upgrade; `early` came behind the request's head.
+    /// Wraps an upgraded connection. `early` holds bytes received after the request headers.
     pub async fn new(
         shared: &Arc<GatewayContext>,
         transport: ClientTransport,
@@ -86,12 +87,12 @@ impl WebSocketAdapter {
         self.host.as_deref()
     }
 
-    /// What carries the frames.
+    /// Returns the underlying transport.
     pub fn transport(&self) -> &ClientTransport {
         &self.frames.get_ref().transport
     }
 
-    /// The stream ends here, for this reason.
+    /// Records the failure as the reason for the close frame.
     fn fail(&mut self, code: CloseCode, label: &'static str) {
         super::metrics::websocket_failed(label);
         self.close_state = CloseState::Open(code, label);
@@ -107,13 +108,13 @@ impl WebSocketAdapter {
             reason: label.into(),
         };
         let mut frames = Pin::new(&mut self.frames);
-        // A peer that closed first has its answer from the library already.
+        // If the peer closed first, the library has already replied.
         if matches!(frames.as_mut().poll_ready(cx), Poll::Ready(Ok(()))) {
             let _ = frames.start_send(Message::Close(Some(frame)));
         }
     }
 
-    /// Until there is something in `received`; nothing at the end of the stream.
+    /// Waits until `received` has data. It stays empty at the end of the stream.
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while self.received.is_empty() {
             match ready!(Pin::new(&mut self.frames).poll_next(cx)) {
@@ -143,13 +144,12 @@ impl WebSocketAdapter {
     }
 }
 
-/// What the frames are read from. The library keeps what there is of a message to itself, so that it is
-/// counted on its way there.
+/// Counts the bytes passed to the WebSocket library, which does not expose the size of a partial message.
 struct CountingTransport {
     transport: ClientTransport,
-    /// Bytes read and not handed on.
+    /// Bytes read but not yet returned to the caller.
     pending: usize,
-    /// Beyond, nothing more is read.
+    /// Reading fails above this limit.
     pending_max: usize,
 }
 
@@ -184,7 +184,7 @@ impl AsyncRead for WebSocketAdapter {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if matches!(this.close_state, CloseState::Sent) {
-            // Nobody wants it any more; left unread, it would make the end a reset.
+            // Discard the remaining input; leaving it unread would cause a TCP reset.
             return Pin::new(&mut this.frames.get_mut().transport).poll_read(cx, into);
         }
         let polled = this.poll_message(cx);
@@ -206,12 +206,12 @@ impl AsyncRead for WebSocketAdapter {
     }
 }
 
-/// What the peer did; `None` when the connection just ended.
+/// Maps a peer's protocol error to a close code and label. Returns `None` if the connection just ended.
 fn close_reason(error: &WsError) -> Option<(CloseCode, &'static str)> {
     Some(match error {
         WsError::Capacity(CapacityError::MessageTooLong { .. }) => (CloseCode::Size, "message_too_large"),
         WsError::Capacity(_) => (CloseCode::Size, "too_large"),
-        // It is that of `CountingTransport`.
+        // This error comes from `CountingTransport`.
         WsError::Io(error) if error.kind() == io::ErrorKind::FileTooLarge => (CloseCode::Size, "message_too_large"),
         WsError::Protocol(_) => (CloseCode::Protocol, "broken_frame"),
         WsError::Utf8(_) => (CloseCode::Unsupported, "text_message"),
@@ -220,11 +220,10 @@ fn close_reason(error: &WsError) -> Option<(CloseCode, &'static str)> {
 }
 
 impl AsyncWrite for WebSocketAdapter {
-    /// To be called with the same bytes at the front until they are written, as
-    /// [`super::socket::Socket`] does.
+    /// Must be called with the same leading bytes until they are written, as [`super::socket::Socket`] does.
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        // The first that is said is the answer to CONNECT: from now on the library's own bounds will do.
+        // The first write is the response to CONNECT. After it, the library's own limits are sufficient.
         this.frames.get_mut().pending_max = usize::MAX;
         if this.sending == 0 {
             ready!(Pin::new(&mut this.frames).poll_ready(cx)).map_err(io::Error::other)?;
@@ -246,7 +245,7 @@ impl AsyncWrite for WebSocketAdapter {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         this.send_close(cx);
-        // Whether the peer still hears it or not, nothing more is sent.
+        // Shut down even if the flush fails.
         let _ = ready!(Pin::new(&mut this.frames).poll_flush(cx));
         Pin::new(this.frames.get_mut()).poll_shutdown(cx)
     }

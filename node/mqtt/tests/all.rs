@@ -1,4 +1,4 @@
-//! What devices may rely on at the gateway, as one program that is linked once.
+//! Integration tests of the MQTT gateway, built as one binary so that they are linked only once.
 
 mod mqtt_support;
 

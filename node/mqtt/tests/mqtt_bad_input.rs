@@ -1,4 +1,4 @@
-//! What a client does wrong has a clear end, costs little, and is counted by its reason.
+//! Tests that invalid client input has a defined outcome, uses bounded resources and is counted by reason.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::sync::OnceLock;
@@ -25,7 +25,7 @@ fn has_metric(line: &str) -> bool {
 
 const CONNECT_311: &[u8] = b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04lamp";
 
-/// Bytes sent first, and all the server says before it closes: nothing, or a CONNACK.
+/// Each row holds the first bytes sent and the server's complete reply before it closes: nothing, or a CONNACK.
 #[test]
 fn bad_first_packets() {
     metrics();
@@ -131,7 +131,7 @@ fn bad_first_packets() {
             let received = raw.until_closed_or_reset().await;
             assert_eq!(received, *expected, "{case}");
         }
-        eventually("all are gone", || bench.gateway.connections() == 0).await;
+        eventually("all connections are closed", || bench.gateway.connections() == 0).await;
         for reason in [
             "first_packet_not_connect",
             "packet_too_large",
@@ -146,7 +146,7 @@ fn bad_first_packets() {
     });
 }
 
-/// Who says nothing, or not enough, is closed after the CONNECT time-out.
+/// A client that sends no complete CONNECT is closed after the connect timeout.
 #[test]
 fn half_a_connect_times_out() {
     let limits = MqttLimits {
@@ -162,7 +162,7 @@ fn half_a_connect_times_out() {
     });
 }
 
-/// Each row: packets after CONNECT, and what MQTT 5 is told.
+/// Each row holds the packets sent after CONNECT and the reason that an MQTT 5 client receives.
 #[test]
 fn violations_end_the_connection() {
     metrics();
@@ -294,7 +294,7 @@ fn violations_end_the_connection() {
             "topic_alias",
         ),
         (
-            "a topic alias that stands for nothing",
+            "an undefined topic alias",
             b"\x30\x06\0\0\x03\x23\0\x02".to_vec(),
             Bye::ProtocolError,
             "protocol",
@@ -312,7 +312,7 @@ fn violations_end_the_connection() {
             "protocol",
         ),
         (
-            "a longer expiry than none",
+            "a session expiry in DISCONNECT after none in CONNECT",
             b"\xe0\x07\0\x05\x11\0\0\0\x09".to_vec(),
             Bye::ProtocolError,
             "protocol",
@@ -325,7 +325,7 @@ fn violations_end_the_connection() {
             assert_eq!(lamp.disconnect_reason().await, reason, "{case}");
             assert!(has_metric(&format!("violations_total{{reason=\"{label}\"}}")), "{case}");
 
-            // The same, byte for byte where it means the same, closes a 3.1.1 connection.
+            // Packets that mean the same in MQTT 3.1.1 close that connection too.
             if sent.first().is_some_and(|first| first >> 4 != 3 && first >> 4 != 14) {
                 let mut old = Client3::connected(&bench, "old").await;
                 old.raw.send(&sent).await;
@@ -336,7 +336,7 @@ fn violations_end_the_connection() {
     });
 }
 
-/// 3.1.1 has no words for most of it: the connection is closed.
+/// MQTT 3.1.1 has no reason codes for these, so the connection is just closed.
 #[test]
 fn violations_close_311() {
     let rows: &[(&str, &[u8])] = &[
@@ -359,7 +359,7 @@ fn violations_close_311() {
     });
 }
 
-/// A foreign or unknown topic is refused in its PUBACK, in turn, and the connection stays.
+/// A foreign or unknown topic is rejected in its PUBACK, in order, and the connection stays open.
 #[test]
 fn foreign_topics_are_rejected() {
     metrics();
@@ -385,7 +385,7 @@ fn foreign_topics_are_rejected() {
     });
 }
 
-/// A packet id in use: the same packet again is answered once, another one waits.
+/// While a packet id is in use, a duplicate is acknowledged once and a different packet waits.
 #[test]
 fn packet_id_reuse() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -405,7 +405,7 @@ fn packet_id_reuse() {
         assert_eq!(bench.fake.held(), 1);
         bench.fake.release();
         assert_eq!(lamp.puback().await.packet_id.get(), 1);
-        // Free again after its PUBACK.
+        // The id is free again after its PUBACK.
         lamp.publish(1, "devices/lamp/telemetry", "b").await;
         assert_eq!(lamp.puback().await.packet_id.get(), 1);
         assert_eq!(bench.fake.bodies("lamp"), ["a", "b"]);
@@ -413,7 +413,7 @@ fn packet_id_reuse() {
         bench.fake.hold();
         lamp.publish(1, "devices/lamp/telemetry", "c").await;
         lamp.publish(1, "devices/lamp/telemetry", "d").await;
-        eventually("the first is out", || bench.fake.held() == 1).await;
+        eventually("the first publish is submitted", || bench.fake.held() == 1).await;
         bench.fake.release();
         assert_eq!(
             (lamp.puback().await.packet_id.get(), lamp.puback().await.packet_id.get()),
@@ -423,8 +423,8 @@ fn packet_id_reuse() {
     });
 }
 
-/// Real clients (paho) resend a whole backlog whatever the receive maximum says. Ending the
-/// connection would end it again at the next try; so the rest is not read until there is room.
+/// Real clients (paho) resend their entire backlog regardless of the receive maximum. Disconnecting would repeat on
+/// every reconnect, so the server stops reading until there is capacity.
 #[test]
 fn receive_maximum_is_back_pressure() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -442,7 +442,7 @@ fn receive_maximum_is_back_pressure() {
     });
 }
 
-/// A 3.1.1 client knows no window: it is not read from, and everything is answered in the end.
+/// MQTT 3.1.1 has no receive maximum. The server stops reading and eventually acknowledges everything.
 #[test]
 fn window_of_311_is_back_pressure() {
     let limits = MqttLimits {
@@ -479,7 +479,7 @@ fn qos0_is_dropped_under_load() {
             lamp.publish(0, "devices/lamp/telemetry", "zero").await;
         }
         lamp.publish(1, "devices/lamp/telemetry", "one").await;
-        eventually("five are out", || bench.fake.held() == 5).await;
+        eventually("five publishes are submitted", || bench.fake.held() == 5).await;
         bench.fake.release();
         assert_eq!(lamp.puback().await.reason_code, v5::PublishAckReason::Success);
         assert_eq!(bench.fake.bodies("lamp"), ["zero", "zero", "zero", "zero", "one"]);
@@ -487,7 +487,7 @@ fn qos0_is_dropped_under_load() {
     });
 }
 
-/// With the node's budget used up, publishes wait, and pings are answered.
+/// When the node's in-flight budget is exhausted, publishes wait and pings are still answered.
 #[test]
 fn a_full_node_loses_nothing() {
     let limits = MqttLimits {
@@ -500,7 +500,7 @@ fn a_full_node_loses_nothing() {
         let mut old = Client3::connected(&bench, "old").await;
         bench.fake.hold();
         lamp.publish(1, "devices/lamp/telemetry", &body).await;
-        eventually("the first is out", || bench.fake.held() == 1).await;
+        eventually("the first publish is submitted", || bench.fake.held() == 1).await;
         lamp.publish(2, "devices/lamp/telemetry", &body).await;
         old.publish(1, "devices/old/telemetry", &body).await;
         lamp.send(v5::Packet::PingRequest).await;
@@ -514,7 +514,7 @@ fn a_full_node_loses_nothing() {
     });
 }
 
-/// A change of subscriptions is replicated as a publish is, and so it waits for room, with what is behind it.
+/// A subscription change is replicated like a publish, so it waits for capacity, as do the packets after it.
 #[test]
 fn subscriptions_wait_for_capacity() {
     let limits = MqttLimits {
@@ -537,7 +537,7 @@ fn subscriptions_wait_for_capacity() {
         })));
         all.extend_from_slice(&lamp.encode(v5::Packet::PingRequest));
         lamp.raw.send(&all).await;
-        eventually("the publish is out", || bench.fake.held() == 1).await;
+        eventually("the publish is submitted", || bench.fake.held() == 1).await;
         bench.fake.release();
         assert_eq!(lamp.puback().await.reason_code, v5::PublishAckReason::Success);
         let (mut is_ponged, mut granted) = (false, Vec::new());
@@ -588,7 +588,7 @@ fn never_acknowledging_client_is_bounded() {
     });
 }
 
-/// With the node's buffers used up, a question is refused in its own words before anybody is asked.
+/// When the node's buffers are full, a twin read is rejected with status 429 without reaching the device actor.
 #[test]
 fn twin_read_is_rejected_when_buffers_are_full() {
     let limits = MqttLimits {
@@ -607,19 +607,20 @@ fn twin_read_is_rejected_when_buffers_are_full() {
         assert!(response.payload.ends_with(br#""status":429}"#), "{response:?}");
         let mut old = Client3::connected(&bench, "old").await;
         old.publish(1, "devices/old/twin/get/1", "").await;
-        assert_eq!(old.puback().await, 1, "3.1.1 has no other word for it");
-        // Its session was opened.
+        assert_eq!(old.puback().await, 1, "MQTT 3.1.1 has no negative PUBACK");
+        // The one extra command opened the session.
         assert_eq!(bench.fake.submitted(), before + 1);
         lamp.publish(2, "devices/lamp/telemetry", "x").await;
         assert_eq!(lamp.puback().await.reason_code, v5::PublishAckReason::Success);
     });
 }
 
-/// What a 3.1.1 client waits with takes from the same room, or many of them would take all memory there is.
+/// A waiting packet of an MQTT 3.1.1 client counts towards the buffer limit; otherwise many clients could exhaust
+/// memory.
 #[test]
 fn waiting_packet_counts_as_buffered() {
     let limits = MqttLimits {
-        // The largest answer, and less than the packet beside it.
+        // Enough for the largest response, but not together with the packet.
         buffer_bytes_max: 92 * 1024,
         admission_wait: Duration::from_millis(50),
         ..MqttLimits::default()
@@ -645,14 +646,14 @@ fn waiting_packet_counts_as_buffered() {
         };
         tokio::time::timeout(crate::mqtt_support::WAIT_TIMEOUT, refused)
             .await
-            .expect("there is no room beside the packet that waits");
+            .expect("the waiting packet leaves no capacity for a response");
         bench.fake.set_full(false);
         assert_eq!(old.puback().await, 1);
         assert_eq!(read_twin(1).await, v5::PublishAckReason::Success);
     });
 }
 
-/// What does not fit the client's maximum packet size is not sent to it.
+/// A packet that exceeds the client's maximum packet size is not sent.
 #[test]
 fn client_maximum_packet_size_is_respected() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -665,7 +666,7 @@ fn client_maximum_packet_size_is_respected() {
     });
 }
 
-/// A client whose packets are smaller than any CONNACK is not left waiting for one.
+/// A client whose maximum packet size is smaller than any CONNACK is closed instead of left waiting.
 #[test]
 fn client_is_closed_if_connack_is_too_large() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -682,7 +683,7 @@ fn client_is_closed_if_connack_is_too_large() {
     });
 }
 
-/// A client that reads nothing is closed when it has not read for too long.
+/// A client that does not read is closed after the slow-reader timeout.
 #[test]
 fn slow_reader_is_closed() {
     metrics();
@@ -693,7 +694,7 @@ fn slow_reader_is_closed() {
     };
     with_gateway(limits, |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
-        // PINGREQs until the server no longer reads: its answers are stuck.
+        // Send PINGREQs until the server's output backs up and it stops reading.
         let pings = b"\xc0\0".repeat(32 * 1024);
         let flood = async {
             use tokio::io::AsyncWriteExt;
@@ -701,13 +702,13 @@ fn slow_reader_is_closed() {
         };
         tokio::time::timeout(crate::mqtt_support::WAIT_TIMEOUT, flood)
             .await
-            .expect("the server gives up");
-        eventually("it is gone", || bench.gateway.connections() == 0).await;
+            .expect("the server closes the connection");
+        eventually("the connection is closed", || bench.gateway.connections() == 0).await;
         assert!(has_metric("ends_total{reason=\"slow_reader\"}"));
     });
 }
 
-/// Silence for one and a half keep-alives ends the connection, so that half-open ones go away.
+/// A connection that is idle for 1.5 keep-alive intervals is closed, which removes half-open connections.
 #[test]
 fn silent_client_is_closed() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -717,7 +718,7 @@ fn silent_client_is_closed() {
     });
 }
 
-/// One connection more than allowed is closed, the others stay.
+/// A connection above the limit is closed; existing ones are unaffected.
 #[test]
 fn connections_are_bounded() {
     let limits = MqttLimits {
@@ -732,13 +733,13 @@ fn connections_are_bounded() {
         a.send(v5::Packet::PingRequest).await;
         assert!(matches!(a.next().await, Some(v5::Packet::PingResponse)));
         drop(a);
-        eventually("a place is free", || bench.gateway.connections() == 1).await;
+        eventually("a connection slot is free", || bench.gateway.connections() == 1).await;
         Client5::connected(&bench, "c").await;
     });
 }
 
-/// Truncated and bit-flipped packets of every type, on live connections: each ends cleanly or is
-/// understood, and the gateway goes on serving.
+/// Sends truncated and bit-flipped packets of every type on live connections. Each is either accepted or closes its
+/// connection cleanly, and the gateway keeps serving.
 #[test]
 fn corrupt_packets_do_not_affect_other_clients() {
     let limits = MqttLimits {
@@ -789,7 +790,7 @@ fn every_packet() -> Vec<Vec<u8>> {
     .to_vec()
 }
 
-/// A refused write is told apart from a lost one: 5 gets the reason, the ordinal is used up.
+/// A rejected write differs from a lost one: the MQTT 5 client gets the reason, and the ordinal is consumed.
 #[test]
 fn device_rejection_reaches_client() {
     with_gateway(MqttLimits::default(), |bench| async move {

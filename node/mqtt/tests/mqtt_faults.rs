@@ -1,4 +1,4 @@
-//! Devices that lose their connections while the cluster fails commands in every way it can.
+//! Tests delivery guarantees when devices disconnect while the cluster fails commands in every possible way.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 use crate::mqtt_support::{eventually, publish5, with_gateway, Client5, CommandFault, GatewayFixture};
@@ -39,8 +39,8 @@ fn message(id: &str, n: usize, dup: bool) -> v5::Packet {
     v5::Packet::Publish(publish)
 }
 
-/// Publishes `count` messages with a window, dropping the connection now and then, and sends again
-/// what was not acknowledged, as MQTT clients do.
+/// Publishes `count` messages with a window, disconnects at random, and resends unacknowledged messages as MQTT clients
+/// do.
 async fn publish_with_faults(bench: &GatewayFixture, id: &str, count: usize, random: &mut SmallRng) {
     let mut client = reconnect(bench, id).await;
     let (mut acknowledged, mut sent, mut ever_sent) = (0, 0, 0);
@@ -70,8 +70,7 @@ async fn publish_with_faults(bench: &GatewayFixture, id: &str, count: usize, ran
     }
 }
 
-/// Everything acknowledged is stored once, in order, whatever fails and however often the client
-/// comes back.
+/// Every acknowledged message is stored once and in order, despite failures and reconnects.
 #[test]
 fn failures_cause_no_loss_or_duplicates() {
     let seed = std::env::var("SEED").map_or(11, |seed| seed.parse().unwrap());
@@ -87,8 +86,8 @@ fn failures_cause_no_loss_or_duplicates() {
     });
 }
 
-/// A publish that has to wait for room on the disk, and one behind it for which there is room: nothing that was
-/// sent later is stored before. Found by the drill *full-disk*.
+/// A publish that waits for disk space is not overtaken by a later one that could be stored. Found by the *full-disk*
+/// drill.
 #[test]
 fn waiting_publish_is_not_overtaken() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -96,7 +95,7 @@ fn waiting_publish_is_not_overtaken() {
         let mut client = Client5::connected(&bench, "lamp").await;
         bench.fake.hold();
         client.publish(1, topic, "first").await;
-        eventually("the first is on its way", || bench.fake.held() == 1).await;
+        eventually("the first publish is in flight", || bench.fake.held() == 1).await;
         bench.fake.set_full(true);
         client.publish(2, topic, "second").await;
         client.publish(3, topic, "third").await;

@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // tests run in real time
-//! A gateway device's connection, over devices in memory that follow the rules and fail on demand.
+//! Tests connections of gateway devices against in-memory device actors with fault injection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,8 +42,8 @@ fn pubacks_keep_publish_order_across_children() {
         for (packet_id, owner) in [(1, "a"), (2, "b"), (3, "hub"), (4, "a")] {
             hub.publish(packet_id, &telemetry(owner), "x").await;
         }
-        eventually("all are with their devices", || bench.fake.held() == 4).await;
-        // The newest first.
+        eventually("all publishes have reached their devices", || bench.fake.held() == 4).await;
+        // Releases the newest first.
         bench.fake.release();
         for packet_id in 1..=4 {
             let ack = hub.puback().await;
@@ -110,7 +110,10 @@ fn in_flight_publishes_are_stored_once_after_takeover() {
             .fail_next([CommandFault::UnknownCommitted, CommandFault::UnknownLost]);
         hub.publish(2, &telemetry("a"), "2").await;
         hub.publish(3, &telemetry("a"), "3").await;
-        eventually("one is stored and not answered", || bench.fake.bodies("a").len() == 2).await;
+        eventually("one publish is stored but not acknowledged", || {
+            bench.fake.bodies("a").len() == 2
+        })
+        .await;
         let own = Command::OpenSession(Box::new(OpenSession {
             gateway: GatewayId { node: 9, boot: 9 },
             clean_start: true,
@@ -165,7 +168,7 @@ fn rejected_children_do_not_affect_others() {
         hub.publish(9, &telemetry("a"), "y").await;
         assert_eq!(hub.puback().await.reason_code, PublishAckReason::NotAuthorized);
         assert_eq!(bench.fake.bodies("a"), ["x", "x"]);
-        // There is room for two, while both are subscribed to.
+        // The limit is two children, and a child with a subscription keeps its slot.
         for (child, reason) in [
             ("b", SubscribeAckReason::GrantedQos1),
             ("c", SubscribeAckReason::GrantedQos1),
@@ -228,8 +231,8 @@ fn stored_filters(bench: &GatewayFixture, id: &str) -> Vec<String> {
     stored_filters.map(|subscription| subscription.filter.clone()).collect()
 }
 
-/// What the SUBACK refuses is in nobody's session; of a child that took its filter the gateway's
-/// session keeps a mark, once.
+/// Rejected filters are stored in no session. For a child whose filter was accepted, the gateway's session stores one
+/// marker.
 #[test]
 fn rejected_filters_are_not_stored() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -256,7 +259,7 @@ fn rejected_filters_are_not_stored() {
     });
 }
 
-/// A child that was taken from the gateway while it was away is forgotten when it comes back.
+/// A child that was unassigned while its gateway was offline is dropped when the gateway reconnects.
 #[test]
 fn marker_of_unassigned_child_is_dropped() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -270,7 +273,10 @@ fn marker_of_unassigned_child_is_dropped() {
             hub.subscribe(&[(filter, QoS::AtLeastOnce)]).await;
         }
         drop(hub);
-        eventually("it is gone", || bench.fake.state("hub").connected_via().is_none()).await;
+        eventually("the gateway device is offline", || {
+            bench.fake.state("hub").connected_via().is_none()
+        })
+        .await;
         let unassign = Command::PatchDevice {
             status: None,
             condition: Precondition::None,
@@ -279,11 +285,14 @@ fn marker_of_unassigned_child_is_dropped() {
         };
         bench.fake.operate("a", unassign).unwrap();
         let (_hub, _) = Client5::open(&bench, "hub", persistent).await;
-        eventually("only the child is remembered", || {
+        eventually("only the remaining child has a marker", || {
             stored_filters(&bench, "hub") == ["devices/b/"]
         })
         .await;
-        eventually("the child is back", || bench.fake.state("b").connected_via().is_some()).await;
+        eventually("the child is online again", || {
+            bench.fake.state("b").connected_via().is_some()
+        })
+        .await;
     });
 }
 
@@ -315,8 +324,7 @@ async fn acknowledge(hub: &mut Client5, publish: &Publish) {
     hub.send(Packet::PublishAck(ack)).await;
 }
 
-/// The children share the window of the one connection; each one's messages come in its order, and
-/// none is starved by another's.
+/// Children share the connection's window. Each child's messages arrive in order, and no child is starved.
 #[test]
 fn child_messages_arrive_in_order_within_window() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -352,9 +360,9 @@ fn child_messages_arrive_in_order_within_window() {
             }
             assert!(open.len() <= 3, "the window is 3");
             let ids: BTreeSet<_> = open.iter().map(|publish| publish.packet_id).collect();
-            assert_eq!(ids.len(), open.len(), "packet ids of children meet");
+            assert_eq!(ids.len(), open.len(), "children have colliding packet ids");
             if open.len() == 3 {
-                // The newest first: each PUBACK settles its own.
+                // Acknowledge the newest first: each PUBACK settles its own message.
                 let newest = open.pop().unwrap();
                 acknowledge(&mut hub, &newest).await;
             }
@@ -384,8 +392,8 @@ fn subscribe(filter: &str) -> Packet {
     })
 }
 
-/// A child that connects by itself gets its messages itself. When it has gone, they come through
-/// the gateway again, what it did not acknowledge included.
+/// A child that connects directly receives its own messages. After it disconnects, they go through the gateway again,
+/// including unacknowledged ones.
 #[test]
 fn messages_follow_the_session() {
     let limits = MqttLimits {
@@ -400,7 +408,7 @@ fn messages_follow_the_session() {
         let first = hub.published().await;
         assert_eq!(first.topic, "devices/a/messages/first");
         acknowledge(&mut hub, &first).await;
-        eventually("it is settled", || queued(&bench, "a") == 0).await;
+        eventually("the message is settled", || queued(&bench, "a") == 0).await;
 
         let mut child = Client5::connected(&bench, "a").await;
         child.subscribe(&[("devices/a/messages/+", QoS::AtLeastOnce)]).await;
@@ -411,23 +419,22 @@ fn messages_follow_the_session() {
         assert_eq!(second.topic, "devices/a/messages/second");
         assert_eq!(child.published().await.topic, "devices/a/messages/third");
         acknowledge(&mut child, &second).await;
-        eventually("it is settled", || queued(&bench, "a") == 1).await;
+        eventually("the message is settled", || queued(&bench, "a") == 1).await;
         hub.send(Packet::PingRequest).await;
         let pong = hub.next().await;
         assert!(
             matches!(pong, Some(Packet::PingResponse)),
-            "nothing came to both: {pong:?}"
+            "no message goes to both connections: {pong:?}"
         );
         drop(child);
         let third = hub.published().await;
         assert_eq!(third.topic, "devices/a/messages/third");
         acknowledge(&mut hub, &third).await;
-        eventually("it is settled", || queued(&bench, "a") == 0).await;
+        eventually("the message is settled", || queued(&bench, "a") == 0).await;
     });
 }
 
-/// Questions and settlements that get lost cost nothing but time; a message is given again only to
-/// the next connection.
+/// Lost fetches and settlements only cause delay. A message is redelivered only to the next connection.
 #[test]
 fn child_messages_survive_lost_requests() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -445,19 +452,22 @@ fn child_messages_survive_lost_requests() {
         assert_eq!(hub.published().await.topic, "devices/a/messages/first");
         let deliveries = || bench.fake.state("a").messages().queue[0].deliveries;
         assert_eq!(deliveries(), 1);
-        // It goes without having acknowledged anything.
+        // Disconnect without acknowledging anything.
         drop(hub);
-        eventually("it is gone", || bench.fake.state("a").connected_via().is_none()).await;
+        eventually("the child is offline", || {
+            bench.fake.state("a").connected_via().is_none()
+        })
+        .await;
         let (mut hub, _) = Client5::open(&bench, "hub", persistent).await;
         let again = hub.published().await;
         assert_eq!(again.topic, "devices/a/messages/first");
         assert_eq!(deliveries(), 2);
         acknowledge(&mut hub, &again).await;
-        eventually("it is settled", || queued(&bench, "a") == 0).await;
+        eventually("the message is settled", || queued(&bench, "a") == 0).await;
     });
 }
 
-/// Also when the gateway goes without a word.
+/// Also holds if the gateway drops the connection without DISCONNECT.
 #[test]
 fn children_go_offline_with_their_gateway() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -475,7 +485,7 @@ fn children_go_offline_with_their_gateway() {
                 .all(|id| bench.fake.state(id).connected_via().is_none())
         })
         .await;
-        eventually("nothing is left", || {
+        eventually("no connections or pending closes remain", || {
             bench.gateway.connections() == 0 && bench.gateway.closes_pending() == 0
         })
         .await;

@@ -1,5 +1,5 @@
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // sockets live in real time
-//! CONNECT with proofs, and the dialect that its user name fixes, against a cluster in memory.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // sockets need real time
+//! Tests CONNECT authentication and the dialect selected by the user name, against an in-memory cluster.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -56,15 +56,15 @@ async fn azure(bench: &GatewayFixture, id: &str, ends: u64) -> (Client3, v3::Con
     .await
 }
 
-/// A connection ends with the token it came with, after the tolerance for clocks.
+/// A connection closes when its token expires, after the clock skew tolerance.
 #[test]
 fn connection_closes_when_token_expires() {
     with_gateway(MqttLimits::default(), |bench| async move {
         register(&bench, "lamp");
-        // Within the tolerance of 300 s, and for two seconds of it only.
+        // Two seconds remain of the 300 s tolerance.
         let (mut lamp, connack) = azure(&bench, "lamp", now_secs() - 298).await;
         assert_eq!(connack.return_code, v3::ConnectAckReason::ConnectionAccepted);
-        assert!(lamp.next().await.is_none(), "closed without a word");
+        assert!(lamp.next().await.is_none(), "closed without a packet");
         let is_connected = || {
             bench
                 .fake
@@ -76,7 +76,7 @@ fn connection_closes_when_token_expires() {
     });
 }
 
-/// The same twin, method and telemetry commands, in Azure's words.
+/// Azure's topics map to the same twin, method and telemetry commands.
 #[test]
 fn azure_topics_map_to_same_commands() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -137,7 +137,7 @@ fn azure_topics_map_to_same_commands() {
     });
 }
 
-/// A topic of the other dialect, or of another device: nothing is stored, and nothing behind it is stopped.
+/// A publish to a topic of the other dialect or of another device stores nothing and does not block later packets.
 #[test]
 fn azure_clients_have_no_other_topics() {
     for topic in [
@@ -162,7 +162,7 @@ fn azure_clients_have_no_other_topics() {
     }
 }
 
-/// Native devices go on with theirs, whatever the operator's changes of `desired` are called elsewhere.
+/// A native device that publishes to an Azure topic is acknowledged and stays connected.
 #[test]
 fn native_device_cannot_use_azure_topics() {
     with_gateway(MqttLimits::default(), |bench| async move {

@@ -1,4 +1,4 @@
-//! Messages of the queue at one gateway, when notes and answers get lost on the way.
+//! Tests delivery of queued cloud-to-device messages when downlinks and responses are lost.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 use crate::mqtt_support::{eventually, with_gateway, Client5, CommandFault, GatewayFixture};
@@ -46,7 +46,7 @@ fn queue_len(bench: &GatewayFixture) -> usize {
     bench.fake.state("lamp").messages().queue.len()
 }
 
-/// A device without messages costs no question, whatever it subscribes to.
+/// An empty queue is never fetched, regardless of subscriptions.
 #[test]
 fn empty_queue_is_not_fetched() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -54,12 +54,12 @@ fn empty_queue_is_not_fetched() {
         bench.fake.operate("lamp", message("a")).unwrap();
         let a = expect_message(&mut lamp, "a").await;
         acknowledge(&mut lamp, &a, v5::PublishAckReason::Success).await;
-        eventually("it is settled", || queue_len(&bench) == 0).await;
-        assert_eq!(bench.fake.takes(), 0, "it came with the news of it");
+        eventually("the message is settled", || queue_len(&bench) == 0).await;
+        assert_eq!(bench.fake.takes(), 0, "the message arrived with its downlink");
     });
 }
 
-/// The news of the first was lost: the second is not sent before it.
+/// If the downlink for the first message is lost, the second is not sent ahead of it.
 #[test]
 fn lost_downlink_preserves_order() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -75,14 +75,14 @@ fn lost_downlink_preserves_order() {
     });
 }
 
-/// The device wants it already, and its connection does not know that yet: it is not passed over.
+/// A message is not skipped if the subscription is committed but the connection has not yet seen the result.
 #[test]
 fn message_queued_before_suback_is_sent_first() {
     with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         bench.fake.hold();
         lamp.send_subscribe(&[(FILTER, QoS::AtLeastOnce)]).await;
-        eventually("it is subscribed", || bench.fake.held() == 1).await;
+        eventually("the subscription is submitted", || bench.fake.held() == 1).await;
         bench.fake.operate("lamp", message("a")).unwrap();
         lamp.send(v5::Packet::PingRequest).await;
         assert!(matches!(lamp.next().await, Some(v5::Packet::PingResponse)));
@@ -95,8 +95,8 @@ fn message_queued_before_suback_is_sent_first() {
     });
 }
 
-/// One that the client does not want lies before it, so that it has to be asked for; and the last answer,
-/// which knew nothing of it, comes after the news.
+/// An unsubscribed message ahead of it forces a fetch. The response to the earlier fetch, which does not include the
+/// new message, arrives after its downlink.
 #[test]
 fn message_queued_during_fetch_is_fetched() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -105,7 +105,7 @@ fn message_queued_during_fetch_is_fetched() {
             .await;
         bench.fake.hold();
         bench.fake.operate("lamp", message("other")).unwrap();
-        eventually("it is asked for", || bench.fake.takes() == 1).await;
+        eventually("the queue is fetched", || bench.fake.takes() == 1).await;
         bench.fake.operate("lamp", message("wanted")).unwrap();
         lamp.send(v5::Packet::PingRequest).await;
         assert!(matches!(lamp.next().await, Some(v5::Packet::PingResponse)));
@@ -114,7 +114,7 @@ fn message_queued_during_fetch_is_fetched() {
     });
 }
 
-/// A new leader tells how much waits, in case its predecessor's notes were lost.
+/// A new leader announces queued messages, in case the previous leader's downlinks were lost.
 #[test]
 fn new_leader_recovers_lost_downlink() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -125,13 +125,16 @@ fn new_leader_recovers_lost_downlink() {
     });
 }
 
-/// The leader says again what is due when nothing else happens.
+/// A fetch that fails is retried without counting another delivery.
 #[test]
 fn fetch_is_retried_after_lost_response() {
     with_gateway(MqttLimits::default(), |bench| async move {
         let lamp = Client5::connected(&bench, "lamp").await;
         drop(lamp);
-        eventually("it is gone", || bench.fake.state("lamp").connected_via().is_none()).await;
+        eventually("the device is offline", || {
+            bench.fake.state("lamp").connected_via().is_none()
+        })
+        .await;
         bench.fake.operate("lamp", message("a")).unwrap();
         bench
             .fake
@@ -142,7 +145,7 @@ fn fetch_is_retried_after_lost_response() {
         assert_eq!(
             (deliveries(), bench.fake.takes()),
             (1, 3),
-            "handed over once, whatever was lost"
+            "delivered once despite the lost requests"
         );
         acknowledge(&mut lamp, &a, v5::PublishAckReason::ImplementationSpecificError).await;
         let reason = || {
@@ -154,11 +157,14 @@ fn fetch_is_retried_after_lost_response() {
                 .first()
                 .map(|letter| letter.reason)
         };
-        eventually("it is dead", || reason() == Some(DeliveryOutcome::Rejected)).await;
+        eventually("the message is dead-lettered", || {
+            reason() == Some(DeliveryOutcome::Rejected)
+        })
+        .await;
     });
 }
 
-/// The window is shared with what else goes down, and freed by PUBACK.
+/// The window is shared with other downlinks and freed by PUBACK.
 #[test]
 fn delivery_respects_receive_maximum() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -180,13 +186,15 @@ fn delivery_respects_receive_maximum() {
     });
 }
 
-/// What the client has acknowledged may have left the queue before the next question: that hides
-/// nothing of what still waits there.
+/// Acknowledged messages may leave the queue before the next fetch; the remaining ones must still be sent.
 #[test]
 fn long_queue_is_sent_completely() {
     with_gateway(MqttLimits::default(), |bench| async move {
         drop(Client5::connected(&bench, "lamp").await);
-        eventually("it is gone", || bench.fake.state("lamp").connected_via().is_none()).await;
+        eventually("the device is offline", || {
+            bench.fake.state("lamp").connected_via().is_none()
+        })
+        .await;
         for n in 0..18 {
             bench.fake.operate("lamp", message(&format!("m{n}"))).unwrap();
         }

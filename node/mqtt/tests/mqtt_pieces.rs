@@ -1,4 +1,4 @@
-//! Images of firmware, as devices fetch them that speak nothing but MQTT.
+//! Tests firmware image downloads over MQTT.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use rmqtt_codec::v5;
 use serde_json::{json, Value};
 use tokio::sync::watch;
 
-/// A gateway that has one image, which belongs to `tenant`.
+/// The image store of a test gateway.
 struct ImageFixture {
     handout: Arc<ImageServer>,
     catalog: watch::Sender<Arc<ImageRegistry>>,
@@ -69,7 +69,7 @@ fn topic(id: ImageId, kind: &str, rid: &str) -> String {
     format!("devices/lamp/artifacts/{}/{kind}/{rid}", id.digits())
 }
 
-/// What is said of a request that is refused.
+/// Sends a request that must be rejected and returns the error body.
 async fn expect_error(lamp: &mut Client5, id: ImageId, request: &str) -> Value {
     lamp.publish(0, &topic(id, "get", "x"), request).await;
     let error = lamp.published().await;
@@ -110,7 +110,7 @@ fn device_downloads_image_in_chunks() {
     );
 }
 
-/// A piece that has to wait for its turn keeps nothing else waiting, and no device waits for more than a few.
+/// A throttled chunk does not block other traffic, and a device can have only a few chunk requests pending.
 #[test]
 fn pending_chunks_do_not_block_other_traffic() {
     let fixture = ImageFixture::new();
@@ -119,7 +119,7 @@ fn pending_chunks_do_not_block_other_traffic() {
         MqttLimits::default(),
         |bench| async move {
             let id = fixture.add(TenantId::DEFAULT, &[7; 100_000]).await;
-            // One a minute.
+            // About one chunk per minute.
             fixture.handout.apply_settings(&Artifacts {
                 bytes_per_sec: 1_000,
                 ..Artifacts::default()
@@ -128,7 +128,7 @@ fn pending_chunks_do_not_block_other_traffic() {
             for rid in ["1", "2", "3", "4", "5", "6"] {
                 lamp.publish(0, &topic(id, "get", rid), "").await;
             }
-            // The fifth is refused as well, if the first is not there yet.
+            // The fifth request is also rejected if the first has not completed.
             let mut topics = Vec::new();
             while !(topics.contains(&topic(id, "piece", "1")) && topics.contains(&topic(id, "error", "6"))) {
                 topics.push(lamp.published().await.topic.to_string());

@@ -1,5 +1,5 @@
-//! A refusal loses nothing: what is refused for a passing reason stays with its client, what is refused for good
-//! does not stop what stands behind it.
+//! Tests that rejections lose nothing: a publish that cannot be accepted yet stays unacknowledged, and a permanently
+//! rejected one does not block later ones.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 use crate::mqtt_support::{eventually, publish, with_gateway, Client3, Client5, GatewayFixture};
@@ -11,7 +11,7 @@ use rmqtt_codec::{v3, v5};
 
 const TOPIC: &str = "devices/lamp/telemetry";
 
-/// The node's disk is full for a while. Pings are answered all the time, and nothing is lost or changes its order.
+/// While the node's disk is full, pings are still answered, and nothing is lost or reordered.
 #[test]
 fn waiting_publishes_keep_their_order() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -44,7 +44,7 @@ fn waiting_publishes_keep_their_order() {
     });
 }
 
-/// Some clients send again, on the same connection, what is not answered soon.
+/// Some clients resend on the same connection if a publish is not acknowledged quickly.
 #[test]
 fn publish_resent_while_waiting_is_stored_once() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -62,12 +62,12 @@ fn publish_resent_while_waiting_is_stored_once() {
         bench.fake.set_full(false);
         assert_eq!((lamp.puback().await, lamp.puback().await), (1, 2));
         lamp.publish(3, TOPIC, "c").await;
-        assert_eq!(lamp.puback().await, 3, "each is answered once");
+        assert_eq!(lamp.puback().await, 3, "each publish is acknowledged once");
         assert_eq!(bench.fake.bodies("lamp"), ["a", "b", "c"]);
     });
 }
 
-/// Whoever leaves while something waits has kept it; what it said last counts.
+/// A DISCONNECT behind a waiting publish still suppresses the will; the publish stays unacknowledged.
 #[test]
 fn disconnect_is_processed_while_publish_waits() {
     let limits = MqttLimits {
@@ -91,11 +91,12 @@ fn disconnect_is_processed_while_publish_waits() {
             bench.fake.state("lamp").connected_via().is_none()
         })
         .await;
-        assert!(bench.fake.bodies("lamp").is_empty(), "no will after a goodbye");
+        assert!(bench.fake.bodies("lamp").is_empty(), "no will after DISCONNECT");
     });
 }
 
-/// MQTT 3.1.1 has no word for a refusal. A client that gets no PUBACK sends the same again, first, for ever.
+/// MQTT 3.1.1 has no negative PUBACK. A client that gets none resends the same publish indefinitely, ahead of all
+/// others.
 #[test]
 fn permanent_rejection_does_not_block_later_publishes() {
     let limits = MqttLimits {
@@ -164,7 +165,7 @@ fn a_disabled_child_does_not_stop_the_others() {
     });
 }
 
-/// A gateway with more children than it may act for at a time.
+/// A gateway device has more children than it may act for concurrently.
 #[test]
 fn idle_children_are_evicted_for_others() {
     let limits = MqttLimits {
@@ -196,8 +197,8 @@ fn reading(dup: bool) -> v3::Packet {
     v3::Packet::Publish(reading)
 }
 
-/// A sensor that wakes, sends the same value as before, and loses it on the way: the repetition is a new reading
-/// where it said goodbye after its last PUBACK, and else may be one that is stored.
+/// A sensor wakes and sends the same value as before, with DUP set. It is a new reading if the sensor sent DISCONNECT
+/// after its last PUBACK; otherwise it may be a duplicate of the stored one.
 #[test]
 fn equal_readings_are_stored_after_clean_disconnect() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -215,7 +216,7 @@ fn equal_readings_are_stored_after_clean_disconnect() {
     });
 }
 
-/// A packet id may come again before its PUBACK, by mistake: each publish is answered, and none is lost.
+/// If a client wrongly reuses a packet id before its PUBACK, each publish is still stored and acknowledged.
 #[test]
 fn packet_id_reused_early_waits() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -224,7 +225,7 @@ fn packet_id_reused_early_waits() {
         lamp.send(reading(false)).await;
         lamp.send(reading(false)).await;
         lamp.publish(1, TOPIC, "22").await;
-        eventually("the first is out", || bench.fake.held() == 1).await;
+        eventually("the first publish is submitted", || bench.fake.held() == 1).await;
         bench.fake.release();
         for _ in 0..3 {
             assert_eq!(lamp.puback().await, 1);
@@ -233,7 +234,7 @@ fn packet_id_reused_early_waits() {
     });
 }
 
-/// The client wants its will, and no session any more.
+/// The client requests its will and sets the session expiry to 0.
 #[test]
 fn disconnect_with_will_can_end_session() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -283,7 +284,7 @@ async fn next_desired(lamp: &mut Client3) -> Box<Publish> {
     }
 }
 
-/// Until a client has acknowledged them, its desired properties are told whenever it is back; then no more.
+/// Desired properties are sent on every reconnect until the client acknowledges them.
 #[test]
 fn desired_properties_are_sent_after_reconnect() {
     let persistent = |connect: &mut v3::Connect| connect.clean_session = false;
@@ -296,7 +297,10 @@ fn desired_properties_are_sent_after_reconnect() {
         .await;
         assert!(matches!(lamp.next().await, Some(v3::Packet::SubscribeAck { .. })));
         drop(lamp);
-        eventually("it is away", || bench.fake.state("lamp").connected_via().is_none()).await;
+        eventually("the device is offline", || {
+            bench.fake.state("lamp").connected_via().is_none()
+        })
+        .await;
         change(&bench, r#"{"position":1}"#);
         change(&bench, r#"{"speed":2}"#);
         for acknowledges in [false, true] {
@@ -309,10 +313,13 @@ fn desired_properties_are_sent_after_reconnect() {
                 lamp.send(v3::Packet::Disconnect).await;
             }
             drop(lamp);
-            eventually("it is away", || bench.fake.state("lamp").connected_via().is_none()).await;
+            eventually("the device is offline", || {
+                bench.fake.state("lamp").connected_via().is_none()
+            })
+            .await;
         }
         let (mut lamp, _) = Client3::open(&bench, "lamp", persistent).await;
         lamp.publish(1, TOPIC, "x").await;
-        assert_eq!(lamp.puback().await, 1, "nothing came before it");
+        assert_eq!(lamp.puback().await, 1, "no downlink precedes the PUBACK");
     });
 }

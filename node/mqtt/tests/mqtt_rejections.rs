@@ -1,4 +1,4 @@
-//! A PUBACK is never a silent drop: a rejected message is recorded for its device before it is acknowledged.
+//! Tests that no message is dropped silently: a rejected message is recorded for its device before it is acknowledged.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 use crate::mqtt_support::fake::CommandFault;

@@ -1,4 +1,4 @@
-//! What a device may rely on when it talks MQTT to a node.
+//! Tests the guarantees of a device's MQTT session.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::time::Duration;
@@ -26,7 +26,7 @@ fn desired(json: &str) -> Command {
     }
 }
 
-/// It says `gone`, at once.
+/// A will with the body `gone` and no delay.
 fn will_of(id: &str) -> v5::LastWill {
     v5::LastWill {
         qos: QoS::AtLeastOnce,
@@ -43,7 +43,7 @@ fn will_of(id: &str) -> v5::LastWill {
     }
 }
 
-/// A CONNECT by another way than the gateway under test.
+/// Opens a session without going through the gateway under test.
 fn opened_at(gateway: GatewayId) -> Command {
     Command::OpenSession(Box::new(OpenSession {
         gateway,
@@ -63,7 +63,7 @@ fn is_connected(bench: &GatewayFixture, id: &str) -> bool {
     bench.fake.state(id).connected_via().is_some()
 }
 
-/// A PUBACK means that the message is stored, and MQTT 5 gets the receipt.
+/// A PUBACK means that the message is stored. In MQTT 5 it carries the receipt.
 #[test]
 fn acknowledged_telemetry_is_stored() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -106,7 +106,7 @@ fn azure_property_bags_carry_the_device_time() {
     });
 }
 
-/// What the device says about a message is kept with it, in order.
+/// Message properties are stored with the message, in order.
 #[test]
 fn properties_travel_with_telemetry() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -135,7 +135,7 @@ fn properties_travel_with_telemetry() {
     });
 }
 
-/// CONNACK tells what this server does not do.
+/// CONNACK announces the server's limits and unsupported features.
 #[test]
 fn connack_announces_the_limits() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -151,14 +151,14 @@ fn connack_announces_the_limits() {
         assert!(ack.subscription_identifiers_available);
         assert!(ack.wildcard_subscription_available);
         assert_eq!(ack.topic_alias_max, 16);
-        assert_eq!(ack.server_keepalive_sec, None, "the client's word stands");
+        assert_eq!(ack.server_keepalive_sec, None, "the client's keep-alive is accepted");
         assert_eq!(ack.max_packet_size, Some(320 * 1024 + 4));
         assert_eq!(ack.session_expiry_interval_secs, Some(7 * 24 * 3600));
         assert!(!ack.session_present);
     });
 }
 
-/// A client may want no user properties on a PUBACK, or have no room for them.
+/// A client may opt out of user properties in PUBACKs, or its maximum packet size may be too small for them.
 #[test]
 fn receipt_is_omitted_if_unwanted_or_too_large() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -177,8 +177,8 @@ fn receipt_is_omitted_if_unwanted_or_too_large() {
     });
 }
 
-/// PUBACKs come in the order of the PUBLISHes, even if the answers do not, and none before its
-/// message is stored.
+/// PUBACKs follow the order of the publishes even if commits complete out of order, and none is sent before its message
+/// is stored.
 #[test]
 fn pubacks_come_in_order() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -188,9 +188,9 @@ fn pubacks_come_in_order() {
             lamp.publish(n, "devices/lamp/telemetry", &n.to_string()).await;
         }
         lamp.send(v5::Packet::PingRequest).await;
-        // The ping is answered, none of the publishes is.
+        // The ping is answered, but no publish is acknowledged.
         assert!(matches!(lamp.next().await, Some(v5::Packet::PingResponse)));
-        eventually("ten commands are out", || bench.fake.held() == 10).await;
+        eventually("ten commands are submitted", || bench.fake.held() == 10).await;
         bench.fake.release();
         for n in 1..=10u16 {
             assert_eq!(lamp.puback().await.packet_id.get(), n);
@@ -198,7 +198,7 @@ fn pubacks_come_in_order() {
     });
 }
 
-/// Failures on the way cost time, not messages: nothing lost, nothing twice, order kept.
+/// Transient failures only cause delay: no loss, duplicates or reordering.
 #[test]
 fn retries_neither_lose_nor_repeat() {
     let rows = [
@@ -247,8 +247,7 @@ fn retries_neither_lose_nor_repeat() {
     });
 }
 
-/// A command that finds no leader in time ends the connection, without a PUBACK: unknown is not
-/// failed.
+/// If a command finds no leader in time, the connection closes without a PUBACK, because the outcome is unknown.
 #[test]
 fn unanswered_publish_closes_without_puback() {
     let limits = MqttLimits {
@@ -263,7 +262,7 @@ fn unanswered_publish_closes_without_puback() {
     });
 }
 
-/// The newer connection takes over; the older one hears of it and is closed gently.
+/// The newer connection takes over; the older one is notified and closed gracefully.
 #[test]
 fn newer_connection_takes_over() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -281,7 +280,7 @@ fn newer_connection_takes_over() {
     });
 }
 
-/// Subscriptions outlive the connection of a session that does.
+/// The subscriptions of a persistent session outlive its connection.
 #[test]
 fn session_is_present_after_reconnect() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -312,7 +311,7 @@ fn session_is_present_after_reconnect() {
     });
 }
 
-/// A will becomes telemetry when the connection is lost, and not when it ends with a goodbye.
+/// The will is stored as telemetry if the connection is lost, but not after a normal DISCONNECT.
 #[test]
 fn will_is_recorded_on_loss_only() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -324,7 +323,7 @@ fn will_is_recorded_on_loss_only() {
         let (mut polite, _) = Client5::open(&bench, "polite", with_will("polite")).await;
         polite.send(v5::Packet::Disconnect(v5::Disconnect::default())).await;
         assert!(polite.raw.until_closed().await.is_empty());
-        eventually("the goodbye is stored", || !is_connected(&bench, "polite")).await;
+        eventually("the disconnect is committed", || !is_connected(&bench, "polite")).await;
         assert!(bench.fake.bodies("polite").is_empty());
 
         let (mut wanting, _) = Client5::open(&bench, "wanting", with_will("wanting")).await;
@@ -334,7 +333,7 @@ fn will_is_recorded_on_loss_only() {
     });
 }
 
-/// A goodbye keeps the will back, whatever became of what was sent before it.
+/// DISCONNECT suppresses the will, regardless of the outcome of earlier packets.
 #[test]
 fn disconnect_suppresses_will_despite_unacked_publish() {
     let limits = MqttLimits {
@@ -351,8 +350,8 @@ fn disconnect_suppresses_will_despite_unacked_publish() {
     });
 }
 
-/// A desired change that got lost is noticed with the next one, and its client has to read them. What
-/// changed before it subscribed is no loss.
+/// A lost desired-properties update is detected when the next one arrives, and the client is disconnected so that it
+/// reads the twin. Updates before the subscription do not count as lost.
 #[test]
 fn lost_desired_update_is_detected_by_next_update() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -371,7 +370,7 @@ fn lost_desired_update_is_detected_by_next_update() {
     });
 }
 
-/// Once a client hears of changes, it may subscribe to whatever it likes.
+/// Further subscriptions do not reset loss detection.
 #[test]
 fn lost_desired_update_is_detected_after_other_subscriptions() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -389,7 +388,7 @@ fn lost_desired_update_is_detected_after_other_subscriptions() {
     });
 }
 
-/// QoS 0 publishes followed at once by DISCONNECT are carried out.
+/// QoS 0 publishes followed immediately by DISCONNECT are processed.
 #[test]
 fn publishes_before_disconnect_are_processed() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -405,7 +404,7 @@ fn publishes_before_disconnect_are_processed() {
     });
 }
 
-/// A session whose end could not be committed at once ends all the same.
+/// A session is eventually closed even if the close cannot be committed immediately.
 #[test]
 fn presence_converges() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -417,7 +416,7 @@ fn presence_converges() {
     });
 }
 
-/// The twin is read and reported over topics; responses go to who subscribed to them.
+/// The twin is read and updated through topics; responses require a subscription.
 #[test]
 fn twin_is_read_and_reported() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -453,7 +452,7 @@ fn twin_is_read_and_reported() {
     });
 }
 
-/// A read after a write sees it, also when the write had to be sent again.
+/// A read sees the preceding write, even if the write was retried.
 #[test]
 fn device_reads_its_own_writes() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -471,7 +470,7 @@ fn device_reads_its_own_writes() {
     });
 }
 
-/// Filters outside the device's tree are refused one by one.
+/// Filters outside the device's topic tree are rejected individually.
 #[test]
 fn foreign_filters_are_rejected() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -522,7 +521,7 @@ fn foreign_filters_are_rejected() {
     });
 }
 
-/// While no leader answers, a client is told to come back, never that it is wrong.
+/// While there is no leader, a client gets a retryable CONNACK, never a permanent rejection.
 #[test]
 fn unavailability_is_never_a_permanent_rejection() {
     let limits = MqttLimits {
@@ -546,8 +545,8 @@ fn unavailability_is_never_a_permanent_rejection() {
     });
 }
 
-/// An attempt whose answer got lost did open the session. The next one is the same CONNECT, not a
-/// device that comes back: nothing of a former session is there, and no will is due.
+/// An attempt whose response was lost has opened the session. The retry is the same CONNECT, not a reconnect: no
+/// session is reported as present, and no will is published.
 #[test]
 fn retried_connect_opens_one_session() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -567,8 +566,8 @@ fn retried_connect_opens_one_session() {
     });
 }
 
-/// A session that was opened without anybody learning of it leaves nothing behind: a client that is told of a
-/// former session does not subscribe. Its will says nothing: the client was told to come back.
+/// A session opened with an unknown outcome is removed, because a client that sees "session present" does not
+/// subscribe. Its will is not published, because the client received a retryable CONNACK.
 #[test]
 fn session_with_unknown_outcome_is_closed() {
     let limits = MqttLimits {
@@ -590,7 +589,7 @@ fn session_with_unknown_outcome_is_closed() {
     });
 }
 
-/// That of the connection before may still have to say how it ended, and publish its will.
+/// The previous connection may still have to close its session and publish its will.
 #[test]
 fn lost_connect_closes_no_other_session() {
     let limits = MqttLimits {
@@ -603,12 +602,12 @@ fn lost_connect_closes_no_other_session() {
         bench.fake.fail_next_open(vec![CommandFault::UnknownLost; 50]);
         let (_, ack) = Client5::open(&bench, "lamp", |_| {}).await;
         assert_eq!(ack.reason_code, v5::ConnectAckReason::ServerUnavailable);
-        eventually("it was looked for", || bench.gateway.closes_pending() == 0).await;
+        eventually("the orphan check has finished", || bench.gateway.closes_pending() == 0).await;
         assert!(is_connected(&bench, "lamp"));
     });
 }
 
-/// A device that is disabled is told so, and its connection ends.
+/// A disabled device is notified and disconnected.
 #[test]
 fn disabled_device_is_disconnected() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -628,7 +627,7 @@ fn disabled_device_is_disconnected() {
     });
 }
 
-/// A drain answers all that was received, says where to go, and takes nobody in.
+/// A drain acknowledges everything received, redirects clients and accepts no new ones.
 #[test]
 fn drain_acknowledges_received_publishes() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -637,7 +636,7 @@ fn drain_acknowledges_received_publishes() {
         for n in 1..=5u16 {
             lamp.publish(n, "devices/lamp/telemetry", &n.to_string()).await;
         }
-        eventually("all are out", || bench.fake.held() == 5).await;
+        eventually("all publishes are submitted", || bench.fake.held() == 5).await;
         bench.fake.set_draining();
         let (_, ack) = Client5::open(&bench, "late", |_| {}).await;
         assert_eq!(ack.reason_code, v5::ConnectAckReason::UseAnotherServer);
@@ -656,13 +655,13 @@ fn drain_acknowledges_received_publishes() {
     });
 }
 
-/// A publish that waits for room on the disk may wait for hours: its client takes it elsewhere.
+/// A publish could wait hours for disk space, so the drain closes the connection and the client resends it elsewhere.
 #[test]
 fn drain_does_not_wait_for_disk_space() {
     with_gateway(MqttLimits::default(), |bench| async move {
         let mut old = Client3::connected(&bench, "old").await;
         bench.fake.set_full(true);
-        // Together, so that whoever answers the ping holds the publish.
+        // Send both at once, so that the publish is already queued when the ping is answered.
         old.raw.send(b"\xc0\0\x32\x1a\0\x15devices/old/telemetry\0\x01x").await;
         assert!(matches!(old.next().await, Some(v3::Packet::PingResponse)));
         bench.fake.set_drained();
@@ -671,7 +670,7 @@ fn drain_does_not_wait_for_disk_space() {
     });
 }
 
-/// A stop tells every client, and waits until their sessions are closed.
+/// Shutdown notifies every client and waits until their sessions are closed.
 #[test]
 fn shutdown_closes_every_session() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -695,7 +694,7 @@ fn shutdown_closes_every_session() {
     });
 }
 
-/// A new leader hears of every session that this node holds.
+/// Every session on this node is announced to a new leader.
 #[test]
 fn sessions_announce_themselves_to_a_new_leader() {
     let limits = MqttLimits {
@@ -708,7 +707,7 @@ fn sessions_announce_themselves_to_a_new_leader() {
         let before = bench.fake.announced();
         bench.fake.change_leader();
         eventually("both announced", || bench.fake.announced() >= before + 2).await;
-        // A session that another node took over meanwhile learns of it here.
+        // The announcement also detects a takeover by another node.
         bench
             .fake
             .operate_silently("lamp", opened_at(GatewayId { node: 2, boot: 1 }));

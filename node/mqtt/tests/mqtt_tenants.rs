@@ -1,8 +1,8 @@
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // sockets live in real time
-//! Devices of several tenants at one gateway: who is whose, and that no topic leads to another's.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // sockets need real time
+//! Tests tenant isolation at one gateway: devices map to the right tenant, and no topic reaches another tenant.
 //!
-//! The generative part publishes and subscribes to random topics from a seed; `HOLDFAST_SEED` chooses
-//! another one, and a failure names seed, number and topic.
+//! The generative test publishes and subscribes to random topics from a seed. Set `HOLDFAST_SEED` to change it; a
+//! failure reports the seed, round and topic.
 
 use std::num::NonZeroU16;
 
@@ -19,7 +19,7 @@ use rmqtt_codec::{v3, v5};
 
 const ROUNDS: usize = 600;
 const SEED: u64 = 36;
-/// Stands in what the victims have, and in nothing that is sent.
+/// Occurs in the other tenants' data and must never be received.
 const SECRET: &str = "kept-to-itself";
 
 fn key(tenant: TenantId, id: &str) -> DeviceKey {
@@ -41,7 +41,7 @@ fn one_name_in_two_tenants_is_two_devices() {
         let (mut first, response) = native(&bench, "lamp", "lamp@acme").await;
         assert_eq!(response.reason_code, v5::ConnectAckReason::Success);
         assert!(is_connected(&bench, acme) && !is_connected(&bench, TenantId::DEFAULT));
-        // Takes over from nobody: it is another device.
+        // No takeover happens, because this is a different device.
         let (_second, response) = Client3::open(&bench, "lamp", |connect| {
             connect.username = Some("zeta.test/lamp/?api-version=2021-04-12".into());
         })
@@ -111,7 +111,7 @@ fn busy_tenant_cannot_use_reservation_of_another() {
     });
 }
 
-/// `no` is told of CONNECTs that name a tenant, a host and an id scope which this node does not know.
+/// Asserts that CONNECTs with an unknown tenant, host or id scope get the `expected` reason.
 async fn assert_unknown_tenants_get(bench: &GatewayFixture, expected: (v5::ConnectAckReason, v3::ConnectAckReason)) {
     let (_, response) = native(bench, "lamp", "lamp@nobody").await;
     assert_eq!(response.reason_code, expected.0);
@@ -121,7 +121,7 @@ async fn assert_unknown_tenants_get(bench: &GatewayFixture, expected: (v5::Conne
     }
 }
 
-/// Real SDKs never come back after the one, and do after the other.
+/// Real SDKs retry after "unavailable", but never after "not authorized".
 #[test]
 fn stale_node_never_rejects_permanently() {
     use {v3::ConnectAckReason as Told3, v5::ConnectAckReason as Told5};
@@ -130,7 +130,7 @@ fn stale_node_never_rejects_permanently() {
     with_gateway(MqttLimits::default(), |bench| async move {
         bench.fake.set_caught_up(false);
         assert_unknown_tenants_get(&bench, retryable).await;
-        // It waited in vain for a leader of the catalog.
+        // The node timed out waiting for a catalog leader.
         bench.fake.set_caught_up(true);
         bench.fake.set_catalog_reachable(false);
         assert_unknown_tenants_get(&bench, retryable).await;
@@ -141,7 +141,7 @@ fn stale_node_never_rejects_permanently() {
     });
 }
 
-/// The same devices in each tenant: one by itself, one of Azure's, a gateway and its child.
+/// Creates the same devices in each tenant: a native one, an Azure one, a gateway and its child.
 fn fill(bench: &GatewayFixture, tenant: TenantId, secret: &str) {
     for (id, gateway) in [("lamp", None), ("azure", None), ("hub", None), ("child", Some("hub"))] {
         let key = key(tenant, id);
@@ -191,14 +191,14 @@ fn text(publish: &Publish) -> String {
     format!("{} {payload} {:?}\n", publish.topic, publish.properties)
 }
 
-/// A client of tenant `acme`, which is connected again whenever it was closed.
+/// A client of tenant `acme` that reconnects whenever it is disconnected.
 enum Attacker {
     Native(&'static str, Option<Client5>),
     Azure(Option<Client3>),
 }
 
 impl Attacker {
-    /// All that comes because of one publish, or one subscription; ends with the answer to a ping.
+    /// Sends one publish or subscription and returns everything received until the response to a ping.
     async fn probe(&mut self, bench: &GatewayFixture, topic: &str, subscribes: bool) -> String {
         match self {
             Self::Native(id, client) => {
@@ -367,12 +367,12 @@ fn topics() -> impl Strategy<Value = String> {
     prop_oneof![4 => well_formed, 1 => any]
 }
 
-/// Nothing of the others comes, and nothing of theirs changes.
+/// No data of other tenants is received or changed.
 #[test]
 fn no_topic_leads_to_another_tenant() {
     with_gateway(MqttLimits::default(), |bench| async move {
         let (acme, zeta) = (bench.fake.tenant("acme", true), bench.fake.tenant("zeta", true));
-        assert_eq!(zeta, TenantId(3), "the tricks name it by its number");
+        assert_eq!(zeta, TenantId(3), "the generated topics refer to this tenant id");
         for victim in [TenantId::DEFAULT, zeta] {
             fill(&bench, victim, SECRET);
         }
@@ -397,13 +397,16 @@ fn no_topic_leads_to_another_tenant() {
             let (index, topic, subscribes) = rounds.new_tree(&mut runner).unwrap().current();
             let response = attackers[index].probe(&bench, &topic, subscribes).await;
             let case = format!("seed {seed}, round {number}: {index} {topic:?} subscribes={subscribes}: {response}");
-            assert!(!response.contains(SECRET), "it was told: {case}");
-            assert_eq!(others(), before, "it was changed: {case}");
+            assert!(
+                !response.contains(SECRET),
+                "data of another tenant was received: {case}"
+            );
+            assert_eq!(others(), before, "data of another tenant was changed: {case}");
             answered += usize::from(response.contains("own"));
         }
-        // They were no idle knocks: its own twins and messages came, and its own devices changed.
+        // The test was effective: the tenant received its own twins and messages, and its own devices changed.
         assert!(answered > 10, "{answered}");
         assert_ne!(bench.fake.dump_tenant(acme), own);
-        eventually("nothing is under way any more", || others() == before).await;
+        eventually("other tenants are still unchanged", || others() == before).await;
     });
 }

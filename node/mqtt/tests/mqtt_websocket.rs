@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // tests run in real time
-//! MQTT over WebSocket: frames, requests that are none, and what ends a connection.
+//! Tests MQTT over WebSocket: framing, invalid upgrade requests and close codes.
 
 use std::time::Duration;
 
@@ -43,10 +43,13 @@ fn binary(bytes: &[u8]) -> Message {
 
 async fn next(socket: &mut WebSocketStream<TcpStream>) -> Message {
     let next = tokio::time::timeout(Duration::from_secs(10), socket.next());
-    next.await.expect("something comes").expect("not the end").unwrap()
+    next.await
+        .expect("a message arrives")
+        .expect("the stream is still open")
+        .unwrap()
 }
 
-/// The code the server closes with.
+/// Returns the server's close code.
 async fn closed_with(socket: &mut WebSocketStream<TcpStream>) -> CloseCode {
     loop {
         if let Message::Close(frame) = next(socket).await {
@@ -73,7 +76,7 @@ fn packets_may_span_frames_and_share_them() {
         assert_eq!(pongs, b"\xd0\0\xd0\0\xd0\0");
         socket.send(Message::Ping(b"are you there"[..].into())).await.unwrap();
         assert_eq!(next(&mut socket).await, Message::Pong(b"are you there"[..].into()));
-        // A goodbye in MQTT is answered by one of the WebSocket.
+        // An MQTT DISCONNECT is answered with a WebSocket close frame.
         socket.send(binary(b"\xe0\0")).await.unwrap();
         assert_eq!(closed_with(&mut socket).await, CloseCode::Normal);
         eventually("the session has ended", || bench.gateway.connections() == 0).await;
@@ -98,11 +101,11 @@ fn invalid_frames_close_with_matching_code() {
 
         let mut socket = connected(&bench).await;
         socket.close(None).await.unwrap();
-        eventually("all have ended", || bench.gateway.connections() == 0).await;
+        eventually("all connections are closed", || bench.gateway.connections() == 0).await;
     });
 }
 
-/// A reset might overtake the reason, and some clients never come back after one.
+/// A TCP reset could discard the close frame, and some clients never reconnect after one.
 #[test]
 fn client_that_keeps_sending_is_closed_gracefully() {
     let limits = MqttLimits {
@@ -115,12 +118,12 @@ fn client_that_keeps_sending_is_closed_gracefully() {
         ("a text", b"\x81\x80\0\0\0\0", CloseCode::Unsupported),
         ("1 GiB", b"\x82\xff\0\0\0\0\x40\0\0\0\0\0\0\0", CloseCode::Size),
         (
-            "16 MiB, for which there is no room",
+            "16 MiB, above the buffer limit",
             b"\x82\xff\0\0\0\0\x01\0\0\0\0\0\0\0",
             CloseCode::Again,
         ),
     ];
-    // More than fits between the two, so that it is known whether it was read.
+    // More than the socket buffers hold, so the write succeeds only if the server reads it.
     let more = vec![0; 8 << 20];
     with_gateway(limits, |bench| async move {
         for (case, head, code) in rows {
@@ -132,13 +135,13 @@ fn client_that_keeps_sending_is_closed_gracefully() {
     });
 }
 
-/// A frame of 256 KiB, of which 200 are there.
+/// The first 200 KiB of a 256 KiB frame.
 fn half_a_message() -> Vec<u8> {
     let head = b"\x82\xff\0\0\0\0\0\x04\0\0\0\0\0\0";
     [&head[..], &[0x10; 200 << 10]].concat()
 }
 
-/// Before anybody knows who it is, a client may not make the node keep as much as later.
+/// The buffer limit is lower before a client has authenticated.
 #[test]
 fn message_size_is_limited_before_connect() {
     with_gateway(MqttLimits::default(), |bench| async move {
@@ -148,13 +151,13 @@ fn message_size_is_limited_before_connect() {
     });
 }
 
-/// What a device is told that asks for its twin.
+/// Requests the device's twin and returns the PUBACK reason.
 async fn read_twin(other: &mut Client5) -> PublishAckReason {
     other.publish(1, "devices/other/twin/get/1", "").await;
     other.puback().await.reason_code
 }
 
-/// What there is of a message takes room that answers need.
+/// A partial message uses the buffer capacity that responses also need.
 #[test]
 fn half_a_message_counts_as_buffered() {
     let limits = MqttLimits {
@@ -169,7 +172,7 @@ fn half_a_message_counts_as_buffered() {
         socket.get_mut().write_all(&half_a_message()).await.unwrap();
         let refused = async { while read_twin(&mut other).await != PublishAckReason::QuotaExceeded {} };
         let refused = tokio::time::timeout(WAIT_TIMEOUT, refused).await;
-        refused.expect("there is no room for an answer");
+        refused.expect("there is no capacity for a response");
         drop(socket);
         eventually("its session has ended", || bench.gateway.connections() == 1).await;
         assert_eq!(read_twin(&mut other).await, PublishAckReason::Success);
@@ -206,7 +209,7 @@ fn invalid_requests_get_http_errors() {
     });
 }
 
-/// Neither a request nor a CONNECT may be waited for.
+/// Both the upgrade request and the CONNECT time out.
 #[test]
 fn the_handshake_has_a_deadline() {
     let limits = MqttLimits {

@@ -1,8 +1,8 @@
-//! Messages to children: asked for lane by lane, sent over the one connection, settled in the lane
-//! of the child that a PUBACK speaks for.
+//! Cloud-to-device messages for children: fetched per channel, sent over the shared connection, and settled in the
+//! channel that the PUBACK belongs to.
 //!
-//! The client's window is shared: a lane asks for no more than what the window has room for beside
-//! what other lanes have asked for, and the lane behind the one that asked last asks first.
+//! Channels share the client's receive window. Each fetches at most what the window has left after the other channels'
+//! requests, and they take turns round-robin.
 
 use std::num::NonZeroU16;
 use std::time::Instant;
@@ -15,31 +15,31 @@ use crate::mailbox::{MessageFetchResult, SessionChannel};
 use crate::messages::{bytes_max, submit_fetch, SETTLEMENT};
 use crate::reasons::DisconnectCause;
 
-/// Messages one child is handed at a time, so that one with many leaves room for the others.
+/// Maximum messages fetched for one child at a time, so that a long queue does not starve the others.
 const FETCH_MAX: usize = 4;
 
 impl GatewayChildren {
-    /// There may be something to ask for.
+    /// The child may have messages to fetch.
     pub fn messages_noticed(&mut self, device: &DeviceId) {
         self.with_messages(device, |messages| messages.mark_available());
     }
 
-    /// What did not interest the client before may do so now.
+    /// A new subscription may match messages that were skipped before.
     pub fn messages_subscribed(&mut self, device: &DeviceId) {
         self.with_messages(device, |messages| messages.subscribed());
     }
 
-    /// It was not sent: the client does not want it.
+    /// Returns an unsent message that the client is not subscribed to.
     pub fn message_put_back(&mut self, device: &DeviceId, number: u64) {
         self.with_messages(device, |messages| messages.put_back(number));
     }
 
-    /// It was sent, and nobody will acknowledge it.
+    /// The message was sent and will not be acknowledged.
     pub fn message_sent_without_ack(&mut self, device: &DeviceId, number: u64, accepted: bool) {
         self.with_messages(device, |messages| messages.sent_without_ack(number, accepted));
     }
 
-    /// It was sent under this packet id of the connection.
+    /// The message was sent with this packet ID.
     pub fn message_sent(&mut self, device: &DeviceId, number: u64, packet_id: NonZeroU16) {
         if let Some(channel) = self.channels.get(device).copied() {
             self.sent.insert(packet_id, channel);
@@ -57,7 +57,7 @@ impl GatewayChildren {
         }
     }
 
-    /// The client's answer to a packet that is not about the connection's own device.
+    /// Handles the client's acknowledgement of a message for a child.
     pub fn acknowledged(&mut self, packet_id: NonZeroU16, accepted: bool) {
         let channel = self.sent.remove(&packet_id);
         let child = channel.and_then(|channel| Some((channel, self.children.get_mut(&channel)?)));
@@ -67,8 +67,7 @@ impl GatewayChildren {
         }
     }
 
-    /// The answer to a lane's question; one of a session that is no more is ignored, for what it
-    /// brought is handed over again.
+    /// Handles the result of a fetch. A result for an earlier session is ignored, because its messages are redelivered.
     pub fn messages_taken(&mut self, taken: MessageFetchResult, now: Instant) {
         let Some(child) = self.children.get_mut(&taken.channel) else {
             return;
@@ -86,8 +85,8 @@ impl GatewayChildren {
         }
     }
 
-    /// Settles and asks, lane by lane; `room` is what the client's window takes beside what the
-    /// connection's own device has asked for.
+    /// Settles and fetches messages for each channel. `capacity` is the client's free window after the connected
+    /// device's own requests.
     pub fn submit_messages(&mut self, capacity: usize, now: Instant) {
         if self.messaging.is_empty() {
             return;
@@ -106,14 +105,14 @@ impl GatewayChildren {
         }
     }
 
-    /// When to settle or to ask again; `room` as above.
+    /// The next time to settle or fetch. `capacity` is as in [`Self::submit_messages`].
     pub fn messages_due_at(&self, capacity: usize) -> Option<Instant> {
         let capacity = self.remaining_capacity(capacity);
         let due_at = |child: &GatewayChild| child.messages.due_at(capacity > 0 && !child.subscriptions.is_empty());
         self.messaging_children().filter_map(due_at).min()
     }
 
-    /// Of `room`, what lanes have not asked for yet.
+    /// The part of `capacity` that no channel has requested yet.
     fn remaining_capacity(&self, capacity: usize) -> usize {
         let expected: usize = self.messaging_children().map(|child| child.messages.expected()).sum();
         capacity.saturating_sub(expected)
@@ -123,14 +122,14 @@ impl GatewayChildren {
         self.messaging.iter().filter_map(|channel| self.children.get(channel))
     }
 
-    /// Gives how many were asked for.
+    /// Returns the number of messages requested.
     fn submit_messages_of(&mut self, channel: SessionChannel, capacity: usize, now: Instant) -> usize {
         let Some(child) = self.children.get_mut(&channel) else {
             self.messaging.remove(&channel);
             return 0;
         };
         let ChildSessionState::Open(guard) = &mut child.session else {
-            // It is looked at again once there is a session.
+            // The channel is processed again once it has a session.
             self.messaging.remove(&channel);
             return 0;
         };
@@ -152,12 +151,12 @@ impl GatewayChildren {
         requested
     }
 
-    /// Something could be sent, were there room in the write buffer.
+    /// Whether a message is ready and waits only for space in the write buffer.
     pub fn has_ready(&self) -> bool {
         self.messaging_children().any(|child| child.messages.is_ready())
     }
 
-    /// The next message to send, and to which child.
+    /// The next message to send, and its child.
     pub fn next_message(&mut self) -> Option<(DeviceId, TakenMessage, CloudToDeviceMessage)> {
         for channel in &self.messaging {
             let Some(child) = self.children.get_mut(channel) else {

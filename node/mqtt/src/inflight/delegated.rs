@@ -1,5 +1,5 @@
-//! What a gateway device's connection adds: entries that are carried out in a child's lane and
-//! answered here, in the order of the connection, and a lane whose session begins anew.
+//! Extensions for gateway devices: entries that run in a child's channel but are acknowledged in the connection's
+//! order, and channels that move to a new session.
 
 use std::time::Instant;
 
@@ -8,7 +8,7 @@ use actors::device::{Command, Fence, WriteOrigin};
 use super::{CompletionAction, InFlightEntry, InFlightOutcome, InFlightQueue, InFlightState};
 
 impl InFlightQueue {
-    /// Takes an entry whose command is carried out elsewhere; gives its number, for [`Self::settle`].
+    /// Queues an entry whose command runs in a child's channel. Returns its number for [`Self::settle`].
     pub fn push_delegated(&mut self, after: CompletionAction, digest: u64, bytes: usize, now: Instant) -> u64 {
         let number = self.next_number();
         self.append(InFlightEntry {
@@ -28,14 +28,14 @@ impl InFlightQueue {
         self.first + self.entries.len() as u64
     }
 
-    /// What came of an entry that was carried out elsewhere.
+    /// Sets the outcome of an entry that ran in a child's channel.
     pub fn settle(&mut self, number: u64, outcome: InFlightOutcome) {
         if let Some(entry) = self.entry_mut(number) {
             entry.state = InFlightState::Done(outcome);
         }
     }
 
-    /// What is to be told of an entry that waits.
+    /// The completion action of a pending entry.
     pub fn after_mut(&mut self, number: u64) -> Option<&mut CompletionAction> {
         self.entry_mut(number).map(|entry| &mut entry.after)
     }
@@ -45,8 +45,8 @@ impl InFlightQueue {
         self.entries.get_mut(at)
     }
 
-    /// Goes on in another session: what is not answered is sent under new ordinals. What was sent
-    /// before may have been stored, so that it is marked as a repetition.
+    /// Continues in a new session: unfinished commands get new ordinals. Those that were already sent may have been
+    /// stored, so they are marked as duplicates.
     pub fn renew(&mut self, generation: u64) {
         self.generation = generation;
         self.next_ordinal = 1;
@@ -57,7 +57,7 @@ impl InFlightQueue {
         self.next_pause = self.pause.min;
         for (at, entry) in self.entries.iter_mut().enumerate() {
             if matches!(entry.state, InFlightState::Done(_)) {
-                // Never sent again, and its ordinal belongs to another session.
+                // Never resent, and its ordinal belongs to the old session.
                 (entry.command, entry.ordinal) = (None, 0);
                 continue;
             }
@@ -78,7 +78,7 @@ impl InFlightQueue {
         }
     }
 
-    /// Everything that waits, in order: it will not be carried out.
+    /// Removes all pending entries without running them and returns their actions in order.
     pub fn abandon(&mut self) -> Vec<CompletionAction> {
         self.unacknowledged = 0;
         self.first = self.next_number();

@@ -1,7 +1,7 @@
-//! Holds back the answer to a rejected publish until the device has committed a record of it.
+//! Delays the response to a rejected publish until the device actor has committed a record of it.
 //!
-//! Only the front entry is recorded, so records are in the order of the publishes and a connection that sends nothing
-//! but invalid messages has one such write in flight.
+//! Only the front entry is recorded, so records are in publish order, and a connection that sends only invalid messages
+//! has one such write in flight.
 
 use actors::device::{Command, PublishPosition, RejectedMessage, RejectionCommand};
 use actors::ports::CallError;
@@ -10,7 +10,7 @@ use super::{CompletionAction, InFlightOutcome, InFlightQueue, InFlightState};
 use crate::publish::{refusal_label, refusal_of};
 
 impl CompletionAction {
-    /// Records `message` before the answer if it has a reason already, or if the outcome is a rejection.
+    /// Records `message` before the response if it already has a reason, or if the outcome is a rejection.
     pub fn or_rejected(self, message: RejectedMessage) -> Self {
         Self::Sampled(Box::new((self, message)))
     }
@@ -56,7 +56,7 @@ impl InFlightQueue {
     }
 }
 
-/// Whether the device refused to store the record. The publish must not be acknowledged then.
+/// Whether the device actor rejected the record. The publish must not be acknowledged in that case.
 pub fn is_unrecorded(outcome: &InFlightOutcome) -> bool {
     matches!(outcome, InFlightOutcome::Device(Err(CallError::Refused(_))))
 }

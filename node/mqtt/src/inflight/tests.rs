@@ -1,4 +1,4 @@
-//! Whatever happens on the way, every command is carried out once, and answered in order.
+//! Despite any failure in transit, every command runs once and is answered in order.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::VecDeque;
@@ -24,7 +24,7 @@ fn done() -> CallResult {
     })
 }
 
-/// What a read saw: so many writes.
+/// The response to a read that observed this many writes.
 fn read_result(writes: u64) -> CallResult {
     Ok(CallReply {
         answer: CommandResponse::Telemetry {
@@ -59,7 +59,7 @@ fn ordinal(command: &Command) -> u64 {
     }
 }
 
-/// Carries how many writes the read must have seen.
+/// Carries the number of writes that the read must observe.
 fn read_after(writes: u64) -> CompletionAction {
     let to = ResponseTo {
         to: ResponseTarget::Topic(writes.to_string()),
@@ -72,14 +72,14 @@ fn read_after(writes: u64) -> CompletionAction {
     }
 }
 
-/// A device that follows the rule of ordinals, and a network that does not.
+/// A device actor that enforces ordinals, behind an unreliable network.
 #[derive(Default)]
 struct OrdinalNetworkModel {
     last: u64,
     stored: Vec<u64>,
-    /// Sent and not arrived.
+    /// Commands in transit.
     out: VecDeque<DueCommand>,
-    /// Answered and not arrived.
+    /// Responses in transit.
     back: Vec<(u64, u32, CallResult)>,
 }
 
@@ -146,7 +146,7 @@ proptest! {
                 model.out.push_back(due);
             }
             model.step(network);
-            // In bursts, so that answers overtake one another.
+            // Delivered in bursts, so that responses are reordered.
             let burst = if answer % 4 == 3 { model.back.len() } else { 0 };
             for _ in 0..burst {
                 let at = usize::from(answer) % model.back.len();
@@ -158,11 +158,11 @@ proptest! {
             }
             while let Some(finished) = inflight.pop_finished() {
                 let InFlightOutcome::Device(Ok(reply)) = finished.outcome else {
-                    return Err(TestCaseError::fail("a retryable failure came out"));
+                    return Err(TestCaseError::fail("a retryable failure was returned"));
                 };
                 if let (CompletionAction::TwinRead { to, .. }, CommandResponse::Telemetry { seq, .. }) = (&finished.after, &reply.answer) {
                     let ResponseTarget::Topic(topic) = &to.to else {
-                        unreachable!("read_after made it")
+                        unreachable!("created by read_after")
                     };
                     prop_assert!(*seq >= topic.parse::<u64>().unwrap(), "a read did not see the writes before it");
                 }
@@ -178,7 +178,7 @@ proptest! {
     }
 }
 
-/// A stale session ends the connection, whichever command learned of it.
+/// A stale session closes the connection, regardless of the command that detects it.
 #[test]
 fn stale_session_ends() {
     let now = Instant::now();
@@ -193,7 +193,7 @@ fn stale_session_ends() {
     assert_eq!(end, Err(DisconnectCause::TakenOver));
 }
 
-/// The device lacks what it acknowledged: nothing here can mend that, and nothing hides it.
+/// The device actor lost an acknowledged command. This is unrecoverable and must not be hidden.
 #[test]
 fn gap_before_the_window_ends() {
     let now = Instant::now();
@@ -209,7 +209,7 @@ fn gap_before_the_window_ends() {
     assert_eq!(end, Err(DisconnectCause::Broken("ordinal_lost")));
 }
 
-/// Answers to an attempt that was given up change nothing.
+/// Responses to an abandoned attempt have no effect.
 #[test]
 fn late_responses_are_ignored() {
     let now = Instant::now();
@@ -224,18 +224,18 @@ fn late_responses_are_ignored() {
         .on_response(second.number, second.attempt, done(), now)
         .unwrap();
     assert!(!inflight.has_finished());
-    assert!(inflight.due(now).is_none(), "not before the pause is over");
+    assert!(inflight.due(now).is_none(), "no resend before the retry delay");
     let later = now + PAUSE.min;
     let again = inflight.due(later).unwrap();
     assert_eq!(again.number, first.number);
-    assert!(inflight.due(later).is_none(), "one goes ahead");
+    assert!(inflight.due(later).is_none(), "only one command is resent at first");
     inflight
         .on_response(again.number, again.attempt, done(), later)
         .unwrap();
     assert_eq!(inflight.due(later).unwrap().number, second.number);
 }
 
-/// A leader that was stopped answers nobody; its successor gets the command.
+/// A paused leader never responds, so its successor gets the command.
 #[test]
 fn unanswered_command_is_resent_to_new_leader() {
     let now = Instant::now();
@@ -248,7 +248,7 @@ fn unanswered_command_is_resent_to_new_leader() {
     let again = inflight.due(later).unwrap();
     assert_eq!(again.number, first.number);
     assert_ne!(again.attempt, first.attempt);
-    // What was sent after the change is not suspected.
+    // Commands sent after the change are not resent.
     assert!(inflight.due(later + FORMER_LEADER_GRACE).is_none());
 }
 
@@ -259,11 +259,11 @@ fn fence_and_dup(due: &DueCommand) -> (u64, u64, bool) {
             origin: actors::device::WriteOrigin::Session { fence, delivery },
             ..
         } => (fence.generation, fence.ordinal, delivery.is_some_and(|d| d.dup)),
-        other => panic!("no publish: {other:?}"),
+        other => panic!("not a publish: {other:?}"),
     }
 }
 
-/// What is not answered is sent in the new session, and only what had been sent is a repetition.
+/// Unfinished commands are sent in the new session. Only those sent before are marked as duplicates.
 #[test]
 fn new_session_resends_pending_commands() {
     let now = Instant::now();
@@ -286,7 +286,7 @@ fn new_session_resends_pending_commands() {
         (fence_and_dup(&first), fence_and_dup(&third)),
         ((1, 1, false), (1, 3, false))
     );
-    // Answered out of turn: done, but its own turn has not come.
+    // Answered out of order: finished, but not at the front yet.
     inflight
         .on_response(second.number, second.attempt, done(), now)
         .unwrap();
@@ -302,7 +302,7 @@ fn new_session_resends_pending_commands() {
     assert_eq!((finished, inflight.len()), (4, 0));
 }
 
-/// What is carried out elsewhere is answered in the turn of the connection.
+/// Entries that run in a child's channel finish in the connection's order.
 #[test]
 fn delegated_entries_finish_in_order() {
     let now = Instant::now();
@@ -318,7 +318,7 @@ fn delegated_entries_finish_in_order() {
     let later = now + PAUSE.max;
     let due = inflight
         .due(later)
-        .expect("going back touches only what was sent from here");
+        .expect("go-back affects only commands submitted from this queue");
     inflight.on_response(due.number, due.attempt, done(), later).unwrap();
     inflight.settle(third, InFlightOutcome::Device(done()));
     assert!(!inflight.has_finished());

@@ -1,4 +1,4 @@
-//! No bytes make the decoder panic, read beyond its packet, or stay stuck; no client's maximum the encoder.
+//! No input makes the decoder panic, read beyond its packet or stall, and no maximum packet size breaks the encoder.
 #![allow(clippy::unwrap_used)]
 
 use proptest::prelude::*;
@@ -42,7 +42,7 @@ fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Decodes as a connection does: whole packets only.
+/// Decodes as a connection does: complete packets only.
 fn feed(bytes: &[u8]) {
     let protocols = [
         MqttProtocol::V3(v3::Codec::new(256 * 1024)),
@@ -70,7 +70,7 @@ fn feed(bytes: &[u8]) {
     }
 }
 
-/// The packet, cut to `len` bytes with its length made to fit.
+/// The packet truncated to `len` bytes, with its length field adjusted.
 fn cut(packet: &[u8], len: usize) -> Vec<u8> {
     let mut cut = packet[..len].to_vec();
     if len >= 2 {
@@ -97,7 +97,7 @@ fn every_packet_survives_truncation_and_bit_flips() {
     }
 }
 
-/// Whatever a client says that it takes, and however many filters it names.
+/// Holds for any maximum packet size and any number of filters.
 #[test]
 fn responses_respect_the_maximum_packet_size() {
     let id = NonZeroU16::MIN;
@@ -115,7 +115,7 @@ fn responses_respect_the_maximum_packet_size() {
         for filters in [1, 32, 60] {
             let granted = vec![v5::SubscribeAckReason::GrantedQos1; filters];
             let is_sent = check(&|protocol, out| protocol.suback(out, id, granted.clone()));
-            // Three bytes beside the codes, and five for the longest header.
+            // Three bytes in addition to the codes, and five for the longest header.
             assert_eq!(is_sent, max as usize >= filters + 8, "{max}");
             let done = vec![v5::UnsubscribeAckReason::Success; filters];
             check(&|protocol, out| protocol.unsuback(out, id, done.clone()));

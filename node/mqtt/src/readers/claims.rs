@@ -1,9 +1,9 @@
-//! Who of a shared subscription reads which shard.
+//! Assigns feed partitions to the members of a shared subscription.
 //!
-//! The members meet in the notes beside how far their group has come: a part is whose note says so, for some seconds
-//! from the last time that it was renewed. Who has too few parts takes those that nobody has, and else asks the member
-//! with the most, which finishes what it has begun and passes the part on. A failover changes nothing, because the
-//! notes are replicated; two who write at once see at their next look whose note has stayed.
+//! Members coordinate through the notes stored with the group's offsets: a note holds a claim, which expires unless its
+//! owner renews it. A member with too few partitions takes unclaimed ones, or requests one from the member with the
+//! most, which finishes its in-flight messages and hands the partition over. Notes are replicated, so claims survive a
+//! failover. If two members write concurrently, the next poll shows which claim won.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,15 +11,15 @@ use std::fmt;
 use actors::time::Timestamp;
 use cluster::api::FeedPartition;
 
-/// How long a member that is silent keeps its parts.
+/// Lifetime of a claim that is not renewed.
 const CLAIM_TTL_MS: u64 = 10_000;
 
-/// A note: who reads a part.
+/// A lease on one partition, stored in the note of its offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionClaim {
     pub owner: u64,
     pub until: Timestamp,
-    /// Who has asked for it.
+    /// The member that has requested a handover.
     pub next: Option<u64>,
 }
 
@@ -32,7 +32,7 @@ impl PartitionClaim {
         }
     }
 
-    /// `None`: nobody's, or somebody's own words.
+    /// Returns `None` if the note is empty or is not a claim.
     pub fn read(note: &str) -> Option<Self> {
         let mut words = note.split(' ');
         let owner = u64::from_str_radix(words.next()?.strip_prefix("by=")?, 16).ok()?;
@@ -51,27 +51,27 @@ impl fmt::Display for PartitionClaim {
     }
 }
 
-/// What a member does about a part.
+/// The action that a member takes for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimAction {
-    /// It is mine, and stays so.
+    /// Renew this member's claim.
     Keep,
-    /// It is mine, and this one has asked for it.
+    /// Hand the partition over to the member that requested it.
     HandOver(u64),
-    /// It is nobody's.
+    /// Claim an unowned partition.
     Take,
-    /// It is this one's, who has more than I do.
+    /// Request the partition from a member that owns more.
     Request(PartitionClaim),
 }
 
-/// What `me` does about each part; those it leaves alone are not there.
+/// Plans the actions of member `me`. Partitions that need no action are omitted.
 pub fn plan(
     me: u64,
     now: Timestamp,
     parts: &BTreeMap<FeedPartition, Option<PartitionClaim>>,
 ) -> BTreeMap<FeedPartition, ClaimAction> {
     let mut steps = BTreeMap::new();
-    // How many each will have once all is passed on.
+    // Partitions per member after all pending handovers.
     let mut counts = BTreeMap::from([(me, 0)]);
     for (part, claim) in parts {
         let Some(claim) = claim.filter(|claim| claim.until > now) else {
@@ -96,7 +96,7 @@ pub fn plan(
         let Some(claim) = claim.filter(|claim| claim.until > now && claim.owner != me && claim.next.is_none()) else {
             continue;
         };
-        // The one with the most first; parts go until it makes no difference.
+        // Request from the member with the most partitions, until the counts differ by at most one.
         let max_count = counts.values().copied().max().unwrap_or(0);
         if counts[&claim.owner] == max_count && max_count > counts[&me] + 1 {
             steps.insert(*part, ClaimAction::Request(claim));
@@ -126,7 +126,7 @@ mod tests {
         }
     }
 
-    /// One look of a member, and what it writes then; parts are passed on at once.
+    /// Simulates one poll by a member and its writes. Handovers complete immediately.
     fn poll_group(
         me: u64,
         now: Timestamp,
@@ -148,7 +148,7 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
-        /// Whoever comes, goes or dies, and whoever looks while another one writes.
+        /// Holds for any order of joins, departures and failures, and with concurrent writes.
         #[test]
         fn assignment_converges_to_balance(
             shards in 1..20u16,
@@ -165,7 +165,7 @@ mod tests {
                 poll_group(me, now, &snapshot, &mut parts);
                 now = now.plus_millis(if rests { 2_000 } else { 0 });
             }
-            // Only these are left; the others are silent.
+            // Only these members remain; the others stop renewing.
             for _ in 0..20 {
                 for me in &last {
                     let snapshot = parts.clone();
@@ -175,7 +175,7 @@ mod tests {
             }
             let mut counts: BTreeMap<u64, usize> = last.iter().map(|me| (*me, 0)).collect();
             for claim in parts.values() {
-                let claim = claim.expect("each part is somebody's");
+                let claim = claim.expect("every partition has an owner");
                 prop_assert!(last.contains(&claim.owner) && claim.until > now);
                 *counts.entry(claim.owner).or_default() += 1;
             }

@@ -1,4 +1,4 @@
-//! What a back end subscribes to, and in which feeds that can be.
+//! Parses an application's topic filters and maps them to feed partitions.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -14,14 +14,14 @@ use rmqtt_codec::v5::SubscribeAckReason;
 pub struct SubscriptionFilter {
     pub text: String,
     pub at_least_once: bool,
-    /// The client's number for it.
+    /// The MQTT 5 subscription identifier.
     pub id: Option<NonZeroU32>,
 }
 
-/// A filter without what says that it is shared, and the whole as it was given if it is.
+/// Returns the filter without its `$share/GROUP/` prefix and, for a shared subscription, the full text.
 ///
 /// # Errors
-/// It is none; how to say so.
+/// Returns the SUBACK reason if the filter is invalid or too long.
 pub fn read(input: &str) -> Result<(&str, Option<&str>), SubscribeAckReason> {
     let invalid = SubscribeAckReason::TopicFilterInvalid;
     let Some(rest) = input.strip_prefix(MQTT_SHARE) else {
@@ -30,7 +30,7 @@ pub fn read(input: &str) -> Result<(&str, Option<&str>), SubscribeAckReason> {
     let (group, filter) = rest.split_once('/').ok_or(invalid)?;
     let is_group = !group.is_empty() && !group.contains(['+', '#']);
     match is_group && is_valid(filter) {
-        // It is kept under this name.
+        // The full text is the consumer group's name.
         true if input.len() > GROUP_NAME_BYTES_MAX => Err(SubscribeAckReason::ImplementationSpecificError),
         true => Ok((filter, Some(input))),
         false => Err(invalid),
@@ -52,7 +52,7 @@ impl SubscriptionFilter {
         filter_matches(&self.text, topic)
     }
 
-    /// Where there may be something for it: topics are `devices/ID/FEED/…`. None for other trees.
+    /// Returns the partitions that can hold matching records. Only topics of the form `devices/ID/FEED/…` have any.
     pub fn partitions(&self, shards: u16, shard_of: impl Fn(DeviceId) -> ShardId) -> BTreeSet<FeedPartition> {
         let mut levels = self.text.split('/');
         let is_root = match levels.next() {

@@ -1,5 +1,5 @@
-//! What a back end is told of a record: telemetry under the topic to which the device sent it, with its body as it was;
-//! changes as JSON, under `devices/ID/changes/KIND`.
+//! Converts feed records to MQTT messages for applications. Telemetry keeps its original topic and body; changes are
+//! sent as JSON on `devices/ID/changes/KIND`.
 
 use actors::feed::{DecodedFeedRecord, FeedTopic};
 use actors::id::{ShardId, TenantId};
@@ -11,7 +11,7 @@ use rmqtt_codec::v5::PublishProperties;
 
 use crate::proto::OutgoingPublish;
 
-/// Without a QoS. The properties are for MQTT 5, and as Kafka's readers have them.
+/// Builds the message; the caller sets the QoS. The MQTT 5 properties match the headers that Kafka consumers receive.
 pub fn record_to_message(shard: ShardId, tenant: TenantId, record: &DecodedFeedRecord) -> OutgoingPublish {
     let (topic, payload, headers) = match record {
         DecodedFeedRecord::Telemetry(sent) => (

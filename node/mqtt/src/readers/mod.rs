@@ -1,8 +1,8 @@
-//! Back ends that read what all devices of their tenant send (`docs/adr/0061`).
+//! Applications that read the data of all devices of their tenant over MQTT (`docs/adr/0061`).
 //!
-//! They sign in with a token of the API instead of being a device, and subscribe across the tree of all devices. What
-//! they are told comes from the feeds: [`source`] knows how far a subscription has come with them, [`claims`] who of a
-//! shared one reads which shard, [`message`] what a record becomes, and [`session`] serves one client.
+//! They authenticate with an API token instead of device credentials and subscribe across all devices' topics. Their
+//! messages come from the feeds: [`source`] tracks a subscription's offsets, [`claims`] assigns the shards of a shared
+//! subscription, [`message`] converts records to messages, and [`session`] serves one client.
 
 mod claims;
 mod filter;
@@ -30,10 +30,10 @@ use super::proto::MqttProtocol;
 use super::reasons::ConnectRejection;
 use super::shared::GatewayContext;
 
-/// Of one node; each may have some hundred kilobytes on their way.
+/// Maximum readers per node. Each may have a few hundred kilobytes in flight.
 pub const READERS_MAX: usize = 256;
 
-/// One of [`READERS_MAX`].
+/// One of the [`READERS_MAX`] slots.
 struct MqttReaderSlot {
     _permit: ConsumerConnectionPermit,
 }
@@ -51,7 +51,7 @@ impl Drop for MqttReaderSlot {
     }
 }
 
-/// A back end that was let in.
+/// An authenticated application.
 pub struct MqttFeedReader {
     _slot: MqttReaderSlot,
     protocol: MqttProtocol,
@@ -59,11 +59,11 @@ pub struct MqttFeedReader {
     client_id: String,
     peer: SocketAddr,
     pub keep_alive_secs: u16,
-    /// QoS 1 messages it takes unacknowledged.
+    /// Maximum unacknowledged QoS 1 messages.
     receive_maximum: u16,
     /// The session expiry interval; 0: the session ends with the connection.
     expiry_secs: u32,
-    /// Has nothing to go on from.
+    /// The client requested a clean start.
     is_clean: bool,
 }
 
@@ -73,7 +73,7 @@ impl MqttFeedReader {
     }
 }
 
-/// Where it signs in, if this CONNECT is of one.
+/// Returns the authenticator if this CONNECT carries an API token.
 pub(super) fn authenticator<'a>(
     shared: &'a GatewayContext,
     request: &MqttConnectRequest,
@@ -86,7 +86,7 @@ pub(super) fn authenticator<'a>(
 }
 
 /// # Errors
-/// Says in its own protocol why not.
+/// The rejection, with the protocol in which to send it.
 pub(super) async fn admit_reader(
     shared: &Arc<GatewayContext>,
     authenticator: &ConsumerAuthenticator,
@@ -109,7 +109,7 @@ pub(super) async fn admit_reader(
         Ok(principal) => principal,
         Err(ConsumerRejection::Unavailable) => return Err((protocol, ConnectRejection::Unavailable)),
         Err(reason) => {
-            tracing::info!(%peer, why = %reason, "a back end was refused");
+            tracing::info!(%peer, why = %reason, "failed to authenticate an MQTT application");
             let denial = Denial {
                 actor: "nobody".into(),
                 operation: "MQTT CONNECT",
@@ -127,7 +127,7 @@ pub(super) async fn admit_reader(
     else {
         return Err((protocol, ConnectRejection::Busy));
     };
-    // SUBSCRIBE checks this again, but clients report and retry only a refused CONNECT.
+    // SUBSCRIBE checks this again, but clients report and retry only a rejected CONNECT.
     if !request.client_id.is_empty() {
         match session_store::authorize((&**shared, authenticator), &principal, &request.client_id, peer).await {
             Ok(()) => {}

@@ -1,4 +1,4 @@
-//! The stored state of a back end's persistent session: its offsets, owner and expiry (`docs/adr/0075`).
+//! Stores an application's persistent session: its offsets, owner and expiry (`docs/adr/0075`).
 //!
 //! Below [`Level::CONSUMER_SESSIONS`] only the offsets are stored.
 
@@ -77,7 +77,7 @@ pub(super) struct SessionStore {
     owner: String,
     connection: u64,
     expiry_secs: u32,
-    /// Of the last successful commit; `None`: this connection has stored no session.
+    /// Time of the last successful commit; `None` if this connection has stored no session.
     committed_at: Cell<Option<Instant>>,
     /// The shard has recorded this connection as the holder of the session.
     is_holder: Cell<bool>,
@@ -143,7 +143,7 @@ impl SessionStore {
     pub async fn close(&self, cursors: Cursors, new_expiry_secs: Option<u32>) -> Result<(), CallError> {
         let expiry_secs = new_expiry_secs.unwrap_or(self.expiry_secs);
         let group = self.group.clone();
-        // A refusal means that another connection has the session.
+        // A rejection means that another connection holds the session.
         if self.is_holder.get() {
             let commit = self.request(SessionAction::Close, ttl_secs(expiry_secs), cursors);
             let _refused = self.backend.commit_session(group, commit, DEADLINE).await?;

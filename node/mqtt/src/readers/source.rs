@@ -1,4 +1,4 @@
-//! One subscription and how far it has come with the feeds.
+//! Tracks the read position of a subscription in each feed partition and reconciles it with the consumer group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,30 +8,31 @@ use cluster::api::{FeedCursor, FeedGroup, FeedGroupKey, FeedPartition};
 use super::claims::{self, ClaimAction, PartitionClaim};
 use super::filter::SubscriptionFilter;
 
-/// Looks of a member at its group before it passes a part on, although messages of it are unacknowledged.
+/// Number of polls after which a requested partition is handed over even if messages are unacknowledged.
 const HANDOVER_POLLS_MAX: u32 = 3;
 
-/// What one client wants to hear: all filters that it does not share are one source, and each that it shares is one.
+/// Filters that use the same offsets. All non-shared filters of a client form one source; each shared subscription is
+/// its own.
 #[derive(Debug, Default)]
 pub struct SubscriptionSource {
     pub filters: Vec<SubscriptionFilter>,
-    /// Where how far it has come is kept; `None`: nowhere, and the next connection begins with what is new.
+    /// The group that stores the offsets. If `None`, the next connection starts at the end of the feeds.
     pub group: Option<FeedGroupKey>,
     pub is_shared: bool,
     pub parts: BTreeMap<FeedPartition, PartitionState>,
 }
 
-/// Of one feed of one shard.
+/// Read state of one feed in one shard.
 #[derive(Debug, Default)]
 pub struct PartitionState {
-    /// The record that comes next.
+    /// Offset of the next record to fetch.
     pub next: u64,
-    /// Those before it that the client has not got yet, as far as is known.
+    /// Offsets of fetched records that the client has not yet acknowledged.
     unacked: BTreeSet<u64>,
-    /// Tells reads that were begun before the last leap from later ones.
+    /// Changes on every seek, so that the results of earlier reads can be discarded.
     pub epoch: u64,
     pub is_fetching: bool,
-    /// Somebody has asked for it, so many looks ago.
+    /// Number of polls since another member requested this partition.
     handover_polls: Option<u32>,
     committed: Option<u64>,
 }
@@ -53,7 +54,7 @@ impl PartitionState {
         self.unacked.remove(&number);
     }
 
-    /// Where whoever comes after this connection has to go on.
+    /// Returns the offset to commit, at which the next consumer resumes.
     fn cursor(&self) -> u64 {
         // During a replay, `next` can be before the unacknowledged records.
         self.unacked.first().map_or(self.next, |first| self.next.min(*first))
@@ -64,19 +65,19 @@ impl PartitionState {
     }
 }
 
-/// What comes of a look at a group.
+/// Result of reconciling a source with its consumer group.
 #[derive(Debug, Default, PartialEq)]
 pub struct ReconcileOutcome {
-    /// To be written.
+    /// Offsets to commit.
     pub cursors: BTreeMap<FeedPartition, FeedCursor>,
-    /// Somebody else goes on with this session.
+    /// Another connection has taken over the session.
     pub is_taken_over: bool,
-    /// Parts were taken: whether that counts shows at the next look.
+    /// New partitions were claimed; the next poll shows whether the claims succeeded.
     pub has_new_claims: bool,
 }
 
 impl SubscriptionSource {
-    /// The parts in which there can be something.
+    /// Returns the partitions that can hold matching records.
     pub fn needed_partitions(
         &self,
         of: impl Fn(&SubscriptionFilter) -> BTreeSet<FeedPartition>,
@@ -84,7 +85,7 @@ impl SubscriptionSource {
         self.filters.iter().flat_map(of).collect()
     }
 
-    /// Compares with how the group stands. `leap` tells new parts from former ones.
+    /// Reconciles this source with the group's stored state. Partitions that are added or reset get the given epoch.
     pub fn reconcile(&mut self, me: u64, now: Timestamp, group: &FeedGroup, epoch: u64) -> ReconcileOutcome {
         match self.is_shared {
             true => self.reconcile_shared(me, now, group, epoch),
@@ -98,7 +99,7 @@ impl SubscriptionSource {
             let stored = group.cursors.get(at);
             match stored.map(|cursor| (cursor, PartitionClaim::read(&cursor.metadata))) {
                 Some((_, Some(claim))) if claim.owner != me => outcome.is_taken_over = true,
-                // An operator has set it.
+                // An operator has reset the offset.
                 Some((cursor, None)) => *part = PartitionState::from(cursor.next, epoch),
                 _ => {}
             }
@@ -119,7 +120,7 @@ impl SubscriptionSource {
             .map(|(part, cursor)| (*part, PartitionClaim::read(&cursor.metadata)));
         let notes: BTreeMap<_, _> = notes.collect();
         let steps = claims::plan(me, now, &notes);
-        // Another one has it now, or an operator has set it.
+        // Drop partitions that another member now owns or that an operator has reset.
         self.parts
             .retain(|at, _| matches!(steps.get(at), Some(ClaimAction::Keep | ClaimAction::HandOver(_))));
         let mut outcome = ReconcileOutcome::default();
@@ -172,7 +173,7 @@ impl SubscriptionSource {
         outcome
     }
 
-    /// How far it has come, for whoever goes on.
+    /// Returns the final offsets without claims, so that another consumer can resume.
     pub fn final_offsets(&self) -> BTreeMap<FeedPartition, FeedCursor> {
         let cursor = |part: &PartitionState| FeedCursor {
             next: part.cursor(),
@@ -227,7 +228,7 @@ mod tests {
         let part = one.parts.get_mut(&AT).unwrap();
         assert_eq!(part.next, 5);
         (part.next, part.unacked) = (9, [7, 8].into());
-        // Somebody else had to have more than one part to be asked; this one is asked by hand.
+        // A member with one partition is never asked for it, so write the request manually.
         let claim = PartitionClaim {
             next: Some(2),
             ..PartitionClaim::new(1, Timestamp(1_200))
@@ -236,7 +237,7 @@ mod tests {
         poll_group(&mut one, 1, 1_300, &mut group);
         assert!(!one.parts[&AT].needs_fetch());
         poll_group(&mut two, 2, 1_400, &mut group);
-        assert!(two.parts.is_empty(), "it is read twice");
+        assert!(two.parts.is_empty(), "two members read the same partition");
         one.parts.get_mut(&AT).unwrap().mark_acked(7);
         one.parts.get_mut(&AT).unwrap().mark_acked(8);
         poll_group(&mut one, 1, 1_500, &mut group);
@@ -258,7 +259,7 @@ mod tests {
         part.next = 9;
         poll_group(&mut session, 1, 1_000, &mut group);
         assert_eq!(group.cursors[&AT].next, 6);
-        // An operator sets it back, and another connection takes it over.
+        // An operator rewinds the offset, then another connection takes over the session.
         group.cursors.insert(
             AT,
             FeedCursor {

@@ -1,4 +1,4 @@
-//! Devices in memory that really follow the rules, and a cluster around them that can fail.
+//! An in-memory cluster for tests. It runs the real device logic and supports fault injection.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,15 +18,15 @@ use cluster::catalog::{TenantChange, TenantSettings, Tenants};
 use node_mqtt::port::{DevicePort, FetchCallback};
 use tokio::sync::watch;
 
-/// What becomes of one command instead of what should.
+/// A fault to inject into one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandFault {
     None,
     NotLeader,
     Overloaded,
-    /// It never arrived, and nobody can tell.
+    /// The command is lost, and the outcome is reported as unknown.
     UnknownLost,
-    /// It was committed, and nobody can tell.
+    /// The command is committed, but the outcome is reported as unknown.
     UnknownCommitted,
 }
 
@@ -36,15 +36,15 @@ struct FakeDevicesState {
     devices: BTreeMap<DeviceKey, DeviceState>,
     rows: Vec<(DeviceKey, TelemetryRecorded)>,
     contents: BTreeMap<(DeviceKey, u64), CloudToDeviceMessage>,
-    /// For the next questions for messages.
+    /// Faults for the next message fetches.
     take_faults: VecDeque<CommandFault>,
     taken: u64,
-    /// For the next commands with an ordinal.
+    /// Faults for the next commands with an ordinal.
     faults: VecDeque<CommandFault>,
-    /// For the next `OpenSession`s.
+    /// Faults for the next `OpenSession` commands.
     open_faults: VecDeque<CommandFault>,
     held: Vec<(ReplyTo, CallResult)>,
-    /// Answers to questions for messages, likewise.
+    /// Held responses to message fetches.
     held_takes: Vec<(FetchCallback, Result<MessagesTaken, CallError>)>,
     index: u64,
     submitted: u64,
@@ -55,12 +55,12 @@ pub struct FakeDevices {
     inner: Mutex<FakeDevicesState>,
     sink: Arc<dyn DownlinkSink>,
     policy: Policy,
-    /// Answers wait for [`FakeDevices::release`].
+    /// Responses are held until [`FakeDevices::release`].
     hold: AtomicBool,
     full: AtomicBool,
     draining: AtomicBool,
     drained: AtomicBool,
-    /// The node has just started.
+    /// The node has just started and has not caught up.
     behind: AtomicBool,
     catalog_unreachable: AtomicBool,
     leader: AtomicU64,
@@ -97,7 +97,7 @@ impl FakeDevices {
         })
     }
 
-    /// The node takes no telemetry, or takes it again.
+    /// Sets whether the node rejects telemetry because its disk is full.
     pub fn set_full(&self, full: bool) {
         self.full.store(full, Ordering::SeqCst);
     }
@@ -112,7 +112,7 @@ impl FakeDevices {
             .unwrap_or_default()
     }
 
-    /// The bodies stored for a device, in order of seq.
+    /// Returns the bodies stored for a device, in seq order.
     pub fn bodies(&self, id: &str) -> Vec<String> {
         let rows = self.rows(id);
         rows.iter()
@@ -143,7 +143,7 @@ impl FakeDevices {
         self.inner.lock().unwrap().take_faults.extend(faults);
     }
 
-    /// Questions for messages so far.
+    /// Returns the number of message fetches so far.
     pub fn takes(&self) -> u64 {
         self.inner.lock().unwrap().taken
     }
@@ -156,7 +156,7 @@ impl FakeDevices {
         self.inner.lock().unwrap().held.len()
     }
 
-    /// Gives the answers held back, the newest first.
+    /// Sends the held responses, newest first.
     pub fn release(&self) {
         self.hold.store(false, Ordering::SeqCst);
         let held = std::mem::take(&mut self.inner.lock().unwrap().held);
@@ -203,12 +203,12 @@ impl FakeDevices {
         self.changes.send_modify(|changes| *changes += 1);
     }
 
-    /// Something an operator does.
+    /// Runs an operator command on a device of the default tenant.
     pub fn operate(&self, id: &str, command: Command) -> CallResult {
         self.operate_on(&key(id), command)
     }
 
-    /// As above, in any tenant.
+    /// Runs an operator command on a device of any tenant.
     pub fn operate_on(&self, key: &DeviceKey, command: Command) -> CallResult {
         let mut inner = self.inner.lock().unwrap();
         let (result, downlinks) = self.run(&mut inner, key, &command);
@@ -217,7 +217,7 @@ impl FakeDevices {
         result
     }
 
-    /// Makes a tenant that dials `{name}.test`, or changes whether it is enabled.
+    /// Creates a tenant with the host name `{name}.test`, or enables or disables it.
     pub fn tenant(&self, name: &str, enabled: bool) -> TenantId {
         let tenants = self.tenants.borrow().clone();
         let settings = TenantSettings {
@@ -245,7 +245,7 @@ impl FakeDevices {
         id
     }
 
-    /// All that there is of a tenant's devices.
+    /// Returns a debug dump of all data of a tenant's devices.
     pub fn dump_tenant(&self, tenant: TenantId) -> String {
         let inner = self.inner.lock().unwrap();
         let devices: Vec<_> = inner.devices.iter().filter(|(key, _)| key.tenant == tenant).collect();
@@ -258,7 +258,7 @@ impl FakeDevices {
         format!("{devices:?} {rows:?} {contents:?}")
     }
 
-    /// As above, and the notes are lost on the way.
+    /// Runs an operator command and drops the resulting downlinks.
     pub fn operate_silently(&self, id: &str, command: Command) {
         let mut inner = self.inner.lock().unwrap();
         self.run(&mut inner, &key(id), &command).0.unwrap();
@@ -320,7 +320,7 @@ impl FakeDevices {
     }
 }
 
-/// The notes that follow from a change, as the device actors send them.
+/// Returns the downlinks that a device actor would send for these events.
 fn downlinks(key: &DeviceKey, (before, after): (&DeviceState, &DeviceState), events: &[Event]) -> Vec<Downlink> {
     let Some((gateway, session)) = before.connected_via().zip(before.session.as_deref()) else {
         return Vec::new();
@@ -485,7 +485,7 @@ impl DevicePort for FakeDevices {
     }
 }
 
-/// Only so that tests need not name the answer's fields.
+/// Returns whether the command succeeded.
 pub fn is_done(result: &CallResult) -> bool {
     matches!(result, Ok(reply) if !matches!(reply.answer, CommandResponse::Refused(_)))
 }

@@ -1,4 +1,4 @@
-//! A gateway over [`FakeDevices`] devices, and clients that speak MQTT byte by byte.
+//! Test support: a gateway backed by [`FakeDevices`] devices, and packet-level MQTT clients.
 #![allow(dead_code, clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod fake;
@@ -23,7 +23,7 @@ use tokio_util::codec::{Decoder, Encoder};
 #[allow(unused_imports)]
 pub use fake::{key, CommandFault, FakeDevices};
 
-/// Longest wait for a condition: generous, for the machine may be busy.
+/// Timeout for any wait. It is generous because the machine may be busy.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub struct GatewayFixture {
@@ -37,7 +37,7 @@ pub fn with_gateway<F: Future<Output = ()>>(limits: MqttLimits, test: impl FnOnc
     with_images(None, limits, test);
 }
 
-/// As [`with_gateway`], against one that hands out images of firmware.
+/// Like [`with_gateway`], with a gateway that serves firmware images.
 pub fn with_images<F: Future<Output = ()>>(
     images: Option<Arc<ImageServer>>,
     limits: MqttLimits,
@@ -83,12 +83,15 @@ pub fn with_images<F: Future<Output = ()>>(
 pub async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "never: {description}");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "timed out waiting until: {description}"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// A connection on which anything may be sent.
+/// A TCP connection for sending arbitrary bytes.
 pub struct RawConnection {
     pub stream: TcpStream,
     pub received: BytesMut,
@@ -103,22 +106,22 @@ impl RawConnection {
     }
 
     pub async fn send(&mut self, bytes: &[u8]) {
-        // The server may have closed already; what it said tells.
+        // The server may have closed already; tests check its response instead.
         let _ = self.stream.write_all(bytes).await;
     }
 
-    /// All that comes until the server closes; fails on a reset.
+    /// Returns all bytes received until the server closes. Panics on a reset.
     pub async fn until_closed(&mut self) -> Vec<u8> {
         let mut all = self.received.split().to_vec();
         let read = self.stream.read_to_end(&mut all);
         tokio::time::timeout(WAIT_TIMEOUT, read)
             .await
             .expect("the server closes")
-            .expect("gently");
+            .expect("the connection closes without a reset");
         all
     }
 
-    /// As above, where a reset cannot be told from the test's own haste.
+    /// Like [`Self::until_closed`], but tolerates a reset, which the test's own writes can cause.
     pub async fn until_closed_or_reset(&mut self) -> Vec<u8> {
         let mut all = self.received.split().to_vec();
         let _ = tokio::time::timeout(WAIT_TIMEOUT, self.stream.read_to_end(&mut all))
@@ -131,7 +134,7 @@ impl RawConnection {
         let read = self.stream.read_buf(&mut self.received);
         tokio::time::timeout(WAIT_TIMEOUT, read)
             .await
-            .expect("the server answers")
+            .expect("the server responds")
             .is_ok_and(|n| n > 0)
     }
 }
@@ -143,7 +146,7 @@ pub struct Client5 {
 }
 
 impl Client5 {
-    /// Connects with clean start unless `adjust` says otherwise; returns the CONNACK too.
+    /// Connects with a clean start unless `adjust` changes it, and also returns the CONNACK.
     pub async fn open(
         bench: &GatewayFixture,
         id: &str,
@@ -184,7 +187,7 @@ impl Client5 {
         bytes
     }
 
-    /// The next packet; `None` when the server closed.
+    /// Returns the next packet, or `None` if the server has closed the connection.
     pub async fn next(&mut self) -> Option<v5::Packet> {
         loop {
             if let Some((packet, _)) = self.codec.decode(&mut self.raw.received).unwrap() {
@@ -208,7 +211,7 @@ impl Client5 {
         }
     }
 
-    /// The reason of the server's DISCONNECT, which must be all that still comes.
+    /// Returns the reason of the server's DISCONNECT, which must be the only remaining packet.
     pub async fn disconnect_reason(&mut self) -> v5::DisconnectReasonCode {
         match self.next().await {
             Some(v5::Packet::Disconnect(bye)) => {
@@ -227,7 +230,7 @@ impl Client5 {
         }
     }
 
-    /// Without waiting for the answer.
+    /// Sends SUBSCRIBE without waiting for the SUBACK.
     pub async fn send_subscribe(&mut self, filters: &[(&str, QoS)]) {
         let topic_filters = filters.iter().map(|(filter, qos)| {
             let options = v5::SubscriptionOptions {
@@ -253,7 +256,7 @@ impl Client5 {
     }
 }
 
-/// `packet_id` 0: QoS 0.
+/// Builds a publish; a `packet_id` of 0 selects QoS 0.
 pub fn publish(packet_id: u16, topic: &str, body: &str) -> Box<Publish> {
     let packet_id = NonZeroU16::new(packet_id);
     Box::new(Publish {

@@ -1,4 +1,4 @@
-//! Reads pages of the feeds, and sends their records to a back end within its receive window.
+//! Fetches feed pages and sends their records to an application within its receive window.
 
 use std::num::NonZeroU16;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use crate::readers::filter::SubscriptionFilter;
 use crate::readers::message::record_to_message;
 use crate::socket::Socket;
 
-/// QoS 1 messages without PUBACK, where the client allows as many.
+/// Maximum number of unacknowledged QoS 1 messages; the client may set a lower limit.
 const WINDOW_MAX: usize = 1_000;
-/// Of one page of records.
+/// Maximum size of a page of records.
 const PAGE_BYTES: u64 = 64 * 1024;
-/// How long a read waits for something new.
+/// Long-poll timeout of a read.
 const WAIT: Duration = Duration::from_secs(10);
 
 impl SubscriberSession<'_> {
@@ -88,13 +88,13 @@ impl SubscriberSession<'_> {
         if page.oldest > part.next {
             tracing::warn!(
                 client = self.reading.client_id, shard = %at.1, from = part.next, to = page.oldest,
-                "a back end comes too late for some records"
+                "records skipped because they were deleted by retention before the application read them"
             );
         }
         let delivered = self.delivered.get(&at).filter(|_| !source.is_shared);
         for (number, bytes) in page.records().filter(|(_, bytes)| !bytes.is_empty()) {
             let Ok(record) = DecodedFeedRecord::decode(at.0, bytes) else {
-                tracing::error!(shard = %at.1, number, "a record of a feed cannot be read");
+                tracing::error!(shard = %at.1, number, "failed to decode a feed record");
                 continue;
             };
             let mut outgoing = record_to_message(at.1, tenant, &record);
@@ -119,7 +119,7 @@ impl SubscriberSession<'_> {
         }
     }
 
-    /// Writes what the client takes.
+    /// Writes queued messages until the receive window or the output buffer is full.
     pub(super) fn send<S>(&mut self, socket: &mut Socket<S>) {
         let window = WINDOW_MAX.min(usize::from(self.reading.receive_maximum));
         while socket.output.len() < OUTPUT_BYTES {
@@ -134,7 +134,7 @@ impl SubscriberSession<'_> {
                 .publish(&mut socket.output, due.outgoing, packet_id);
             match packet_id.filter(|_| is_sent) {
                 Some(packet_id) => drop(self.sent.insert(packet_id, (due.name, due.part, due.number))),
-                // A packet that is larger than the client takes is not sent, and not again.
+                // A packet that exceeds the client's maximum size is skipped, not retried.
                 None => self.mark_delivered(&due.name, due.part, due.number),
             }
             if is_sent {
@@ -168,7 +168,7 @@ impl SubscriberSession<'_> {
     }
 }
 
-/// Whether one of the filters wants it; then it says how.
+/// Returns whether any filter matches, and sets the message's QoS and subscription identifiers from those that do.
 fn apply_filters(filters: &[SubscriptionFilter], outgoing: &mut OutgoingPublish) -> bool {
     let mut is_match = false;
     for filter in filters.iter().filter(|filter| filter.matches(&outgoing.topic)) {

@@ -1,6 +1,8 @@
-//! Serves one back end: packets in, records out, and now and then a look at how its groups stand.
+//! Serves one application connection: handles its packets, delivers feed records and polls its consumer groups
+//! periodically.
 //!
-//! A page of records at a time is in memory. Who does not read is not read for: feeds keep what waits.
+//! Only one page of records is queued at a time. If the client stops reading, fetching stops too, and the backlog stays
+//! in the feeds.
 
 mod delivery;
 mod offsets;
@@ -33,16 +35,16 @@ use crate::reasons::{DisconnectCause, ProtocolViolation};
 use crate::shared::GatewayContext;
 use crate::socket::{PacketFrame, Socket};
 
-/// Written and not taken by the client: until it has, no more is read.
+/// No more records are fetched while this much output is unsent.
 const OUTPUT_BYTES: usize = 128 * 1024;
-/// Between two attempts to read, and to look at a group that has just changed.
+/// Delay before retrying a read, or before polling a group that has just changed.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Between looks at the groups, the token and the clock.
+/// Interval for polling the groups, revalidating the token and checking timeouts.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// For a question about a group or the end of a feed.
+/// Timeout of a request for a group or for a feed's end offset.
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// The name of a source: empty for what is not shared, else the filter as it was given.
+/// Key of a source: empty for non-shared subscriptions, otherwise the full `$share/…` filter.
 type SourceName = String;
 
 struct FetchedPage {
@@ -52,10 +54,10 @@ struct FetchedPage {
     page: FeedPage,
 }
 
-/// What was seen of the groups, by the names of their sources.
+/// Polled consumer groups, by source name.
 type PolledGroups = Vec<(SourceName, FeedGroup)>;
 
-/// A message that is on its way, and of which record it tells.
+/// A queued message and the position of its record.
 struct QueuedRecord {
     name: SourceName,
     part: FeedPartition,
@@ -74,7 +76,7 @@ struct SubscriberSession<'a> {
     shared: &'a GatewayContext,
     authenticator: &'a ConsumerAuthenticator,
     reading: MqttFeedReader,
-    /// Tells it from every other connection.
+    /// Random id of this connection.
     member_id: u64,
     store: Rc<SessionStore>,
     sources: BTreeMap<SourceName, SubscriptionSource>,
@@ -82,7 +84,7 @@ struct SubscriberSession<'a> {
     group_poll: Option<LocalBoxFuture<'static, PolledGroups>>,
     next_poll_at: Instant,
     last_epoch: u64,
-    /// Where the client was when it was here before, until it subscribes to that again.
+    /// Stored offsets from the previous connection, each held until the client subscribes to its partition again.
     stored_cursors: Option<BTreeMap<FeedPartition, FeedCursor>>,
     /// The offsets at which a persistent session resumed.
     resumed: BTreeMap<FeedPartition, u64>,
@@ -93,13 +95,13 @@ struct SubscriberSession<'a> {
     sent: BTreeMap<NonZeroU16, (SourceName, FeedPartition, u64)>,
     last_id: u16,
     last_received_at: Instant,
-    /// Since when the client has taken nothing of what waits for it.
+    /// Time since which pending output has made no progress.
     stalled_since: Option<Instant>,
     has_logged_publish: bool,
 }
 
 impl MqttFeedReader {
-    /// Until the client has gone, or has to.
+    /// Serves the connection until the client disconnects or is disconnected.
     pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         self,
         shared: &GatewayContext,
@@ -133,7 +135,7 @@ impl MqttFeedReader {
         let end = session.run(socket).await;
         metrics::ended(end.label());
         let peer = session.reading.peer;
-        tracing::debug!(%peer, client = session.reading.client_id, reason = end.label(), "a back end has gone");
+        tracing::debug!(%peer, client = session.reading.client_id, reason = end.label(), "application disconnected");
         if let Some(code) = end.code() {
             session
                 .reading
@@ -308,7 +310,7 @@ impl SubscriberSession<'_> {
     }
 }
 
-/// `None`: there is no whole packet yet.
+/// Returns `None` if no complete packet has arrived.
 fn next_packet<S: AsyncRead + AsyncWrite + Unpin>(
     session: &mut SubscriberSession<'_>,
     socket: &mut Socket<S>,
@@ -323,7 +325,7 @@ fn next_packet<S: AsyncRead + AsyncWrite + Unpin>(
     Some(packet.map_err(DisconnectCause::ProtocolViolation))
 }
 
-/// Until something came, or everything was written that waited.
+/// Waits until input arrives or all pending output is written.
 async fn io<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>, stalled_since: &mut Option<Instant>) {
     poll_fn(|cx| {
         let before = socket.output.len();

@@ -1,4 +1,4 @@
-//! Polls the consumer groups of a back end's subscriptions, and commits their offsets.
+//! Polls the consumer groups of an application's subscriptions and commits their offsets.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! SUBSCRIBE and UNSUBSCRIBE of a back end, and the offsets at which a subscription starts.
+//! Handles an application's SUBSCRIBE and UNSUBSCRIBE packets and determines the start offsets of a subscription.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -22,7 +22,7 @@ use crate::readers::session_store;
 use crate::readers::source::{cursor_of, PartitionState};
 use crate::reasons::DisconnectCause;
 
-/// Subscriptions of one client.
+/// Maximum number of subscriptions per client.
 const FILTERS_MAX: usize = 64;
 /// How long after connecting a further subscription of a persistent session starts at the session's stored offsets.
 const RESUBSCRIBE_WINDOW: Duration = Duration::from_secs(30);
@@ -80,7 +80,8 @@ impl SubscriberSession<'_> {
         }
         if !self.backend().has_feeds() {
             tracing::warn!(
-                "a back end subscribes, and there are no feeds: feed.keep is 0s, or the cluster is being upgraded"
+                "subscription rejected because feeds are unavailable: feed.retention is 0s, or the cluster is being \
+                 upgraded"
             );
             return Err(SubscribeAckReason::ImplementationSpecificError.into());
         }
@@ -201,8 +202,8 @@ impl SubscriberSession<'_> {
         Ok(true)
     }
 
-    /// Sees to it that the group of a shared subscription is known, with all its parts. Who reads them shows when it is
-    /// looked at.
+    /// Ensures that the group of a shared subscription exists and has an offset for each partition. Partitions are
+    /// assigned when the group is polled. Returns `false` if there are too many groups.
     async fn join_group(&mut self, name: &str, needed: &BTreeSet<FeedPartition>) -> Result<bool, CallError> {
         let group = self.group(name);
         let known = self
@@ -240,7 +241,7 @@ impl SubscriberSession<'_> {
         }
     }
 
-    /// The number that the next record of each part gets.
+    /// Returns the end offset of each partition.
     async fn end_offsets(
         &self,
         parts: impl Iterator<Item = &FeedPartition>,
