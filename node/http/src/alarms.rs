@@ -1,4 +1,4 @@
-//! Alarms: which there are, what became of them, and people who say that they have seen them.
+//! Alarm endpoints: list, get, acknowledge, snooze and clear.
 
 use actix_web::{web, HttpResponse};
 use actors::device::Command;
@@ -21,25 +21,25 @@ use super::respond::{bad_param, limit};
 use super::series::parse_time;
 
 const LIMIT_DEFAULT: u32 = 100;
-/// How long somebody may want to hear nothing.
+/// Maximum snooze duration.
 const SNOOZE_MS_MAX: u64 = 30 * 86_400_000;
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AlarmView {
-    /// Rule and device, as `hot-pump:pump-7`.
+    /// Rule and device, such as `hot-pump:pump-7`.
     pub id: String,
     pub device: String,
     #[serde(flatten)]
     pub alarm: AlarmItem,
-    /// What has happened to it; of many steps the first and the last ones.
+    /// The alarm's history. Of a long history, only the first and the most recent steps are retained.
     pub steps: Vec<AlarmStep>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AlarmList {
-    /// In the order of their devices.
+    /// Ordered by device id.
     pub items: Vec<AlarmView>,
-    /// For `cursor`, while there may be more.
+    /// The `cursor` for the next page, if there may be more results.
     pub next: Option<String>,
 }
 
@@ -58,21 +58,21 @@ impl AlarmView {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct AlarmParams {
-    /// States, joined by commas: `pending`, `active`, `acknowledged`, `snoozed`, `latched`. Or `cleared`: the last 32 of
-    /// each device that have ended. Default: all that are open.
+    /// Comma-separated states: `pending`, `active`, `acknowledged`, `snoozed`, `latched`. Alternatively `cleared`, for
+    /// the last 32 cleared alarms of each device. Default: all open alarms.
     state: Option<String>,
-    /// `info`, `warning`, `critical`, joined by commas.
+    /// Comma-separated severities: `info`, `warning`, `critical`.
     severity: Option<String>,
-    /// Only of this rule.
+    /// Only alarms of this rule.
     rule: Option<String>,
-    /// Only of devices of which this is true.
+    /// Only alarms of devices that match this condition.
     #[serde(rename = "where")]
     condition: Option<String>,
-    /// Only raised since: RFC 3339, or so long ago, as `-7d`.
+    /// Only alarms raised since this time: RFC 3339, or relative, such as `-7d`.
     from: Option<String>,
-    /// Devices of a page: 1..=1000, default 100.
+    /// Devices per page: 1..=1000, default 100.
     limit: Option<String>,
-    /// `next` of the page before.
+    /// The `next` value of the previous page.
     cursor: Option<String>,
     /// Deadline in milliseconds, 100..=60000.
     #[serde(rename = "timeout_ms")]
@@ -107,11 +107,16 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     let ended = states.contains(&AlarmState::Cleared);
     if ended && states.len() > 1 {
         let text = params.state.as_deref().unwrap_or_default();
-        return Err(bad_param("state", text, "cleared by itself, or states of open alarms"));
+        return Err(bad_param(
+            "state",
+            text,
+            "either cleared alone, or states of open alarms",
+        ));
     }
     let cursor = params.cursor.as_deref().filter(|text| !text.is_empty());
-    let after =
-        cursor.map(|text| DeviceId::parse(text).map_err(|_| bad_param("cursor", text, "`next` of the page before")));
+    let after = cursor.map(|text| {
+        DeviceId::parse(text).map_err(|_| bad_param("cursor", text, "the `next` value of the previous page"))
+    });
     let condition = params.condition.as_deref().filter(|text| !text.trim().is_empty());
     let condition = condition.map(|text| Expr::parse(text, ExprDialect::Device)).transpose();
     let condition = condition.map_err(bad_filter)?;
@@ -142,7 +147,7 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     }))
 }
 
-/// Rule and device of an alarm's id.
+/// Splits an alarm id into its rule and device.
 fn parse_id(context: &HttpRequestContext, id: &str) -> Result<(String, DeviceKey), HttpProblem> {
     let parts = id.split_once(':').filter(|(rule, _)| !rule.is_empty());
     let (rule, device) = parts.ok_or_else(|| not_found(id))?;
@@ -150,7 +155,8 @@ fn parse_id(context: &HttpRequestContext, id: &str) -> Result<(String, DeviceKey
 }
 
 fn not_found(id: &str) -> HttpProblem {
-    let detail = format!("there is no open alarm {id:?}; one is named by its rule and its device, as hot-pump:pump-7");
+    let detail =
+        format!("there is no open alarm {id:?}; an alarm id has the form RULE:DEVICE, such as hot-pump:pump-7");
     HttpProblem::new(ProblemKind::AlarmNotFound, detail)
 }
 
@@ -177,9 +183,9 @@ async fn find(context: &HttpRequestContext, id: &str) -> Result<AlarmView, HttpP
 }
 
 #[utoipa::path(get, path = "/api/v1/alarms/{id}", tag = "alarms", operation_id = "getAlarm",
-    params(("id" = String, Path, description = "Rule and device, as `hot-pump:pump-7`")),
+    params(("id" = String, Path, description = "Rule and device, such as `hot-pump:pump-7`")),
     responses((status = 200, description = "The open alarm", body = AlarmView),
-        (status = 404, description = "There is none")))]
+        (status = 404, description = "There is no such open alarm")))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     Ok(HttpResponse::Ok().json(find(&context, &id).await?))
 }
@@ -194,16 +200,16 @@ pub struct AcknowledgeBody {
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct SnoozeBody {
-    /// For so long, as `2h`, or until a moment; `0s` ends it.
+    /// A duration, such as `2h`, or a timestamp. `0s` ends the snooze.
     until: String,
     /// At most 256 bytes.
     note: String,
 }
 
 #[utoipa::path(post, path = "/api/v1/alarms/{id}/acknowledge", tag = "alarms", operation_id = "acknowledgeAlarm",
-    params(("id" = String, Path, description = "Rule and device, as `hot-pump:pump-7`")), request_body = Option<AcknowledgeBody>,
-    responses((status = 204, description = "Somebody has seen it. One whose condition is over has ended"),
-        (status = 404, description = "There is none")))]
+    params(("id" = String, Path, description = "Rule and device, such as `hot-pump:pump-7`")), request_body = Option<AcknowledgeBody>,
+    responses((status = 204, description = "The alarm is acknowledged, and cleared if its condition no longer holds"),
+        (status = 404, description = "There is no such open alarm")))]
 pub async fn acknowledge(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -223,9 +229,9 @@ pub async fn acknowledge(
 }
 
 #[utoipa::path(post, path = "/api/v1/alarms/{id}/snooze", tag = "alarms", operation_id = "snoozeAlarm",
-    params(("id" = String, Path, description = "Rule and device, as `hot-pump:pump-7`")), request_body = SnoozeBody,
-    responses((status = 204, description = "Nobody hears of it until then; if it is still there, they do again"),
-        (status = 404, description = "There is none")))]
+    params(("id" = String, Path, description = "Rule and device, such as `hot-pump:pump-7`")), request_body = SnoozeBody,
+    responses((status = 204, description = "Notifications are suppressed until then, and resume if the alarm is still open"),
+        (status = 404, description = "There is no such open alarm")))]
 pub async fn snooze(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -260,10 +266,11 @@ pub async fn snooze(
 }
 
 #[utoipa::path(post, path = "/api/v1/alarms/{id}/clear", tag = "alarms", operation_id = "clearAlarm",
-    params(("id" = String, Path, description = "Rule and device, as `hot-pump:pump-7`")), request_body = Option<AcknowledgeBody>,
-    responses((status = 204, description = "The alarm has ended: destinations are notified and `after` runs. If the condition persists, the rule raises a new alarm"),
+    params(("id" = String, Path, description = "Rule and device, such as `hot-pump:pump-7`")), request_body = Option<AcknowledgeBody>,
+    responses((status = 204, description = "The alarm is cleared: destinations are notified and `after` runs. If the \
+         condition persists, the rule raises a new alarm"),
         (status = 404, description = "There is no such open alarm"),
-        (status = 409, description = "An upgrade of the cluster is not finished")))]
+        (status = 409, description = "A cluster upgrade is not finished")))]
 pub async fn clear(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -287,7 +294,7 @@ pub async fn clear(
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// What people call whoever asks.
+/// Returns the caller's display name.
 fn caller_name(context: &HttpRequestContext) -> String {
     let by = context.actor();
     match by.name.is_empty() {

@@ -1,6 +1,6 @@
-//! Images of firmware: sent here as they are, and handed out to devices under links that end.
+//! Firmware image endpoints: upload, list and delete images, and serve them to devices through expiring links.
 //!
-//! An image is streamed to the disk and from it, and is never in memory as a whole.
+//! Images are streamed to and from disk and are never held in memory completely.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -40,29 +40,29 @@ use super::response_budget::StreamedResponse;
 use super::worker::Encrypted;
 
 const BYTES: &str = "application/octet-stream";
-/// How long nodes may take to say which images they have.
+/// Timeout for asking a node which images it stores.
 const COPIES_DEADLINE: Duration = Duration::from_secs(2);
-/// Between two looks at how many nodes have a new image.
+/// Interval for polling the replication of a new image.
 const COPIES_POLL: Duration = Duration::from_millis(100);
-/// For the change of the catalog, once an image is here.
+/// Timeout for the catalog update after an upload.
 const ADD_DEADLINE: Duration = Duration::from_secs(10);
-/// Life of a link, in seconds: an hour unless asked for another.
+/// Default lifetime of a link, in seconds.
 const LINK_SECS: u64 = 3_600;
 const LINK_SECS_RANGE: std::ops::RangeInclusive<u64> = 60..=90 * 24 * 3_600;
 
-/// An image of firmware.
+/// A firmware image.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ArtifactView {
     /// `sha256:` and 64 hexadecimal digits.
     pub artifact: String,
     pub name: String,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
     pub added_at: String,
     pub added_by: String,
-    /// Nodes that have all of it on their disks.
+    /// Number of nodes that store the complete image.
     pub copies: usize,
-    /// Nodes that shall have it.
+    /// Number of nodes that should store the image.
     pub nodes: usize,
 }
 
@@ -75,27 +75,27 @@ pub struct ArtifactList {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct AddParams {
-    /// What people call it, 1 to 128 characters. Default: the beginning of its digest.
+    /// Display name, 1 to 128 characters. Default: the start of the digest.
     name: Option<String>,
-    /// The digest that the bytes must have; otherwise nothing is kept.
+    /// Expected digest. If it does not match, nothing is stored.
     sha256: Option<String>,
-    /// How long to wait for copies on other nodes once all bytes are here, in milliseconds, 100..=60000.
+    /// How long to wait for replication to other nodes after the upload, in milliseconds, 100..=60000.
     #[serde(rename = "timeout_ms")]
     _timeout_ms: Option<String>,
 }
 
 #[utoipa::path(post, path = "/api/v1/artifacts", tag = "artifacts", operation_id = "addArtifact", params(AddParams),
-    request_body(content = Vec<u8>, description = "The image as it is, at most 2 GiB", content_type = "application/octet-stream"),
-    responses((status = 201, description = "Stored. Where `copies` is less than the greater half of `nodes`, the others still fetch it", body = ArtifactView),
-        (status = 200, description = "It was there already", body = ArtifactView),
-        (status = 409, description = "There are as many images as there may be"),
-        (status = 422, description = "The bytes have another digest"),
-        (status = 507, description = "The disk of the node is nearly full")))]
+    request_body(content = Vec<u8>, description = "The raw image, at most 2 GiB", content_type = "application/octet-stream"),
+    responses((status = 201, description = "The image is stored. If `copies` is not yet a majority of `nodes`, replication is still in progress", body = ArtifactView),
+        (status = 200, description = "The image already exists", body = ArtifactView),
+        (status = 409, description = "The limit on images is reached"),
+        (status = 422, description = "The digest does not match"),
+        (status = 507, description = "The node's disk is nearly full")))]
 pub async fn add(context: HttpRequestContext, payload: web::Payload) -> Result<HttpResponse, HttpProblem> {
     let images = image_server(&context.app)?;
     if context.app.backend.level() < Level::IMAGES {
-        let detail = "some nodes may be of a version that keeps no images: upgrade all of them, then run `holdfast \
-                      cluster upgrade --finish`";
+        let detail = "some nodes may run a version without firmware image support: upgrade all nodes, then run \
+             `holdfast cluster upgrade --finish`";
         return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
     let AddParams { name, sha256, .. } = params(&context.request)?;
@@ -106,10 +106,7 @@ pub async fn add(context: HttpRequestContext, payload: web::Payload) -> Result<H
     check_change(&context, images, (name.as_deref(), expected, content_length))?;
     let _share = images.upload_permit(context.tenant).ok_or_else(|| {
         let exceeded = ShareExceeded("this node's concurrent uploads");
-        HttpProblem::new(
-            ProblemKind::Overloaded,
-            format!("{exceeded}; send it again in a moment"),
-        )
+        HttpProblem::new(ProblemKind::Overloaded, format!("{exceeded}; retry shortly"))
     })?;
     let upload = images
         .store()
@@ -123,7 +120,7 @@ pub async fn add(context: HttpRequestContext, payload: web::Payload) -> Result<H
         image: Image {
             name: name.unwrap_or_else(|| id.digits()[..12].to_owned()),
             size,
-            // These are the leader's to say.
+            // The leader sets these fields.
             added: Timestamp(0),
             added_by: String::new(),
         },
@@ -149,7 +146,7 @@ pub async fn add(context: HttpRequestContext, payload: web::Payload) -> Result<H
     Ok(response.json(view(id, &image, &copies)))
 }
 
-/// Refuses, before all of it is sent, what the catalog would refuse afterwards.
+/// Fails before the upload if the catalog would reject the image afterwards.
 fn check_change(
     context: &HttpRequestContext,
     images: &ImageServer,
@@ -174,14 +171,14 @@ fn check_change(
     };
     images.images().validate(&change).map_err(|refusal| match refusal {
         ImageRefusal::InvalidName => bad_name(&refusal),
-        ImageRefusal::InvalidSize => HttpProblem::new(ProblemKind::TooLarge, format!("{refusal}; nothing was kept")),
-        refusal => HttpProblem::new(ProblemKind::ClusterConflict, format!("{refusal}; nothing was kept")),
+        ImageRefusal::InvalidSize => HttpProblem::new(ProblemKind::TooLarge, format!("{refusal}; nothing was stored")),
+        refusal => HttpProblem::new(ProblemKind::ClusterConflict, format!("{refusal}; nothing was stored")),
     })?;
     let tenants = context.app.backend.tenants().borrow().clone();
     check_image_share(&images.images(), &tenants, &change).map_err(|exceeded| {
         HttpProblem::new(
             ProblemKind::ClusterConflict,
-            format!("{exceeded}; remove some; nothing was kept"),
+            format!("{exceeded}; delete unused images; nothing was stored"),
         )
     })
 }
@@ -190,7 +187,7 @@ fn bad_name(refusal: &ImageRefusal) -> HttpProblem {
     HttpProblem::new(ProblemKind::BadParameter, refusal.to_string()).with("parameter", "name")
 }
 
-/// Refuses what is not the image itself: it would be stored as it comes.
+/// Rejects compressed and multipart bodies, which would be stored verbatim.
 fn check_body(request: &HttpRequest) -> Result<(), HttpProblem> {
     let header = |name| {
         let value = request.headers().get(name)?.to_str().ok()?;
@@ -201,14 +198,13 @@ fn check_body(request: &HttpRequest) -> Result<(), HttpProblem> {
         return Err(HttpProblem::new(ProblemKind::UnsupportedMediaType, detail));
     }
     if header(CONTENT_TYPE).is_some_and(|kind| kind.starts_with("multipart/")) {
-        let detail =
-            "send the image itself as the body, and no form: with curl, --data-binary @FILE in the place of -F";
+        let detail = "send the raw image as the body, not a form: with curl, use --data-binary @FILE instead of -F";
         return Err(HttpProblem::new(ProblemKind::UnsupportedMediaType, detail));
     }
     Ok(())
 }
 
-/// Writes the body to the disk as it comes.
+/// Streams the body to disk.
 async fn receive(
     context: &HttpRequestContext,
     mut upload: ImageUpload,
@@ -218,14 +214,14 @@ async fn receive(
     let timeout = context.app.config.request_timeout;
     loop {
         let chunk = tokio::time::timeout(timeout, payload.next()).await.map_err(|_| {
-            let detail = format!("nothing more of the image came for {timeout:?}; nothing was kept");
+            let detail = format!("the upload timed out after {timeout:?} without data; nothing was stored");
             HttpProblem::new(ProblemKind::RequestTimeout, detail)
         })?;
         let Some(chunk) = chunk else { break };
         let chunk = chunk.map_err(|error| {
             HttpProblem::new(
                 ProblemKind::BadRequest,
-                format!("the image broke off: {error}; nothing was kept"),
+                format!("the upload was interrupted: {error}; nothing was stored"),
             )
         })?;
         upload.write(&chunk).await.map_err(upload_problem)?;
@@ -236,19 +232,19 @@ async fn receive(
 fn upload_problem(error: ImageUploadError) -> HttpProblem {
     let text = error.to_string();
     let (kind, advice) = match error {
-        ImageUploadError::Busy => (ProblemKind::Overloaded, "send it again in a moment"),
-        ImageUploadError::DiskFull => (ProblemKind::DiskFull, "free some space, or remove images"),
-        ImageUploadError::TooLarge => (ProblemKind::TooLarge, "send a smaller one"),
+        ImageUploadError::Busy => (ProblemKind::Overloaded, "retry shortly"),
+        ImageUploadError::DiskFull => (ProblemKind::DiskFull, "free disk space or delete images"),
+        ImageUploadError::TooLarge => (ProblemKind::TooLarge, "upload a smaller image"),
         ImageUploadError::Empty => (ProblemKind::InvalidBody, "send the image as the body"),
-        ImageUploadError::DigestMismatch(_) => (ProblemKind::DigestMismatch, "send it again, or correct sha256"),
-        ImageUploadError::Quarantined => (ProblemKind::NotReady, "ask another one"),
+        ImageUploadError::DigestMismatch(_) => (ProblemKind::DigestMismatch, "retry the upload or correct sha256"),
+        ImageUploadError::Quarantined => (ProblemKind::NotReady, "use another node"),
         ImageUploadError::Disk(_) => (ProblemKind::Internal, "see the node's log"),
     };
-    HttpProblem::new(kind, format!("{text}; nothing was kept, {advice}"))
+    HttpProblem::new(kind, format!("{text}; nothing was stored; {advice}"))
 }
 
 #[utoipa::path(get, path = "/api/v1/artifacts", tag = "artifacts", operation_id = "listArtifacts",
-    responses((status = 200, description = "All images of the tenant, the newest first", body = ArtifactList)))]
+    responses((status = 200, description = "All images of the tenant, newest first", body = ArtifactList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let images = image_server(&context.app)?.images();
     let mut own: Vec<(ImageId, &Image)> = images.for_tenant(context.tenant).collect();
@@ -259,8 +255,8 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
 }
 
 #[utoipa::path(get, path = "/api/v1/artifacts/{id}", tag = "artifacts", operation_id = "getArtifact",
-    params(("id" = String, Path, description = "Its SHA-256, with or without `sha256:`")),
-    responses((status = 200, description = "The image, and how many nodes have it", body = ArtifactView)))]
+    params(("id" = String, Path, description = "The image's SHA-256, with or without `sha256:`")),
+    responses((status = 200, description = "The image and the number of nodes that store it", body = ArtifactView)))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (id, image) = known(&context, &id)?;
     let copies = copies(&context.app, vec![id]).await;
@@ -268,9 +264,9 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
 }
 
 #[utoipa::path(delete, path = "/api/v1/artifacts/{id}", tag = "artifacts", operation_id = "removeArtifact",
-    params(("id" = String, Path, description = "Its SHA-256, with or without `sha256:`")),
-    responses((status = 204, description = "No device gets it any more; its room is free an hour later"),
-        (status = 409, description = "A running job installs it")))]
+    params(("id" = String, Path, description = "The image's SHA-256, with or without `sha256:`")),
+    responses((status = 204, description = "The image is no longer served; its disk space is freed after one hour"),
+        (status = 409, description = "A running job uses the image")))]
 pub async fn remove(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let change = ImageChange::Remove {
         tenant: context.tenant,
@@ -283,12 +279,12 @@ pub async fn remove(context: HttpRequestContext, id: web::Path<String>) -> Resul
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LinkBody {
-    /// How long the link is good for, 60 to 7776000 seconds. Default one hour.
+    /// Lifetime of the link, 60 to 7776000 seconds. Default: one hour.
     #[serde(default)]
     ttl_secs: Option<u64>,
 }
 
-/// Lets whoever has it fetch the image.
+/// A signed link that allows downloading the image without a token.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct LinkView {
     pub url: String,
@@ -299,9 +295,9 @@ pub struct LinkView {
 }
 
 #[utoipa::path(post, path = "/api/v1/artifacts/{id}/link", tag = "artifacts", operation_id = "makeArtifactLink",
-    params(("id" = String, Path, description = "Its SHA-256, with or without `sha256:`")),
+    params(("id" = String, Path, description = "The image's SHA-256, with or without `sha256:`")),
     request_body(content = LinkBody, description = "May be empty"),
-    responses((status = 200, description = "Whoever has the link gets the image until then", body = LinkView)))]
+    responses((status = 200, description = "A link that anyone can use to download the image until it expires", body = LinkView)))]
 pub async fn make_link(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -313,17 +309,17 @@ pub async fn make_link(
     };
     let secs = ttl_secs.unwrap_or(LINK_SECS);
     if !LINK_SECS_RANGE.contains(&secs) {
-        let detail = format!("ttl_secs is {secs} and lies outside {LINK_SECS_RANGE:?}");
+        let detail = format!("ttl_secs is {secs} but must be in the range {LINK_SECS_RANGE:?}");
         return Err(HttpProblem::new(ProblemKind::InvalidBody, detail).with("field", "ttl_secs"));
     }
     let link = link(&context, parse_digest(&id)?, now().plus_millis(secs * 1_000))?;
     Ok(HttpResponse::Ok().json(link))
 }
 
-/// A link to an image of the tenant that is asked about, for a device to fetch it by.
+/// Creates a download link for an image of the request's tenant.
 ///
 /// # Errors
-/// The tenant has no such image.
+/// Fails if the tenant has no such image.
 pub(super) fn link(context: &HttpRequestContext, id: ImageId, until: Timestamp) -> Result<LinkView, HttpProblem> {
     let images = image_server(&context.app)?;
     let image = images.images().get(context.tenant, id).cloned();
@@ -336,7 +332,7 @@ pub(super) fn link(context: &HttpRequestContext, id: ImageId, until: Timestamp) 
     })
 }
 
-/// By which address the node was asked.
+/// Returns the scheme and host that the client used to reach this node.
 pub(super) fn base_url(request: &HttpRequest) -> String {
     let info = request.connection_info();
     let encrypted = request.conn_data::<Encrypted>().is_some_and(|connection| connection.0);
@@ -347,7 +343,7 @@ pub(super) fn base_url(request: &HttpRequest) -> String {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct LinkParams {
-    /// Seconds since 1970.
+    /// Expiry in seconds since the Unix epoch.
     #[serde(default)]
     until: Option<String>,
     #[serde(default)]
@@ -357,9 +353,9 @@ pub struct LinkParams {
 #[utoipa::path(get, path = "/artifacts/{id}", tag = "artifacts", operation_id = "downloadArtifact",
     params(("id" = String, Path, description = "64 hexadecimal digits"), LinkParams),
     responses((status = 200, description = "The image", content_type = "application/octet-stream", body = Vec<u8>),
-        (status = 206, description = "The part that `Range` names", content_type = "application/octet-stream", body = Vec<u8>),
-        (status = 403, description = "The link has ended, or was changed"),
-        (status = 416, description = "The image has no such bytes")))]
+        (status = 206, description = "The requested range", content_type = "application/octet-stream", body = Vec<u8>),
+        (status = 403, description = "The link has expired or is invalid"),
+        (status = 416, description = "The range is outside the image")))]
 pub async fn download(request: HttpRequest, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (app, images) = download_context(&request)?;
     let (guard, id, size) = verify_link(&images, &request, &id)?;
@@ -392,13 +388,13 @@ pub async fn download(request: HttpRequest, id: web::Path<String>) -> Result<Htt
     Ok(response)
 }
 
-/// A device whose download breaks off goes on elsewhere, where it ended.
+/// Reads the next chunk. Fails during shutdown; the device then resumes its download at another node.
 async fn next_chunk(app: &HttpAppState, download: &ImageDownload, left: std::ops::Range<u64>) -> io::Result<Bytes> {
     if left.is_empty() {
         return Ok(Bytes::new());
     }
     if app.stopping.load(Ordering::Relaxed) {
-        return Err(io::Error::other("the node stops"));
+        return Err(io::Error::other("the node is shutting down"));
     }
     let bytes = usize::try_from(left.end - left.start).unwrap_or(usize::MAX);
     let chunk = download.read_chunk(left.start, bytes).await?;
@@ -410,8 +406,8 @@ async fn next_chunk(app: &HttpAppState, download: &ImageDownload, left: std::ops
 
 #[utoipa::path(head, path = "/artifacts/{id}", tag = "artifacts", operation_id = "lookAtArtifact",
     params(("id" = String, Path, description = "64 hexadecimal digits"), LinkParams),
-    responses((status = 200, description = "Size and digest of the image, without its bytes"),
-        (status = 403, description = "The link has ended, or was changed")))]
+    responses((status = 200, description = "Size and digest of the image, without its content"),
+        (status = 403, description = "The link has expired or is invalid")))]
 pub async fn look(request: HttpRequest, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (_, images) = download_context(&request)?;
     let (_, id, size) = verify_link(&images, &request, &id)?;
@@ -424,7 +420,7 @@ pub async fn look(request: HttpRequest, id: web::Path<String>) -> Result<HttpRes
 fn download_context(request: &HttpRequest) -> Result<(web::Data<HttpAppState>, Arc<ImageServer>), HttpProblem> {
     let app = request
         .app_data::<web::Data<HttpAppState>>()
-        .expect("the server registers it");
+        .expect("the server registers the app state");
     Ok((app.clone(), image_server(app)?.clone()))
 }
 
@@ -447,7 +443,7 @@ impl LinkGuard {
     }
 }
 
-/// The image that a link is valid for, and its size in bytes.
+/// Verifies a link and returns its image and the image's size in bytes.
 fn verify_link(
     images: &ImageServer,
     request: &HttpRequest,
@@ -462,7 +458,7 @@ fn verify_link(
     };
     let app = request
         .app_data::<web::Data<HttpAppState>>()
-        .expect("the server registers it");
+        .expect("the server registers the app state");
     let (tenant, size) = images.verify_link(&link, now()).map_err(|refusal| match refusal {
         // The image may be newer than this node's catalog.
         DownloadError::NotFound | DownloadError::InvalidSignature if !app.backend.caught_up() => {
@@ -500,8 +496,8 @@ fn matches_etag(request: &HttpRequest, id: ImageId) -> bool {
     known.any(|tag| tag.trim().trim_start_matches("W/") == etag(id))
 }
 
-/// First and last byte of the part that is asked for; `None`: all of it, `Some(None)`: there is no such part. Several
-/// parts at once are answered with all of it, as RFC 9110 allows.
+/// Returns the first and last byte of the requested range: `None` for the entire image, `Some(None)` if the range is
+/// not satisfiable. Multiple ranges get the entire image, as RFC 9110 allows.
 fn range(request: &HttpRequest, id: ImageId, size: u64) -> Option<Option<(u64, u64)>> {
     let is_same = |tag: &HeaderValue| tag.as_bytes() == etag(id).as_bytes();
     if !request.headers().get(IF_RANGE).is_none_or(is_same) {
@@ -509,7 +505,7 @@ fn range(request: &HttpRequest, id: ImageId, size: u64) -> Option<Option<(u64, u
     }
     match Range::parse(request).ok()? {
         Range::Bytes(parts) => match &parts[..] {
-            // The last byte before the first one: such a header says nothing.
+            // A range that ends before it starts is invalid and ignored.
             [ByteRangeSpec::FromTo(from, to)] if from > to => None,
             [part] => Some(part.to_satisfiable_range(size)),
             _ => None,
@@ -519,7 +515,7 @@ fn range(request: &HttpRequest, id: ImageId, size: u64) -> Option<Option<(u64, u
 }
 
 fn range_not_satisfiable(size: u64) -> HttpResponse {
-    let detail = format!("the image has {size} bytes, and the range begins behind them");
+    let detail = format!("the image has {size} bytes, and the range starts beyond its end");
     let mut response = HttpProblem::new(ProblemKind::RangeNotSatisfiable, detail).error_response();
     let all = HeaderValue::from_str(&format!("bytes */{size}")).expect("digits");
     response.headers_mut().insert(CONTENT_RANGE, all);
@@ -548,15 +544,16 @@ fn image_server(app: &HttpAppState) -> Result<&Arc<ImageServer>, HttpProblem> {
     images.ok_or_else(|| {
         HttpProblem::new(
             ProblemKind::NotReady,
-            "this node takes part in nothing; ask another one",
+            "this node is quarantined and stores no firmware images; use another node",
         )
     })
 }
 
 fn parse_digest(text: &str) -> Result<ImageId, HttpProblem> {
     ImageId::parse(text).ok_or_else(|| {
-        let detail =
-            format!("{text:?} is no digest of an image: it has 64 hexadecimal digits, perhaps behind `sha256:`");
+        let detail = format!(
+            "{text:?} is not a valid image digest: expected 64 hexadecimal digits, optionally prefixed with `sha256:`"
+        );
         HttpProblem::new(ProblemKind::BadParameter, detail)
     })
 }
@@ -569,21 +566,21 @@ fn known(context: &HttpRequestContext, text: &str) -> Result<(ImageId, Image), H
 }
 
 fn not_found(id: &str) -> HttpProblem {
-    let detail = format!("there is no image {id}; `holdfast artifact list` shows them");
+    let detail = format!("there is no image {id}; list images with `holdfast artifact list`");
     HttpProblem::new(ProblemKind::ArtifactNotFound, detail)
 }
 
-/// How many nodes have which images, and how many there are.
+/// The number of nodes that store each image, and the total number of nodes.
 struct ImageReplication {
     of: BTreeMap<ImageId, usize>,
     nodes: usize,
 }
 
-/// A node that does not answer has none.
+/// Counts the copies of each image. A node that does not respond counts as having none.
 async fn copies(app: &HttpAppState, ids: Vec<ImageId>) -> ImageReplication {
     let catalog = app.backend.catalog();
     let nodes: Vec<_> = catalog.members().map(|(id, _)| id).collect();
-    // Nodes of an older version do not know the question, and there are no images then.
+    // Older nodes do not support this request; while they are members, there are no images.
     let targets = if ids.is_empty() { &[][..] } else { &nodes };
     let requests = targets.iter().map(|node| {
         let request = ListStoredImages(ids.clone());
@@ -600,7 +597,7 @@ async fn copies(app: &HttpAppState, ids: Vec<ImageId>) -> ImageReplication {
     ImageReplication { of, nodes: nodes.len() }
 }
 
-/// Waits until the greater half of the nodes has a new image, but no longer than `patience`.
+/// Waits up to `timeout` until a majority of the nodes store a new image.
 async fn wait_for_replication(app: &HttpAppState, id: ImageId, timeout: Duration) -> ImageReplication {
     let until = Instant::now() + timeout;
     loop {

@@ -1,4 +1,5 @@
-//! The audit log: who changed what, who was refused, and the chains that show it is all there.
+//! Audit log endpoints: search the records of changes and denied requests, and read the hash chains that prove the log
+//! is complete.
 
 use actix_web::{web, HttpResponse};
 use actors::id::{NodeId, TenantId};
@@ -23,34 +24,34 @@ use super::respond::{bad_param, limit, number};
 use super::series::parse_time;
 
 const LIMIT: u32 = 100;
-/// Longest cursor we give out, with room.
+/// Upper limit on the length of a cursor, with headroom.
 const CURSOR_BYTES_MAX: usize = 128;
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RecordView {
-    /// The chain it belongs to, and its number in it, from 1.
+    /// The record's chain. `seq` is its number in that chain, starting at 1.
     pub chain: String,
     pub seq: u64,
     pub at: String,
-    /// `changed`, `read` (a secret was shown, or a device was called) or `refused`.
+    /// `changed`, `read` (a secret was read, or a device method was called) or `refused`.
     pub kind: &'static str,
-    /// `config`, `token:ID`, `join:ID`, `enrollment:ID`, `device:ID`, `node-N`, `nobody`, or `others`.
+    /// The actor: `config`, `token:ID`, `join:ID`, `enrollment:ID`, `device:ID`, `node-N`, `nobody`, or `others`.
     pub who: String,
-    /// What the token is called.
+    /// The token's name.
     pub name: String,
-    /// The address it came from, as the node saw it.
+    /// The client address, as seen by the node.
     pub from: String,
-    /// The node that it came to.
+    /// The node that received the request.
     pub node: u64,
     pub what: String,
-    /// What it was about, such as `device lamp`.
+    /// The affected object, such as `device lamp`.
     pub object: String,
-    /// What there was; null: nothing.
+    /// The state before the change; null if there was none.
     #[schema(value_type = Object, nullable)]
     pub before: Option<Box<RawValue>>,
     #[schema(value_type = Object, nullable)]
     pub after: Option<Box<RawValue>>,
-    /// So many alike, the first at `since` and the last at `until`.
+    /// Number of similar events in this record, the first at `since` and the last at `until`.
     pub count: u64,
     pub since: String,
     pub until: String,
@@ -59,9 +60,9 @@ pub struct RecordView {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct AuditList {
-    /// In the order of their times.
+    /// In chronological order.
     pub items: Vec<RecordView>,
-    /// For the next page; null: that was all.
+    /// Cursor for the next page; null on the last page.
     pub next: Option<String>,
 }
 
@@ -81,17 +82,17 @@ pub struct ChainPage {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct AuditListParams {
-    /// RFC 3339, milliseconds since 1970, or so long ago: `-24h`.
+    /// Start time: RFC 3339, milliseconds since the Unix epoch, or relative, such as `-24h`.
     since: Option<String>,
-    /// Exclusive.
+    /// End time, exclusive.
     until: Option<String>,
-    /// As it stands in the records, such as `token:0123456789ab`.
+    /// The actor as it appears in the records, such as `token:0123456789ab`.
     who: Option<String>,
-    /// A part of the operation, such as `PATCH` or `/twin`.
+    /// A substring of the operation, such as `PATCH` or `/twin`.
     what: Option<String>,
     /// Device id.
     device: Option<String>,
-    /// What it was about, such as `node 2`.
+    /// The affected object, such as `node 2`.
     object: Option<String>,
     /// `changed`, `read` or `refused`.
     kind: Option<String>,
@@ -104,7 +105,7 @@ pub struct AuditListParams {
 }
 
 #[utoipa::path(get, path = "/api/v1/audit", tag = "audit", operation_id = "listAudit", params(AuditListParams),
-    responses((status = 200, description = "Records of all chains in the order of their times", body = AuditList)))]
+    responses((status = 200, description = "Records of all chains in chronological order", body = AuditList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let params: AuditListParams = params(&context.request)?;
     let search = search(&context, &params)?;
@@ -126,8 +127,12 @@ fn search(context: &HttpRequestContext, params: &AuditListParams) -> Result<Audi
         .as_deref()
         .map(|text| RecordKind::parse(text).ok_or_else(|| bad_param("kind", text, "changed, read or refused")));
     let after = params.cursor.as_deref().map(|text| {
-        read_cursor(text)
-            .ok_or_else(|| HttpProblem::new(ProblemKind::BadCursor, "the cursor is none that was given out here"))
+        read_cursor(text).ok_or_else(|| {
+            HttpProblem::new(
+                ProblemKind::BadCursor,
+                "invalid cursor; use the `next` value of the previous page",
+            )
+        })
     });
     let object = match &params.device {
         Some(id) => format!("device {}", context.device(id)?.device),
@@ -146,8 +151,8 @@ fn search(context: &HttpRequestContext, params: &AuditListParams) -> Result<Audi
     })
 }
 
-/// Whose chains are shown: of the tenant that is meant, and to the cluster's own tokens that name
-/// none those of all, and of the cluster.
+/// Returns the tenants whose chains are visible: the selected tenant or, for a cluster token that selects none, all
+/// tenants and the cluster itself.
 fn tenants(context: &HttpRequestContext) -> Vec<TenantId> {
     match context.principal.selected_tenant {
         Some(tenant) => vec![tenant],
@@ -163,8 +168,7 @@ fn tenants(context: &HttpRequestContext) -> Vec<TenantId> {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ChainsParams {
-    /// As the replicas of this node say, as they are; default: as the leaders say, behind everything
-    /// that is committed.
+    /// Read this node's replicas, which may be stale. Default: read from the leaders, including everything committed.
     node: Option<String>,
     /// Deadline in milliseconds, 100..=60000.
     #[serde(rename = "timeout_ms")]
@@ -172,7 +176,7 @@ pub struct ChainsParams {
 }
 
 #[utoipa::path(get, path = "/api/v1/audit/chains", tag = "audit", operation_id = "listAuditChains", params(ChainsParams),
-    responses((status = 200, description = "Where each chain begins and ends; remember it, to know later that nothing was taken away", body = ChainList)))]
+    responses((status = 200, description = "The first and last position of each chain. Save them to verify later that no records were removed", body = ChainList)))]
 pub async fn chains(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let params: ChainsParams = params(&context.request)?;
     let node = node(params.node.as_deref())?;
@@ -189,11 +193,11 @@ pub async fn chains(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ChainParams {
-    /// Only records after this number.
+    /// Only records after this sequence number.
     after: Option<String>,
     /// 1..=1000; default 100.
     limit: Option<String>,
-    /// As above.
+    /// Read this node's replica, which may be stale. Default: read from the leader.
     node: Option<String>,
     /// Deadline in milliseconds, 100..=60000.
     #[serde(rename = "timeout_ms")]
@@ -201,9 +205,9 @@ pub struct ChainParams {
 }
 
 #[utoipa::path(get, path = "/api/v1/audit/chains/{chain}", tag = "audit", operation_id = "getAuditChain",
-    params(("chain" = String, Path, description = "As the list of chains names it"), ChainParams),
-    responses((status = 200, description = "Its records as they are hashed, each with the hash before it", body = ChainPage),
-        (status = 404, description = "There is no such chain, or it is another tenant's")))]
+    params(("chain" = String, Path, description = "The chain's name, from the list of chains"), ChainParams),
+    responses((status = 200, description = "The chain's records in their hashed form, each with the previous hash", body = ChainPage),
+        (status = 404, description = "The chain does not exist or belongs to another tenant")))]
 pub async fn chain(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let params: ChainParams = params(&context.request)?;
     let missing = || {
@@ -231,7 +235,7 @@ pub async fn chain(context: HttpRequestContext, name: web::Path<String>) -> Resu
     let AuditReadResponse::Page(page) = context.finish(call, AccessKind::Read).await? else {
         return Err(HttpProblem::new(
             ProblemKind::Internal,
-            "the log gave an answer of another kind; report it",
+            "the audit log returned an unexpected response; report this as a bug",
         ));
     };
     let mut before = page.before;

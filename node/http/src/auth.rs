@@ -1,12 +1,12 @@
-//! Who asks, and whether they may: bearer tokens, judged by what this node has applied of the catalog.
+//! Authenticates and authorizes requests against this node's copy of the catalog.
 //!
-//! The tenant comes from the token and from nothing else; only the cluster's own tokens may name one. Devices
-//! name theirs, as over MQTT, and prove themselves to it.
+//! The tenant is determined by the token; only cluster tokens may select one. Devices name their tenant, as over MQTT,
+//! and authenticate against it.
 //!
-//! Three kinds of tokens: the one of the configuration, which is an owner's and begins it all; API
-//! tokens, of which the catalog keeps hashes; join tokens, good for one path and judged elsewhere. And
-//! beside them the signatures of shared access policies ([`sas_auth`]), and of devices that send their own
-//! telemetry ([`device_auth`]).
+//! There are three kinds of bearer token: the bootstrap token from the configuration, which has the owner role; API
+//! tokens, whose hashes are in the catalog; and join tokens, which are valid for one path and verified elsewhere.
+//! Signatures of shared access policies ([`sas_auth`]) and of devices that send their own telemetry ([`device_auth`])
+//! are also accepted.
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -37,25 +37,25 @@ use super::context::{ArrivalTime, HttpAppState};
 use super::problem::{HttpProblem, ProblemKind};
 use super::{device_auth, sas_auth, session, stale_catalog};
 
-/// What a route asks of whoever comes.
+/// The authorization that a route requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuthRequirement {
-    /// Nothing.
+    /// No token is required.
     Nothing,
-    /// Of other machines any valid token, of this one nothing.
+    /// Remote clients need any valid token; loopback clients need none.
     AnyTokenIfRemote,
-    /// Of other machines a token with this permission, of this one nothing.
+    /// Remote clients need a token with this permission; loopback clients need none.
     TokenIfRemote(Permission),
-    /// A token with this permission.
+    /// A token with this permission is required.
     Token(Permission),
 }
 
-/// Who asks. Put into the request by [`authenticate`].
+/// The authenticated caller. [`authenticate`] adds it to the request.
 #[derive(Clone, Debug)]
 pub struct Principal {
-    /// Whose devices the request is about.
+    /// The tenant that the request applies to.
     pub tenant: TenantId,
-    /// … if that was said: by the token, which is good for no other, or by who has one of the cluster's.
+    /// The tenant, if it was determined explicitly: by a tenant's token, or by the header sent with a cluster token.
     pub selected_tenant: Option<TenantId>,
     pub caller: Caller,
     pub permissions: Permissions,
@@ -63,23 +63,23 @@ pub struct Principal {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Caller {
-    /// Has the token of the configuration.
+    /// The token from the configuration.
     Config,
-    /// Has the API token of this id; `of`: the only tenant it is good for.
+    /// An API token. `of` is the tenant that it is restricted to.
     Token {
         id: String,
         expires: Timestamp,
         of: Option<TenantId>,
     },
-    /// Has a join token, which lets nodes in and does nothing else.
+    /// A join token, which only allows adding nodes.
     Join,
-    /// Has a key of this shared access policy of the tenant.
+    /// A key of a tenant's shared access policy.
     Policy {
         of: TenantId,
         vouched: VerifiedPolicyKey,
         expires: Timestamp,
     },
-    /// Is this device of the tenant, by a key of its own.
+    /// A device, authenticated by its own key.
     Device {
         of: TenantId,
         id: DeviceId,
@@ -88,7 +88,7 @@ pub enum Caller {
 }
 
 impl Caller {
-    /// The only tenant that they may ask about.
+    /// Returns the tenant that the caller is restricted to.
     pub(super) fn of(&self) -> Option<TenantId> {
         match self {
             Caller::Token { of, .. } => *of,
@@ -97,8 +97,8 @@ impl Caller {
         }
     }
 
-    /// Whether what they proved themselves with still counts, but for its end. Of devices only their shard
-    /// knows, and they get no answer that lasts.
+    /// Returns whether the credential has not been revoked; expiry is not checked. Device credentials are known only to
+    /// their shard, and devices get no long-lived responses.
     fn is_valid(&self, access: &AccessControl) -> bool {
         match self {
             Caller::Token { id, .. } => access.tokens.contains_key(id),
@@ -108,7 +108,7 @@ impl Caller {
     }
 }
 
-/// A join token, which is good for one path only and judged by the catalog.
+/// A join token, which is valid for one path only and verified by the catalog.
 #[derive(Clone, Debug)]
 pub struct JoinBearer(pub String);
 
@@ -117,7 +117,7 @@ const JOIN_PREFIX: &[u8] = b"hfj-";
 /// How long a request with an unknown credential waits for the catalog's latest changes.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Lets a request through that carries a valid token; everything else is answered with 401.
+/// Passes on a request with a valid token and responds with 401 otherwise.
 pub async fn authenticate(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
@@ -127,9 +127,9 @@ pub async fn authenticate(
         Ok(principal) => {
             let app = request
                 .app_data::<web::Data<HttpAppState>>()
-                .expect("the server registers it")
+                .expect("the server registers the app state")
                 .clone();
-            // The cluster's own tokens are exempt, so that its operators can always reach it.
+            // Cluster tokens are exempt, so that operators can always reach the cluster.
             let tenant = principal.caller.of();
             if !app.connections.charge(&request, tenant) {
                 return Ok(request.into_response(share_exceeded()));
@@ -151,7 +151,7 @@ pub async fn authenticate(
     }
 }
 
-/// Stands before each handler: 403 unless whoever asks has what the route needs.
+/// Runs before each handler and responds with 403 unless the caller meets the route's requirement.
 pub async fn guard(
     requirement: AuthRequirement,
     request: ServiceRequest,
@@ -179,7 +179,7 @@ fn permit(requirement: AuthRequirement, request: &ServiceRequest) -> Result<(), 
 }
 
 /// # Errors
-/// 403 that says what is missing.
+/// Returns 403 with the name of the missing permission.
 pub(super) fn require_permission(principal: &Principal, permission: Permission) -> Result<(), HttpProblem> {
     if principal.permissions.has(permission) {
         return Ok(());
@@ -194,10 +194,10 @@ fn forbidden(principal: &Principal, permission: Permission) -> HttpProblem {
     let roles: Vec<&str> = roles.map(AccessRole::display_name).collect();
     let scope_hint = match permission.is_tenant_scoped() {
         true => "",
-        false => " (of the cluster's own tokens: no tenant's has it)",
+        false => " (cluster tokens only; tenant tokens cannot have it)",
     };
     let detail = format!(
-        "this needs the permission {}, which the token does not have; roles with it: {}{scope_hint}",
+        "this request needs the permission {}, which the token does not have; roles with it: {}{scope_hint}",
         permission.name(),
         roles.join(", ")
     );
@@ -210,14 +210,14 @@ fn forbidden(principal: &Principal, permission: Permission) -> HttpProblem {
     }
 }
 
-/// Whoever has a valid token, devices included.
+/// Authenticates any caller, including a device.
 async fn identify(request: &ServiceRequest) -> Result<Principal, HttpProblem> {
     let app = request
         .app_data::<web::Data<HttpAppState>>()
-        .expect("the server registers it");
+        .expect("the server registers the app state");
     let Some(claim) = device_auth::claim(request) else {
         return match principal(request) {
-            // The credential may have been created a moment ago, at another node.
+            // The credential may have just been created at another node.
             Err(problem)
                 if problem.kind == ProblemKind::Unauthenticated && stale_catalog::has_catalog_credential(request) =>
             {
@@ -233,28 +233,26 @@ async fn identify(request: &ServiceRequest) -> Result<Principal, HttpProblem> {
     known(app, request, who, permissions)
 }
 
-/// Of everybody but devices.
+/// Authenticates any caller except a device.
 fn principal(request: &ServiceRequest) -> Result<Principal, HttpProblem> {
     let app = request
         .app_data::<web::Data<HttpAppState>>()
-        .expect("the server registers it");
+        .expect("the server registers the app state");
     let mut values = request.headers().get_all(AUTHORIZATION);
     let Some(value) = values.next() else {
         let token = session::session_token(app, request);
-        let token = token.ok_or_else(|| unauthenticated("no Authorization header came with the request"))?;
+        let token = token.ok_or_else(|| unauthenticated("the request has no Authorization header"))?;
         return authenticate_token(app, request, token.as_bytes());
     };
     if values.next().is_some() {
-        return Err(unauthenticated(
-            "more than one Authorization header came with the request",
-        ));
+        return Err(unauthenticated("the request has more than one Authorization header"));
     }
     if let Some(text) = value.to_str().ok().filter(|text| sas::is_token(text)) {
         let (who, permissions) = sas_auth::authenticate(app, request, text, now())?;
         return known(app, request, who, permissions);
     }
     let presented = bearer(value.as_bytes())
-        .ok_or_else(|| unauthenticated("the Authorization header is not of the Bearer kind"))?;
+        .ok_or_else(|| unauthenticated("the Authorization header does not use the Bearer scheme"))?;
     if presented.starts_with(JOIN_PREFIX) && request.path() == JOIN_PATH {
         let text = String::from_utf8_lossy(presented).into_owned();
         request.extensions_mut().insert(JoinBearer(text));
@@ -269,7 +267,7 @@ fn principal(request: &ServiceRequest) -> Result<Principal, HttpProblem> {
     authenticate_token(app, request, shown.as_deref().unwrap_or(presented))
 }
 
-/// Whoever has this token, which came with the request or stands in the cookie of a session.
+/// Authenticates a token from the `Authorization` header or a session cookie.
 fn authenticate_token(
     app: &HttpAppState,
     request: &ServiceRequest,
@@ -298,7 +296,7 @@ fn authenticate_token(
     known(app, request, who, permissions)
 }
 
-/// Which tokens and policies count; 503 while the catalog is not current, except for diagnosis.
+/// Returns the valid tokens and policies. Fails with 503 while the catalog is stale, except for diagnostic requests.
 pub(super) fn current_access(app: &HttpAppState, request: &ServiceRequest) -> Result<Arc<AccessControl>, HttpProblem> {
     let backend = &*app.backend;
     if backend.caught_up() || backend.has_started() && stale_catalog::is_diagnostic(backend, request) {
@@ -307,7 +305,7 @@ pub(super) fn current_access(app: &HttpAppState, request: &ServiceRequest) -> Re
     Err(stale_catalog::not_current())
 }
 
-/// Somebody who has proved who they are, and the tenant that is meant.
+/// Builds the principal of an authenticated caller by resolving its tenant.
 fn known(
     app: &HttpAppState,
     request: &ServiceRequest,
@@ -327,7 +325,7 @@ fn known(
     })
 }
 
-/// The tenant that the request names.
+/// Returns the tenant named in the request's header.
 pub(super) fn named(request: &ServiceRequest) -> Result<Option<&str>, HttpProblem> {
     let mut values = request.headers().get_all(TENANT_HEADER);
     let Some(value) = values.next() else {
@@ -336,37 +334,37 @@ pub(super) fn named(request: &ServiceRequest) -> Result<Option<&str>, HttpProble
     match (value.to_str(), values.next()) {
         (Ok(name), None) => Ok(Some(name)),
         _ => {
-            let detail = format!("{TENANT_HEADER} names one tenant, once");
+            let detail = format!("{TENANT_HEADER} must be sent once and name one tenant");
             Err(HttpProblem::new(ProblemKind::BadHeader, detail))
         }
     }
 }
 
-/// A tenant's token is good for that tenant and no other, whatever the request names; and who has it
-/// does not learn which others there are.
+/// Resolves the tenant. A tenant's token is valid only for that tenant, and the error does not reveal which other
+/// tenants exist.
 fn chosen(who: &Caller, named: Option<&str>, tenants: &Tenants) -> Result<Option<TenantId>, HttpProblem> {
     let requested = named.map(|name| tenants.by_name(name));
     if let Some(own) = who.of() {
         if requested.is_some_and(|requested| requested.is_none_or(|tenant| tenant.id != own)) {
-            let detail = format!("the token is good for its own tenant only; leave {TENANT_HEADER} out");
+            let detail = format!("the token is valid only for its own tenant; omit {TENANT_HEADER}");
             return Err(HttpProblem::new(ProblemKind::Forbidden, detail));
         }
         if !tenants.is_enabled(own) {
-            let detail = "the token's tenant is disabled; the cluster's operator can enable it";
+            let detail = "the token's tenant is disabled; a cluster operator can enable it";
             return Err(HttpProblem::new(ProblemKind::Forbidden, detail));
         }
         return Ok(Some(own));
     }
     match (requested, named) {
         (Some(None), Some(name)) => {
-            let detail = format!("there is no tenant {name:?}; `holdfast tenant list` shows them");
+            let detail = format!("there is no tenant {name:?}; list tenants with `holdfast tenant list`");
             Err(HttpProblem::new(ProblemKind::TenantNotFound, detail))
         }
         (requested, _) => Ok(requested.flatten().map(|tenant| tenant.id)),
     }
 }
 
-/// Only who has the secret is told more than that it is not valid.
+/// The error gives details only if the secret was correct.
 fn invalid_token(error: &InvalidApiToken) -> HttpProblem {
     unauthenticated(&error.to_string())
 }
@@ -385,13 +383,13 @@ fn bearer(value: &[u8]) -> Option<&[u8]> {
     scheme.eq_ignore_ascii_case(b"bearer ").then(|| rest.trim_ascii())
 }
 
-/// Whether whoever asks does so from this machine.
+/// Returns whether the peer has a loopback address.
 pub fn is_local(peer: Option<SocketAddr>) -> bool {
     peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback())
 }
 
-/// Comes back when the token is revoked or expires, or its tenant is disabled, for answers that last
-/// longer than a moment. The token of the configuration ends with no answer that has begun.
+/// Completes when the credential is revoked or expires, or its tenant is disabled. Used to end long-lived responses.
+/// Never completes for the configuration token.
 pub async fn wait_until_invalid(
     who: Caller,
     mut access: watch::Receiver<Arc<AccessControl>>,
@@ -408,7 +406,7 @@ pub async fn wait_until_invalid(
         }
     };
     let revoked = async {
-        // A sender that is gone says nothing about the token; the server ends by itself then.
+        // A dropped sender means that the server is shutting down, not that the token was revoked.
         if access.wait_for(|access| !who.is_valid(access)).await.is_err() {
             pending::<()>().await;
         }
@@ -456,7 +454,7 @@ mod tests {
         assert_eq!(known.role, "auditor");
         let expired = verify_token(&access, ID, "right", Timestamp(1_000)).unwrap_err();
         assert!(expired.to_string().contains("expired at 1970-01-01T00:00:01.000Z"));
-        // Who only guesses does not learn which ids there are, nor that one has expired.
+        // A wrong secret does not reveal whether the id exists or has expired.
         let wrong = verify_token(&access, ID, "wrong", Timestamp(2_000)).unwrap_err();
         let missing_case = verify_token(&access, "ffffffffffff", "right", Timestamp(0)).unwrap_err();
         assert_eq!(wrong, missing_case);
@@ -501,7 +499,7 @@ mod tests {
             tenants.clone(),
         ));
         assert!(futures::poll!(&mut own).is_pending());
-        // Of a tenant that is not, or not any more, enabled.
+        // The tenant is unknown or disabled.
         wait_until_invalid(who(TenantId(2)), access, tenants).await;
     }
 
@@ -526,7 +524,7 @@ mod tests {
         for fine in [None, Some("default")] {
             assert_eq!(chosen(&own, fine, &tenants).unwrap(), Some(TenantId::DEFAULT));
         }
-        // The same words for a tenant that is there as for one that is not.
+        // The error is the same whether or not the tenant exists.
         let missing_case = chosen(&own, Some("acme"), &tenants).unwrap_err();
         let other = chosen(&of(Some(2)), Some("default"), &tenants).unwrap_err();
         assert_eq!(

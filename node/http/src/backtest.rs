@@ -1,4 +1,4 @@
-//! Tries a rule over stored telemetry: which devices would have had alarms, how many, and what it costs.
+//! Backtests a rule against stored telemetry, reporting the alarms it would have raised and its evaluation cost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,22 +23,22 @@ use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::series::parse_time;
 use super::unevaluated::{self, UnevaluatedView};
 
-/// Devices, messages and alarms of one answer.
+/// Limits on the devices, messages and alarms of one backtest.
 const DEVICES_MAX: usize = 10_000;
 const MESSAGES_MAX: u64 = 1_000_000;
 const ITEMS_MAX: usize = 1_000;
 const PAGE_ROWS: u32 = 1_000;
 const PERIOD_DEFAULT: u64 = 24 * 3_600_000;
-/// What is left of the deadline when the answer is made.
+/// Time reserved before the request deadline for building the response.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct BacktestParams {
-    /// RFC 3339, or so long ago, as `-7d`. Default: `-24h`.
+    /// Start time: RFC 3339, or relative, such as `-7d`. Default: `-24h`.
     from: Option<String>,
-    /// Likewise. Default: now.
+    /// End time, in the same format. Default: now.
     to: Option<String>,
     /// Deadline in milliseconds, 100..=60000.
     #[serde(rename = "timeout_ms")]
@@ -50,46 +50,46 @@ pub struct BacktestParams {
 pub struct BacktestView {
     pub from: String,
     pub to: String,
-    /// Devices that the rule concerns, as they are now.
+    /// Number of devices that the rule applies to, based on their current state.
     pub devices: u64,
-    /// Their groups, if the rule has `per`.
+    /// Number of groups, if the rule has `per`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub groups: Option<u64>,
     pub messages: u64,
     pub alarms: u64,
-    /// Processor time of a message.
+    /// CPU time per message, in microseconds.
     pub cost_us: f64,
-    /// Values that no message had: perhaps a name is misspelt.
+    /// Referenced values that no message contained, possibly because of a misspelled name.
     pub never_seen: Vec<String>,
     /// Readings that could not be evaluated, by reason.
     pub unevaluated: Vec<UnevaluatedView>,
-    /// `false`: there was more than could be looked at in time; what is told is of the first devices.
+    /// `false` if a limit or the timeout was reached; the result then covers only the first devices.
     pub is_complete: bool,
-    /// At most 1,000, in the order of the devices or groups.
+    /// At most 1,000 alarms, ordered by device or group.
     pub items: Vec<BacktestAlarmView>,
 }
 
-/// An alarm that would have been.
+/// An alarm that the rule would have raised.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = TriedView)]
 pub struct BacktestAlarmView {
     pub device: String,
-    /// The value of `per`, where the alarm is a group's.
+    /// The value of `per`, for a group alarm.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
     /// When the condition became true.
     pub since: String,
     pub raised_at: String,
-    /// Null: it would be open still.
+    /// Null if the alarm would still be open.
     pub ended_at: Option<String>,
     #[schema(value_type = Value)]
     pub values: Option<Box<RawValue>>,
 }
 
 #[utoipa::path(post, path = "/api/v1/rules/{name}/test", tag = "alarms", operation_id = "testRule",
-    params(("name" = String, Path, description = "Any name, or that of a rule if there is no body"), BacktestParams),
+    params(("name" = String, Path, description = "Any name if the body contains the rule; otherwise the name of a stored rule"), BacktestParams),
     request_body = Option<Value>,
-    responses((status = 200, description = "What the rule would have done. Nobody is told, and nothing is done", body = BacktestView)))]
+    responses((status = 200, description = "The backtest result. No notifications are sent and no actions run", body = BacktestView)))]
 pub async fn post(
     context: HttpRequestContext,
     name: web::Path<String>,
@@ -98,7 +98,7 @@ pub async fn post(
     let name = name.into_inner();
     let rule = load_rule(&context, &name, &body)?;
     if rule.on != RuleTrigger::Telemetry {
-        let detail = "only rules on telemetry can be tried: nothing else is kept for long";
+        let detail = "only rules on telemetry can be backtested: other records are not retained long enough";
         return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
     }
     let (from, to) = period(&context)?;
@@ -167,13 +167,14 @@ fn load_rule(context: &HttpRequestContext, name: &str, body: &HttpRequestBody) -
             let definitions = context.app.backend.definitions();
             let known = definitions.get(&at).map(|definition| definition.text.clone());
             known.ok_or_else(|| {
-                let detail = format!("there is no rule {name:?}; send the one that shall be tried");
+                let detail = format!("there is no rule {name:?}; send the rule to test in the request body");
                 HttpProblem::new(ProblemKind::RuleNotFound, detail)
             })?
         }
     };
     let rule = super::rules::read(name, &text)?;
-    let mut rule = rule.ok_or_else(|| HttpProblem::new(ProblemKind::InvalidBody, "the rule is off: mode = \"off\""))?;
+    let mut rule =
+        rule.ok_or_else(|| HttpProblem::new(ProblemKind::InvalidBody, "the rule is disabled: mode = \"off\""))?;
     // Reminders raise no alarms, and would use up the backtest's steps.
     rule.remind_ms = None;
     Ok(rule)
@@ -189,7 +190,7 @@ fn period(context: &HttpRequestContext) -> Result<(Timestamp, Timestamp), HttpPr
     match from < to {
         true => Ok((from, to)),
         false => {
-            Err(HttpProblem::new(ProblemKind::BadParameter, "from does not lie before to").with("parameter", "from"))
+            Err(HttpProblem::new(ProblemKind::BadParameter, "from must be earlier than to").with("parameter", "from"))
         }
     }
 }
@@ -207,7 +208,7 @@ struct BacktestRun {
     groups: Option<GroupBacktest>,
     period: (Timestamp, Timestamp),
     cpu_time: Duration,
-    /// Values that were asked for, and whether a message had one.
+    /// Values that the rule referenced, and whether any message contained them.
     referenced: BTreeMap<String, bool>,
     view: BacktestView,
 }
@@ -231,7 +232,7 @@ impl BacktestRun {
         if created_at >= to {
             return Ok(());
         }
-        // Nobody misses a device that is disabled.
+        // Inactivity rules do not apply to disabled devices.
         if status == RegistrationStatus::Disabled && self.rule.silent_ms.is_some() {
             return Ok(());
         }

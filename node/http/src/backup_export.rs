@@ -1,4 +1,5 @@
-//! What a command needs that writes a backup itself: the rows and the log of the shards that this node leads.
+//! Endpoints for CLI commands that write a backup themselves. They export the rows and log of the shards that this node
+//! leads.
 
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use actix_web::{web, HttpResponse};
@@ -15,29 +16,29 @@ use super::respond::number;
 
 const BYTES: &str = "application/octet-stream";
 
-/// The cluster, as a backup of it has to name it.
+/// The cluster metadata that a backup records.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct OriginView {
     pub history: String,
     pub shards: u16,
-    /// Milliseconds since 1970, by the cluster's clock.
+    /// Milliseconds since the Unix epoch, by the cluster's clock.
     pub now: u64,
-    /// The file in which the node has its root keys, and their check values; null: it has none.
+    /// The node's root key file and the keys' check values; null if it has none.
     #[schema(value_type = Object)]
     pub key_file: Option<RootKeyFileInfo>,
 }
 
 #[utoipa::path(get, path = "/api/v1/backups/origin", tag = "backups", operation_id = "getBackupOrigin",
-    responses((status = 200, description = "For `holdfast backup create --to`", body = OriginView)))]
+    responses((status = 200, description = "Cluster metadata for `holdfast backup create --to`", body = OriginView)))]
 pub async fn origin(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let about = source(&context)?.info();
     let about = about.ok_or_else(|| {
         HttpProblem::new(
             ProblemKind::NotReady,
-            "the node does not know the cluster yet; try again",
+            "the node has not loaded the cluster's metadata yet; retry",
         )
     })?;
-    context.audit_read("backup: everything that the cluster holds");
+    context.audit_read("backup: all cluster data");
     Ok(HttpResponse::Ok().json(OriginView {
         history: about.history,
         shards: about.shards,
@@ -56,7 +57,7 @@ pub struct LogEndView {
 
 #[utoipa::path(get, path = "/api/v1/backups/shards/{shard}/reached", tag = "backups", operation_id = "getBackupReached",
     params(("shard" = String, Path, description = "Shard id, or `catalog`")),
-    responses((status = 200, description = "Everything that was acknowledged before lies at or before it", body = LogEndView)))]
+    responses((status = 200, description = "A log position that covers every write acknowledged so far", body = LogEndView)))]
 pub async fn reached(context: HttpRequestContext, shard: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (source, shard) = led_shard(&context, &shard)?;
     let position = source.reached(shard).await.ok_or_else(|| not_leader(shard))?;
@@ -70,7 +71,7 @@ pub async fn reached(context: HttpRequestContext, shard: web::Path<String>) -> R
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct EntriesParams {
-    /// The last entry that is there already.
+    /// Index of the last entry that the client already has.
     after: Option<String>,
     /// Deadline in milliseconds, 100..=60000.
     #[serde(rename = "timeout_ms")]
@@ -79,7 +80,7 @@ pub struct EntriesParams {
 
 #[utoipa::path(get, path = "/api/v1/backups/shards/{shard}/entries", tag = "backups", operation_id = "getBackupEntries",
     params(("shard" = String, Path, description = "Shard id, or `catalog`"), EntriesParams),
-    responses((status = 200, description = "Committed entries, as a backup holds them", content_type = "application/octet-stream", body = Vec<u8>)))]
+    responses((status = 200, description = "Committed log entries in backup format", content_type = "application/octet-stream", body = Vec<u8>)))]
 pub async fn entries(context: HttpRequestContext, shard: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (source, shard) = led_shard(&context, &shard)?;
     let params: EntriesParams = params(&context.request)?;
@@ -94,11 +95,11 @@ pub async fn entries(context: HttpRequestContext, shard: web::Path<String>) -> R
 
 #[utoipa::path(get, path = "/api/v1/backups/shards/{shard}/base", tag = "backups", operation_id = "getBackupBase",
     params(("shard" = String, Path, description = "Shard id, or `catalog`")),
-    responses((status = 200, description = "All rows of one moment, as a backup holds them", content_type = "application/octet-stream", body = Vec<u8>)))]
+    responses((status = 200, description = "A consistent snapshot of all rows in backup format", content_type = "application/octet-stream", body = Vec<u8>)))]
 pub async fn base(context: HttpRequestContext, shard: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (source, shard) = led_shard(&context, &shard)?;
     let frames = source.base(shard).ok_or_else(|| {
-        let detail = "others are copying shards of this node; nothing was begun, try again";
+        let detail = "other shard exports are running on this node; nothing was started; retry";
         HttpProblem::new(ProblemKind::Overloaded, detail)
     })?;
     let frames = futures::stream::unfold(frames, |mut frames| async move {
@@ -116,7 +117,7 @@ fn source(context: &HttpRequestContext) -> Result<&BackupExporter, HttpProblem> 
     source.ok_or_else(|| {
         HttpProblem::new(
             ProblemKind::NotReady,
-            "this node takes part in nothing; ask another one",
+            "this node is quarantined and cannot export backups; use another node",
         )
     })
 }
@@ -131,7 +132,7 @@ fn led_shard<'a>(context: &'a HttpRequestContext, shard: &str) -> Result<(&'a Ba
             .filter(|shard| *shard != ShardId::CATALOG),
     };
     let shard =
-        shard.ok_or_else(|| HttpProblem::new(ProblemKind::ShardNotFound, "a shard is a number, or `catalog`"))?;
+        shard.ok_or_else(|| HttpProblem::new(ProblemKind::ShardNotFound, "a shard must be a number or `catalog`"))?;
     let source = source(context)?;
     match source.leads(shard) {
         true => Ok((source, shard)),
@@ -140,13 +141,14 @@ fn led_shard<'a>(context: &'a HttpRequestContext, shard: &str) -> Result<(&'a Ba
 }
 
 fn not_leader(shard: ShardId) -> HttpProblem {
-    let detail = format!("this node does not lead shard {shard}; ask its leader, which GET /api/v1/cluster names");
+    let detail =
+        format!("this node does not lead shard {shard}; send the request to its leader, see GET /api/v1/cluster");
     HttpProblem::new(ProblemKind::NoLeader, detail)
 }
 
 fn read_failed(error: &dyn std::fmt::Display) -> HttpProblem {
     HttpProblem::new(
         ProblemKind::Internal,
-        format!("the log cannot be read: {error}; see the node's log"),
+        format!("failed to read the Raft log: {error}; see the node's log"),
     )
 }

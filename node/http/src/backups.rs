@@ -1,4 +1,4 @@
-//! How the cluster's backup is, new bases at once, and the erasure of a device from every restore.
+//! Backup endpoints: show the backup status, start a full backup, and erase a device from all restores.
 
 use actix_web::HttpResponse;
 use actors::id::DeviceKey;
@@ -16,42 +16,42 @@ use utoipa::ToSchema;
 use super::context::HttpRequestContext;
 use super::problem::{HttpProblem, ProblemKind};
 
-/// The backup, as the answering node finds it in the depot.
+/// The state of the backup, as the responding node sees it in the backup store.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct BackupView {
-    /// A directory, or `s3://bucket/prefix`; null: no backups are made.
+    /// The backup location: a directory or `s3://bucket/prefix`. Null if backups are disabled.
     pub depot: Option<String>,
-    /// This cluster's folder in it.
+    /// This cluster's folder in the backup location.
     pub name: Option<String>,
-    /// The oldest moment that can be restored …
+    /// The oldest restore point.
     pub oldest: Option<String>,
-    /// … and the newest. Null: none yet.
+    /// The newest restore point. Null if there is none yet.
     pub restorable: Option<String>,
-    /// The backup has had no gap since this moment. Null: it has one, or no full backup yet.
+    /// The backup has had no gap since this time. Null if it has a gap or no full backup yet.
     pub continuous_since: Option<String>,
-    /// How old the newest is.
+    /// Age of the newest restore point.
     pub age_seconds: Option<f64>,
-    /// From one writing of what is new to the next.
+    /// Interval between incremental backups.
     pub interval_seconds: f64,
-    /// The retention period, `backup.keep`.
+    /// The retention period, `backup.retention`.
     pub keep_seconds: u64,
     pub trouble: Option<TroubleView>,
-    /// What the checks of the store have found.
+    /// Problems found by checks of the backup store.
     pub problems: Vec<BackupProblemView>,
-    /// Bytes that wait on this node's disk for the depot.
+    /// Bytes buffered on this node's disk for upload.
     pub waiting_bytes: u64,
-    /// The new bases that somebody asked for last.
+    /// Progress of the most recently requested full backup.
     pub bases: Option<BasesView>,
     pub last_drill: Option<DrillView>,
-    /// The last one that passed.
+    /// The last restore drill that passed.
     pub last_passed: Option<DrillView>,
-    /// When the next scheduled drill is due. Null: drills are off, or there is no backup yet.
+    /// When the next scheduled drill is due. Null if drills are disabled or there is no backup yet.
     pub next_drill_at: Option<String>,
     /// No drill has passed within a day after one was due.
     pub drill_overdue: bool,
 }
 
-/// Why this node writes no backup at the moment.
+/// The error that currently prevents this node from writing backups.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TroubleView {
     pub since: String,
@@ -79,17 +79,17 @@ impl From<BackupHealthProblem> for BackupProblemView {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct BasesView {
     pub since: String,
-    /// Shards that have one, of `total`; the catalog counts as one.
+    /// Number of shards that have finished, out of `total`. The catalog counts as one shard.
     pub done: usize,
     pub total: usize,
 }
 
-/// A restore on trial.
+/// The result of a restore drill.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DrillView {
     pub at: String,
     pub passed: bool,
-    /// Until the restored cluster answered.
+    /// Time until the restored cluster responded.
     pub seconds_to_answer: f64,
     pub problems: Vec<String>,
 }
@@ -164,7 +164,7 @@ impl BackupView {
         Self {
             depot: Some(state.location),
             name: state.history,
-            // Before the first whole moment there is no oldest either.
+            // There is no oldest restore point until the first one is complete.
             oldest: found.oldest.filter(|_| state.restorable.is_some()).map(rfc3339::text),
             restorable: state.restorable.map(rfc3339::text),
             continuous_since: found
@@ -187,7 +187,7 @@ impl BackupView {
 }
 
 #[utoipa::path(get, path = "/api/v1/backups", tag = "backups", operation_id = "getBackups",
-    responses((status = 200, description = "Which moments can be restored, and when a restore was last tried", body = BackupView)))]
+    responses((status = 200, description = "The available restore points and the result of the last restore drill", body = BackupView)))]
 pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let view = match &context.app.config.backups {
         Some(backups) => BackupView::of(backups.overview().await, backups.drills.status()),
@@ -196,7 +196,7 @@ pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProble
     Ok(HttpResponse::Ok().json(view))
 }
 
-/// Identifies the cluster among backups, also if it writes none.
+/// Identifies the cluster's backups, even if it writes none.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct LineageView {
     /// The name of this cluster's backups.
@@ -213,7 +213,7 @@ pub async fn lineage(context: HttpRequestContext) -> Result<HttpResponse, HttpPr
     let (about, origin) = known.ok_or_else(|| {
         HttpProblem::new(
             ProblemKind::NotReady,
-            "the node does not know the cluster yet; try again",
+            "the node has not loaded the cluster's metadata yet; retry",
         )
     })?;
     // A node that joined after the restore knows the ancestors only from the manifest.
@@ -227,19 +227,19 @@ pub async fn lineage(context: HttpRequestContext) -> Result<HttpResponse, HttpPr
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct WantedView {
-    /// Once `restorable` is not before it, everything acknowledged until now is in the backup.
+    /// Once `restorable` reaches this time, everything acknowledged before the request is in the backup.
     pub since: String,
 }
 
 #[utoipa::path(post, path = "/api/v1/backups", tag = "backups", operation_id = "createBackup",
-    responses((status = 202, description = "Every shard writes a new base; `bases` of the backup shows how far that is", body = WantedView)))]
+    responses((status = 202, description = "A full backup of every shard was requested; `bases` in the backup status shows its progress", body = WantedView)))]
 pub async fn create(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let at = now();
     let backups = service(&context)?;
     backups
         .request_full_backups(at)
         .await
-        .map_err(|error| unavailable(&error, "nothing was begun"))?;
+        .map_err(|error| unavailable(&error, "no backup was started"))?;
     let since = rfc3339::text(at);
     context.audit_change(
         "backup".to_owned(),
@@ -249,36 +249,40 @@ pub async fn create(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
     Ok(HttpResponse::Accepted().json(WantedView { since }))
 }
 
-/// No restore brings the device back, to whichever moment. The device is deleted already.
+/// Excludes an already deleted device from restores to any restore point.
 ///
 /// # Errors
-/// The depot does not know of it yet.
+/// Fails if the erasure has not been written to the backup store.
 pub async fn erase(context: &HttpRequestContext, device: DeviceKey) -> Result<(), HttpProblem> {
     let backups = service(context)?;
     backups.erase(device, now()).await.map_err(|error| {
         let (kind, advice) = match &error {
             ErasureRecordError::Spooled(_) => (
                 ProblemKind::BackupStoreUnavailable,
-                "this node sends the erasure as soon as the depot answers; repeat the request to be told that it is there",
+                "this node will upload the erasure when the backup store is reachable; repeat the request to confirm \
+                 it",
             ),
-            ErasureRecordError::Lost(..) => (ProblemKind::BackupStoreUnavailable, "backups still have it: repeat the request"),
+            ErasureRecordError::Lost(..) => (
+                ProblemKind::BackupStoreUnavailable,
+                "backups still contain the device; repeat the request",
+            ),
         };
-        HttpProblem::new(kind, format!("the device is deleted, and the depot took no erasure: {error}; {advice}"))
+        HttpProblem::new(
+            kind,
+            format!("the device was deleted, but writing the erasure to the backup store failed: {error}; {advice}"),
+        )
     })
 }
 
 /// # Errors
-/// 409 where no backups are made.
+/// Returns 409 if backups are disabled.
 pub fn service(context: &HttpRequestContext) -> Result<&BackupService, HttpProblem> {
     context.app.config.backups.as_deref().ok_or_else(|| {
-        let detail = "this node makes no backups: its configuration names no backup.depot; nothing was done";
+        let detail = "backups are disabled on this node because backup.url is not set; nothing was done";
         HttpProblem::new(ProblemKind::BackupNotConfigured, detail)
     })
 }
 
 fn unavailable(error: &BlobStoreError, advice: &str) -> HttpProblem {
-    HttpProblem::new(
-        ProblemKind::BackupStoreUnavailable,
-        format!("{error}; {advice}, try again"),
-    )
+    HttpProblem::new(ProblemKind::BackupStoreUnavailable, format!("{error}; {advice}; retry"))
 }

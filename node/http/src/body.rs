@@ -1,4 +1,4 @@
-//! Request bodies: read up to a bound and within a time, then parsed as JSON with named errors.
+//! Reads request bodies with a size limit and a timeout, and parses them as JSON with specific errors.
 
 use std::borrow::Cow;
 use std::future::Future;
@@ -18,10 +18,10 @@ use super::problem::{HttpProblem, ProblemKind};
 pub const JSON: &str = "application/json";
 pub const MERGE_PATCH: &str = "application/merge-patch+json";
 
-/// A whole request body, at most `HttpConfig::body_bytes_max` bytes.
+/// A complete request body of at most `HttpConfig::body_bytes_max` bytes.
 pub struct HttpRequestBody {
     pub bytes: Bytes,
-    /// As the client wrote it.
+    /// The `Content-Type` header, verbatim.
     pub content_type: Option<String>,
 }
 
@@ -39,7 +39,7 @@ impl FromRequest for HttpRequestBody {
 #[derive(Clone, Copy)]
 pub struct BodyLimit {
     pub bytes: usize,
-    /// The setting or the documented limit behind it.
+    /// The setting or documented limit that the value comes from.
     pub origin: &'static str,
 }
 
@@ -61,7 +61,7 @@ impl BodyLimit {
 fn app(request: &HttpRequest) -> &HttpAppState {
     request
         .app_data::<web::Data<HttpAppState>>()
-        .expect("the server registers it")
+        .expect("the server registers the app state")
 }
 
 pub fn content_length(request: &HttpRequest) -> Option<u64> {
@@ -77,7 +77,7 @@ pub async fn read(
     let header = |name| request.headers().get(name).map(|v| v.to_str().map(str::to_owned));
     let content_type = header(&CONTENT_TYPE)
         .transpose()
-        .map_err(|_| HttpProblem::new(ProblemKind::BadHeader, "Content-Type holds bytes that are not ASCII"))?;
+        .map_err(|_| HttpProblem::new(ProblemKind::BadHeader, "Content-Type contains non-ASCII bytes"))?;
     if request.headers().get(CONTENT_ENCODING).is_some_and(|v| v != "identity") {
         return Err(HttpProblem::new(
             ProblemKind::UnsupportedMediaType,
@@ -90,8 +90,9 @@ pub async fn read(
     let collect = async {
         let mut bytes = BytesMut::new();
         while let Some(chunk) = payload.next().await {
-            let chunk =
-                chunk.map_err(|e| HttpProblem::new(ProblemKind::BadRequest, format!("the body broke off: {e}")))?;
+            let chunk = chunk.map_err(|e| {
+                HttpProblem::new(ProblemKind::BadRequest, format!("failed to read the request body: {e}"))
+            })?;
             if bytes.len() + chunk.len() > max {
                 return Err(limit.exceeded());
             }
@@ -114,25 +115,25 @@ pub async fn read(
 }
 
 impl HttpRequestBody {
-    /// The body as `T`, if its content type is one of `types` or absent.
+    /// Parses the body as `T`. Its content type must be one of `types` or absent.
     ///
     /// # Errors
-    /// 415 for another content type, else 400 that says where and why.
+    /// Returns 415 for another content type, or 400 with the position and cause of a parse error.
     pub fn json<T: DeserializeOwned>(&self, types: &[&str]) -> Result<T, HttpProblem> {
         self.expect_type(types)?;
         serde_json::from_slice(&self.without_bom()).map_err(|e| bad_json(&e))
     }
 
-    /// As [`Self::json`], for a type that is an object: serde would take an array for a struct.
+    /// Like [`Self::json`], but requires a JSON object, because serde would also accept an array for a struct.
     ///
     /// # Errors
-    /// As [`Self::json`].
+    /// See [`Self::json`].
     pub fn object<T: DeserializeOwned>(&self, types: &[&str]) -> Result<T, HttpProblem> {
         if self.without_bom().trim_ascii_start().first() != Some(&b'{') {
             self.json::<IgnoredAny>(types)?;
             return Err(HttpProblem::new(
                 ProblemKind::InvalidBody,
-                "the body is JSON, but no object; see /openapi.json for the expected shape",
+                "the body must be a JSON object; see /openapi.json for the expected shape",
             ));
         }
         self.json(types)
@@ -149,7 +150,7 @@ impl HttpRequestBody {
         Ok(object)
     }
 
-    /// The body as UTF-8 without a mark at its beginning, which programs of Windows put into the files they save.
+    /// Returns the body as UTF-8 without a byte order mark, which Windows tools add to saved files.
     pub fn without_bom(&self) -> Cow<'_, [u8]> {
         match &*self.bytes {
             [0xef, 0xbb, 0xbf, rest @ ..] => Cow::Borrowed(rest),
@@ -171,7 +172,10 @@ impl HttpRequestBody {
         }
         Err(HttpProblem::new(
             ProblemKind::UnsupportedMediaType,
-            format!("the body came as {given}; send it as {}", types.join(" or ")),
+            format!(
+                "unsupported Content-Type {given}; send the body as {}",
+                types.join(" or ")
+            ),
         ))
     }
 }
@@ -184,7 +188,7 @@ fn bad_json(error: &serde_json::Error) -> HttpProblem {
     if error.is_data() {
         if text.starts_with("unknown field") {
             let field = text.split('`').nth(1).unwrap_or_default().to_owned();
-            return HttpProblem::new(ProblemKind::UnknownField, format!("{text}; leave it out")).with("field", field);
+            return HttpProblem::new(ProblemKind::UnknownField, format!("{text}; remove it")).with("field", field);
         }
         return HttpProblem::new(
             ProblemKind::InvalidBody,

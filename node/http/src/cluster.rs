@@ -1,4 +1,4 @@
-//! The cluster as operators see it: nodes, shards, digests, drains, and what became of a receipt.
+//! Cluster endpoints for operators: nodes, shards, replica digests, drains and receipt lookups.
 
 use actix_web::{web, HttpResponse};
 use actors::id::{NodeId, ShardId};
@@ -18,7 +18,7 @@ use super::context::{params, HttpRequestContext};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, number};
 
-/// All nodes and shards, as the answering node knows them.
+/// All nodes and shards, as seen by the responding node.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ClusterView {
     /// Version of the shard map.
@@ -29,17 +29,17 @@ pub struct ClusterView {
     pub shards: Vec<ClusterShardView>,
     pub catalog: ClusterShardView,
     pub replication: u8,
-    /// Replicas that are being moved, while there are any.
+    /// Progress of the current rebalance, if there is one.
     pub rebalance: Option<RebalanceProgressView>,
-    /// What is still to be done, shard by shard.
+    /// Pending replica moves by shard.
     pub moves: Vec<ReplicaMoveView>,
-    /// The id the next node gets.
+    /// The id that the next node will get.
     pub next_node: u64,
-    /// What the nodes' versions have in common.
+    /// The cluster's feature level and the levels that the nodes support.
     pub feature_level: FeatureLevelView,
-    /// Whether no worry is serious.
+    /// True if there is no serious health issue.
     pub healthy: bool,
-    /// What a responsible person should know, the serious first.
+    /// Health issues, serious ones first.
     pub health_issues: Vec<HealthIssue>,
     /// The former name of `health_issues`, with the same content.
     pub worries: Vec<HealthIssue>,
@@ -48,18 +48,18 @@ pub struct ClusterView {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = LevelView)]
 pub struct FeatureLevelView {
-    /// The level that is used. Versions that do not speak it cannot take part any more.
+    /// The active feature level. Versions that do not support it can no longer join.
     pub used: u16,
-    /// The highest that all nodes speak. A higher one than `used` is used a day after the last node speaks it, or as
-    /// soon as somebody asks for it; until then, the former version can come back.
+    /// The highest level that all nodes support. If it exceeds `used`, it is activated one day after the last node
+    /// supports it, or on request. Until then, a rollback is possible.
     pub spoken: u16,
-    /// Nodes that speak a lower one than others do.
+    /// Nodes that support a lower level than others.
     pub held_down_by: Vec<u64>,
 }
 
 impl FeatureLevelView {
     fn of(status: &ClusterStatus) -> Self {
-        // Who has never started says nothing yet.
+        // A node that has never started has no version yet.
         let known = || status.nodes.iter().filter(|node| !node.version.is_empty());
         let highest = known().map(|node| node.level).max();
         Self {
@@ -77,10 +77,10 @@ impl FeatureLevelView {
 #[schema(as = RebalanceView)]
 pub struct RebalanceProgressView {
     pub started_at: String,
-    /// Replicas to be brought to other nodes, and how many are there.
+    /// Number of replicas to move; `replicas_done` of them have been moved.
     pub replicas_total: u32,
     pub replicas_done: u32,
-    /// An estimate from those that are; null before the first.
+    /// Estimate based on the completed moves; null before the first one.
     pub seconds_left: Option<u64>,
 }
 
@@ -89,13 +89,13 @@ pub struct RebalanceProgressView {
 pub struct ReplicaMoveView {
     /// Null for the catalog.
     pub shard: Option<u16>,
-    /// Nodes that shall become voters.
+    /// Nodes that will become voters.
     pub add: Vec<u64>,
-    /// Voters that shall have no replica.
+    /// Voters whose replica will be removed.
     pub remove: Vec<u64>,
-    /// `waiting`, or `copying` while a node takes in what there is.
+    /// `waiting`, or `copying` while a new replica is catching up.
     pub state: &'static str,
-    /// Entries the nodes to be added are behind.
+    /// Replication lag of the nodes to be added, in log entries.
     #[schema(value_type = Vec<Vec<u64>>)]
     pub lag: Vec<(u64, u64)>,
 }
@@ -131,31 +131,30 @@ fn move_of(id: Option<u16>, shard: &ShardGroupStatus) -> Option<ReplicaMoveView>
 pub struct ClusterNodeView {
     pub id: u64,
     pub zone: String,
-    /// `up`, `draining`, `joining`, `leaving`, `rebuilding` (replicas that lost their state are given it by
-    /// others), `damaged` (it takes no part until it is repaired), or `down` when it does not answer
-    /// its peers.
+    /// `up`, `draining`, `joining`, `leaving`, `rebuilding` (replicas that lost their state are being restored from
+    /// peers), `damaged` (quarantined until it is repaired), or `down` (unreachable by its peers).
     #[schema(value_type = String)]
     pub state: NodeState,
     pub version: String,
-    /// The highest feature level that it speaks.
+    /// The highest feature level that the node supports.
     pub level: u16,
     pub mqtt: String,
     pub http: String,
     pub peer: String,
-    /// Shards it leads.
+    /// Number of shards that the node leads.
     pub leads: u32,
-    /// Shards of which it has a replica, or is getting one.
+    /// Number of shards of which the node has or is receiving a replica.
     pub replicas: u32,
-    /// Why it is not as it should be, if it is not.
+    /// Description of the node's fault, if it has one.
     pub fault: Option<String>,
-    /// What there is to know of damage that is repaired: what it was, and where the damaged copy is.
+    /// Details of repaired corruption: what was corrupt, and where the corrupt copy is stored.
     pub repaired: Option<String>,
-    /// How it comes along with reading everything it has stored; null when it does not answer.
+    /// Progress of the node's data scrub; null if the node does not respond.
     pub scrub: Option<ScrubView>,
-    /// Whether devices should be sent to it, as its `/readyz` says.
+    /// Whether the node should receive devices, as reported by its `/readyz`.
     pub ready: bool,
-    /// What holds it back: `reason`, `says`, `detail`, `may_lead`, and whether `devices` are `welcome`, better sent
-    /// `elsewhere`, or `no`.
+    /// Reasons why the node is unhealthy, each with `reason`, `says`, `detail`, `may_lead`, and `devices` (`welcome`;
+    /// `elsewhere` if other nodes are preferred; or `no`).
     #[schema(value_type = Vec<Object>)]
     pub unfit: Vec<NodeHealthIssue>,
 }
@@ -163,9 +162,9 @@ pub struct ClusterNodeView {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ScrubView {
     pub running: bool,
-    /// Passes since its start that found everything whole.
+    /// Passes since the node started that found no corruption.
     pub passes: u64,
-    /// Bytes read since its start.
+    /// Bytes read since the node started.
     pub bytes: u64,
 }
 
@@ -184,19 +183,19 @@ pub struct ClusterShardView {
     pub term: u64,
     pub voters: Vec<u64>,
     pub learners: Vec<u64>,
-    /// Where its voters shall be, the preferred leader first.
+    /// The target voters, preferred leader first.
     pub target: Vec<u64>,
-    /// Index applied on the node that answers.
+    /// Applied index on the responding node.
     pub applied: u64,
     pub committed: u64,
-    /// Pairs of node and entries behind the leader; known to the leader only.
+    /// Pairs of node and replication lag in log entries; known only to the leader.
     #[schema(value_type = Vec<Vec<u64>>)]
     pub lag: Vec<(u64, u64)>,
-    /// Which replica does not take part and why, if one does not: `node 2: rebuilding …`.
+    /// The faulty replica and the reason, if there is one, such as `node 2: rebuilding …`.
     pub fault: Option<String>,
 }
 
-/// As this node sees them.
+/// Returns the health issues as seen by this node.
 pub(super) fn health_issues(status: &ClusterStatus) -> Vec<HealthIssue> {
     let nodes: Vec<NodeRow> = status.nodes.iter().map(node_row).collect();
     let shards = status.shards.iter().map(|shard| (shard.id.0.to_string(), shard));
@@ -336,19 +335,19 @@ async fn status(context: &HttpRequestContext) -> Result<ClusterStatus, HttpProbl
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct DigestParams {
-    /// Log index at which to compare; without it the call writes a marker and takes that.
+    /// Log index at which to compare. By default, a marker entry is written and its index is used.
     index: Option<String>,
     /// Deadline in milliseconds, 100..=60000.
     #[serde(rename = "timeout_ms")]
     _timeout_ms: Option<String>,
 }
 
-/// One digest per replica, all of the same log index.
+/// One digest per replica, all at the same log index.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = ShardDigest)]
 pub struct ShardDigestView {
     pub shard: u16,
-    /// Null when no replica answered.
+    /// Null if no replica responded.
     pub index: Option<u64>,
     pub replicas: Vec<DigestView>,
 }
@@ -360,7 +359,7 @@ pub struct DigestView {
     pub applied: Option<u64>,
     /// Hex of xxh3-128 over every row of the shard.
     pub digest: Option<String>,
-    /// Why there is none.
+    /// Why no digest is available.
     pub error: Option<String>,
 }
 
@@ -410,7 +409,7 @@ pub struct DrainView {
 
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{id}/drain", tag = "cluster", operation_id = "drainNode",
     params(("id" = u64, Path, description = "Node id")),
-    responses((status = 202, description = "Marked; its leaderships and connections move away. Repeating it changes nothing", body = DrainView)))]
+    responses((status = 202, description = "The node is marked as draining; its leaderships and connections move to other nodes. Idempotent", body = DrainView)))]
 pub async fn drain(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let node = set_draining(&context, &id, true).await?;
     Ok(HttpResponse::Accepted().json(DrainView { node, draining: true }))
@@ -418,7 +417,7 @@ pub async fn drain(context: HttpRequestContext, id: web::Path<String>) -> Result
 
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{id}/undrain", tag = "cluster", operation_id = "undrainNode",
     params(("id" = u64, Path, description = "Node id")),
-    responses((status = 200, description = "No longer marked. Repeating it changes nothing", body = DrainView)))]
+    responses((status = 200, description = "The node is no longer marked as draining. Idempotent", body = DrainView)))]
 pub async fn undrain(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let node = set_draining(&context, &id, false).await?;
     Ok(HttpResponse::Ok().json(DrainView { node, draining: false }))
@@ -426,7 +425,7 @@ pub async fn undrain(context: HttpRequestContext, id: web::Path<String>) -> Resu
 
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{id}/scrub", tag = "cluster", operation_id = "scrubNode",
     params(("id" = u64, Path, description = "Node id")),
-    responses((status = 202, description = "It reads everything it has stored; see `scrub` of the node", body = ScrubView)))]
+    responses((status = 202, description = "The node has started to verify all its stored data; see `scrub` in the node's status", body = ScrubView)))]
 pub async fn scrub(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let node = known_node(&context, &id).await?;
     let report = context.ask(node, StartScrub).await?;
@@ -440,7 +439,8 @@ pub async fn scrub(context: HttpRequestContext, id: web::Path<String>) -> Result
 
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{id}/flush", tag = "cluster", operation_id = "flushNode",
     params(("id" = u64, Path, description = "Node id")),
-    responses((status = 202, description = "It writes applied state to its disk now, and lets the log go up to there, as it does by itself now and then")))]
+    responses((status = 202, description = "The node flushes its applied state to disk and truncates the log up to \
+         that point, as it also does periodically")))]
 pub async fn flush(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let node = known_node(&context, &id).await?;
     context.ask(node, StartFlush).await?;
@@ -455,12 +455,13 @@ pub async fn flush(context: HttpRequestContext, id: web::Path<String>) -> Result
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = RaisedView)]
 pub struct RaisedLevelView {
-    /// The level that is used from now on.
+    /// The feature level that is now active.
     pub level: u16,
 }
 
 #[utoipa::path(post, path = "/api/v1/cluster/level", tag = "cluster", operation_id = "raiseFeatureLevel",
-    responses((status = 200, description = "The highest feature level that all nodes speak is used from now on: versions that do not speak it cannot come back. Repeating it changes nothing", body = RaisedLevelView)))]
+    responses((status = 200, description = "The highest feature level that all nodes support is now active; a \
+         rollback to versions that do not support it is no longer possible. Idempotent", body = RaisedLevelView)))]
 pub async fn raise_level(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let call = context.app.backend.raise_level(context.actor(), context.remaining());
     let level = context.finish(call, AccessKind::Write).await?;
@@ -492,22 +493,22 @@ async fn known_node(context: &HttpRequestContext, text: &str) -> Result<NodeId, 
         })
 }
 
-/// What became of an acknowledged write.
+/// The outcome of an acknowledged write.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ReceiptView {
-    /// `committed`, `absent` or `unknown` (too old to tell).
+    /// `committed`, `absent` or `unknown` (too old to determine).
     #[schema(value_type = String)]
     pub state: ReceiptState,
     pub shard: u16,
     pub term: u64,
     pub index: u64,
-    /// 0 for writes that are no telemetry.
+    /// 0 for writes other than telemetry.
     pub seq: u64,
 }
 
 #[utoipa::path(get, path = "/api/v1/receipts/{receipt}", tag = "receipts", operation_id = "getReceipt",
-    params(("receipt" = String, Path, description = "As it came in X-Holdfast-Receipt: shard-term-index-seq")),
-    responses((status = 200, description = "What became of it", body = ReceiptView)))]
+    params(("receipt" = String, Path, description = "The value of X-Holdfast-Receipt: shard-term-index-seq")),
+    responses((status = 200, description = "The outcome of the write", body = ReceiptView)))]
 pub async fn receipt(context: HttpRequestContext, text: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let receipt: Receipt = text
         .parse()
@@ -516,7 +517,7 @@ pub async fn receipt(context: HttpRequestContext, text: web::Path<String>) -> Re
         let state = context.app.backend.receipt(receipt, context.remaining());
         context.finish(state, AccessKind::Read).await?
     } else {
-        // No shard ever had this id, so the receipt is not of this cluster.
+        // No such shard exists, so the receipt is not from this cluster.
         ReceiptState::Absent
     };
     Ok(HttpResponse::Ok().json(ReceiptView {

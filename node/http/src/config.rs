@@ -1,4 +1,4 @@
-//! How the HTTP server is set up. Ranges are checked here, files and keys are `node::config`'s.
+//! Configuration of the HTTP server. Ranges are validated here; `node::config` handles files and keys.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -22,12 +22,12 @@ use node_images::ImageServer;
 
 use super::seal::SessionCookieCipher;
 
-/// What operators prove themselves with. Never printed.
+/// The operator's bearer token. It is redacted in debug output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct OperatorToken(String);
 
 impl OperatorToken {
-    /// `None` for a text that no `Authorization` header can carry, or an empty one.
+    /// Returns `None` if the text is empty or not valid in an `Authorization` header.
     pub fn new(text: impl Into<String>) -> Option<Self> {
         let text = text.into();
         let fits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_graphic());
@@ -51,72 +51,71 @@ pub type DestinationTest =
 
 #[derive(Clone, Debug)]
 pub struct HttpConfig {
-    /// Port 0 picks a free one.
+    /// Port 0 selects a free port.
     pub listen: SocketAddr,
-    /// The operator's bearer token; `None`: there are API tokens only.
+    /// The operator's bearer token. If `None`, only API tokens are accepted.
     pub token: Option<OperatorToken>,
-    /// Threads that serve HTTP, apart from the device arbiters. Default 1; 1..=16.
+    /// HTTP worker threads, separate from the device arbiters. Default 1; 1..=16.
     pub workers: usize,
-    /// Open connections over all workers; further ones wait in the backlog. Default 1024; 1..=65536.
+    /// Maximum open connections across all workers; further ones wait in the backlog. Default 1024; 1..=65536.
     pub connections_max: usize,
-    /// Subscribers of live events. Default 128; 1..=10,000. Beyond: 429.
+    /// Maximum live event subscribers; further ones get 429. Default 128; 1..=10,000.
     pub event_subscribers_max: usize,
-    /// Bytes of large answers that clients have not read. Default 128 MiB; 16 MiB..=64 GiB. Beyond:
-    /// 429.
+    /// Maximum bytes of large responses that clients have not read; further requests get 429. Default 128 MiB; 16
+    /// MiB..=64 GiB.
     pub response_bytes_max: usize,
-    /// How long a client may leave unread what it was sent. Default 30 s; 1 s..=1 h.
+    /// How long a client may leave a response unread. Default 30 s; 1 s..=1 h.
     pub slow_reader_timeout: Duration,
-    /// Bytes of a request body. Default 256 KiB; 1 KiB..=2 MiB. Beyond: 413.
+    /// Maximum size of a request body; larger ones get 413. Default 256 KiB; 1 KiB..=2 MiB.
     pub body_bytes_max: usize,
-    /// For the head of a request to arrive, and again for its body. Default 10 s; 1 s..=60 s
-    /// (the library's clock ticks twice a second, so less would cut off the innocent).
+    /// Timeout for the request headers, and separately for the body. Default 10 s; 1 s..=60 s (the library's clock has
+    /// a resolution of 500 ms, so less would cause spurious timeouts).
     pub request_timeout: Duration,
     /// Idle time after which a connection is closed. Default 75 s; 1 s..=10 min.
     pub keep_alive: Duration,
-    /// Deadline of a request that names none. Default 10 s; 100 ms..=60 s.
+    /// Deadline of a request that specifies none. Default 10 s; 100 ms..=60 s.
     pub deadline: Duration,
-    /// Longest time a stop waits for requests in flight. Default 10 s; 1 s..=60 s.
+    /// How long shutdown waits for requests in flight. Default 10 s; 1 s..=60 s.
     pub stop_timeout: Duration,
-    /// The same over TLS, if anywhere.
+    /// The optional TLS listener.
     pub tls: Option<HttpTls>,
-    /// What is let through to each shard, together with MQTT.
-    /// Default: gates of its own, for 16 shards.
+    /// Per-shard concurrency limiters, shared with MQTT. Default: separate limiters for 16 shards.
     pub limiters: Arc<ShardLimiters>,
-    /// Where refusals are noted, and what is done to this node. Default: one of its own.
+    /// Audit buffer for denied requests and operations on this node. Default: a separate buffer.
     pub audit: Arc<AuditBuffer>,
-    /// Where devices register themselves, if they may.
+    /// Handles device self-registration; `None` if provisioning is disabled.
     pub registrar: Option<Arc<Registrar>>,
-    /// Under which names Azure's clients know it. Default: none.
+    /// Host names by which Azure clients reach the cluster. Default: none.
     pub hub: HubHosts,
-    /// The backup, if any is made.
+    /// The backup service, if backups are enabled.
     pub backups: Option<Arc<BackupService>>,
-    /// Hands images of firmware out; `None`: there are none.
+    /// Serves firmware images; `None` if unavailable.
     pub images: Option<Arc<ImageServer>>,
-    /// What commands copy that write a backup themselves.
+    /// Data source for CLI commands that write a backup themselves.
     pub origin: Option<BackupExporter>,
-    /// Where routes may lead. Default: nowhere.
+    /// Destinations available to routes. Default: none.
     pub destinations: Arc<Destinations>,
-    /// Default: none, and tests fail.
+    /// Sends test notifications. Default: none, so destination tests fail.
     pub destination_test: Option<DestinationTest>,
-    /// Seals what browsers keep of tokens. Default: as a cluster without a secret.
+    /// Seals the tokens stored in browser cookies. Default: derived from an empty cluster secret.
     pub seal: Arc<SessionCookieCipher>,
 }
 
-/// HTTP/1.1 over TLS. Its connections count among `connections_max`.
+/// The HTTP/1.1 over TLS listener. Its connections count towards `connections_max`.
 #[derive(Clone, Debug)]
 pub struct HttpTls {
-    /// Port 0 picks a free one.
+    /// Port 0 selects a free port.
     pub listen: SocketAddr,
     pub tls: Arc<ServerTls>,
-    /// From the connection to the end of the handshake.
+    /// Timeout from accepting a connection to the end of the handshake.
     pub handshake_timeout: Duration,
-    /// Who takes the devices over WebSocket that come to this port; `None`: nobody.
+    /// Handler for device WebSocket connections on this port, if any.
     pub websockets: Option<Arc<dyn WebSocketAcceptor>>,
 }
 
 /// A setting outside its range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("http.{key}: {given} lies outside {range}")]
+#[error("http.{key}: {given} is outside the range {range}")]
 pub struct BadHttpConfig {
     pub key: &'static str,
     pub given: String,
@@ -124,7 +123,7 @@ pub struct BadHttpConfig {
 }
 
 impl HttpConfig {
-    /// The defaults.
+    /// Creates a configuration with default values.
     pub fn new(listen: SocketAddr, token: impl Into<Option<OperatorToken>>) -> Self {
         Self {
             listen,
@@ -154,7 +153,7 @@ impl HttpConfig {
     }
 
     /// # Errors
-    /// Names the first setting outside its range.
+    /// Returns the first setting that is out of range.
     pub fn check(&self) -> Result<(), BadHttpConfig> {
         check_count("workers", self.workers, 1, 16)?;
         check_count("connections_max", self.connections_max, 1, 65_536)?;

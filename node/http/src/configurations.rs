@@ -1,4 +1,4 @@
-//! Standing configurations: settings for all devices that match a condition, now and later.
+//! Configuration endpoints. A configuration applies settings to all current and future devices that match a condition.
 
 use std::convert::Infallible;
 
@@ -21,7 +21,7 @@ use super::membership::admin;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::twin::read_twin;
 
-/// How long a change may take to reach everybody.
+/// Time limit for the job that applies a change.
 const UNTIL_MS: u64 = 90 * 86_400_000;
 const ID_CHARS_MAX: usize = 64;
 
@@ -29,17 +29,17 @@ const ID_CHARS_MAX: usize = 64;
 #[serde(deny_unknown_fields)]
 #[schema(as = ConfigurationGiven)]
 pub struct ConfigurationSpecBody {
-    /// A condition, as in lists of devices; `true`: all of them.
+    /// A device query condition; `true` matches all devices.
     #[serde(rename = "where")]
     #[schema(value_type = String)]
     condition: Value,
-    /// What `desired` shall say. Values, no nulls.
+    /// The desired properties to set. Null values are not allowed.
     #[schema(value_type = Object)]
     desired: Map<String, Value>,
-    /// The higher one wins where two set the same. Default 0.
+    /// If two configurations set the same property, the higher priority wins. Default 0.
     #[serde(default)]
     priority: i32,
-    /// How the change reaches devices that match already; default: all at once.
+    /// Rollout waves for devices that already match. Default: all devices in one wave.
     waves: Option<Vec<WaveSpec>>,
 }
 
@@ -53,13 +53,13 @@ pub struct ConfigurationView {
     pub priority: i32,
     pub updated_at: String,
     pub by: String,
-    /// The job that brings the last change to devices.
+    /// The job that applies the latest change to devices.
     pub job: String,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ConfigurationList {
-    /// In the order of their names.
+    /// Ordered by name.
     pub items: Vec<ConfigurationView>,
 }
 
@@ -68,11 +68,11 @@ pub struct ConfigurationPut {
     pub configuration: Option<ConfigurationView>,
     /// The job of the last change.
     pub job: JobView,
-    /// `false`: the same configuration was stored already, and no job was created.
+    /// False if an identical configuration was already stored, in which case no job was created.
     pub changed: bool,
 }
 
-/// Which setting of a device comes from where.
+/// The configuration that each of a device's settings comes from.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Explanation {
     pub device: String,
@@ -81,19 +81,19 @@ pub struct Explanation {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SettingView {
-    /// Within `desired`.
+    /// Path within `desired`.
     pub path: String,
     pub value: Value,
     pub from: String,
     pub priority: i32,
-    /// Configurations that say something else here, and are less important.
+    /// Lower-priority configurations that also set this path.
     pub over: Vec<String>,
-    /// An operator has set this value on the device, knowingly.
+    /// An operator has explicitly overridden this value on the device.
     pub overridden: bool,
 }
 
 impl ConfigurationView {
-    /// `None`: it is being taken back.
+    /// Returns `None` if the configuration is being deleted.
     fn new(id: &str, record: &ConfigurationRecord) -> Option<Self> {
         let settings = record.current.as_ref()?;
         let condition = match settings.condition.as_str() {
@@ -113,12 +113,12 @@ impl ConfigurationView {
 }
 
 fn not_found(id: &str) -> HttpProblem {
-    let detail = format!("there is no configuration {id}; `holdfast configuration list` shows all");
+    let detail = format!("there is no configuration {id}; list configurations with `holdfast configuration list`");
     HttpProblem::new(ProblemKind::ConfigurationNotFound, detail)
 }
 
 #[utoipa::path(get, path = "/api/v1/configurations", tag = "configurations", operation_id = "listConfigurations",
-    responses((status = 200, description = "All of them", body = ConfigurationList)))]
+    responses((status = 200, description = "All configurations of the tenant", body = ConfigurationList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let jobs = context.app.backend.jobs();
     let all = jobs.configurations(context.tenant);
@@ -140,8 +140,9 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
 
 #[utoipa::path(put, path = "/api/v1/configurations/{id}", tag = "configurations", operation_id = "putConfiguration",
     params(("id" = String, Path, description = "1 to 64 letters, digits and -._")), request_body = ConfigurationSpecBody,
-    responses((status = 200, description = "It is stored, and the job applies it to matching devices. An identical configuration changes nothing", body = ConfigurationPut),
-        (status = 409, description = "Its last change is still on its way, or there are 100 of them")))]
+    responses((status = 200, description = "The configuration is stored, and the job applies it to matching devices. \
+         An identical configuration changes nothing", body = ConfigurationPut),
+        (status = 409, description = "Its previous change is still being applied, or the limit of 100 configurations is reached")))]
 pub async fn put(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -154,7 +155,7 @@ pub async fn put(
         _ => {
             return Err(HttpProblem::new(
                 ProblemKind::InvalidBody,
-                "where is a condition, as \"tags.site = 'north'\"",
+                "where must be a condition, such as \"tags.site = 'north'\"",
             ))
         }
     };
@@ -172,7 +173,7 @@ pub async fn put(
 
 #[utoipa::path(delete, path = "/api/v1/configurations/{id}", tag = "configurations", operation_id = "deleteConfiguration",
     params(("id" = String, Path, description = "Configuration")),
-    responses((status = 200, description = "The job takes its settings back, or gives them to the next in priority",
+    responses((status = 200, description = "The job removes the configuration's settings, or applies those of the next-highest priority",
         body = ConfigurationPut)))]
 pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let jobs = context.app.backend.jobs();
@@ -189,7 +190,7 @@ pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Resul
     Ok(HttpResponse::Ok().json(apply_configuration(&context, request, None).await?))
 }
 
-/// Writes the change, and the job that brings it to whom it concerns.
+/// Stores the change and creates the job that applies it to the affected devices.
 pub(super) async fn apply_configuration(
     context: &HttpRequestContext,
     request: PutConfiguration,
@@ -198,7 +199,7 @@ pub(super) async fn apply_configuration(
     let (id, settings) = (request.id.as_str(), &request.settings);
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
     if !(1..=ID_CHARS_MAX).contains(&id.len()) || !id.chars().all(is_allowed) {
-        let detail = "a configuration's name has 1 to 64 letters, digits and -._";
+        let detail = "a configuration name must have 1 to 64 letters, digits and -._";
         return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
     }
     if let Some(Err(error)) = settings.as_ref().map(SettingsText::read) {
@@ -219,7 +220,7 @@ pub(super) async fn apply_configuration(
             .collect::<Vec<_>>()
             .join(" OR "),
     };
-    // Two conditions that are as long as they may be do not fit into one.
+    // Two maximum-length conditions do not fit into one; target all devices in that case.
     let target = condition(&target).map_or_else(|_| String::new(), |_| target);
     let name = match settings {
         Some(_) => format!("configuration {id}"),
@@ -262,7 +263,7 @@ pub(super) async fn apply_configuration(
 
 #[utoipa::path(get, path = "/api/v1/devices/{id}/configurations", tag = "configurations", operation_id = "explainConfigurations",
     params(("id" = String, Path, description = "Device id")),
-    responses((status = 200, description = "What configurations hold in the device's `desired`", body = Explanation)))]
+    responses((status = 200, description = "The settings that configurations manage in the device's `desired`", body = Explanation)))]
 pub async fn explain(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let reply = context
@@ -307,7 +308,7 @@ fn at<'a>(document: &'a Value, path: &[String]) -> Option<&'a Value> {
     path.iter().try_fold(document, |value, step| value.get(step))
 }
 
-/// Whether the configuration has something for this place of this device.
+/// Returns whether the configuration matches the device and sets this path.
 fn sets_path(
     record: &ConfigurationRecord,
     setting: &ManagedPath,

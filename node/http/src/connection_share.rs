@@ -1,7 +1,7 @@
-//! Each tenant's share of the node's HTTP connections.
+//! Limits each tenant's share of the node's HTTP connections.
 //!
-//! A connection counts for the tenant of its latest authenticated request, also while it is idle. The last part of a
-//! share is kept for requests: a tenant that reaches it loses keep-alive before it gets 429.
+//! A connection counts for the tenant of its latest authenticated request, even while idle. The last part of a share is
+//! reserved for active requests: a tenant that reaches it loses keep-alive before it gets 429.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::problem::{HttpProblem, ProblemKind};
 
-/// Connection data: released when the connection closes.
+/// Per-connection data that releases the tenant's permit when the connection closes.
 #[derive(Default)]
 pub struct HttpConnectionPermit(RefCell<Option<TenantPermit>>);
 
@@ -58,10 +58,10 @@ impl ConnectionShares {
     }
 }
 
-/// 429. Closes the connection, which frees it for other tenants.
+/// Returns a 429 response that closes the connection, freeing it for other tenants.
 pub fn share_exceeded() -> HttpResponse {
     let exceeded = ShareExceeded("this node's HTTP connections");
-    let detail = format!("{exceeded}; nothing was done, try again in a moment");
+    let detail = format!("{exceeded}; nothing was done; retry shortly");
     let mut response = HttpProblem::new(ProblemKind::Overloaded, detail).error_response();
     response.head_mut().set_connection_type(ConnectionType::Close);
     response

@@ -1,4 +1,4 @@
-//! The console: one page within the program, which asks the public API for all that it shows.
+//! Serves the web console: a single page embedded in the binary, which gets all its data from the public API.
 
 use std::io::Write as _;
 use std::sync::OnceLock;
@@ -15,7 +15,7 @@ use flate2::write::GzEncoder;
 use flate2::Compression;
 use ring::digest::{digest, SHA256};
 
-/// Built from `console/`; `make console` builds it again.
+/// Built from `console/`; rebuild it with `make console`.
 const PAGE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../console/dist/index.html"));
 
 struct ConsolePage {
@@ -28,10 +28,10 @@ fn hash(text: &str) -> String {
     STANDARD.encode(digest(&SHA256, text.as_bytes()))
 }
 
-/// What stands between the first such tag and its end.
+/// Returns the text between the first `tag` and the following `end`.
 fn inside<'a>(page: &'a str, tag: &str, end: &str) -> &'a str {
     let (_, rest) = page.split_once(tag).expect("the page has script and style");
-    rest.split_once(end).expect("what begins there also ends").0
+    rest.split_once(end).expect("the tag is closed").0
 }
 
 fn page() -> &'static ConsolePage {
@@ -44,7 +44,7 @@ fn page() -> &'static ConsolePage {
         ConsolePage {
             compressed: compressed.expect("writing to memory cannot fail").into(),
             etag: format!("\"{}\"", &hash(PAGE)[..16]),
-            // Nothing runs but what was built, and nothing is loaded from elsewhere.
+            // Allow only the embedded script and style, and no external resources.
             policy: format!(
                 "default-src 'none'; script-src 'sha256-{script}'; style-src 'sha256-{style}'; connect-src 'self'; \
                  img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
@@ -54,8 +54,8 @@ fn page() -> &'static ConsolePage {
 }
 
 #[utoipa::path(get, path = "/", tag = "console", operation_id = "console",
-    responses((status = 200, description = "The console, for a browser", content_type = "text/html", body = String),
-        (status = 304, description = "It has not changed")))]
+    responses((status = 200, description = "The web console", content_type = "text/html", body = String),
+        (status = 304, description = "The page has not changed")))]
 pub async fn get(request: HttpRequest) -> HttpResponse {
     let (page, headers) = (page(), request.headers());
     let has = |name, text: &str| {
@@ -89,7 +89,7 @@ pub async fn get(request: HttpRequest) -> HttpResponse {
 }
 
 #[utoipa::path(head, path = "/", tag = "console", operation_id = "lookAtConsole",
-    responses((status = 200, description = "As GET says, without the page")))]
+    responses((status = 200, description = "The same headers as GET, without the body")))]
 pub async fn look(request: HttpRequest) -> HttpResponse {
     get(request).await
 }
@@ -98,7 +98,7 @@ pub async fn look(request: HttpRequest) -> HttpResponse {
 mod tests {
     use super::*;
 
-    /// What a browser has to load before it shows anything.
+    /// Limit on the compressed size of the page.
     const COMPRESSED_BYTES_MAX: usize = 250_000;
 
     #[test]

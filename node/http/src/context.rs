@@ -1,4 +1,4 @@
-//! What a handler knows of its request: the backend, who asks, and how long it may take.
+//! The per-request context of handlers: the backend, the caller and the deadline.
 
 use std::future::{ready, Future, Ready};
 use std::sync::atomic::AtomicBool;
@@ -35,35 +35,35 @@ use super::response_budget::{budget_exhausted, ResponseBudget};
 use super::session::SignInLinks;
 
 pub const TIMEOUT_HEADER: &str = "X-Holdfast-Timeout-Ms";
-/// Bounds of a deadline a client may ask for.
+/// Allowed range of a client's deadline.
 pub const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
-/// How much longer than its deadline a call may run before the edge gives up on it: what the
-/// cluster says at the deadline is more exact than "unknown".
+/// Extra time after the deadline before a call is abandoned, because the cluster's own timeout error is more precise
+/// than "unknown".
 const GRACE: Duration = Duration::from_millis(250);
 
-/// How long a telemetry message waits for its turn before it is refused.
+/// How long a request waits for a permit or a memory reservation before it is rejected.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Shared by all workers of the server.
+/// State shared by all workers of the server.
 pub struct HttpAppState {
     pub config: HttpConfig,
-    /// Of the configuration, what may change while the server runs.
+    /// Settings that can be reloaded at runtime.
     pub live: ReloadableSettings,
     /// Set once the node has one; see [`super::HttpServer::set_control`].
     pub control: OnceLock<Arc<Control>>,
     pub backend: Arc<dyn Backend>,
     pub metrics: MetricsExporter,
     pub events: LiveEdge,
-    /// Room for large answers.
+    /// Memory budget for large responses.
     pub response_budget: ResponseBudget,
     pub connections: ConnectionShares,
-    /// By which people sign in at the console.
+    /// Sign-in links for the console.
     pub links: SignInLinks,
-    /// Worries.
+    /// Start times of health issues.
     pub since: HealthIssueTracker,
-    /// The server is on its way out.
+    /// The server is shutting down.
     pub stopping: AtomicBool,
-    /// Fixed when a cluster is created, so asked once.
+    /// Fixed when the cluster is created, so it is fetched once.
     pub shard_count: tokio::sync::OnceCell<usize>,
 }
 
@@ -74,7 +74,7 @@ impl HttpAppState {
     }
 }
 
-/// When a request came. Put into it by [`super::auth::authenticate`], before it asks anybody.
+/// Arrival time of a request. [`super::auth::authenticate`] sets it before any other work.
 pub struct ArrivalTime(pub Instant);
 
 /// One authenticated request.
@@ -94,10 +94,10 @@ impl FromRequest for HttpRequestContext {
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
         let app = request
             .app_data::<web::Data<HttpAppState>>()
-            .expect("the server registers it")
+            .expect("the server registers the app state")
             .clone();
         let principal = request.extensions().get::<Principal>().cloned();
-        let principal = principal.expect("every route that takes a Context lies behind `auth`");
+        let principal = principal.expect("every route that takes a request context is behind `auth`");
         ready(requested_timeout(request).map(|timeout| Self {
             tenant: principal.tenant,
             principal,
@@ -114,7 +114,7 @@ struct TimeoutParam {
     timeout_ms: Option<String>,
 }
 
-/// The deadline the client asks for, if it does.
+/// Returns the timeout that the client requested, if any.
 pub(super) fn requested_timeout(request: &HttpRequest) -> Result<Option<Duration>, HttpProblem> {
     let param = web::Query::<TimeoutParam>::from_query(request.query_string()).map_err(|e| bad_query(&e))?;
     let header = request
@@ -133,16 +133,16 @@ pub(super) fn requested_timeout(request: &HttpRequest) -> Result<Option<Duration
     }
 }
 
-/// When the request's deadline is: who the client is has to be found out within it, too.
+/// Returns the request's deadline, which also covers authentication.
 pub(super) fn until(app: &HttpAppState, request: &HttpRequest, requested_timeout: Option<Duration>) -> Instant {
     let arrived = request.extensions().get::<ArrivalTime>().map(|arrived| arrived.0);
-    arrived.expect("`auth` has seen the request") + requested_timeout.unwrap_or_else(|| app.live.deadline())
+    arrived.expect("`auth` has recorded the arrival time") + requested_timeout.unwrap_or_else(|| app.live.deadline())
 }
 
-/// The query parameters, all known ones and no others.
+/// Parses the query parameters.
 ///
 /// # Errors
-/// 400 that names the parameter.
+/// Returns 400 with the name of an unknown or invalid parameter.
 pub fn params<T: DeserializeOwned>(request: &HttpRequest) -> Result<T, HttpProblem> {
     let query = web::Query::<T>::from_query(request.query_string());
     query.map(web::Query::into_inner).map_err(|e| bad_query(&e))
@@ -160,21 +160,21 @@ impl HttpRequestContext {
         self.request.headers()
     }
 
-    /// The deadline the client named, if it did.
+    /// Returns the timeout that the client requested, if any.
     pub fn requested_timeout(&self) -> Option<Duration> {
         self.requested_timeout
     }
 
-    /// What is left of the request's deadline.
+    /// Returns the time remaining until the deadline.
     pub fn remaining(&self) -> Duration {
         self.until.saturating_duration_since(Instant::now())
     }
 
-    /// The device a path names, within the tenant of who asks. Programs take `.` and `..` out of every path, so that
-    /// devices that are called so, as none is any more, are written `~.` and `~..`.
+    /// Resolves a device id from a path within the caller's tenant. HTTP clients normalize `.` and `..` out of paths,
+    /// so legacy devices with those ids are written `~.` and `~..`.
     ///
     /// # Errors
-    /// 400 that says which rule the id breaks; 403 where a device asks, and that is another one.
+    /// Returns 400 for an invalid id, or 403 if a device addresses another device.
     pub fn device(&self, id: &str) -> Result<DeviceKey, HttpProblem> {
         let id = match id {
             "~." => ".",
@@ -184,14 +184,14 @@ impl HttpRequestContext {
         let id = DeviceId::parse(id).map_err(|e| HttpProblem::new(ProblemKind::BadDeviceId, e.to_string()))?;
         match &self.principal.caller {
             Caller::Device { id: own, .. } if *own != id => {
-                let detail = format!("the token is that of device {own}, and good for its own telemetry only");
+                let detail = format!("the token belongs to device {own} and is valid only for that device's telemetry");
                 Err(HttpProblem::new(ProblemKind::Forbidden, detail).with("device", own.as_str()))
             }
             _ => Ok(DeviceKey::new(self.tenant, id)),
         }
     }
 
-    /// Who asks, for the audit log.
+    /// Returns the caller's identity for the audit log.
     pub fn actor(&self) -> AuditOrigin {
         let what = format!(
             "{} {}",
@@ -201,7 +201,7 @@ impl HttpRequestContext {
         audit_actor(&self.request, &self.app, Some(&self.principal), what)
     }
 
-    /// The command, with who asks for it where the audit log shall tell of it.
+    /// Wraps the command with the caller's identity if it must be audited.
     pub fn audited(&self, command: Command) -> Command {
         match command {
             Command::PutDevice { .. }
@@ -223,7 +223,7 @@ impl HttpRequestContext {
         }
     }
 
-    /// Notes for the audit log what was done to this very node.
+    /// Records an operation on this node in the audit log.
     pub fn audit_change(&self, object: String, before: &Value, after: &Value) {
         let details = AuditDetails {
             object,
@@ -239,7 +239,7 @@ impl HttpRequestContext {
         );
     }
 
-    /// Notes for the audit log that somebody was shown many secrets at once; of one, the device's actor notes it.
+    /// Records a bulk read of secrets in the audit log. A single read is recorded by the device actor.
     pub fn audit_read(&self, object: &str) {
         let details = AuditDetails {
             object: object.to_owned(),
@@ -254,10 +254,10 @@ impl HttpRequestContext {
         );
     }
 
-    /// Runs a command of a device to its end, or to the deadline.
+    /// Runs a device command until it completes or the deadline passes.
     ///
     /// # Errors
-    /// As the table in [`super::problem`] says.
+    /// See the table in [`super::problem`].
     pub async fn call(
         &self,
         device: &DeviceKey,
@@ -272,10 +272,10 @@ impl HttpRequestContext {
         }
     }
 
-    /// Puts a question to one node.
+    /// Sends a request to one node.
     ///
     /// # Errors
-    /// As the table in [`super::problem`] says.
+    /// See the table in [`super::problem`].
     pub async fn ask<R: NodeRequest>(&self, node: NodeId, request: R) -> Result<R::Response, HttpProblem> {
         let call = self.app.backend.ask(node, request.into(), self.remaining());
         let response = self.finish(call, AccessKind::Read).await?;
@@ -284,10 +284,10 @@ impl HttpRequestContext {
             .map_err(|_| HttpProblem::of_call(CallError::Unknown, AccessKind::Read))
     }
 
-    /// Waits for the turn of a telemetry message. Keep what is returned until it is answered.
+    /// Acquires a concurrency permit for a telemetry message. Hold it until the write completes.
     ///
     /// # Errors
-    /// 429: the shard has more to do than it can, and the wait was long enough.
+    /// Returns 429 if the shard is overloaded and the wait times out.
     pub async fn acquire_permit(&self, device: &DeviceKey) -> Result<CommandPermit<'_>, HttpProblem> {
         let shards = u16::try_from(self.app.shard_count().await).unwrap_or(1).max(1);
         let timeout = ADMISSION_TIMEOUT.min(self.remaining());
@@ -298,10 +298,10 @@ impl HttpRequestContext {
         })
     }
 
-    /// Takes room for a page of an answer, before it is asked for; it goes with the answer.
+    /// Reserves memory for a response page before it is fetched. The reservation is released with the response.
     ///
     /// # Errors
-    /// 429: others have not read theirs, and the wait was long enough.
+    /// Returns 429 if unread responses exhaust the budget and the wait times out.
     pub async fn reserve_page(&self) -> Result<(), HttpProblem> {
         let timeout = ADMISSION_TIMEOUT.min(self.remaining());
         let reservation = tokio::time::timeout(timeout, self.app.response_budget.page(self.tenant)).await;
@@ -310,10 +310,10 @@ impl HttpRequestContext {
         Ok(())
     }
 
-    /// Waits for any question to the backend, at most until the deadline.
+    /// Awaits a backend call until the deadline.
     ///
     /// # Errors
-    /// As the table in [`super::problem`] says.
+    /// See the table in [`super::problem`].
     pub async fn finish<T>(
         &self,
         call: impl Future<Output = Result<T, CallError>>,
@@ -326,7 +326,7 @@ impl HttpRequestContext {
     }
 }
 
-/// Who asks, as far as that is known.
+/// Returns the caller's identity for the audit log, as far as it is known.
 pub(super) fn audit_actor(
     request: &HttpRequest,
     app: &HttpAppState,
@@ -361,11 +361,11 @@ pub(super) fn audit_actor(
     }
 }
 
-/// The backend answered a question that was not asked.
+/// Logs and reports a reply whose type does not match the command.
 pub fn unexpected_reply(answer: &CommandResponse) -> HttpProblem {
-    tracing::error!(?answer, "the answer does not fit the command");
+    tracing::error!(?answer, "unexpected reply type for the command");
     HttpProblem::new(
         ProblemKind::Internal,
-        "the device gave an answer of another kind; this is a fault of the node, report it",
+        "the device actor returned an unexpected reply; report this as a bug",
     )
 }

@@ -1,4 +1,4 @@
-//! What a device must prove: its keys, the thumbprints of its certificates, or an authority.
+//! Device credential endpoints: symmetric keys, certificate thumbprints or CA-signed certificates.
 
 use actix_web::http::header::{HeaderValue, CACHE_CONTROL, ETAG};
 use actix_web::{web, HttpResponse};
@@ -18,37 +18,37 @@ use super::etag;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::receipt;
 
-/// Bytes of a key that the node makes.
+/// Length of a generated key in bytes.
 const KEY_BYTES: usize = 32;
 
 /// Credentials of a device, by kind.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "type", rename_all = "lowercase", deny_unknown_fields)]
 pub enum CredentialsBody {
-    /// Nothing has to be proven; in production such a device is refused.
+    /// No credentials. In production mode, such a device is rejected.
     None {},
-    /// Shared secrets, base64 of 16 to 64 bytes. Left out of a PUT, the node makes one.
+    /// Symmetric keys, each 16 to 64 bytes in base64. A key omitted from a PUT is generated.
     Keys {
         #[serde(default)]
         primary_key: Option<String>,
         #[serde(default)]
         secondary_key: Option<String>,
     },
-    /// SHA-1 or SHA-256 of a certificate's DER, in hexadecimal digits.
+    /// SHA-1 or SHA-256 of a certificate's DER encoding, in hexadecimal.
     Thumbprints {
         #[serde(default)]
         primary_thumbprint: Option<String>,
         #[serde(default)]
         secondary_thumbprint: Option<String>,
     },
-    /// A certificate for the device's id by an authority that the nodes trust for devices.
+    /// A certificate for the device's id, issued by a CA that the nodes trust for devices.
     Authority {},
 }
 
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RotateBody {
-    /// The key that is replaced; the other goes on.
+    /// The key to replace. The other key stays valid.
     #[serde(rename = "key")]
     pub(super) which: RotatedKey,
 }
@@ -63,7 +63,7 @@ pub enum RotatedKey {
 
 #[utoipa::path(get, path = "/api/v1/devices/{id}/credentials", tag = "devices", operation_id = "getCredentials",
     params(("id" = String, Path, description = "Device id")),
-    responses((status = 200, description = "The credentials, secrets included; ETag names the registration", body = CredentialsBody)))]
+    responses((status = 200, description = "The credentials, including secrets. ETag is the version of the registration", body = CredentialsBody)))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let reply = context
@@ -76,7 +76,7 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
     params(("id" = String, Path, description = "Device id"),
         ("If-Match" = Option<String>, Header, description = "The etag the registration must have, or *")),
     request_body(content = CredentialsBody),
-    responses((status = 200, description = "Replaced. A session that was opened by what is no credential any more has ended", body = CredentialsBody)))]
+    responses((status = 200, description = "The credentials are replaced. A session authenticated by a removed credential is closed", body = CredentialsBody)))]
 pub async fn put(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -93,14 +93,14 @@ pub async fn put(
 #[utoipa::path(post, path = "/api/v1/devices/{id}/credentials/rotate", tag = "devices", operation_id = "rotateKey",
     params(("id" = String, Path, description = "Device id")),
     request_body(content = RotateBody),
-    responses((status = 200, description = "That key is new, the other as it was", body = CredentialsBody),
+    responses((status = 200, description = "The key is replaced; the other key is unchanged", body = CredentialsBody),
         (status = 409, description = "The device has no keys")))]
 pub async fn rotate(
     context: HttpRequestContext,
     id: web::Path<String>,
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
-    /// Others may change the registration in between.
+    /// Attempts in case of concurrent updates to the registration.
     const ATTEMPTS_MAX: usize = 5;
     let device = context.device(&id)?;
     let body: RotateBody = body.object(&[JSON])?;
@@ -111,11 +111,11 @@ pub async fn rotate(
     }
     Err(HttpProblem::new(
         ProblemKind::Conflict,
-        "others kept changing this device; no key was replaced, try again",
+        "key rotation failed because of concurrent changes to the device; no key was replaced; retry",
     ))
 }
 
-/// `None`: somebody was faster.
+/// Returns `None` if a concurrent update changed the registration.
 async fn try_rotate(
     context: &HttpRequestContext,
     device: &DeviceKey,
@@ -132,7 +132,7 @@ async fn try_rotate(
     else {
         return Err(HttpProblem::new(
             ProblemKind::Conflict,
-            "the device has no keys to rotate; give it some with PUT first",
+            "the device has no keys to rotate; set keys with PUT first",
         ));
     };
     match which {
@@ -177,13 +177,13 @@ fn read(body: CredentialsBody) -> Result<Option<DeviceCredentials>, HttpProblem>
     }))
 }
 
-/// An empty one counts as left out: clients that mean "make one" write it.
+/// Decodes a key, or generates one if it is omitted or empty. Some clients send an empty string to request generation.
 pub(super) fn key(input: Option<String>, field: &'static str) -> Result<SecretKey, HttpProblem> {
     match input.filter(|text| !text.is_empty()) {
         None => new_key(),
         Some(text) => match base64::engine::general_purpose::STANDARD.decode(&text) {
             Ok(bytes) => Ok(SecretKey(bytes)),
-            Err(_) => Err(invalid_field(field, "is no base64")),
+            Err(_) => Err(invalid_field(field, "is not valid base64")),
         },
     }
 }
@@ -192,7 +192,7 @@ pub(super) fn thumbprint(input: Option<String>, field: &'static str) -> Result<O
     let Some(text) = input.filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
-    // As people copy it out of other programs.
+    // Accept the separators that other tools print.
     let digits: Vec<u8> = text.bytes().filter(|byte| !matches!(byte, b':' | b' ')).collect();
     let byte = |pair: &[u8]| {
         let digit = |byte: u8| char::from(byte).to_digit(16);
@@ -204,7 +204,7 @@ pub(super) fn thumbprint(input: Option<String>, field: &'static str) -> Result<O
         .collect();
     match bytes {
         Some(bytes) => Ok(Some(Thumbprint(bytes))),
-        None => Err(invalid_field(field, "is not in hexadecimal digits")),
+        None => Err(invalid_field(field, "is not valid hexadecimal")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Where the next page starts, as opaque text. A cursor works only with the query it came from.
+//! Opaque pagination cursors for device queries. A cursor is valid only for the query that produced it.
 
 use actors::expr::{DeviceFilters, Expr};
 use actors::id::{DeviceId, TenantId};
@@ -7,7 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine as _;
 use serde::{Deserialize, Serialize};
 
-/// Longest cursor we give out, with room: base64 of an id and a hash.
+/// Upper limit on the length of a cursor, with headroom: base64 of an id and a hash.
 const CURSOR_BYTES_MAX: usize = 512;
 
 #[derive(Serialize, Deserialize)]
@@ -16,8 +16,8 @@ struct DevicePageCursor {
     after: DeviceId,
 }
 
-/// Names the query, so that a cursor is not used with another one by mistake. Every version gives the simplest ones the
-/// same name, so that a list goes on at a node of another version.
+/// Hashes the query, so that a cursor is not used with another one by mistake. Simple filters hash the same in every
+/// version, so that pagination can continue on a node of another version.
 fn query_hash(tenant: TenantId, filter: Option<&Expr>) -> u64 {
     let terms = filter.map_or_else(|| Some(DeviceFilters::default()), Expr::terms);
     let bytes = match terms {
@@ -36,7 +36,7 @@ pub fn write(tenant: TenantId, filter: Option<&Expr>, after: DeviceId) -> String
     URL_SAFE_NO_PAD.encode(codec::seal(&DevicePageCursor { query, after }))
 }
 
-/// The device after which the page starts; `None` when the text is no cursor of this query.
+/// Returns the device after which the page starts, or `None` if the text is not a cursor of this query.
 pub fn read(tenant: TenantId, filter: Option<&Expr>, text: &str) -> Option<DeviceId> {
     if text.len() > CURSOR_BYTES_MAX {
         return None;

@@ -26,14 +26,14 @@ use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, limit};
 
 const LIMIT_DEFAULT: u32 = 100;
-/// Between attempts to reach a shard's leader.
+/// Delay between attempts to reach a shard's leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A route's status is shown without its dead letters if they cannot be counted in this time.
 const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RouteDeadLetter {
-    /// Feed, shard and record number, as `telemetry-3-70`.
+    /// Feed, shard and record number, such as `telemetry-3-70`.
     pub id: String,
     pub feed: &'static str,
     pub shard: u16,
@@ -58,11 +58,11 @@ pub struct RouteDeadLetter {
 pub struct RouteDeadLetterList {
     /// Ordered by shard and record number.
     pub items: Vec<RouteDeadLetter>,
-    /// `after` of the next page; null on the last one.
+    /// The `after` value for the next page; null on the last page.
     pub next: Option<String>,
-    /// Dead letters of the route on all pages.
+    /// Total number of the route's dead letters.
     pub total: u64,
-    /// Evicted from a full list since it was last purged.
+    /// Number of dead letters evicted from the full list since it was last purged.
     pub dropped: u64,
 }
 
@@ -76,7 +76,7 @@ pub struct RouteDeadLettersChanged {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct DeadLetterParams {
-    /// `next` of the previous page.
+    /// The `next` value of the previous page.
     after: Option<String>,
     /// 1..=1000, default 100.
     limit: Option<String>,
@@ -85,7 +85,7 @@ pub struct DeadLetterParams {
     _timeout_ms: Option<String>,
 }
 
-/// Changes take no filter, and an ignored one would purge more than was meant.
+/// Rejects query parameters: changes take no filter, and ignoring one would purge more than intended.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NoParams {
@@ -141,7 +141,7 @@ pub async fn list(context: HttpRequestContext, name: web::Path<String>) -> Resul
 }
 
 #[utoipa::path(get, path = "/api/v1/routes/{name}/dead-letters/{id}", tag = "feeds", operation_id = "getRouteDeadLetter",
-    params(("name" = String, Path, description = "Route"), ("id" = String, Path, description = "As in the list: `telemetry-3-70`")),
+    params(("name" = String, Path, description = "Route"), ("id" = String, Path, description = "Dead letter id, such as `telemetry-3-70`")),
     responses((status = 200, description = "The dead letter with its record", body = RouteDeadLetter),
         (status = 404, description = "There is no such route or dead letter")))]
 pub async fn get(context: HttpRequestContext, path: web::Path<(String, String)>) -> Result<HttpResponse, HttpProblem> {
@@ -179,8 +179,8 @@ pub async fn replay(context: HttpRequestContext, name: web::Path<String>) -> Res
 }
 
 #[utoipa::path(post, path = "/api/v1/routes/{name}/dead-letters/{id}/replay", tag = "feeds", operation_id = "replayRouteDeadLetter",
-    params(("name" = String, Path, description = "Route"), ("id" = String, Path, description = "As in the list: `telemetry-3-70`")),
-    responses((status = 202, description = "It is sent again, and leaves the list when the destination accepts it", body = RouteDeadLettersChanged),
+    params(("name" = String, Path, description = "Route"), ("id" = String, Path, description = "Dead letter id, such as `telemetry-3-70`")),
+    responses((status = 202, description = "The dead letter is sent again, and leaves the list when the destination accepts it", body = RouteDeadLettersChanged),
         (status = 404, description = "There is no such route or dead letter")))]
 pub async fn replay_one(
     context: HttpRequestContext,
@@ -199,8 +199,8 @@ pub async fn purge(context: HttpRequestContext, name: web::Path<String>) -> Resu
 }
 
 #[utoipa::path(delete, path = "/api/v1/routes/{name}/dead-letters/{id}", tag = "feeds", operation_id = "purgeRouteDeadLetter",
-    params(("name" = String, Path, description = "Route"), ("id" = String, Path, description = "As in the list: `telemetry-3-70`")),
-    responses((status = 200, description = "It is removed", body = RouteDeadLettersChanged),
+    params(("name" = String, Path, description = "Route"), ("id" = String, Path, description = "Dead letter id, such as `telemetry-3-70`")),
+    responses((status = 200, description = "The dead letter is removed", body = RouteDeadLettersChanged),
         (status = 404, description = "There is no such route or dead letter")))]
 pub async fn purge_one(
     context: HttpRequestContext,
@@ -209,7 +209,7 @@ pub async fn purge_one(
     Ok(HttpResponse::Ok().json(change(&context, &path.0, Some(&path.1), DeadLetterChange::Purge).await?))
 }
 
-/// Dead letters and dropped ones of the tenant's routes, by name. `None`: a shard did not answer in time.
+/// Returns the number of stored and dropped dead letters by route name, or `None` if a shard did not respond in time.
 pub(super) async fn totals(context: &HttpRequestContext) -> Option<BTreeMap<String, (u64, u64)>> {
     let mut totals = BTreeMap::<String, (u64, u64)>::new();
     for (_, count) in timeout(STATUS_DEADLINE, counts(context)).await.ok()?.ok()? {
@@ -254,7 +254,7 @@ async fn change(
     if let (Some(text), Ok([false])) = (only, committed.as_deref()) {
         return Err(not_found(text));
     }
-    // Also after a failure: some shards may have committed the change.
+    // Audit even after a failure, because some shards may have committed the change.
     let record = AuditDetails {
         object: format!("route {name}"),
         before: String::new(),
@@ -282,7 +282,7 @@ async fn commit(
     Ok(at_leader(context, shard, request, AccessKind::Write).await?.is_ok())
 }
 
-/// The tenant's lists, ordered by shard.
+/// Returns the tenant's dead letter counts, ordered by shard.
 async fn counts(context: &HttpRequestContext) -> Result<Vec<(ShardId, DeadLetterCount)>, HttpProblem> {
     let backend = &context.app.backend;
     if backend.level() < Level::DEAD_LETTERS {
@@ -352,7 +352,7 @@ fn parse_id(text: &str) -> Option<(ShardId, DeadLetterId)> {
     ))
 }
 
-/// An id that can exist in this cluster.
+/// Parses an id and checks that it can exist in this cluster.
 fn existing_id(context: &HttpRequestContext, text: &str) -> Result<(ShardId, DeadLetterId), HttpProblem> {
     let backend = &context.app.backend;
     parse_id(text)

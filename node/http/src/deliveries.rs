@@ -1,4 +1,4 @@
-//! Notices of alarms that somebody has still to get, and those that nobody took.
+//! Endpoints for alarm notifications that are pending or dead-lettered.
 
 use actix_web::{web, HttpResponse};
 use actors::device::Command;
@@ -20,9 +20,9 @@ const LIMIT_DEFAULT: u32 = 100;
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DeliveryView {
-    /// A number and the device, as `3:pump-7`.
+    /// Number and device, such as `3:pump-7`.
     pub id: String,
-    /// What the receiver finds as `webhook-id`, `Message-ID` or `notice`.
+    /// The id that the receiver sees as `webhook-id`, `Message-ID` or `notice`.
     pub notice: String,
     /// `waiting` or `dead`.
     pub state: &'static str,
@@ -30,20 +30,20 @@ pub struct DeliveryView {
     pub rule: String,
     /// `raised`, `cleared`, `woke` or `reminded`.
     pub change: &'static str,
-    /// Kind and name of a destination, as `webhook/pager`; a job, as `job/3fa9…`; empty: a method of the device;
-    /// `device/action`: a device action that waits for the resume after a restore.
+    /// The target: a destination, such as `webhook/pager`; a job, such as `job/3fa9…`; empty for a device method; or
+    /// `device/action` for a device action that is paused after a restore.
     pub to: String,
     pub since: String,
     pub died_at: Option<String>,
-    /// Why it is dead, or why the last attempt at its destination failed.
+    /// Why the notification was dead-lettered, or why the last attempt to reach its destination failed.
     pub reason: Option<String>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DeliveryList {
-    /// The longest waiting first, within each shard.
+    /// Oldest first within each shard.
     pub items: Vec<DeliveryView>,
-    /// There are others.
+    /// Whether there are more results.
     pub has_more: bool,
 }
 
@@ -61,7 +61,7 @@ pub struct DeliveryParams {
 }
 
 #[utoipa::path(get, path = "/api/v1/deliveries", tag = "alarms", operation_id = "listDeliveries", params(DeliveryParams),
-    responses((status = 200, description = "Notices that did not arrive yet, or never will", body = DeliveryList)))]
+    responses((status = 200, description = "Pending and dead-lettered notifications", body = DeliveryList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let params: DeliveryParams = params(&context.request)?;
     let (waiting, dead) = match params.state.as_deref().map(str::trim) {
@@ -103,7 +103,7 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     let backend = &context.app.backend;
     let sender = backend.leader(ShardId::CATALOG);
     if let Some(sender) = sender.filter(|_| waiting && backend.level() >= Level::DEAD_LETTERS) {
-        // The list is useful without the reasons.
+        // Ignore a failure: the list is useful without the reasons.
         let errors = context.ask(sender, ListDeliveryErrors(Some(context.tenant))).await;
         let errors = errors.unwrap_or_default().0;
         for item in items.iter_mut().filter(|item| item.reason.is_none()) {
@@ -130,16 +130,16 @@ fn view(device: &DeviceKey, pending: &PendingNotification, dead_lettered: Option
 }
 
 #[utoipa::path(post, path = "/api/v1/deliveries/{id}/replay", tag = "alarms", operation_id = "replayDelivery",
-    params(("id" = String, Path, description = "As lists have it: `3:pump-7`")),
-    responses((status = 204, description = "It is tried again, for as long as a new one"),
+    params(("id" = String, Path, description = "Delivery id, such as `3:pump-7`")),
+    responses((status = 204, description = "The notification is retried for as long as a new one would be"),
         (status = 404, description = "There is no such device")))]
 pub async fn replay(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     settle(&context, &id, NotificationOutcome::Replayed).await
 }
 
 #[utoipa::path(delete, path = "/api/v1/deliveries/{id}", tag = "alarms", operation_id = "dropDelivery",
-    params(("id" = String, Path, description = "As lists have it: `3:pump-7`")),
-    responses((status = 204, description = "A dead one is forgotten"),
+    params(("id" = String, Path, description = "Delivery id, such as `3:pump-7`")),
+    responses((status = 204, description = "The dead-lettered notification is deleted"),
         (status = 404, description = "There is no such device")))]
 pub async fn drop_one(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     settle(&context, &id, NotificationOutcome::Dropped).await

@@ -1,4 +1,4 @@
-//! Destinations of rules and routes: their state, test notifications, and the checks of templates against them.
+//! Destinations of rules and routes: their state, test notifications and template validation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use utoipa::ToSchema;
 use super::context::HttpRequestContext;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
-/// Tenants whose routes are read concurrently.
+/// Number of tenants whose routes are read concurrently.
 const CONCURRENT_TENANTS: usize = 8;
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -33,7 +33,7 @@ pub struct DestinationView {
     pub kind: &'static str,
     /// `slack`, `teams`, `pagerduty` or `alertmanager`.
     pub format: Option<&'static str>,
-    /// `failing`; `ok` if no failure is known; `unknown` if a node did not answer.
+    /// `failing`; `ok` if no failure is known; `unknown` if a node did not respond.
     pub state: &'static str,
     /// Why delivery fails, with the receiver's response.
     pub last_error: Option<String>,
@@ -41,7 +41,7 @@ pub struct DestinationView {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DestinationList {
-    /// In the order of their names.
+    /// Ordered by name.
     pub items: Vec<DestinationView>,
 }
 
@@ -50,26 +50,26 @@ pub struct DestinationList {
 pub struct DestinationFailureView {
     pub tenant: String,
     pub destination: String,
-    /// The route that fails; null for notifications of alarms.
+    /// The failing route; null for alarm notifications.
     pub route: Option<String>,
-    /// With the receiver's response.
+    /// The error, including the receiver's response.
     pub error: String,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DestinationFailureList {
     pub items: Vec<DestinationFailureView>,
-    /// False if a node did not answer.
+    /// False if a node did not respond.
     pub complete: bool,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DestinationTestResult {
     pub destination: String,
-    /// The node that sent the notification, with its own configuration.
+    /// The node that sent the notification, using its own configuration.
     pub node: u64,
     pub delivered: bool,
-    /// With the receiver's response.
+    /// The error, including the receiver's response.
     pub error: Option<String>,
 }
 
@@ -115,7 +115,7 @@ pub async fn test(context: HttpRequestContext, name: web::Path<String>) -> Resul
     let send = context.app.config.destination_test;
     let send =
         send.ok_or_else(|| HttpProblem::new(ProblemKind::Internal, "this node cannot send test notifications"))?;
-    // Before the attempt: the client may disconnect during it.
+    // Audit before the attempt, because the client may disconnect during it.
     let record = AuditDetails {
         object: format!("destination {name}"),
         before: String::new(),
@@ -150,7 +150,7 @@ fn of_tenant(context: &HttpRequestContext) -> Destinations {
     all
 }
 
-/// Of one tenant, or of all.
+/// Returns the failing destinations of one tenant, or of all.
 async fn failures(context: &HttpRequestContext, only: Option<TenantId>) -> DestinationFailureList {
     let definitions = context.app.backend.definitions();
     let tenants = definitions.all(DefinitionKind::Route).map(|(key, _)| key.0);
@@ -165,7 +165,7 @@ async fn failures(context: &HttpRequestContext, only: Option<TenantId>) -> Desti
     }
 }
 
-/// `None`: the node that sends notifications did not answer.
+/// Returns `None` if the node that sends notifications did not respond.
 async fn notification_failures(
     context: &HttpRequestContext,
     only: Option<TenantId>,
@@ -186,7 +186,7 @@ async fn notification_failures(
     Some(failures.collect())
 }
 
-/// `None`: a shard did not answer.
+/// Returns `None` if a shard did not respond.
 async fn route_failures(context: &HttpRequestContext, tenant: TenantId) -> Option<Vec<DestinationFailureView>> {
     let backend = &context.app.backend;
     let groups = context.finish(backend.feed_groups(tenant, context.remaining()), AccessKind::Read);
@@ -206,7 +206,8 @@ async fn route_failures(context: &HttpRequestContext, tenant: TenantId) -> Optio
     Some(failures.collect())
 }
 
-/// Older nodes would ignore a route's `body`, and skip a whole rule that has a new key.
+/// Requires the feature level for notification options. Older nodes would ignore a route's `body` and skip any rule
+/// with an unknown key.
 pub fn require_level(context: &HttpRequestContext, key: &str) -> Result<(), HttpProblem> {
     if context.app.backend.level() >= Level::NOTIFICATION_OPTIONS {
         return Ok(());
@@ -255,7 +256,7 @@ pub fn check_route(context: &HttpRequestContext, route: &RouteDefinition) -> Res
         }
         (Some(_), ..) => "body applies only to a webhook".to_owned(),
         (None, _, Some(format)) => format!(
-            "body is missing: the format {} of {} covers only notifications of alarms",
+            "body is missing: the format {} of {} applies only to alarm notifications",
             format.name(),
             route.to
         ),

@@ -1,8 +1,8 @@
-//! Telemetry that a device signs for itself: `Authorization: SharedAccessSignature sr=devices%2F{id}&sig=…&se=…`,
-//! the token that is its password over MQTT.
+//! Authenticates telemetry that a device signs itself: `Authorization: SharedAccessSignature
+//! sr=devices%2F{id}&sig=…&se=…`, the same token that it uses as its MQTT password.
 //!
-//! What it has to prove is asked of its shard for each request, so that a revocation counts at once. Who proves
-//! nothing does not learn whether there is such a device.
+//! The credentials are read from the device's shard for every request, so a revocation takes effect immediately. A
+//! failed authentication does not reveal whether the device exists.
 
 use actix_web::dev::ServiceRequest;
 use actix_web::http::header::{AUTHORIZATION, HOST};
@@ -23,16 +23,16 @@ use super::ingest::check_rate_limit;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::stale_catalog::not_current;
 
-/// Which device is said to have signed the request, and what is to prove it.
+/// The unverified device identity of a request, and its signature.
 pub struct DeviceClaim {
     device: DeviceId,
-    /// For which the token was made, if for one.
+    /// The host name that the token was issued for, if any.
     host: Option<String>,
     proof: AuthProof,
     expires: Timestamp,
 }
 
-/// `None`: no device is said to have.
+/// Returns `None` if the request has no device signature.
 pub fn claim(request: &ServiceRequest) -> Option<DeviceClaim> {
     let mut values = request.headers().get_all(AUTHORIZATION);
     let token = sas::parse(values.next()?.to_str().ok()?)?;
@@ -52,12 +52,12 @@ pub fn claim(request: &ServiceRequest) -> Option<DeviceClaim> {
     })
 }
 
-/// The device, and that it may send its telemetry; of which device that is, [`super::context::Context::device`]
-/// looks.
+/// Verifies the claim and grants permission to write telemetry. [`super::context::Context::device`] restricts it to
+/// this device.
 ///
 /// # Errors
-/// 401 unless a key of that very device signed it, and it is enabled; 429 and 503: nobody could tell in time, or
-/// its tenant may send nothing now.
+/// Returns 401 unless the device is enabled and one of its keys signed the token; 429 or 503 if the credentials could
+/// not be read in time or the tenant is rate-limited.
 pub async fn authenticate_device(
     app: &HttpAppState,
     request: &ServiceRequest,
@@ -75,18 +75,18 @@ pub async fn authenticate_device(
             not_current()
         }
     })?;
-    // What will be refused anyway is not worth a read.
+    // Skip the credential read if the rate limit would reject the request anyway.
     check_rate_limit(app, tenant_id)?;
     let device = DeviceKey::new(tenant_id, claim.device);
     let until = until(app, request.request(), requested_timeout(request.request())?);
     let tolerance = Policy::default().token_tolerance_secs;
-    // Without credentials nothing is proven, also where such a device may connect over MQTT.
+    // A device without credentials cannot authenticate here, even if it may connect over MQTT.
     let is_valid = credentials(app, &device, until)
         .await?
         .is_some_and(|credentials| credentials.verify(&claim.proof, now(), tolerance).is_ok());
     if !is_valid {
         let reason = AuthFailure::classify(&claim.proof, now(), tolerance);
-        tracing::debug!(%device, why = %reason, "telemetry over HTTP refused");
+        tracing::debug!(%device, why = %reason, "HTTP telemetry rejected: device authentication failed");
         return Err(unauthenticated());
     }
     let caller = Caller::Device {
@@ -97,8 +97,8 @@ pub async fn authenticate_device(
     Ok((caller, Permissions::of(&[Permission::TelemetryWrite])))
 }
 
-/// Why telemetry was not stored. A device that was disabled or deleted meanwhile is told what it is told when it
-/// proves nothing, as over MQTT.
+/// Maps a failed telemetry write to a problem. As over MQTT, a device that was disabled or deleted in the meantime gets
+/// an authentication error.
 pub fn write_problem(caller: &Caller, error: CallError) -> HttpProblem {
     match (caller, error) {
         (Caller::Device { .. }, CallError::Refused(Refusal::Disabled | Refusal::NotRegistered)) => unauthenticated(),
@@ -106,7 +106,7 @@ pub fn write_problem(caller: &Caller, error: CallError) -> HttpProblem {
     }
 }
 
-/// The tenant whose device is meant, by the names that say so over MQTT; the header stands for the user name.
+/// Resolves the device's tenant by the same rules as MQTT, with the tenant header in place of the user name.
 fn resolve_tenant(app: &HttpAppState, request: &ServiceRequest, host: Option<&str>) -> Result<TenantId, HttpProblem> {
     let tenants = app.backend.tenants().borrow().clone();
     let claimed = match (host, named(request)?) {
@@ -128,7 +128,7 @@ fn resolve_tenant(app: &HttpAppState, request: &ServiceRequest, host: Option<&st
     resolved.ok_or_else(unauthenticated)
 }
 
-/// What the device has to prove, as its shard knows it now; `None`: there is nothing that would let it in.
+/// Reads the device's current credentials from its shard. Returns `None` if the device cannot authenticate.
 async fn credentials(
     app: &HttpAppState,
     device: &DeviceKey,
@@ -136,7 +136,7 @@ async fn credentials(
 ) -> Result<Option<Box<DeviceCredentials>>, HttpProblem> {
     let limiter = app.config.limiters.for_shard(app.backend.shard_of(device));
     let read = async {
-        // A few at a time: strangers must not delay who is here.
+        // Limit concurrency, so that unauthenticated requests do not delay connected devices.
         let _permit = limiter.authenticating.acquire().await;
         let left = until.saturating_duration_since(Instant::now());
         app.backend.call(device, Command::ReadCredentials, left).await
@@ -151,19 +151,19 @@ async fn credentials(
         }) => Ok(credentials.filter(|_| status == RegistrationStatus::Enabled)),
         Ok(reply) => Err(unexpected_reply(&reply.answer)),
         Err(CallError::Refused(Refusal::NotRegistered | Refusal::Quarantined)) => Ok(None),
-        // Why is for operators: whoever asks has proven nothing yet.
+        // Only log the reason, because the caller is not authenticated yet.
         Err(CallError::Refused(refusal)) => {
-            tracing::debug!(%refusal, "a device cannot be judged");
-            let detail = "nobody can judge this device now; nothing was stored, try again later";
+            tracing::debug!(%refusal, "failed to read device credentials");
+            let detail = "the device cannot be authenticated at the moment; nothing was stored; retry later";
             Err(HttpProblem::new(ProblemKind::Unavailable, detail))
         }
         Err(error) => Err(HttpProblem::of_call(error, AccessKind::Read)),
     }
 }
 
-/// One for all, so that nobody learns which devices there are.
+/// Returns the same error for every failure, so that it does not reveal which devices exist.
 fn unauthenticated() -> HttpProblem {
-    let detail = "no device that may send telemetry here signed this, or the signature has expired; \
-                  `holdfast device token ID` makes one that is good here";
+    let detail = "the signature has expired or does not belong to a device that may send telemetry here; create a \
+         valid token with `holdfast device token ID`";
     HttpProblem::new(ProblemKind::Unauthenticated, detail)
 }

@@ -1,4 +1,4 @@
-//! The registry: create, read, change and delete devices, and what lists of them share.
+//! Device registry endpoints (create, read, update, delete) and helpers for listing devices.
 
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
@@ -20,25 +20,25 @@ use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{limit, receipt};
 use super::{backups, cursor};
 
-/// Devices a page holds when the query does not say.
+/// Default page size.
 const LIMIT_DEFAULT: u32 = 100;
 
-/// What an operator may set of a device.
+/// The writable fields of a device.
 #[derive(Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = DeviceBody)]
 pub struct DeviceUpdateBody {
-    /// `enabled` if left out of a PUT; unchanged if left out of a PATCH.
+    /// Defaults to `enabled` in a PUT; unchanged if omitted from a PATCH.
     #[serde(default)]
     #[schema(value_type = Option<DeviceStatus>)]
     pub status: Option<RegistrationStatus>,
-    /// The gateway device that may act for this one; null, or left out of a PUT: none.
+    /// The gateway device that may act for this device. Null, or omitting it from a PUT, means none.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub gateway: Option<Option<DeviceId>>,
 }
 
-/// Tells null, which takes away, from nothing, which leaves alone.
+/// Distinguishes null, which clears the field, from an omitted field, which leaves it unchanged.
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<DeviceId>>, D::Error> {
     Option::<DeviceId>::deserialize(deserializer).map(Some)
 }
@@ -57,21 +57,21 @@ pub struct DeviceResource {
     pub id: String,
     #[schema(value_type = DeviceStatus)]
     pub status: RegistrationStatus,
-    /// For `If-Match`, in quotes. Names the registration, not what the device does.
+    /// Version of the registration; send it quoted in `If-Match`. Device activity does not change it.
     pub etag: String,
-    /// Counts everything that ever happened to the device.
+    /// Number of events that the device has ever had.
     pub version: u64,
     pub shard: u16,
-    /// RFC 3339 with milliseconds, UTC, like every time here.
+    /// RFC 3339 with milliseconds in UTC, like all timestamps in this API.
     pub created_at: String,
     pub updated_at: String,
-    /// Registered by its first connection.
+    /// Whether the device was registered automatically by its first connection.
     pub automatic: bool,
-    /// The gateway device that may act for it; null: none.
+    /// The gateway device that may act for this device, or null.
     pub gateway: Option<String>,
-    /// What it must prove at CONNECT: `none`, `keys`, `thumbprints` or `authority`.
+    /// How the device authenticates: `none`, `keys`, `thumbprints` or `authority`.
     pub credentials: &'static str,
-    /// The enrollment group with which it registered itself; null: somebody else registered it.
+    /// The enrollment group through which the device registered itself; null if it was registered otherwise.
     pub enrollment: Option<String>,
     pub connection: ConnectionState,
     pub telemetry: TelemetryState,
@@ -94,14 +94,14 @@ pub struct ConnectionState {
     pub generation: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_alive_secs: Option<u16>,
-    /// The gateway device over whose connection it is connected; absent: over its own.
+    /// The gateway device through which the device is connected; absent for a direct connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub via: Option<String>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TelemetryState {
-    /// Seq of the oldest row kept.
+    /// Seq of the oldest retained row.
     pub first_seq: u64,
     /// Seq of the newest row; 0 before the first.
     pub last_seq: u64,
@@ -199,8 +199,8 @@ pub async fn put(
     device_response(&context, &device, response, reply)
 }
 
-/// Says exactly whether the device was created: creation is tried first, and refused without a
-/// trace when there is one already. The device may come and go in between, hence the few rounds.
+/// Creates or replaces a device and returns whether it was created. Creation is tried first and fails without side
+/// effects if the device exists. Concurrent creates and deletes can make both attempts fail, hence the retries.
 async fn create_or_replace(
     context: &HttpRequestContext,
     device: &DeviceKey,
@@ -224,7 +224,7 @@ async fn create_or_replace(
     }
     Err(HttpProblem::new(
         ProblemKind::Conflict,
-        "others kept creating and deleting this device; nothing was written, try again",
+        "the write failed because the device was concurrently created and deleted; nothing was written; retry",
     ))
 }
 
@@ -252,7 +252,7 @@ pub(super) fn if_match(context: &HttpRequestContext) -> Result<Precondition, Htt
 
 #[utoipa::path(get, path = "/api/v1/devices/{id}", tag = "devices", operation_id = "getDevice",
     params(("id" = String, Path, description = "Device id")),
-    responses((status = 200, description = "The device; ETag names its registration", body = DeviceResource)))]
+    responses((status = 200, description = "The device. ETag is the version of its registration", body = DeviceResource)))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let reply = context.call(&device, Command::ReadDevice, AccessKind::Read).await?;
@@ -285,18 +285,18 @@ pub async fn patch(
     params(("id" = String, Path, description = "Device id"),
         ("If-Match" = Option<String>, Header, description = "The etag the registration must have, or *"),
         DeleteParams),
-    responses((status = 204, description = "Deleted, with its twin and telemetry; with `erase` also from every backup")))]
+    responses((status = 204, description = "The device is deleted with its twin and telemetry; with `erase`, also from every backup")))]
 pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let params: DeleteParams = params(&context.request)?;
     let condition = if_match(&context)?;
     if params.erase {
-        // Before anything is done that a person would take for half of it.
+        // Check before deleting, so that the request is not left half done.
         backups::service(&context)?;
     }
     let call = context.call(&device, Command::DeleteDevice { condition }, AccessKind::Write);
     let deleted = match call.await {
-        // An erasure that was broken off is repeated.
+        // Allow an interrupted erasure to be repeated.
         Err(problem) if params.erase && problem.kind == ProblemKind::DeviceNotFound => None,
         deleted => deleted?.receipt,
     };
@@ -312,7 +312,8 @@ pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Resul
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct DeleteParams {
-    /// `true`: no restore brings the device back either. Answered once the depot knows; repeating it is safe.
+    /// If true, also exclude the device from all restores. The response is sent once the backup store has recorded the
+    /// erasure. Idempotent.
     #[serde(default)]
     erase: bool,
     /// Deadline in milliseconds, 100..=60000.
@@ -334,7 +335,7 @@ fn device_response(
     Ok(response.json(DeviceResource::new(view, context.app.backend.shard_of(device))))
 }
 
-/// Devices that fit the filter, after the cursor.
+/// Returns the page of matching devices after the cursor.
 pub(super) async fn page(
     context: &HttpRequestContext,
     filter: Option<&Expr>,
@@ -347,7 +348,7 @@ pub(super) async fn page(
     find_page(context, filter, after, limit).await
 }
 
-/// Where a page begins; `None`: at the first device.
+/// Returns the device after which a page starts, or `None` for the first page.
 pub(super) fn after(
     context: &HttpRequestContext,
     filter: Option<&Expr>,
@@ -359,7 +360,8 @@ pub(super) fn after(
     let after = cursor::read(context.tenant, filter, text).ok_or_else(|| {
         HttpProblem::new(
             ProblemKind::BadCursor,
-            "a cursor is the `next` of the page before, with the same filter; start again without one",
+            "invalid cursor: use the `next` value of the previous page with the same filter, or start again without a \
+             cursor",
         )
     })?;
     Ok(Some(after))
@@ -369,7 +371,7 @@ pub(super) fn limit_of(text: Option<&str>) -> Result<u32, HttpProblem> {
     limit(text, LIMIT_DEFAULT)
 }
 
-/// One page of the devices that fit; whoever answers with it takes room for it before.
+/// Returns one page of matching devices. A caller that responds with it must reserve memory first.
 pub(super) async fn find_page(
     context: &HttpRequestContext,
     filter: Option<&Expr>,
@@ -380,7 +382,7 @@ pub(super) async fn find_page(
     Ok(page.into())
 }
 
-/// As [`find_page`], with twins if they are wanted. Nodes of 0.1 tell none: see [`twin_of`].
+/// Like [`find_page`], optionally with twins. Nodes of version 0.1 return no twins; see [`twin_of`].
 pub(super) async fn search(
     context: &HttpRequestContext,
     filter: Option<&Expr>,
@@ -402,7 +404,7 @@ pub(super) async fn search(
     context.finish(page, AccessKind::Read).await
 }
 
-/// Refuses an expression of this level while some node may be unable to parse it.
+/// Rejects an expression of this level while some node may be unable to parse it.
 pub(super) fn check_level(context: &HttpRequestContext, needed: Option<Level>) -> Result<(), HttpProblem> {
     match needed.is_some_and(|needed| context.app.backend.level() < needed) {
         true => Err(HttpProblem::new(
@@ -414,13 +416,14 @@ pub(super) fn check_level(context: &HttpRequestContext, needed: Option<Level>) -
 }
 
 pub(super) fn upgrade_required() -> HttpProblem {
-    let detail = "some nodes may be of a version that does not know this condition: upgrade all of them, then run \
-                  `holdfast cluster upgrade --finish`. Until then lists know id=prefix*, status, connected, gateway and \
-                  enrollment";
+    let detail = "some nodes may run a version that does not support this condition: upgrade all nodes, then run \
+         `holdfast cluster upgrade --finish`. Until then, lists support only id=prefix*, status, connected, gateway \
+         and enrollment";
     HttpProblem::new(ProblemKind::ClusterConflict, detail)
 }
 
-/// The twin of a device that was found without; `None`: it was deleted meanwhile.
+/// Reads the twin of a device that a search returned without one. Returns `None` if the device was deleted in the
+/// meantime.
 pub(super) async fn twin_of(context: &HttpRequestContext, view: &DeviceView) -> Result<Option<TwinView>, HttpProblem> {
     let device = DeviceKey::new(context.tenant, view.id.clone());
     match context.call(&device, Command::ReadTwin, AccessKind::Read).await {

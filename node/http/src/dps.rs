@@ -13,10 +13,10 @@ use super::middleware::OtherDialect;
 use super::problem::HttpProblem;
 use super::worker::ClientCertChain;
 
-/// Longest body.
+/// Maximum body size.
 const BODY_BYTES_MAX: usize = 16 * 1024;
 
-/// Registers, and answers as the service does: it is being done, ask again.
+/// Registers the device and, like Azure, responds with 202 `assigning`, so that the client polls the operation.
 pub async fn register(
     app: web::Data<HttpAppState>,
     path: web::Path<(String, String)>,
@@ -40,7 +40,7 @@ pub async fn register(
     }
 }
 
-/// An operation is over when it is answered: asking for it tells what the device is by now.
+/// Registration completes synchronously, so polling an operation returns the device's current registration.
 pub async fn operation(
     app: web::Data<HttpAppState>,
     path: web::Path<(String, String, String)>,

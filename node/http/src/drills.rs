@@ -1,4 +1,4 @@
-//! Drills over HTTP: which ones ship, and runs that are started, followed and stopped. See `docs/chaos.md`.
+//! Drill endpoints: list the built-in drills, and start, monitor and stop runs. See `docs/chaos.md`.
 
 use actix_web::{web, HttpResponse};
 use node_base::access::permission::Permission;
@@ -17,27 +17,27 @@ use super::leases::allowed;
 use super::node::{blocking, control};
 use super::problem::{HttpProblem, ProblemKind};
 
-/// What a drill does to the cluster that it runs on: it stops nodes and registers devices.
+/// Permissions required to run a drill on this cluster, because it stops nodes and registers devices.
 const ON_THIS_CLUSTER: [Permission; 2] = [Permission::ClusterWrite, Permission::DevicesWrite];
 
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub struct DrillList {
-    /// Whether this node starts any (`chaos.allow_drills`).
+    /// Whether this node allows drills (`chaos.allow_drills`).
     pub allowed: bool,
     /// Whether drills that may run `anywhere` can be started with `"on":"this"`.
     pub this_cluster: bool,
-    /// Empty where none is allowed.
+    /// Empty if drills are not allowed.
     pub items: Vec<ShippedDrill>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RunList {
-    /// The last ten, the newest first.
+    /// The last ten runs, newest first.
     pub items: Vec<DrillRun>,
 }
 
 #[utoipa::path(get, path = "/api/v1/chaos/drills", tag = "chaos", operation_id = "listDrills",
-    responses((status = 200, description = "The drills that the answering node can start", body = DrillList)))]
+    responses((status = 200, description = "The drills that the responding node can start", body = DrillList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     if allowed(&context).is_err() {
         return Ok(HttpResponse::Ok().json(DrillList::default()));
@@ -51,9 +51,9 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
 }
 
 #[utoipa::path(post, path = "/api/v1/chaos/runs", tag = "chaos", operation_id = "startDrill", request_body = DrillRequest,
-    responses((status = 201, description = "The drill has begun, as a process on the machine of the answering node", body = DrillRun),
-        (status = 403, description = "This node does not allow drills; or `this` without `cluster:write` and `devices:write`"),
-        (status = 409, description = "Another run has not ended, or the drill cannot run on this cluster")))]
+    responses((status = 201, description = "The drill has started as a process on the responding node's machine", body = DrillRun),
+        (status = 403, description = "This node does not allow drills, or `this` was requested without `cluster:write` and `devices:write`"),
+        (status = 409, description = "Another run is in progress, or the drill cannot run on this cluster")))]
 pub async fn start(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     allowed(&context)?;
     let spec: DrillRequest = body.object(&[JSON])?;
@@ -72,7 +72,7 @@ pub async fn start(context: HttpRequestContext, body: HttpRequestBody) -> Result
 }
 
 #[utoipa::path(get, path = "/api/v1/chaos/runs", tag = "chaos", operation_id = "listDrillRuns",
-    responses((status = 200, description = "Runs that the answering node, or its local cluster, has started", body = RunList)))]
+    responses((status = 200, description = "Runs started by the responding node or its local cluster", body = RunList)))]
 pub async fn runs(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let items = with_runs(&context, |runs| runs.list()).await?;
     Ok(HttpResponse::Ok().json(RunList { items }))
@@ -80,7 +80,7 @@ pub async fn runs(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
 
 #[utoipa::path(get, path = "/api/v1/chaos/runs/{id}", tag = "chaos", operation_id = "getDrillRun",
     params(("id" = String, Path, description = "Number of the run")),
-    responses((status = 200, description = "What the drill has said so far, and its result at the end", body = RunDetail)))]
+    responses((status = 200, description = "The drill's output so far, and its result once it has finished", body = RunDetail)))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let number: u64 = id.parse().map_err(|_| not_found(&id))?;
     let run: Option<RunDetail> = with_runs(&context, move |runs| runs.get(number)).await?;
@@ -89,7 +89,7 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
 
 #[utoipa::path(post, path = "/api/v1/chaos/runs/{id}/stop", tag = "chaos", operation_id = "stopDrillRun",
     params(("id" = String, Path, description = "Number of the run")),
-    responses((status = 200, description = "The drill undoes its faults and ends, unless it has ended", body = DrillRun)))]
+    responses((status = 200, description = "The drill cleans up its faults and stops, unless it has already finished", body = DrillRun)))]
 pub async fn stop(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let number: u64 = id.parse().map_err(|_| not_found(&id))?;
     let stopped = with_runs(&context, move |runs| runs.stop(number)).await?;
@@ -113,20 +113,20 @@ fn start_problem(error: &DrillStartError) -> HttpProblem {
     let (kind, advice) = match error {
         DrillStartError::Unknown => (ProblemKind::InvalidBody, "GET /api/v1/chaos/drills lists them"),
         DrillStartError::NeedsOwnCluster | DrillStartError::NotLocal => {
-            (ProblemKind::ClusterConflict, "ask for \"on\":\"own\"")
+            (ProblemKind::ClusterConflict, "use \"on\":\"own\"")
         }
-        DrillStartError::Busy(_) => (ProblemKind::DrillRunning, "wait for its end, or stop it"),
+        DrillStartError::Busy(_) => (ProblemKind::DrillRunning, "wait for it to finish, or stop it"),
         DrillStartError::System(error) => return failed("start the drill", error),
     };
     HttpProblem::new(kind, format!("{error}; {advice}"))
 }
 
 fn not_found(id: &str) -> HttpProblem {
-    let detail = format!("this node knows no run {id:?}; ask the node that started it");
+    let detail = format!("there is no run {id:?} on this node; use the node that started it");
     HttpProblem::new(ProblemKind::RunNotFound, detail)
 }
 
 fn failed(action: &str, error: &std::io::Error) -> HttpProblem {
-    let detail = format!("failed to {action}: {error}; look at the machine of this node");
+    let detail = format!("failed to {action}: {error}; check this node's machine");
     HttpProblem::new(ProblemKind::Internal, detail)
 }

@@ -1,4 +1,4 @@
-//! Enrollment groups: which devices may register themselves.
+//! Enrollment group endpoints. Enrollment groups determine which devices may register themselves.
 
 use actix_web::http::header::{HeaderValue, CACHE_CONTROL, ETAG};
 use actix_web::{web, HttpResponse};
@@ -23,35 +23,35 @@ use super::membership::{admin, unexpected_response};
 use super::problem::{HttpProblem, ProblemKind};
 use super::{cursor, devices};
 
-/// What an operator sets of a group.
+/// The writable fields of an enrollment group.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = GroupBody)]
 pub struct EnrollmentGroupBody {
-    /// Base64 of 16 to 64 bytes; left out, the node makes one.
+    /// 16 to 64 bytes in base64; generated if omitted.
     #[serde(default)]
     primary_key: Option<String>,
     #[serde(default)]
     secondary_key: Option<String>,
-    /// Instead of keys: one or two certificates in PEM form, roots or intermediates, that vouch for
-    /// devices whose certificates they issued.
+    /// Alternative to keys: one or two root or intermediate CA certificates in PEM format. Devices with a certificate
+    /// issued by one of them may register.
     #[serde(default)]
     authorities: Vec<String>,
-    /// Whether devices may register with it; `true` if left out.
+    /// Whether devices may register through this group. Default: `true`.
     #[serde(default)]
     enabled: Option<bool>,
-    /// Whether what registers is a disabled device, until somebody enables it; `false` if left out.
+    /// Whether new devices are disabled until an operator enables them. Default: `false`.
     #[serde(default)]
     quarantine: bool,
-    /// What becomes of a device that registers again: `keep` (the default), `reset` or `never`.
+    /// What happens when a device registers again: `keep` (the default), `reset` or `never`.
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     reprovision: Reprovision,
-    /// Desired properties a device begins with.
+    /// Initial desired properties of a device.
     #[serde(default)]
     #[schema(value_type = Option<Object>)]
     desired: Option<Box<RawValue>>,
-    /// Tags a device begins with.
+    /// Initial tags of a device.
     #[serde(default)]
     #[schema(value_type = Option<Object>)]
     tags: Option<Box<RawValue>>,
@@ -61,16 +61,16 @@ pub struct EnrollmentGroupBody {
 #[schema(as = Group)]
 pub struct EnrollmentGroupView {
     pub id: String,
-    /// Of groups with keys.
+    /// Only for groups that use keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub primary_key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secondary_key: Option<String>,
-    /// Of groups with authorities: certificates in PEM form.
+    /// CA certificates in PEM format; only for groups that use certificates.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub authorities: Vec<String>,
     pub enabled: bool,
-    /// What registers is a disabled device, until somebody enables it.
+    /// Whether new devices are disabled until an operator enables them.
     pub quarantine: bool,
     #[schema(value_type = String)]
     pub reprovision: Reprovision,
@@ -78,7 +78,7 @@ pub struct EnrollmentGroupView {
     pub desired: Box<RawValue>,
     #[schema(value_type = Object)]
     pub tags: Box<RawValue>,
-    /// For `If-Match`, in quotes.
+    /// Version of the group; send it quoted in `If-Match`.
     pub etag: String,
     pub created_at: String,
     pub updated_at: String,
@@ -87,7 +87,7 @@ pub struct EnrollmentGroupView {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = GroupList)]
 pub struct EnrollmentGroupList {
-    /// In the order of their ids, secrets included.
+    /// Ordered by id, including secrets.
     pub items: Vec<EnrollmentGroupView>,
 }
 
@@ -118,7 +118,7 @@ impl EnrollmentGroupView {
         ("If-Match" = Option<String>, Header, description = "The etag the group must have"),
         ("If-None-Match" = Option<String>, Header, description = "* : the group must not exist yet")),
     request_body(content = EnrollmentGroupBody, description = "May be empty"),
-    responses((status = 200, description = "Created or replaced; on every node once it has heard of it", body = EnrollmentGroupView)))]
+    responses((status = 200, description = "The group is created or replaced. It takes effect on each node once replicated", body = EnrollmentGroupView)))]
 pub async fn put(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -139,7 +139,7 @@ pub async fn put(
         _ => {
             return Err(HttpProblem::new(
                 ProblemKind::BadHeader,
-                "give If-Match with one etag, or If-None-Match: *, or neither",
+                "send If-Match with one etag, or If-None-Match: *, or neither",
             ))
         }
     };
@@ -147,7 +147,10 @@ pub async fn put(
     let group_key = |field: &'static str, input: Option<String>| match (authorities.is_empty(), input) {
         (true, input) => key(input, field),
         (false, None) => Ok(SecretKey(Vec::new())),
-        (false, Some(_)) => Err(invalid_field(field, "stands beside authorities: a group has either")),
+        (false, Some(_)) => Err(invalid_field(
+            field,
+            "cannot be combined with authorities: a group uses either keys or authorities",
+        )),
     };
     let group = EnrollmentGroup {
         primary: group_key("primary_key", body.primary_key)?,
@@ -195,7 +198,7 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
 
 #[utoipa::path(delete, path = "/api/v1/enrollments/{id}", tag = "enrollments", operation_id = "deleteEnrollment",
     params(("id" = String, Path, description = "Group id")),
-    responses((status = 204, description = "Nobody registers with it any more; devices that did stay")))]
+    responses((status = 204, description = "The group is deleted. Devices that registered through it remain")))]
 pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (tenant, id) = (context.tenant, id.into_inner());
     admin(&context, DeleteEnrollment { tenant, id }).await?;
@@ -206,23 +209,23 @@ pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Resul
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RegistrationRecord {
     pub device: String,
-    /// `disabled`: it is in quarantine, or somebody disabled it.
+    /// `disabled` if the device is quarantined or an operator has disabled it.
     #[schema(value_type = String)]
     pub status: RegistrationStatus,
     pub first_at: String,
-    /// When it last asked to be registered.
+    /// Time of the latest registration request.
     pub last_at: String,
-    /// How often it did.
+    /// Number of registration requests.
     pub times: u64,
-    /// What it proves itself with now.
+    /// The device's current credential type.
     pub credentials: &'static str,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RegistrationList {
-    /// In the order of the device ids.
+    /// Ordered by device id.
     pub items: Vec<RegistrationRecord>,
-    /// `cursor` of the next page; null on the last.
+    /// The `cursor` for the next page; null on the last page.
     pub next: Option<String>,
 }
 
@@ -232,7 +235,7 @@ pub struct RegistrationList {
 pub struct RegistrationParams {
     /// 1..=1000, default 100.
     limit: Option<String>,
-    /// `next` of the page before.
+    /// The `next` value of the previous page.
     cursor: Option<String>,
     /// Deadline in milliseconds, 100..=60000.
     #[serde(rename = "timeout_ms")]
@@ -241,7 +244,7 @@ pub struct RegistrationParams {
 
 #[utoipa::path(get, path = "/api/v1/enrollments/{id}/registrations", tag = "enrollments", operation_id = "listRegistrations",
     params(("id" = String, Path, description = "Group id; it may have been deleted since"), RegistrationParams),
-    responses((status = 200, description = "Devices for which this group vouched last", body = RegistrationList)))]
+    responses((status = 200, description = "Devices whose latest registration used this group", body = RegistrationList)))]
 pub async fn registrations(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let params: RegistrationParams = params(&context.request)?;
     let terms = DeviceFilters {
@@ -275,7 +278,7 @@ pub async fn registrations(context: HttpRequestContext, id: web::Path<String>) -
     }))
 }
 
-/// Certificates that may issue others, in DER.
+/// Validates CA certificates and returns them in DER format.
 fn authorities(input: &[String]) -> Result<Vec<Vec<u8>>, HttpProblem> {
     const FIELD: &str = "authorities";
     if input.len() > AUTHORITIES_MAX {
@@ -286,11 +289,11 @@ fn authorities(input: &[String]) -> Result<Vec<Vec<u8>>, HttpProblem> {
     }
     let one = |pem: &String| {
         let found =
-            tls::certificates_in(pem).map_err(|reason| invalid_field(FIELD, &format!("has a text that {reason}")))?;
+            tls::certificates_in(pem).map_err(|reason| invalid_field(FIELD, &format!("has an entry that {reason}")))?;
         let Ok([certificate]) = <[_; 1]>::try_from(found) else {
             return Err(invalid_field(
                 FIELD,
-                "has a text with several certificates; give each as a text of its own",
+                "has an entry with several certificates; send each as a separate entry",
             ));
         };
         if certificate.len() > AUTHORITY_BYTES_MAX {
@@ -311,7 +314,7 @@ fn invalid_field(field: &'static str, reason: &str) -> HttpProblem {
     .with("field", field)
 }
 
-/// A JSON object that a twin would take.
+/// Validates a JSON object as a twin section.
 fn section(input: Option<Box<RawValue>>, field: &'static str) -> Result<String, HttpProblem> {
     let json = input.map_or("{}".to_owned(), |input| input.get().to_owned());
     let write = SectionWrite {
@@ -322,7 +325,7 @@ fn section(input: Option<Box<RawValue>>, field: &'static str) -> Result<String, 
     match check_section_write(&write, &Policy::default()) {
         Ok(_) => Ok(write.json),
         Err(refusal) => {
-            let detail = format!("{field} is no beginning of a twin: {refusal}; nothing was changed");
+            let detail = format!("{field} is not a valid twin section: {refusal}; nothing was changed");
             Err(HttpProblem::new(ProblemKind::InvalidBody, detail).with("field", field))
         }
     }

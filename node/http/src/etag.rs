@@ -1,26 +1,26 @@
-//! Conditional requests: entity tags are version numbers in quotes.
+//! Conditional requests. Entity tags are quoted version numbers.
 
 use actix_web::http::header::{HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
 
 use super::problem::{HttpProblem, ProblemKind};
 
-/// What `If-Match` asks for.
+/// A parsed `If-Match` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IfMatchHeader {
-    /// No such header.
+    /// The header is absent.
     Absent,
     /// `*`
     Any,
     Version(u64),
 }
 
-/// The header value of a version.
+/// Formats a version as an entity tag.
 pub fn text(version: u64) -> String {
     format!("\"{version}\"")
 }
 
 /// # Errors
-/// 400 for something that is no entity tag, 412 for one that we never give out.
+/// Returns 400 for a malformed entity tag, or 412 for one that this server never issues.
 pub fn if_match(headers: &HeaderMap) -> Result<IfMatchHeader, HttpProblem> {
     match single(headers, &IF_MATCH)? {
         None => Ok(IfMatchHeader::Absent),
@@ -29,22 +29,22 @@ pub fn if_match(headers: &HeaderMap) -> Result<IfMatchHeader, HttpProblem> {
     }
 }
 
-/// Whether `If-None-Match: *` was asked.
+/// Returns whether the request has `If-None-Match: *`.
 ///
 /// # Errors
-/// 400 for any other value: creation knows no other condition.
+/// Returns 400 for any other value, because writes support no other condition.
 pub fn must_be_absent(headers: &HeaderMap) -> Result<bool, HttpProblem> {
     match single(headers, &IF_NONE_MATCH)? {
         None => Ok(false),
         Some("*") => Ok(true),
         Some(other) => Err(HttpProblem::new(
             ProblemKind::BadHeader,
-            format!("If-None-Match: {other} has no meaning on a write; only * is known, for \"must not exist\""),
+            format!("If-None-Match: {other} is not supported on a write; only * is, meaning \"must not exist\""),
         )),
     }
 }
 
-/// Whether the reader says it holds `version` already (304).
+/// Returns whether `If-None-Match` contains `version`, so that the response can be 304.
 pub fn is_not_modified(headers: &HeaderMap, version: u64) -> bool {
     let current = text(version);
     headers
@@ -67,7 +67,7 @@ fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a st
     }
     let text = value
         .to_str()
-        .map_err(|_| HttpProblem::new(ProblemKind::BadHeader, format!("{name} holds bytes that are not ASCII")))?;
+        .map_err(|_| HttpProblem::new(ProblemKind::BadHeader, format!("{name} contains non-ASCII bytes")))?;
     Ok(Some(text.trim()))
 }
 
@@ -80,15 +80,15 @@ fn version(tag: &str) -> Result<u64, HttpProblem> {
     let Some(opaque) = opaque else {
         return Err(HttpProblem::new(
             ProblemKind::BadHeader,
-            format!("If-Match: {tag} is not one quoted entity tag; send the ETag of your last read as it came"),
+            format!("If-Match: {tag} is not one quoted entity tag; send the ETag of your last read unchanged"),
         ));
     };
-    // If-Match compares strongly, so a weak tag matches nothing; neither does a tag of somebody else.
+    // If-Match uses strong comparison, so a weak tag never matches; neither does a tag from another server.
     match opaque.parse() {
         Ok(version) if strong == tag => Ok(version),
         _ => Err(HttpProblem::new(
             ProblemKind::PreconditionFailed,
-            format!("If-Match: {tag} is no entity tag of this resource; read it again and decide anew"),
+            format!("If-Match: {tag} is not an entity tag of this resource; read the resource again"),
         )),
     }
 }

@@ -29,17 +29,17 @@ use super::problem::{HttpProblem, ProblemKind};
 use super::respond::bad_param;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-/// How long a browser waits before it connects again. Unit: ms.
+/// Reconnect delay for browsers, in milliseconds.
 const RECONNECT_MS: u32 = 1_000;
-/// A WebSocket subscriber that says nothing for this long, not even a pong, is gone.
+/// A WebSocket subscriber that sends nothing for this long, not even a pong, is disconnected.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Largest message a WebSocket subscriber may send; none of them means anything.
+/// Maximum size of a message from a WebSocket subscriber. Such messages are ignored.
 const INCOMING_BYTES_MAX: usize = 4 * 1024;
 
-/// Bytes written ahead of what a WebSocket subscriber reads, beside one message.
+/// Maximum bytes queued for a WebSocket subscriber, plus one message.
 const BACKLOG_BYTES_MAX: usize = 64 * 1024;
 
-/// The hub of live events, on a thread of its own.
+/// Runs the live event hub on its own thread.
 pub struct LiveEdge {
     hub: Addr<LiveHub>,
     source: Arc<dyn LiveSource>,
@@ -58,9 +58,9 @@ impl LiveEdge {
         Self { hub, source, arbiter }
     }
 
-    /// Ends every subscription; new ones are refused.
+    /// Ends all subscriptions and rejects new ones.
     pub async fn end_watches(&self, deadline: Duration) {
-        // A hub that does not answer in time ends with its thread.
+        // A hub that does not respond in time stops with its thread.
         let _ = tokio::time::timeout(deadline, self.hub.send(StopLiveHub)).await;
     }
 
@@ -69,27 +69,27 @@ impl LiveEdge {
     }
 }
 
-/// Which events to tell. Lists are separated by commas; a parameter may be given several times.
+/// Selects the events to receive. Lists are comma-separated, and a parameter may be repeated.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
-#[allow(dead_code)] // read by hand, because parameters may repeat
+#[allow(dead_code)] // parsed manually, because parameters may repeat
 pub struct EventParams {
-    /// Device ids, and beginnings of device ids with `*` at their end. Default: all.
+    /// Device ids, or id prefixes followed by `*`. Default: all.
     devices: Option<String>,
-    /// Telemetry of these streams and nothing else; `default` is the one without a name.
+    /// Only telemetry of these streams; `default` is the unnamed stream.
     streams: Option<String>,
-    /// `telemetry`, `twin`, `session`, `registration`, `message`. Default: all. Markers
-    /// (`failover`, `gap`, `missed`) are always told.
+    /// `telemetry`, `twin`, `session`, `registration`, `message`. Default: all. Markers (`failover`, `gap`, `missed`)
+    /// are always sent.
     kinds: Option<String>,
-    /// A condition on the event as it is told, such as `body.temperature > 30`.
+    /// A condition on the event's JSON, such as `body.temperature > 30`.
     #[param(rename = "where")]
     condition: Option<String>,
-    /// Goes on behind the event that came with this cursor, as `Last-Event-ID` does.
+    /// Resume after the event with this cursor, like `Last-Event-ID`.
     after: Option<String>,
 }
 
 #[utoipa::path(get, path = "/api/v1/events", tag = "events", operation_id = "watchEvents",
-    params(EventParams, ("Last-Event-ID" = Option<String>, Header, description = "Goes on behind the event that came with this id")),
+    params(EventParams, ("Last-Event-ID" = Option<String>, Header, description = "Resume after the event with this id")),
     responses((status = 200, description = "Server-sent events, one JSON object each", content_type = "text/event-stream", body = String),
         (status = 101, description = "On upgrade: a WebSocket, one JSON object in each text message")))]
 pub async fn get(context: HttpRequestContext, payload: web::Payload) -> Result<HttpResponse, HttpProblem> {
@@ -106,10 +106,10 @@ pub async fn get(context: HttpRequestContext, payload: web::Payload) -> Result<H
     let watch = watch.map_err(|error| match error {
         LiveSubscribeError::Full(full) => HttpProblem::new(
             ProblemKind::Overloaded,
-            format!("{full}, and this node takes no more; ask another node, or come back later"),
+            format!("{full}; use another node or retry later"),
         ),
         LiveSubscribeError::Stopping => {
-            HttpProblem::new(ProblemKind::NotReady, "the node is stopping; ask another one")
+            HttpProblem::new(ProblemKind::NotReady, "the node is stopping; use another node")
         }
     })?;
     let backend = &context.app.backend;
@@ -153,8 +153,7 @@ fn parse_watch_request(context: &HttpRequestContext) -> Result<WatchRequest, Htt
             }
             "timeout_ms" => Ok(()),
             other => {
-                let detail =
-                    format!("{other:?} is no parameter here; there are devices, streams, kinds, where and after");
+                let detail = format!("unknown parameter {other:?}; expected devices, streams, kinds, where or after");
                 return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", other));
             }
         }
@@ -162,11 +161,11 @@ fn parse_watch_request(context: &HttpRequestContext) -> Result<WatchRequest, Htt
     }
     let header = request.headers().get(LAST_EVENT_ID);
     let header = header.map(|value| value.to_str().unwrap_or("?").to_owned());
-    // Whoever connects again by itself sends the header, and the address it began with.
+    // The header wins, because a client that reconnects automatically sends it along with its original URL.
     let given = header.or(after).filter(|text| !text.is_empty());
     let cursor = given.map(|text| {
         text.parse()
-            .map_err(|_| bad_param("after", &text, "the id of an event, or a cursor, as it came"))
+            .map_err(|_| bad_param("after", &text, "an unmodified event id or cursor"))
     });
     Ok(WatchRequest {
         filter,
@@ -192,7 +191,7 @@ fn is_websocket(request: &HttpRequest) -> bool {
     })
 }
 
-/// The watch as a stream of server-sent events; it begins with the cursor it begins at.
+/// Converts a watch to a stream of server-sent events, starting with its initial cursor.
 fn server_sent(watch: LiveSession) -> impl futures::Stream<Item = Result<Bytes, actix_web::Error>> {
     let preamble = format!("retry: {RECONNECT_MS}\nid: {}\n\n", watch.cursor());
     let rest = futures::stream::unfold(watch, |mut watch| async move {
@@ -204,7 +203,7 @@ fn server_sent(watch: LiveSession) -> impl futures::Stream<Item = Result<Bytes, 
 
 fn sse_text(next: LiveOutput) -> String {
     match next {
-        // JSON holds no line breaks.
+        // The JSON contains no line breaks.
         LiveOutput::Object {
             text,
             cursor: Some(cursor),
@@ -221,7 +220,7 @@ fn websocket(
     ended: impl Future<Output = ()> + 'static,
 ) -> Result<HttpResponse, HttpProblem> {
     let (response, session, incoming) = actix_ws::handle(request, payload)
-        .map_err(|error| HttpProblem::new(ProblemKind::BadRequest, format!("the upgrade cannot be done: {error}")))?;
+        .map_err(|error| HttpProblem::new(ProblemKind::BadRequest, format!("WebSocket upgrade failed: {error}")))?;
     let incoming = incoming.max_frame_size(INCOMING_BYTES_MAX);
     let backlog = Rc::new(WebSocketBacklog::default());
     let serving = serve(session.clone(), incoming, watch, backlog.clone());
@@ -229,8 +228,8 @@ fn websocket(
         tokio::select! {
             () = serving => {}
             () = ended => {
-                let description = Some("the token is not valid any more".to_owned());
-                // The other side may be gone already.
+                let description = Some("the token is no longer valid".to_owned());
+                // The peer may have disconnected already.
                 let _ = session.close(Some(CloseReason { code: CloseCode::Policy, description })).await;
             }
         }
@@ -238,8 +237,8 @@ fn websocket(
     Ok(response.map_body(|_, body| BoxBody::new(BacklogTrackingBody { body, backlog })))
 }
 
-/// Bytes given to the library and not yet taken by the socket. The library counts messages, of
-/// which thirty-two may have megabytes.
+/// Tracks bytes passed to the library but not yet to the socket. The library limits only the number of messages, and 32
+/// messages can be megabytes.
 #[derive(Default)]
 struct WebSocketBacklog {
     bytes: Cell<usize>,
@@ -247,21 +246,21 @@ struct WebSocketBacklog {
 }
 
 impl WebSocketBacklog {
-    /// Waits until the next message may be given.
+    /// Waits until the next message may be queued.
     async fn wait_for_capacity(&self) {
         while self.bytes.get() > BACKLOG_BYTES_MAX {
             self.drained.notified().await;
         }
     }
 
-    /// All that was given is with the socket, or will never be.
+    /// Resets the count after the queued data was passed to the socket or discarded.
     fn clear(&self) {
         self.bytes.set(0);
         self.drained.notify_one();
     }
 }
 
-/// The body of the upgraded response. It takes all that is there at once.
+/// The body of the upgraded response. Each poll takes all queued data and resets the backlog.
 struct BacklogTrackingBody {
     body: BoxBody,
     backlog: Rc<WebSocketBacklog>,
@@ -289,7 +288,7 @@ impl Drop for BacklogTrackingBody {
     }
 }
 
-/// Writes events until either side ends it.
+/// Sends events until either side closes the connection.
 async fn serve(
     mut session: Session,
     mut incoming: actix_ws::MessageStream,
@@ -332,11 +331,11 @@ async fn serve(
         code,
         description: None,
     });
-    // The other side may be gone already.
+    // The peer may have disconnected already.
     let _ = session.close(reason).await;
 }
 
-/// Server-sent events carry the cursor beside the object, WebSocket messages in it.
+/// Adds the cursor to the JSON object for WebSocket messages. Server-sent events carry it in `id` instead.
 fn with_cursor(text: &str, cursor: Option<String>) -> String {
     match (text.strip_suffix('}'), cursor) {
         (Some(open), Some(cursor)) => format!(r#"{open},"cursor":"{cursor}"}}"#),

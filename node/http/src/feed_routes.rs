@@ -1,4 +1,4 @@
-//! Routes: which records of a feed go to which destination, and how far each has come.
+//! Route endpoints. A route sends matching records of a feed to a destination and reports its progress.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,12 +32,12 @@ use super::problem::{AccessKind, HttpProblem, ProblemKind};
 pub struct RouteSpecBody {
     /// `telemetry` or `changes`.
     feed: String,
-    /// Only records of which this is true; a condition as among live events. Default: all.
+    /// Only records that match this condition, with the same syntax as for live events. Default: all.
     #[serde(rename = "where")]
     condition: Option<String>,
-    /// The name of a destination, which the nodes' configuration has.
+    /// The name of a destination in the nodes' configuration.
     to: String,
-    /// Where a new route begins: `end` (the default) or `oldest`.
+    /// Where a new route starts: `end` (the default) or `oldest`.
     #[serde(default)]
     from: RouteStartPosition,
     /// For a webhook: a Jinja template with `number` and `event` for the JSON body. Each record is then one request.
@@ -65,36 +65,36 @@ pub struct RouteView {
     pub body: Option<String>,
     pub updated_at: String,
     pub by: String,
-    /// Records of the feed that it has still to look at; null where a shard did not answer.
+    /// Lag: records not yet processed; null if a shard did not respond.
     pub behind: Option<u64>,
-    /// Records that the destination has; some of them twice, perhaps.
+    /// Records delivered to the destination, possibly including duplicates.
     pub sent: u64,
-    /// Records that the feed kept no longer when the route came to them.
+    /// Records deleted by retention before the route reached them.
     pub missed: u64,
     /// Records that were skipped because the destination rejected them while it accepted others.
     pub refused: u64,
     /// Records that were not sent because `where` could not be evaluated, for example for text in place of a number.
     pub unevaluated: u64,
-    /// Skipped records that can be replayed; null where a shard did not answer.
+    /// Skipped records that can be replayed; null if a shard did not respond.
     pub dead_letters: Option<u64>,
-    /// Dead letters evicted from a full list since it was last purged; null where a shard did not answer.
+    /// Dead letters evicted from a full list since it was last purged; null if a shard did not respond.
     pub dead_letters_dropped: Option<u64>,
     /// `ok`, or `down` while delivery fails in any shard.
     pub state: &'static str,
-    /// When the destination last took some.
+    /// Time of the last successful delivery.
     pub last_success_at: Option<String>,
-    /// Why it takes none now.
+    /// The current delivery error.
     pub last_error: Option<String>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RouteList {
-    /// In the order of their names.
+    /// Ordered by name.
     pub items: Vec<RouteView>,
 }
 
 #[utoipa::path(get, path = "/api/v1/routes", tag = "feeds", operation_id = "listRoutes",
-    responses((status = 200, description = "All routes of the tenant, and how far each has come", body = RouteList)))]
+    responses((status = 200, description = "All routes of the tenant with their progress", body = RouteList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let definitions = context.app.backend.definitions();
     let all: Vec<_> = definitions.for_tenant(context.tenant, DefinitionKind::Route).collect();
@@ -125,7 +125,7 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
 
 #[utoipa::path(get, path = "/api/v1/routes/{name}", tag = "feeds", operation_id = "getRoute",
     params(("name" = String, Path, description = "Route")),
-    responses((status = 200, description = "The route, and how far it has come", body = RouteView),
+    responses((status = 200, description = "The route with its progress", body = RouteView),
         (status = 404, description = "The tenant has no such route")))]
 pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     show(&context, &name).await
@@ -149,8 +149,8 @@ async fn show(context: &HttpRequestContext, name: &str) -> Result<HttpResponse, 
 
 #[utoipa::path(put, path = "/api/v1/routes/{name}", tag = "feeds", operation_id = "putRoute",
     params(("name" = String, Path, description = "1 to 64 letters, digits and -._")), request_body = RouteSpecBody,
-    responses((status = 200, description = "Records are sent from now on. A route that was there goes on where it is", body = RouteView),
-        (status = 409, description = "There are as many routes as there may be")))]
+    responses((status = 200, description = "The route is active. An existing route continues from its current offsets", body = RouteView),
+        (status = 409, description = "The limit on routes is reached")))]
 pub async fn put(
     context: HttpRequestContext,
     name: web::Path<String>,
@@ -163,7 +163,7 @@ pub async fn put(
     }
     let name = name.into_inner();
     if !route::is_valid_name(&name) {
-        let detail = format!("a route's name has 1 to {NAME_CHARS_MAX} letters, digits and -._");
+        let detail = format!("a route name must have 1 to {NAME_CHARS_MAX} letters, digits and -._");
         return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
     }
     let input: RouteSpecBody = body.object(&[JSON])?;
@@ -184,7 +184,7 @@ pub async fn put(
     check_destination(&context, &requested.to)?;
     super::destinations::check_route(&context, &requested)?;
     if !context.app.backend.has_feeds() {
-        let detail = "no feeds are written: feed.keep is 0s, or a node is still to be upgraded";
+        let detail = "feeds are disabled: feed.retention is 0s, or a node has not been upgraded yet";
         return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
     let (definitions, at) = (context.app.backend.definitions(), key(&context, &name));
@@ -197,11 +197,11 @@ pub async fn put(
     let usage = definitions.all(DefinitionKind::Route).map(|(key, _)| (key.0, 1));
     let limit = SharedLimit::new(ROUTES_MAX as u64);
     if previous.is_none() && !limit.admit(Resource::Routes, &tenants, (context.tenant, 1), usage) {
-        let detail = format!("{}; remove some", ShareExceeded("the cluster's routes"));
+        let detail = format!("{}; delete unused routes", ShareExceeded("the cluster's routes"));
         return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
     if previous.is_none() {
-        // Left by a deleted route of this name.
+        // Remove dead letters left by a deleted route of the same name.
         dead_letters::remove_list(&context, &name, definitions.version).await?;
     }
     let is_new = previous.is_none_or(|previous| previous.feed != requested.feed);
@@ -210,7 +210,7 @@ pub async fn put(
     }
     let change = DefinitionChange::Put {
         at,
-        text: serde_json::to_string(&requested).expect("made of texts"),
+        text: serde_json::to_string(&requested).expect("a route always serializes"),
         changed: Timestamp(0),
         changed_by: String::new(),
         if_revision: None,
@@ -228,7 +228,7 @@ pub async fn delete(context: HttpRequestContext, name: web::Path<String>) -> Res
     admin(&context, Box::new(DefinitionChange::Remove { at })).await?;
     // The leader of each shard removes the dead letters when it sees this change.
     let group = route::group(context.tenant, &name);
-    // Where that fails the place stays among the groups, and does no harm: a new route sets its own.
+    // A failure only leaves stale offsets behind, which is harmless: a new route sets its own.
     let _ = context
         .app
         .backend
@@ -246,7 +246,7 @@ fn not_found(name: &str) -> HttpProblem {
     HttpProblem::new(ProblemKind::RouteNotFound, detail)
 }
 
-/// Of others' destinations nobody learns the names.
+/// Checks that the tenant may use the destination. The error does not reveal other tenants' destinations.
 fn check_destination(context: &HttpRequestContext, name: &str) -> Result<(), HttpProblem> {
     let tenants = context.app.backend.tenants().borrow().clone();
     let tenant = tenants.get(context.tenant).map_or("", |tenant| &tenant.name);
@@ -260,14 +260,17 @@ fn check_destination(context: &HttpRequestContext, name: &str) -> Result<(), Htt
         return Ok(());
     }
     let hint = match own.is_empty() {
-        true => "there is none; operators name them in each node's configuration, under [destinations.NAME]".to_owned(),
-        false => format!("there are {}", own.join(", ")),
+        true => {
+            "none is configured; operators define destinations in each node's configuration, under [destinations.NAME]"
+                .to_owned()
+        }
+        false => format!("available destinations are {}", own.join(", ")),
     };
     let detail = format!("to: the tenant has no destination {name:?}: {hint}");
     Err(HttpProblem::new(ProblemKind::InvalidBody, detail))
 }
 
-/// Notes where a route begins, before anybody goes by it: what comes from now on is not missed.
+/// Commits a route's start offsets before the route is created, so that no later record is missed.
 async fn init_offsets(
     context: &HttpRequestContext,
     name: &str,
@@ -297,7 +300,7 @@ async fn init_offsets(
     Ok(())
 }
 
-/// `None`: another version has written it, and this one does not understand it.
+/// Returns `None` if another version wrote a definition that this one cannot parse.
 fn parse_route(definition: &Definition) -> Option<RouteDefinition> {
     serde_json::from_str(&definition.text).ok()
 }

@@ -1,5 +1,5 @@
-//! Feeds: everything that devices send and that happens to them, in order, from where somebody stopped; and how far
-//! consumer groups have come.
+//! Feed and consumer group endpoints: read telemetry and changes in order from an offset, and inspect or reset the
+//! offsets of consumer groups.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,18 +28,18 @@ use super::context::{params, HttpRequestContext};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, number};
 
-/// Longest wait for something new; the request's own deadline bounds it as well.
+/// Maximum long-poll time. The request's deadline also limits it.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Bytes of records in one answer, as they are stored.
+/// Maximum stored size of the records in one response.
 const PAGE_BYTES: u64 = 1 << 20;
 
-/// One shard's part of a feed.
+/// One shard's partition of a feed.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct FeedPartView {
     pub shard: u16,
-    /// The number of the oldest record that is kept.
+    /// Offset of the oldest retained record.
     pub oldest: u64,
-    /// The number that comes after the newest one.
+    /// The offset after the newest record.
     pub end: u64,
 }
 
@@ -51,23 +51,23 @@ pub struct FeedView {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct FeedRecord {
-    /// Counts the records of this feed and shard. After a restore from a backup it leaps.
+    /// The record's offset in this feed and shard. Offsets have a gap after a restore from backup.
     pub number: u64,
-    /// Of the same shape as a live event.
+    /// The record, in the format of a live event.
     #[schema(value_type = Object)]
     pub event: Box<RawValue>,
 }
 
-/// A stretch of one shard's feed.
+/// A page of records from one shard's feed.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct FeedRecords {
     pub items: Vec<FeedRecord>,
-    /// `after` of the next request; null when nothing was there yet.
+    /// The `after` value for the next request; null if the feed has had no records yet.
     pub next: Option<u64>,
-    /// Records before this one are gone; whoever asked for one of them has missed those between.
+    /// Offset of the oldest retained record. Earlier records have been deleted.
     pub oldest: u64,
     pub end: u64,
-    /// Whether that is so.
+    /// Whether the requested offset was before `oldest`, so that records were missed.
     pub missed: bool,
 }
 
@@ -75,11 +75,11 @@ pub struct FeedRecords {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct FeedParams {
-    /// The number of the last record that was seen.
+    /// Offset of the last record already read.
     after: Option<String>,
-    /// Where to begin without that: `oldest` (the default), `end`, or a time.
+    /// Where to start if `after` is not given: `oldest` (the default), `end`, or a timestamp.
     from: Option<String>,
-    /// How long to wait for something new, such as `20s`. Default: not at all.
+    /// How long to wait for new records, such as `20s`. Default: do not wait.
     wait: Option<String>,
     /// Deadline in milliseconds, 100..=60000.
     #[serde(rename = "timeout_ms")]
@@ -88,7 +88,7 @@ pub struct FeedParams {
 
 #[utoipa::path(get, path = "/api/v1/feeds/{topic}", tag = "feeds", operation_id = "getFeed",
     params(("topic" = String, Path, description = "`telemetry` or `changes`")),
-    responses((status = 200, description = "Where each shard's part begins and ends", body = FeedView)))]
+    responses((status = 200, description = "The oldest and end offset of each shard's partition", body = FeedView)))]
 pub async fn get(context: HttpRequestContext, topic: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let topic = topic_of(&context, &topic)?;
     let shards = (0..context.app.backend.shard_count()).map(ShardId);
@@ -141,7 +141,7 @@ pub async fn read(context: HttpRequestContext, path: web::Path<(String, String)>
     let missed = matches!(from, FeedStart::Number(from) if from < page.oldest);
     if page.from > page.upcoming {
         let detail = format!(
-            "there is no such record yet: the next one gets the number {}; `from=end` waits for it",
+            "there is no such record yet: the next offset is {}; use `from=end` to wait for it",
             page.upcoming
         );
         return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "after"));
@@ -171,7 +171,7 @@ fn parse_start(text: &str) -> Result<FeedStart, HttpProblem> {
             None => Err(bad_param(
                 "from",
                 text,
-                "`oldest`, `end`, or a time such as 2026-03-01T08:00:00Z",
+                "`oldest`, `end`, or a timestamp such as 2026-03-01T08:00:00Z",
             )),
         },
     }
@@ -210,14 +210,14 @@ pub(super) async fn fetch_page(
 
 fn topic_of(context: &HttpRequestContext, name: &str) -> Result<FeedTopic, HttpProblem> {
     if !context.app.backend.has_feeds() {
-        let detail = "no feeds are written: feed.keep is 0s, or a node is still to be upgraded";
+        let detail = "feeds are disabled: feed.retention is 0s, or a node has not been upgraded yet";
         return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
     let names = FeedTopic::ALL.map(FeedTopic::name).join(" and ");
     FeedTopic::from_name(name).ok_or_else(|| {
         HttpProblem::new(
             ProblemKind::NotFound,
-            format!("there is no such feed; there are {names}"),
+            format!("there is no such feed; the feeds are {names}"),
         )
     })
 }
@@ -226,26 +226,26 @@ fn shard_of(context: &HttpRequestContext, text: &str) -> Result<ShardId, HttpPro
     let count = context.app.backend.shard_count();
     let shard = text.parse().ok().filter(|shard| *shard < count).map(ShardId);
     shard.ok_or_else(|| {
-        let detail = format!("there are the shards 0 to {}, and no {text:?}", count - 1);
+        let detail = format!("the shards are 0 to {}; there is no shard {text:?}", count - 1);
         HttpProblem::new(ProblemKind::ShardNotFound, detail)
     })
 }
 
-/// How far a group has come with one shard's part.
+/// A consumer group's offset in one partition.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct CursorView {
     pub topic: &'static str,
     pub shard: u16,
-    /// The number of the record that it wants next.
+    /// Offset of the next record to read.
     pub next: u64,
-    /// Records that it has not read yet; null where the shard did not answer.
+    /// Consumer lag in records; null if the shard did not respond.
     pub behind: Option<u64>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct GroupView {
     pub name: String,
-    /// When it last told how far it has come.
+    /// Time of the last offset commit.
     pub at: String,
     pub cursors: Vec<CursorView>,
 }
@@ -274,31 +274,31 @@ pub async fn list_groups(context: HttpRequestContext) -> Result<HttpResponse, Ht
 }
 
 #[utoipa::path(get, path = "/api/v1/groups/{name}", tag = "feeds", operation_id = "getConsumerGroup",
-    params(("name" = String, Path, description = "As its members call it")),
-    responses((status = 200, description = "How far it has come", body = GroupView),
-        (status = 404, description = "Nobody has heard of it")))]
+    params(("name" = String, Path, description = "Consumer group name")),
+    responses((status = 200, description = "The group's offsets and consumer lag", body = GroupView),
+        (status = 404, description = "There is no such group")))]
 pub async fn get_group(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (key, group) = find(&context, name.into_inner()).await?;
     let ends = ends(&context, group.cursors.iter()).await;
     Ok(HttpResponse::Ok().json(view(key.name, &group, &ends)))
 }
 
-/// Where a group shall go on.
+/// New offsets for a consumer group.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = CursorsGiven)]
 pub struct OffsetResetBody {
-    /// Everywhere: `oldest`, `end`, or a time.
+    /// Position for all partitions: `oldest`, `end`, or a timestamp.
     to: Option<String>,
-    /// Which topics `to` is about. Default: those that the group has read.
+    /// The topics that `to` applies to. Default: those that the group has read.
     topics: Option<Vec<String>>,
-    /// By topic and shard: the number of the next record.
+    /// Offset of the next record, by topic and shard.
     #[serde(default)]
     cursors: BTreeMap<String, BTreeMap<String, u64>>,
 }
 
 #[utoipa::path(post, path = "/api/v1/groups/{name}/cursors", tag = "feeds", operation_id = "moveConsumerGroup",
-    params(("name" = String, Path, description = "As its members call it")), request_body = OffsetResetBody,
+    params(("name" = String, Path, description = "Consumer group name")), request_body = OffsetResetBody,
     responses((status = 200, description = "The group's new offsets", body = GroupView),
         (status = 409, description = "The group has active Kafka members, or the tenant has too many groups")))]
 pub async fn move_group(
@@ -375,7 +375,7 @@ pub async fn move_group(
     if cursors.is_empty() {
         return Err(HttpProblem::new(
             ProblemKind::InvalidBody,
-            "say where the group shall go on: `to`, or `cursors`",
+            "specify the new offsets with `to` or `cursors`",
         ));
     }
     if is_internal && !stored.cursors.is_empty() {
@@ -398,8 +398,8 @@ pub async fn move_group(
 }
 
 #[utoipa::path(delete, path = "/api/v1/groups/{name}", tag = "feeds", operation_id = "deleteConsumerGroup",
-    params(("name" = String, Path, description = "As its members call it")),
-    responses((status = 204, description = "It is forgotten how far it had come"), (status = 409, description = "A route uses it, or it has active Kafka members"), (status = 404, description = "Nobody has heard of it")))]
+    params(("name" = String, Path, description = "Consumer group name")),
+    responses((status = 204, description = "The group and its offsets are deleted"), (status = 409, description = "A route uses it, or it has active Kafka members"), (status = 404, description = "There is no such group")))]
 pub async fn delete_group(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (key, _) = find(&context, name.into_inner()).await?;
     if let Some(route) = key.name.strip_prefix(internal_group::ROUTE) {
@@ -421,7 +421,7 @@ pub async fn delete_group(context: HttpRequestContext, name: web::Path<String>) 
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Kafka's own requests to reset or delete a group fail in the same case.
+/// Fails if the group has active members, as Kafka's own requests to reset or delete a group do.
 async fn require_inactive(context: &HttpRequestContext, key: &FeedGroupKey) -> Result<(), HttpProblem> {
     let backend = &context.app.backend;
     if backend.level() < Level::ACTIVE_GROUP_CHECK {
@@ -434,7 +434,7 @@ async fn require_inactive(context: &HttpRequestContext, key: &FeedGroupKey) -> R
 
 fn key(context: &HttpRequestContext, name: String) -> Result<FeedGroupKey, HttpProblem> {
     if !(1..=GROUP_NAME_BYTES_MAX).contains(&name.len()) {
-        let detail = format!("a group's name has 1 to {GROUP_NAME_BYTES_MAX} bytes");
+        let detail = format!("a group name must have 1 to {GROUP_NAME_BYTES_MAX} bytes");
         return Err(HttpProblem::new(ProblemKind::BadParameter, detail));
     }
     let tenant = context.tenant;
@@ -454,8 +454,8 @@ async fn find(context: &HttpRequestContext, name: String) -> Result<(FeedGroupKe
     Ok((key, group.ok_or_else(missing)?))
 }
 
-/// For a partition and an offset in it: the offset plus the count of records after it. That is the end of the partition,
-/// less the gaps that restores have left in its numbers.
+/// Maps a partition and an offset to that offset plus the number of records after it. This is the partition's end
+/// offset, minus the gaps left by restores.
 pub(super) type EffectiveEndOffsets = BTreeMap<(FeedPartition, u64), u64>;
 
 pub(super) async fn ends<'a>(

@@ -1,17 +1,17 @@
-//! `filter=status=disabled and connected=true and id=pump-*`, the short form of what lists of devices are asked most.
+//! Parses the shorthand for common device filters, such as `filter=status=disabled and connected=true and id=pump-*`.
 //!
-//! Terms are joined by `and`, each at most once; device ids hold no white space, so white space separates. Whatever else
-//! is asked is an expression ([`actors::expr`]), and this becomes one.
+//! Terms are joined by `and`, and each may appear once. Device ids contain no whitespace, so whitespace separates
+//! tokens. The result is converted to an expression ([`actors::expr`]), which other queries use directly.
 
 use actors::device::RegistrationStatus;
 use actors::expr::{DeviceFilters, ExprParseError};
 use actors::id::DeviceId;
 
-/// Longest filter, in bytes.
+/// Maximum length of a filter in bytes.
 pub const FILTER_BYTES_MAX: usize = 512;
 
 /// # Errors
-/// Names the first place that does not fit the grammar.
+/// Returns the position of the first syntax error.
 pub fn parse(text: &str) -> Result<DeviceFilters, ExprParseError> {
     let fail = |at: usize, reason: String| ExprParseError {
         position: text[..at].chars().count() + 1,
@@ -43,21 +43,26 @@ pub fn parse(text: &str) -> Result<DeviceFilters, ExprParseError> {
     Ok(filter)
 }
 
-/// The words of a text, with the byte each starts at.
+/// Splits a text into words with their byte offsets.
 fn words(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let start = text.as_ptr() as usize;
     text.split_whitespace()
         .map(move |word| (word.as_ptr() as usize - start, word))
 }
 
-/// On failure: the byte within the word, and the reason.
+/// Parses one term. An error holds the byte offset within the word and the reason.
 fn term(filter: &mut DeviceFilters, word: &str) -> Result<(), (usize, String)> {
     let known = "expected status=enabled|disabled, connected=true|false, id=prefix*, gateway=id or enrollment=id";
     let Some((name, value)) = word.split_once('=') else {
-        return Err((0, format!("`{word}` is no term; {known}")));
+        return Err((0, format!("`{word}` is not a valid term; {known}")));
     };
     let value_at = name.len() + 1;
-    let bad = |expected: &str| (value_at, format!("`{value}` is no value of {name}; {expected}"));
+    let bad = |expected: &str| {
+        (
+            value_at,
+            format!("`{value}` is not a valid value for {name}; expected {expected}"),
+        )
+    };
     let is_duplicate = match name {
         "status" => {
             let status = match value {
@@ -83,7 +88,7 @@ fn term(filter: &mut DeviceFilters, word: &str) -> Result<(), (usize, String)> {
             let group = DeviceId::parse(value).map_err(|_| bad("the id of a group"))?;
             filter.enrolled.replace(group.to_string()).is_some()
         }
-        _ => return Err((0, format!("`{name}` cannot be filtered by; {known}"))),
+        _ => return Err((0, format!("unknown filter field `{name}`; {known}"))),
     };
     if is_duplicate {
         return Err((0, format!("`{name}` appears twice")));
@@ -97,7 +102,7 @@ mod tests {
 
     type ExpectedTerms<'a> = (Option<&'a str>, Option<RegistrationStatus>, Option<bool>);
 
-    /// The terms, or the position of the mistake.
+    /// Asserts the parsed terms or the error position.
     fn check(text: &str, expected: Result<ExpectedTerms<'_>, usize>) {
         let got = parse(text)
             .map(|f| (f.id_prefix, f.status, f.connected))

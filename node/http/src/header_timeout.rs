@@ -1,8 +1,8 @@
-//! How long a connection waits for the rest of a request's head.
+//! Enforces a timeout on the headers of every request on a connection.
 //!
-//! The library has a deadline for the first head of a connection only; half of a later one would hold
-//! its connection for ever. So a stream knows whether a request is being served, and what arrives
-//! while none is has to become one in time.
+//! The HTTP library applies its timeout only to the first request, so incomplete headers of a later one would hold the
+//! connection forever. The stream therefore tracks whether a request is being served; bytes that arrive between
+//! requests must form complete headers in time.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future as _;
@@ -19,29 +19,28 @@ use tokio::time::Sleep;
 
 use super::parse_errors;
 
-/// The stream of a connection. It ends, as if the client had closed it, when a head takes longer than
-/// `patience`.
+/// A connection's stream. It reports end of file if request headers take longer than `timeout`.
 pub struct HeaderTimeoutStream<T> {
     stream: T,
     tracker: HeaderTracker,
     timeout: Duration,
-    /// What is written in the place of an answer of the library's, and the length of that one.
+    /// A replacement for an error response of the library, and the length of the original.
     replacement: Option<(Vec<u8>, usize)>,
 }
 
-/// What a connection and its requests know of one another.
+/// State shared between a connection and its requests.
 #[derive(Clone, Default)]
 pub struct HeaderTracker(Rc<HeaderTrackerState>);
 
 #[derive(Default)]
 struct HeaderTrackerState {
-    /// Requests whose answer is not written yet.
+    /// Number of requests whose response is not fully written.
     served: Cell<usize>,
-    /// Runs while a part of a head is there.
+    /// Runs while request headers are incomplete.
     timer: RefCell<Option<Pin<Box<Sleep>>>>,
 }
 
-/// A request that is being served, until this is dropped.
+/// Marks a request as being served until it is dropped.
 pub struct ActiveRequestGuard(Rc<HeaderTrackerState>);
 
 impl<T> HeaderTimeoutStream<T> {
@@ -64,7 +63,7 @@ impl<T> HeaderTimeoutStream<T> {
 }
 
 impl HeaderTracker {
-    /// All of a head is there.
+    /// Records that a request's headers are complete, and stops the timer.
     pub fn complete(&self) -> ActiveRequestGuard {
         self.0.served.set(self.0.served.get() + 1);
         *self.0.timer.borrow_mut() = None;
@@ -130,14 +129,14 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for HeaderTimeoutStream<T> {
     }
 }
 
-/// The body of an answer; its request is served until it is written.
+/// A response body that keeps its request marked as being served until it is written.
 pub struct TrackedResponseBody {
     body: BoxBody,
     _served: Option<ActiveRequestGuard>,
 }
 
 impl TrackedResponseBody {
-    /// `served` is `None` where there is no connection.
+    /// `served` is `None` if there is no connection.
     pub fn new(body: BoxBody, served: Option<ActiveRequestGuard>) -> Self {
         Self { body, _served: served }
     }
@@ -161,7 +160,7 @@ mod tests {
 
     use super::*;
 
-    /// What comes while a request is served is its body, or waits for its turn.
+    /// Bytes that arrive while a request is served are its body or a pipelined request, and are not timed.
     #[actix_web::test]
     async fn incomplete_headers_between_requests_time_out() {
         let (mut client, server) = tokio::io::duplex(64);
@@ -184,6 +183,10 @@ mod tests {
 
         client.write_all(b"G").await.unwrap();
         assert_eq!(stream.read(&mut bytes).await.unwrap(), 1);
-        assert_eq!(stream.read(&mut bytes).await.unwrap(), 0, "the rest never came");
+        assert_eq!(
+            stream.read(&mut bytes).await.unwrap(),
+            0,
+            "the incomplete headers time out"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Since when there is something to worry about, as this node has noticed it.
+//! Tracks when this node first observed each health issue.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -11,9 +11,9 @@ use node_base::rfc3339;
 pub struct HealthIssueTracker(Mutex<BTreeMap<String, Timestamp>>);
 
 impl HealthIssueTracker {
-    /// Says of each worry since when there is one about the same; what is over is forgotten.
+    /// Sets the start time of each health issue and drops the issues that are resolved.
     pub fn set_start_times(&self, issues: &mut [HealthIssue], now: Timestamp) {
-        let mut known = self.0.lock().expect("no holder of this lock panics");
+        let mut known = self.0.lock().expect("lock is not poisoned");
         let mut active = BTreeMap::new();
         for issue in issues {
             let key = issue_key(&issue.what);
@@ -25,7 +25,7 @@ impl HealthIssueTracker {
     }
 }
 
-/// The text without the figures that change while it goes on, but with those that name a node or a shard.
+/// Identifies an issue by its text without the numbers that change over time. Node and shard numbers are preserved.
 fn issue_key(text: &str) -> String {
     let words = text.split(' ').scan(false, |is_name, word| {
         let is_number = word.starts_with(|c: char| c.is_ascii_digit());

@@ -1,4 +1,4 @@
-//! The last hour of all nodes, including those that are down.
+//! Serves the last hour of metrics of all nodes, including nodes that are down.
 
 use actix_web::HttpResponse;
 use cluster::metrics_history::{MetricsSample, NodeHistory, SAMPLE_INTERVAL};
@@ -10,13 +10,13 @@ use super::context::HttpRequestContext;
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct HistoryView {
-    /// From one moment to the next.
+    /// Interval between samples.
     pub step_secs: u64,
     /// All members, and removed nodes that still have samples.
     pub nodes: Vec<NodeHistoryView>,
 }
 
-/// Lists of equal length: what each says of the moment in `at`. The oldest come first.
+/// A node's samples as arrays of equal length, oldest first. `at` holds the timestamp of each sample.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct NodeHistoryView {
     pub id: u64,
@@ -25,17 +25,17 @@ pub struct NodeHistoryView {
     pub at: Vec<String>,
     /// Connected devices.
     pub connections: Vec<u32>,
-    /// Telemetry messages that were acknowledged, and that were refused.
+    /// Rate of acknowledged telemetry messages. `refused_per_sec` is the rate of rejected ones.
     pub messages_per_sec: Vec<f64>,
     pub refused_per_sec: Vec<f64>,
-    /// The time within which 99 of 100 writes were stored; null: there were none.
+    /// p99 commit latency; null if there were no writes.
     pub commit_p99_ms: Vec<Option<f64>>,
-    /// Processors at work.
+    /// CPU usage in cores.
     pub cpu: Vec<f64>,
     pub memory_bytes: Vec<u64>,
 }
 
-/// To three places: a picture shows no more.
+/// Rounds to three decimals, which is enough for a chart.
 fn rounded(value: f64) -> f64 {
     (value * 1_000.0).round() / 1_000.0
 }
@@ -63,7 +63,7 @@ impl NodeHistoryView {
 }
 
 #[utoipa::path(get, path = "/api/v1/cluster/history", tag = "cluster", operation_id = "getHistory",
-    responses((status = 200, description = "The last hour, every ten seconds", body = HistoryView)))]
+    responses((status = 200, description = "The last hour of metrics, sampled every ten seconds", body = HistoryView)))]
 pub async fn get(context: HttpRequestContext) -> HttpResponse {
     let history = context.app.backend.history().await;
     HttpResponse::Ok().json(HistoryView {

@@ -1,8 +1,7 @@
-//! Telemetry taken in over HTTP, one message or many, with the guarantees of MQTT.
+//! Telemetry ingestion over HTTP, for single messages and batches, with the same guarantees as MQTT.
 //!
-//! The idempotency key of one message is its message id; that of a batch names the whole batch. A
-//! repetition is answered as the first time; a key that comes with other messages is a mistake of the
-//! client, and is told so.
+//! The idempotency key of a single message is its message id; a batch has one key for all its messages. A retry gets
+//! the same result as the first request. Reusing a key for different messages is a client error.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -28,23 +27,23 @@ use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::receipt;
 use super::telemetry::{id_header, message, record_ingest_metrics, TelemetryStored};
 
-/// Says that the answer is that of an earlier request with the same key.
+/// Marks a response that repeats the result of an earlier request with the same key.
 pub const REPLAYED_HEADER: &str = "Idempotency-Replayed";
 const NDJSON: &str = "application/x-ndjson";
-/// Messages of one batch.
+/// Maximum number of messages per batch.
 const BATCH_MAX: usize = 1000;
 
 #[utoipa::path(post, path = "/api/v1/devices/{id}/telemetry", tag = "telemetry", operation_id = "postTelemetry",
     params(("id" = String, Path, description = "Device id"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Message id, at most 128 bytes: a repetition is stored once"),
-        ("X-Holdfast-Stream" = Option<String>, Header, description = "Stream, at most 64 of the characters of device ids"),
-        ("X-Holdfast-Device-Time" = Option<String>, Header, description = "The device's own time: RFC 3339, or milliseconds since 1970"),
+        ("Idempotency-Key" = Option<String>, Header, description = "Message id, at most 128 bytes. A retry with the same id is stored once"),
+        ("X-Holdfast-Stream" = Option<String>, Header, description = "Stream name: at most 64 characters, from those allowed in device ids"),
+        ("X-Holdfast-Device-Time" = Option<String>, Header, description = "The device's own timestamp: RFC 3339, or milliseconds since the Unix epoch"),
         ("X-Holdfast-Property-{name}" = Option<String>, Header, description = "User properties; names in lower case, at most 64")),
-    request_body(content(("application/json"), ("application/octet-stream")), description = "The payload, as it is"),
+    request_body(content(("application/json"), ("application/octet-stream")), description = "The raw payload"),
     responses((status = 201, description = "Stored on a majority of the replicas", body = TelemetryStored),
-        (status = 200, description = "Stored before, under this message id; Idempotency-Replayed is true", body = TelemetryStored),
+        (status = 200, description = "Already stored under this message id; Idempotency-Replayed is true", body = TelemetryStored),
         (status = 422, description = "The key was used for another message"),
-        (status = 429, description = "The shard is overloaded, or the tenant sends more than its quota; Retry-After says when to try again")))]
+        (status = 429, description = "The shard is overloaded, or the tenant has exceeded its rate limit; retry after Retry-After")))]
 pub async fn post(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -77,7 +76,7 @@ pub async fn post(
     }))
 }
 
-/// Stores what counts as so many messages, if the tenant's quota lets it in.
+/// Charges `messages` to the tenant's quota and runs the command.
 async fn record(
     context: &HttpRequestContext,
     device: &DeviceKey,
@@ -89,16 +88,16 @@ async fn record(
     let _permit = context.acquire_permit(device).await?;
     let call = context.app.backend.call(device, command, context.remaining());
     let outcome = context.finish(async { Ok(call.await) }, AccessKind::Write).await;
-    // A call that did not come back in time is as unknown as one that says so.
+    // A timeout also means that the outcome is unknown.
     let outcome = outcome.unwrap_or(Err(CallError::Unknown));
     record_ingest_metrics(&outcome);
     outcome.map_err(|e| device_auth::write_problem(&context.principal.caller, e))
 }
 
-/// The meter of a tenant that may send another message now.
+/// Returns the tenant's rate meter if the tenant may send another message now.
 ///
 /// # Errors
-/// 429 that says when it may.
+/// Returns 429 with the time to wait.
 pub fn check_rate_limit(app: &HttpAppState, tenant: TenantId) -> Result<Arc<Meter>, HttpProblem> {
     let meter = app.backend.meter(tenant);
     let Some(wait) = meter.wait(Instant::now()) else {
@@ -111,8 +110,8 @@ pub fn check_rate_limit(app: &HttpAppState, tenant: TenantId) -> Result<Arc<Mete
     Err(HttpProblem::rate_exceeded(max, wait))
 }
 
-/// What is stored under `seq` is looked at while it is there; later nobody can tell. Nor can anybody
-/// while it cannot be read: the message was acknowledged, and an error would say that it was not stored.
+/// Checks that a retry matches the message stored under `seq`. The check passes if that message is no longer retained
+/// or cannot be read: it was acknowledged, and an error would suggest that it was not stored.
 async fn check_matches_stored(
     context: &HttpRequestContext,
     device: &DeviceKey,
@@ -136,8 +135,8 @@ async fn check_matches_stored(
         Some(stored) if stored.body != sent.body || stored.stream != sent.stream => Err(HttpProblem::new(
             ProblemKind::KeyReused,
             format!(
-                "this Idempotency-Key names the message with seq {seq}, and that one is another; nothing was stored. \
-                 Use a new key for each message"
+                "this Idempotency-Key was already used for a different message (seq {seq}); nothing was stored. Use a \
+                 new key for each message"
             ),
         )
         .with("seq", seq)),
@@ -145,60 +144,61 @@ async fn check_matches_stored(
     }
 }
 
-/// One message of a batch. Either `body` or `body_base64` is there.
+/// One message of a batch. Exactly one of `body` and `body_base64` is required.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BatchItem {
-    /// Any JSON value; kept as it is written.
+    /// Any JSON value; stored verbatim.
     #[schema(value_type = Option<serde_json::Value>)]
     body: Option<Box<RawValue>>,
     body_base64: Option<String>,
     #[serde(default)]
     stream: String,
-    /// `application/json` for a `body`, if left out.
+    /// Defaults to `application/json` for a `body`.
     content_type: Option<String>,
     #[serde(default)]
     #[schema(value_type = Object)]
     properties: std::collections::BTreeMap<String, String>,
-    /// RFC 3339, or milliseconds since 1970, as text or as a number.
+    /// RFC 3339, or milliseconds since the Unix epoch as a string or number.
     #[serde(default, deserialize_with = "time_text")]
     device_time: Option<String>,
-    /// Left out, it is made from the request's `Idempotency-Key` and the place in the batch.
+    /// Defaults to the request's `Idempotency-Key` followed by the message's index in the batch.
     message_id: Option<String>,
 }
 
-/// What became of a batch.
+/// The result of a batch.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct BatchStored {
     /// In the order of the request.
     pub items: Vec<BatchOutcome>,
     pub stored: usize,
-    /// Stored before, under the same message id.
+    /// Number of messages that were already stored under the same message id.
     pub repeated: usize,
     pub refused: usize,
 }
 
-/// What became of one message: as if it had been sent alone.
+/// The result of one message, as if it had been sent alone.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct BatchOutcome {
-    /// 201, 200 for a repetition, or 400.
+    /// 201 if stored, 200 for a duplicate, or 400 if rejected.
     pub status: u16,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seq: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipt: Option<String>,
-    /// What is wrong with it.
+    /// The reason for the rejection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
 #[utoipa::path(post, path = "/api/v1/devices/{id}/telemetry/batch", tag = "telemetry", operation_id = "postTelemetryBatch",
     params(("id" = String, Path, description = "Device id"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Names the whole batch: a repetition is stored once. Items without a message id get one: the key, a slash, and the place from 0")),
+        ("Idempotency-Key" = Option<String>, Header, description = "Identifies the batch, so that a retry is stored \
+             once. Items without a message id get the key, a slash and their zero-based index as id")),
     request_body(content((Vec<BatchItem> = "application/json"), (String = "application/x-ndjson")),
-        description = "1 to 1000 messages: an array, or one object a line. They are stored in this order, in one commit"),
-    responses((status = 200, description = "All are stored", body = BatchStored),
-        (status = 207, description = "Some were refused: each item says what became of it", body = BatchStored),
+        description = "1 to 1000 messages, as an array or one object per line. They are stored in order, in one commit"),
+    responses((status = 200, description = "All messages are stored", body = BatchStored),
+        (status = 207, description = "Some messages were rejected; each item has its own status", body = BatchStored),
         (status = 422, description = "The key was used for another batch")))]
 pub async fn batch(
     context: HttpRequestContext,
@@ -260,8 +260,8 @@ pub async fn batch(
 fn batch_key_reused() -> HttpProblem {
     HttpProblem::new(
         ProblemKind::KeyReused,
-        "this Idempotency-Key names a batch that was stored before, and that one had other messages; nothing was \
-         stored. Use a new key for each batch, also for what was refused of one and is mended",
+        "this Idempotency-Key was already used for a batch with different messages; nothing was stored. Use a new key \
+         for each batch, including a batch of corrected messages",
     )
 }
 
@@ -274,7 +274,7 @@ fn outcome((seq, repeated): (u64, bool), at: Option<Receipt>) -> BatchOutcome {
     }
 }
 
-/// The items as they are written; what is inside is looked at one by one.
+/// Splits the body into raw items, which are validated individually.
 fn items(body: &HttpRequestBody) -> Result<Vec<Box<RawValue>>, HttpProblem> {
     let lines = body.content_type.as_deref().is_some_and(|input| {
         let essence = input.split(';').next().unwrap_or_default().trim();
@@ -284,7 +284,7 @@ fn items(body: &HttpRequestBody) -> Result<Vec<Box<RawValue>>, HttpProblem> {
         let bytes = body.without_bom();
         let text = std::str::from_utf8(&bytes).map_err(|_| bad_batch("the body is not UTF-8"))?;
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-        // A line that is no JSON is one refused item, as one of another shape is.
+        // A line that is not JSON becomes one rejected item, like any other invalid item.
         lines
             .map(|line| serde_json::from_str(line).unwrap_or_else(|_| null()))
             .collect()
@@ -292,20 +292,20 @@ fn items(body: &HttpRequestBody) -> Result<Vec<Box<RawValue>>, HttpProblem> {
         body.json::<Vec<Box<RawValue>>>(&[JSON, NDJSON])?
     };
     match items.len() {
-        0 => Err(bad_batch("the batch holds no message")),
+        0 => Err(bad_batch("the batch is empty")),
         1..=BATCH_MAX => Ok(items),
         count => Err(HttpProblem::new(
             ProblemKind::TooLarge,
-            format!("the batch holds {count} messages, at most {BATCH_MAX} are taken; nothing was stored"),
+            format!("the batch has {count} messages, but at most {BATCH_MAX} are allowed; nothing was stored"),
         )
         .with("max_items", BATCH_MAX as u64)),
     }
 }
 
-/// A time as text, also where it came as a number.
+/// Deserializes a timestamp from a string or a number.
 fn time_text<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "device_time is neither a text nor a whole number")]
+    #[serde(untagged, expecting = "device_time must be a string or a whole number")]
     enum Time {
         Text(String),
         Number(u64),
@@ -324,13 +324,13 @@ fn null() -> Box<RawValue> {
 fn bad_batch(reason: &str) -> HttpProblem {
     HttpProblem::new(
         ProblemKind::InvalidBody,
-        format!("{reason}; send a JSON array of messages, or one message a line as {NDJSON}"),
+        format!("{reason}; send a JSON array of messages, or one message per line as {NDJSON}"),
     )
 }
 
 fn telemetry(text: &RawValue, key: Option<&str>, at: usize) -> Result<TelemetryMessage, String> {
     if !text.get().trim_start().starts_with('{') {
-        return Err("the message is no JSON object".to_owned());
+        return Err("the message is not a JSON object".to_owned());
     }
     let item: BatchItem = serde_json::from_str(text.get()).map_err(|e| e.to_string())?;
     let (body, default_type) = match (item.body, item.body_base64) {
@@ -341,7 +341,7 @@ fn telemetry(text: &RawValue, key: Option<&str>, at: usize) -> Result<TelemetryM
                 .map_err(|_| "body_base64 is not base64".to_owned())?;
             (bytes, None)
         }
-        _ => return Err("give either body or body_base64".to_owned()),
+        _ => return Err("exactly one of body and body_base64 is required".to_owned()),
     };
     let device_time = item.device_time.as_deref().map(|text| {
         rfc3339::parse(text).ok_or_else(|| "device_time is neither RFC 3339 nor milliseconds since 1970".to_owned())

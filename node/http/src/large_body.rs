@@ -1,7 +1,8 @@
-//! The two requests whose documented limits exceed `limits.http_body_bytes_max`: a job's device list and a table.
+//! Reads the two request bodies whose documented limits exceed `limits.http_body_bytes_max`: a job's device list and a
+//! table.
 //!
-//! They are read after authentication, count against the node's memory for large requests, and are measured before
-//! they are parsed into values.
+//! They are read after authentication, count against the node's memory budget for large requests, and are measured
+//! before they are parsed.
 
 use std::sync::LazyLock;
 
@@ -25,7 +26,7 @@ static TABLE_LIMITS: LazyLock<String> = LazyLock::new(|| {
     format!("a table has at most {rows} rows and {mebibytes} MiB")
 });
 
-/// Only `devices` may exceed the usual limit.
+/// Reads a job's body. Only `devices` may exceed the normal limit.
 pub async fn job(context: &HttpRequestContext, payload: web::Payload) -> Result<HttpRequestBody, HttpProblem> {
     #[derive(Deserialize)]
     struct RawJobDevices<'a> {
@@ -70,7 +71,7 @@ async fn read(
     body::read(&context.request, payload.into_inner(), limit).await
 }
 
-/// Allocates nothing. 0: it is not a JSON array.
+/// Counts the items of a JSON array without allocating. Returns 0 for anything else.
 fn count_items(json: &[u8]) -> usize {
     serde_json::from_slice::<Vec<IgnoredAny>>(json).map_or(0, |items| items.len())
 }

@@ -1,4 +1,4 @@
-//! The fault leases of the answering node: install, look, heal. See `docs/reference/chaos-leases.md`.
+//! Fault lease endpoints of the responding node: install, list and heal. See `docs/reference/chaos-leases.md`.
 
 use std::sync::Arc;
 
@@ -13,41 +13,41 @@ use super::context::HttpRequestContext;
 use super::problem::{HttpProblem, ProblemKind};
 
 /// # Errors
-/// 403 where drills are not allowed.
+/// Returns 403 if drills are not allowed.
 pub(super) fn allowed(context: &HttpRequestContext) -> Result<Arc<Faults>, HttpProblem> {
     let faults = context.app.backend.faults().filter(|faults| faults.allowed());
     faults.ok_or_else(|| {
         HttpProblem::new(
             ProblemKind::DrillsNotAllowed,
-            "this node takes no faults; set chaos.allow_drills = true in its configuration and restart it, or start a \
-             local cluster with `holdfast cluster up --allow-drills`",
+            "fault injection is disabled on this node; set chaos.allow_drills = true in its configuration and restart \
+             it, or start a local cluster with `holdfast cluster up --allow-drills`",
         )
     })
 }
 
-/// What a lease does, for the audit log: nothing that changes while it lasts.
+/// Describes a lease for the audit log, using only fields that do not change during its lifetime.
 fn audit_details(faults: &Faults, id: &str) -> Value {
     let lease = faults.leases().into_iter().find(|lease| lease.id == id);
     json!(lease.map(|lease| json!({ "fault": lease.fault, "seed": lease.seed })))
 }
 
-/// What is installed in the answering node, and what was.
+/// Active and past fault leases of the responding node.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct LeasesView {
-    /// Whether this node takes any (`chaos.allow_drills`).
+    /// Whether this node allows fault injection (`chaos.allow_drills`).
     pub allowed: bool,
     pub node: Option<u64>,
-    /// `id`, `kind`, `fault`, `seed`, `expires_in_ms`, `hits`: how often the fault has acted.
+    /// Active leases, each with `id`, `kind`, `fault`, `seed`, `expires_in_ms` and `hits` (the number of times the
+    /// fault was triggered).
     #[schema(value_type = Vec<Object>)]
     pub leases: Vec<Value>,
-    /// The last 64 that are over, oldest first: as above, with `reason` (`healed` or `expired`) and
-    /// `ended_ms_ago`.
+    /// The last 64 ended leases, oldest first. They also have `reason` (`healed` or `expired`) and `ended_ms_ago`.
     #[schema(value_type = Vec<Object>)]
     pub past: Vec<Value>,
 }
 
 #[utoipa::path(get, path = "/api/v1/chaos/leases", tag = "chaos", operation_id = "listFaultLeases",
-    responses((status = 200, description = "Fault leases of the node that answers", body = LeasesView)))]
+    responses((status = 200, description = "Fault leases of the responding node", body = LeasesView)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let Some(faults) = context.app.backend.faults().filter(|faults| faults.allowed()) else {
         return Ok(HttpResponse::Ok().json(LeasesView {
@@ -65,18 +65,18 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     }))
 }
 
-/// A fault and how long it lasts.
+/// A fault and its duration.
 #[derive(ToSchema)]
-#[allow(dead_code)] // the shape of `cluster::faults::LeaseRequest`, for the description only
+#[allow(dead_code)] // mirrors `cluster::faults::LeaseRequest`; used only for the OpenAPI schema
 pub struct LeaseBody {
-    /// `kind` and its parameters; `seed` for what it decides by chance.
+    /// `kind` and its parameters, and a `seed` for random decisions.
     #[schema(value_type = Object)]
     fault: Value,
-    /// 100..=600000; then it heals by itself.
+    /// Duration, 100..=600000. The fault then heals automatically.
     ttl_ms: u64,
 }
 
-/// A lease in force.
+/// An active lease.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = LeaseAnswer)]
 pub struct ActiveLeaseView {
@@ -87,16 +87,17 @@ pub struct ActiveLeaseView {
     pub fault: Value,
     pub seed: u64,
     pub expires_in_ms: u64,
-    /// How often it has acted.
+    /// Number of times the fault was triggered.
     pub hits: u64,
 }
 
 #[utoipa::path(put, path = "/api/v1/chaos/leases/{id}", tag = "chaos", operation_id = "putFaultLease",
-    params(("id" = String, Path, description = "1 to 64 letters, digits, . _ -; the same again renews, another fault replaces")),
+    params(("id" = String, Path, description = "Lease id (1 to 64 letters, digits and . _ -); sending the same fault \
+         again renews the lease, and a different fault replaces it")),
     request_body(content = LeaseBody),
-    responses((status = 200, description = "The fault acts in the node that answers, until it is healed or its time is up", body = ActiveLeaseView),
+    responses((status = 200, description = "The fault is active on the responding node until it is healed or expires", body = ActiveLeaseView),
         (status = 403, description = "This node does not allow drills"),
-        (status = 409, description = "64 leases are installed already")))]
+        (status = 409, description = "64 leases are already installed")))]
 pub async fn put(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -126,8 +127,8 @@ pub async fn put(
 }
 
 #[utoipa::path(delete, path = "/api/v1/chaos/leases/{id}", tag = "chaos", operation_id = "healFaultLease",
-    params(("id" = String, Path, description = "Of the lease")),
-    responses((status = 204, description = "There is no such lease (any more)")))]
+    params(("id" = String, Path, description = "Lease id")),
+    responses((status = 204, description = "The lease is healed, or did not exist")))]
 pub async fn heal(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     if let Some(faults) = context.app.backend.faults() {
         let previous = audit_details(&faults, &id);
@@ -140,7 +141,7 @@ pub async fn heal(context: HttpRequestContext, id: web::Path<String>) -> Result<
 }
 
 #[utoipa::path(delete, path = "/api/v1/chaos/leases", tag = "chaos", operation_id = "healAllFaultLeases",
-    responses((status = 204, description = "There are no leases in this node any more")))]
+    responses((status = 204, description = "All leases of this node are healed")))]
 pub async fn heal_all(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     if let Some(faults) = context.app.backend.faults() {
         let ids: Vec<String> = faults.leases().into_iter().map(|lease| lease.id).collect();

@@ -1,8 +1,8 @@
-//! The operator edge: devices, twins, telemetry and the cluster over HTTP and JSON.
+//! The HTTP/JSON API for operators: devices, twins, telemetry and cluster administration.
 //!
-//! [`serve`] starts it on worker threads of its own. What it asks of the cluster goes through
-//! [`node_base::backend::Backend`]; what goes wrong becomes a problem document in [`problem`], and only there.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // sockets live in real time
+//! [`serve`] starts it on its own worker threads. All cluster access goes through [`node_base::backend::Backend`].
+//! Errors are converted to problem documents in [`problem`], and only there.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // sockets need real time
 
 mod alarms;
 mod artifacts;

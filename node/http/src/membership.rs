@@ -1,6 +1,6 @@
-//! Who belongs to the cluster and where replicas shall be: nodes come and go, replicas move.
+//! Cluster membership endpoints: add and remove nodes, rebalance replicas and manage join tokens.
 //!
-//! Each call only starts something; `GET /api/v1/cluster` shows how far it is.
+//! Membership changes are asynchronous; `GET /api/v1/cluster` shows their progress.
 
 use actix_web::{web, HttpMessage as _, HttpResponse};
 use actors::id::NodeId;
@@ -18,14 +18,15 @@ use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
-/// A node that asks to be let in. Nodes send it themselves; see `cluster.join` in the configuration.
+/// A node's request to join. Nodes send it themselves; see `cluster.join` in the configuration.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = NewNode)]
 pub struct JoinNodeBody {
-    /// Of its data directory: asked for again with the same, it gets the same id. 32 hexadecimal digits.
+    /// UUID of the node's data directory, 32 hexadecimal digits. A repeated request with the same UUID gets the same
+    /// node id.
     uuid: String,
-    /// The only id it will take.
+    /// The node id to use, if the node requires a specific one.
     #[serde(default)]
     id: Option<u64>,
     zone: String,
@@ -39,7 +40,7 @@ pub struct JoinNodeBody {
 pub struct AdmittedView {
     pub id: u64,
     pub shards: u16,
-    /// Everybody's peer address.
+    /// The peer addresses of all nodes.
     pub peers: Vec<PeerView>,
 }
 
@@ -52,7 +53,7 @@ pub struct PeerView {
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveBody {
-    /// The node does not run and never will: its replicas are made anew from the others.
+    /// The node is permanently down; its replicas are rebuilt from the other nodes.
     #[serde(default)]
     dead: bool,
 }
@@ -67,23 +68,23 @@ pub struct RemovingView {
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceBody {
-    /// Replicas each shard shall have from now on, 1 to 7; as many as there are nodes for.
+    /// The new replication factor, 1 to 7. The number of nodes limits the actual replica count.
     #[serde(default)]
     replication: Option<u8>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RebalancingView {
-    /// Replicas that are to be moved.
+    /// Number of replicas to move.
     pub replicas: u32,
-    /// Replicas each shard shall have.
+    /// The replication factor.
     pub replication: u8,
 }
 
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenBody {
-    /// How long it admits nodes, 60 to 604800 seconds. Default one hour.
+    /// Lifetime of the token, 60 to 604800 seconds. Default: one hour.
     #[serde(default)]
     ttl_secs: Option<u64>,
 }
@@ -91,7 +92,7 @@ pub struct TokenBody {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TokenView {
     pub id: String,
-    /// Shown once, when it is made.
+    /// The secret, returned only when the token is created.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -107,8 +108,8 @@ pub struct TokenList {
 const TOKEN_LIFE_SECS: u64 = 3_600;
 
 #[utoipa::path(post, path = "/api/v1/cluster/nodes", tag = "cluster", operation_id = "addNode", request_body = JoinNodeBody,
-    responses((status = 201, description = "Let in under this id; the operator's token or a join token vouches for it", body = AdmittedView),
-        (status = 403, description = "The join token admits nobody"), (status = 409, description = "Its id or an address is taken")))]
+    responses((status = 201, description = "The node is admitted with this id. Requires the operator's token or a join token", body = AdmittedView),
+        (status = 403, description = "The join token is not valid"), (status = 409, description = "The node's id or one of its addresses is already in use")))]
 pub async fn add(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let new: JoinNodeBody = body.object(&[JSON])?;
     let uuid = u128::from_str_radix(&new.uuid, 16).unwrap_or(0);
@@ -138,8 +139,8 @@ pub async fn add(context: HttpRequestContext, body: HttpRequestBody) -> Result<H
 
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{id}/remove", tag = "cluster", operation_id = "removeNode",
     params(("id" = u64, Path, description = "Node id")), request_body(content = RemoveBody, description = "May be empty"),
-    responses((status = 202, description = "Its replicas move away. Repeating it changes nothing", body = RemovingView),
-        (status = 409, description = "Too few nodes would be left, or it is up and was called dead, or down and was not")))]
+    responses((status = 202, description = "The node's replicas are being moved to other nodes. Idempotent", body = RemovingView),
+        (status = 409, description = "Too few nodes would remain, or `dead` does not match whether the node is down")))]
 pub async fn remove(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -155,7 +156,7 @@ pub async fn remove(
 
 #[utoipa::path(post, path = "/api/v1/cluster/rebalance", tag = "cluster", operation_id = "rebalance",
     request_body(content = RebalanceBody, description = "May be empty"),
-    responses((status = 202, description = "Replicas move until they are even; see GET /api/v1/cluster", body = RebalancingView)))]
+    responses((status = 202, description = "Replicas are moved until they are evenly distributed; see GET /api/v1/cluster", body = RebalancingView)))]
 pub async fn rebalance(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let RebalanceBody { replication } = optional(&body)?;
     let RebalanceStarted { replicas, replication } = admin(&context, RebalanceReplicas { replication }).await?;
@@ -164,7 +165,7 @@ pub async fn rebalance(context: HttpRequestContext, body: HttpRequestBody) -> Re
 
 #[utoipa::path(post, path = "/api/v1/cluster/tokens", tag = "cluster", operation_id = "createJoinToken",
     request_body(content = TokenBody, description = "May be empty"),
-    responses((status = 201, description = "A token that lets nodes join; it cannot be shown again", body = TokenView)))]
+    responses((status = 201, description = "A join token. Its secret cannot be shown again", body = TokenView)))]
 pub async fn create_token(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let TokenBody { ttl_secs } = optional(&body)?;
     let life_ms = ttl_secs.unwrap_or(TOKEN_LIFE_SECS).saturating_mul(1_000);
@@ -178,7 +179,7 @@ pub async fn create_token(context: HttpRequestContext, body: HttpRequestBody) ->
 }
 
 #[utoipa::path(get, path = "/api/v1/cluster/tokens", tag = "cluster", operation_id = "listJoinTokens",
-    responses((status = 200, description = "Without the tokens themselves", body = TokenList)))]
+    responses((status = 200, description = "Join tokens, without their secrets", body = TokenList)))]
 pub async fn list_tokens(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let status = context.app.backend.status();
     let status = context.finish(async { Ok(status.await) }, AccessKind::Read).await?;
@@ -193,13 +194,13 @@ pub async fn list_tokens(context: HttpRequestContext) -> Result<HttpResponse, Ht
 
 #[utoipa::path(delete, path = "/api/v1/cluster/tokens/{id}", tag = "cluster", operation_id = "revokeJoinToken",
     params(("id" = String, Path, description = "Token id")),
-    responses((status = 204, description = "It admits nobody any more")))]
+    responses((status = 204, description = "The token is revoked")))]
 pub async fn revoke_token(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     admin(&context, RevokeToken { id: id.into_inner() }).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Asks whoever leads the catalog.
+/// Sends an admin request to the catalog leader.
 pub(super) async fn admin<R: AdminRequest>(
     context: &HttpRequestContext,
     request: R,
@@ -245,12 +246,12 @@ fn optional<T: DeserializeOwned + Default>(body: &HttpRequestBody) -> Result<T, 
     body.object(&[JSON])
 }
 
-/// The catalog answered a question that was not asked.
+/// Logs and reports a catalog response whose type does not match the request.
 pub(super) fn unexpected_response(response: &AnyAdminResponse) -> HttpProblem {
     let response = std::mem::discriminant(response);
-    tracing::error!(done = ?response, "the answer does not fit the question");
+    tracing::error!(done = ?response, "unexpected response type for the admin request");
     HttpProblem::new(
         ProblemKind::Internal,
-        "the catalog gave an answer of another kind; report it",
+        "the catalog returned an unexpected response; report this as a bug",
     )
 }

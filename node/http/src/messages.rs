@@ -1,4 +1,4 @@
-//! Messages to a device: queued, listed, taken back; its dead letters, and what became of each.
+//! Cloud-to-device message endpoints: send, list and purge messages, manage dead letters and read delivery feedback.
 
 use std::collections::BTreeMap;
 
@@ -23,25 +23,25 @@ use super::telemetry::{text, ID_HEADER};
 
 const LIMIT_DEFAULT: u32 = 100;
 
-/// A message to be queued. Either `payload` or `payload_base64` has to be there.
+/// A message to queue. Exactly one of `payload` and `payload_base64` is required.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MessageBody {
-    /// Any JSON value; the device gets its text as it stands here.
+    /// Any JSON value; the device receives its text verbatim.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<Value>)]
     payload: Option<Box<RawValue>>,
-    /// Any bytes.
+    /// A binary payload in base64.
     payload_base64: Option<String>,
-    /// Passed on as MQTT 5 user properties. A value is a string, or an array of strings.
+    /// Sent as MQTT 5 user properties. Each value is a string or an array of strings.
     #[serde(default)]
     #[schema(value_type = Object)]
     properties: BTreeMap<String, PropertyValues>,
-    /// Passed on in MQTT 5; `application/json` for a `payload` without one.
+    /// Sent as the MQTT 5 content type. Defaults to `application/json` for a `payload`.
     content_type: Option<String>,
-    /// Seconds until it expires undelivered; the node's default (1 hour) without it.
+    /// Time to live in seconds. Defaults to the node's setting (1 hour).
     ttl_secs: Option<u32>,
-    /// 1 to 128 of the characters of device ids; without it, the `Idempotency-Key`, or a new one.
+    /// 1 to 128 characters, from those allowed in device ids. Defaults to the `Idempotency-Key` or a generated id.
     message_id: Option<String>,
 }
 
@@ -52,7 +52,7 @@ enum PropertyValues {
     Many(Vec<String>),
 }
 
-/// Tells `null` from nothing.
+/// Distinguishes `null` from an omitted field.
 fn given<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Box<RawValue>>, D::Error> {
     Box::<RawValue>::deserialize(from).map(Some)
 }
@@ -63,18 +63,18 @@ pub struct MessageStored {
     pub id: String,
     /// The same as `id`.
     pub message_id: String,
-    /// `queued`; for a repetition also `ended`: see the feedback.
+    /// `queued`, or `ended` for a duplicate of a message that has left the queue; see the feedback.
     pub state: &'static str,
     pub enqueued_at: Option<String>,
     pub expires_at: Option<String>,
-    /// Null for a repetition: the first answer carried it.
+    /// Null for a duplicate; the first response contained the receipt.
     pub receipt: Option<String>,
-    /// The id was known; nothing was queued again.
+    /// The id was already known, so the message was not queued again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub repeated: bool,
 }
 
-/// One message in the queue, or a dead letter. Either `payload` or `payload_base64` is there.
+/// A queued message or a dead letter. It has either `payload` or `payload_base64`.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct MessageItem {
     pub id: String,
@@ -82,10 +82,10 @@ pub struct MessageItem {
     pub message_id: String,
     /// `queued`, `delivering` (sent to the live connection, not acknowledged yet) or `dead`.
     pub state: &'static str,
-    /// Of a dead letter: `expired`, `max-deliveries`, `rejected` or `purged`.
+    /// Why the message was dead-lettered: `expired`, `max-deliveries`, `rejected` or `purged`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<&'static str>,
-    /// How often it was handed to a connection.
+    /// Number of delivery attempts.
     pub delivery_count: u16,
     pub enqueued_at: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -100,7 +100,7 @@ pub struct MessageItem {
     pub payload: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload_base64: Option<String>,
-    /// Of the write that queued it first.
+    /// Receipt of the write that first queued the message.
     pub receipt: String,
 }
 
@@ -108,14 +108,14 @@ pub struct MessageItem {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct MessageList {
     pub items: Vec<MessageItem>,
-    /// `cursor` of the next page; null on the last.
+    /// The `cursor` for the next page; null on the last page.
     pub next: Option<u64>,
 }
 
-/// How a message ended.
+/// The final outcome of a message.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct FeedbackItem {
-    /// Per device, from 1, in the order of the ends.
+    /// Sequence number per device, starting at 1, in order of completion.
     pub seq: u64,
     pub message_id: String,
     /// `completed`, `expired`, `max-deliveries`, `rejected` or `purged`.
@@ -129,7 +129,7 @@ pub struct FeedbackItem {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct FeedbackList {
     pub items: Vec<FeedbackItem>,
-    /// `after_seq` of the next page; null on the last.
+    /// The `after_seq` for the next page; null on the last page.
     pub next: Option<u64>,
 }
 
@@ -175,7 +175,7 @@ impl From<FeedbackRow> for FeedbackItem {
 }
 
 impl MessageBody {
-    /// The message, and its time to live.
+    /// Returns the message and its time to live.
     fn read(self, key: Option<&str>) -> Result<(CloudToDeviceMessage, Option<u32>), HttpProblem> {
         let (body, default_type) = match (self.payload, self.payload_base64) {
             (Some(json), None) => (json.get().as_bytes().to_vec(), Some(JSON.to_owned())),
@@ -213,12 +213,13 @@ fn decoded(text: &str) -> Result<Vec<u8>, HttpProblem> {
     bytes.map_err(|error| {
         HttpProblem::new(
             ProblemKind::InvalidBody,
-            format!("payload_base64 is no base64: {error}"),
+            format!("payload_base64 is not valid base64: {error}"),
         )
     })
 }
 
-/// A key that can be an id is the id; a repetition must lead to the same in any case.
+/// Derives the message id from an idempotency key. A key that is not a valid id is hashed, so that a retry always gets
+/// the same id.
 fn message_id_for(key: Option<&str>) -> String {
     match key {
         Some(key) if actors::id::DeviceId::parse(key).is_ok() => key.to_owned(),
@@ -229,10 +230,10 @@ fn message_id_for(key: Option<&str>) -> String {
 
 #[utoipa::path(post, path = "/api/v1/devices/{id}/messages", tag = "messages", operation_id = "sendMessage",
     params(("id" = String, Path, description = "Device id"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Becomes the message id of a body without one: a repetition is queued once")),
+        ("Idempotency-Key" = Option<String>, Header, description = "Used as the message id if the body has none, so that a retry is queued once")),
     request_body(content = MessageBody),
     responses((status = 201, description = "Queued on a majority of the replicas", body = MessageStored),
-        (status = 200, description = "Queued before, under this message id", body = MessageStored)))]
+        (status = 200, description = "Already queued under this message id", body = MessageStored)))]
 pub async fn send(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -278,12 +279,12 @@ async fn enqueue(
     }))
 }
 
-/// Which page of messages.
+/// Pagination parameters for messages.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct MessageParams {
-    /// `next` of the page before.
+    /// The `next` value of the previous page.
     cursor: Option<String>,
     /// 1..=1000, default 100. A page also ends at 4 MiB of payload.
     limit: Option<String>,
@@ -325,7 +326,7 @@ async fn page(context: &HttpRequestContext, id: &str, which: MessageSelection) -
 
 #[utoipa::path(get, path = "/api/v1/devices/{id}/messages/{message_id}", tag = "messages", operation_id = "getMessage",
     params(("id" = String, Path, description = "Device id"), ("message_id" = String, Path, description = "Message id")),
-    responses((status = 200, description = "The message, in the queue or dead", body = MessageItem)))]
+    responses((status = 200, description = "The queued or dead-lettered message", body = MessageItem)))]
 pub async fn get(context: HttpRequestContext, path: web::Path<(String, String)>) -> Result<HttpResponse, HttpProblem> {
     let (id, message_id) = path.into_inner();
     let device = context.device(&id)?;
@@ -343,7 +344,7 @@ pub async fn get(context: HttpRequestContext, path: web::Path<(String, String)>)
 
 #[utoipa::path(delete, path = "/api/v1/devices/{id}/messages", tag = "messages", operation_id = "purgeMessages",
     params(("id" = String, Path, description = "Device id")),
-    responses((status = 200, description = "How many left the queue for the dead letters: {\"purged\": 3}", body = Value)))]
+    responses((status = 200, description = "The number of messages moved from the queue to the dead letters: {\"purged\": 3}", body = Value)))]
 pub async fn purge(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (count, mut response) = remove_messages(&context, &id, Command::PurgeMessages { id: None }).await?;
     Ok(response.json(json!({ "purged": count })))
@@ -351,7 +352,7 @@ pub async fn purge(context: HttpRequestContext, id: web::Path<String>) -> Result
 
 #[utoipa::path(delete, path = "/api/v1/devices/{id}/messages/{message_id}", tag = "messages", operation_id = "purgeMessage",
     params(("id" = String, Path, description = "Device id"), ("message_id" = String, Path, description = "Message id")),
-    responses((status = 200, description = "It is a dead letter now: {\"purged\": 1}", body = Value)))]
+    responses((status = 200, description = "The message is now a dead letter: {\"purged\": 1}", body = Value)))]
 pub async fn purge_one(
     context: HttpRequestContext,
     path: web::Path<(String, String)>,
@@ -364,7 +365,7 @@ pub async fn purge_one(
 
 #[utoipa::path(delete, path = "/api/v1/devices/{id}/messages/dead", tag = "messages", operation_id = "dropDeadLetters",
     params(("id" = String, Path, description = "Device id")),
-    responses((status = 200, description = "How many are gone for good: {\"dropped\": 3}", body = Value)))]
+    responses((status = 200, description = "The number of dead letters permanently deleted: {\"dropped\": 3}", body = Value)))]
 pub async fn drop_dead(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (count, mut response) = remove_messages(&context, &id, Command::DropDeadLetters { id: None }).await?;
     Ok(response.json(json!({ "dropped": count })))
@@ -372,7 +373,7 @@ pub async fn drop_dead(context: HttpRequestContext, id: web::Path<String>) -> Re
 
 #[utoipa::path(delete, path = "/api/v1/devices/{id}/messages/dead/{message_id}", tag = "messages", operation_id = "dropDeadLetter",
     params(("id" = String, Path, description = "Device id"), ("message_id" = String, Path, description = "Message id")),
-    responses((status = 200, description = "It is gone for good: {\"dropped\": 1}", body = Value)))]
+    responses((status = 200, description = "The dead letter is permanently deleted: {\"dropped\": 1}", body = Value)))]
 pub async fn drop_dead_one(
     context: HttpRequestContext,
     path: web::Path<(String, String)>,
@@ -398,19 +399,19 @@ async fn remove_messages(
     Ok((count, response))
 }
 
-/// How a dead letter goes back to the queue.
+/// Options for replaying a dead letter.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReplayBody {
-    /// Seconds until it expires again; the node's default (1 hour) without it.
+    /// New time to live in seconds. Defaults to the node's setting (1 hour).
     ttl_secs: Option<u32>,
 }
 
 #[utoipa::path(post, path = "/api/v1/devices/{id}/messages/dead/{message_id}/replay", tag = "messages", operation_id = "replayMessage",
     params(("id" = String, Path, description = "Device id"), ("message_id" = String, Path, description = "Message id")),
     request_body(content = ReplayBody, description = "May be empty"),
-    responses((status = 201, description = "At the end of the queue again, under its id, as if it were new", body = MessageStored),
-        (status = 200, description = "It was in the queue already", body = MessageStored)))]
+    responses((status = 201, description = "The message is appended to the queue under the same id, as if it were new", body = MessageStored),
+        (status = 200, description = "The message was already in the queue", body = MessageStored)))]
 pub async fn replay(
     context: HttpRequestContext,
     path: web::Path<(String, String)>,
@@ -431,14 +432,14 @@ pub async fn replay(
     enqueue(&context, &device, command, (message_id, location)).await
 }
 
-/// Which page of feedback.
+/// Pagination parameters for feedback.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct FeedbackParams {
-    /// Feedback with a greater seq. Default 0.
+    /// Only feedback with a greater seq. Default 0.
     after_seq: Option<String>,
-    /// Another name for `after_seq`.
+    /// Alias of `after_seq`.
     cursor: Option<String>,
     /// 1..=1000, default 100.
     limit: Option<String>,
@@ -449,7 +450,7 @@ pub struct FeedbackParams {
 
 #[utoipa::path(get, path = "/api/v1/devices/{id}/messages/feedback", tag = "messages", operation_id = "messageFeedback",
     params(("id" = String, Path, description = "Device id"), FeedbackParams),
-    responses((status = 200, description = "What became of messages, in the order of their ends", body = FeedbackList)))]
+    responses((status = 200, description = "Message outcomes in order of completion", body = FeedbackList)))]
 pub async fn feedback(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let params: FeedbackParams = params(&context.request)?;

@@ -1,4 +1,4 @@
-//! Method calls to connected devices. Volatile: what is not answered here is answered nowhere.
+//! Method calls to connected devices. Calls are not persisted: a response that misses its request is lost.
 
 use std::time::Duration;
 
@@ -19,21 +19,21 @@ use super::problem::{HttpProblem, ProblemKind};
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 1..=300_000;
 
-/// What to call a method with. Both may be left out, and so may the body.
+/// Arguments of a method call. Both fields and the body itself are optional.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MethodRequest {
-    /// Any JSON, at most 128 KiB; null when left out.
+    /// Any JSON value, at most 128 KiB. Default: null.
     #[schema(value_type = Option<Value>)]
     payload: Option<Box<RawValue>>,
-    /// How long to wait for the answer, in milliseconds: 1..=300000, default 30000.
+    /// Response timeout in milliseconds: 1..=300000, default 30000.
     timeout_ms: Option<u64>,
 }
 
-/// What the device answered.
+/// The device's response.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct MethodResponse {
-    /// The device's own; 200 by convention where it did what was asked.
+    /// Status set by the device; by convention, 200 means success.
     pub status: i32,
     #[schema(value_type = Value)]
     pub payload: Box<RawValue>,
@@ -41,12 +41,12 @@ pub struct MethodResponse {
 
 #[utoipa::path(post, path = "/api/v1/devices/{id}/methods/{name}", tag = "methods", operation_id = "invokeMethod",
     params(("id" = String, Path, description = "Device id"),
-        ("name" = String, Path, description = "Method, 1 to 128 of the characters of device ids; not `res`")),
+        ("name" = String, Path, description = "Method name: 1 to 128 characters, from those allowed in device ids; not `res`")),
     request_body(content = Option<MethodRequest>, content_type = "application/json"),
-    responses((status = 200, description = "The device answered; `status` is its own", body = MethodResponse),
+    responses((status = 200, description = "The device responded; `status` is set by the device", body = MethodResponse),
         (status = 404, description = "`device-not-found`, `not-connected` or `not-subscribed`: the call was not sent"),
-        (status = 502, description = "`bad-answer`: the device answered with something that is no answer"),
-        (status = 504, description = "`not-delivered`: certainly not sent; `unknown`: sent, and no answer came")))]
+        (status = 502, description = "`bad-answer`: the device's response is invalid"),
+        (status = 504, description = "`not-delivered`: the call was definitely not sent; `unknown`: it was sent, but no response arrived")))]
 pub async fn post(
     context: HttpRequestContext,
     path: web::Path<(String, String)>,
@@ -63,7 +63,7 @@ pub async fn post(
     Ok(HttpResponse::Ok().json(response))
 }
 
-/// Calls the method once; without a payload it is given null.
+/// Calls the method once. A missing payload is sent as null.
 pub(super) async fn invoke(
     context: &HttpRequestContext,
     device: &DeviceKey,
@@ -74,7 +74,8 @@ pub(super) async fn invoke(
     if !is_method_name(name) {
         return Err(HttpProblem::new(
             ProblemKind::BadMethodName,
-            "a method's name has 1 to 128 of the characters of device ids and is not `res`; nothing was sent",
+            "a method name must have 1 to 128 characters, from those allowed in device ids, and must not be `res`; \
+             nothing was sent",
         ));
     }
     let payload = payload.map_or("null".into(), Box::<str>::from);
@@ -95,7 +96,7 @@ pub(super) async fn invoke(
         .invoke(Some(by), device, (name, payload.into()), timeout);
     let response = call.await.map_err(HttpProblem::of_method)?;
     let payload = RawValue::from_string(response.payload).map_err(|error| {
-        let detail = format!("the device's answer was damaged on its way: {error}; this is a fault of the node");
+        let detail = format!("internal error: the device's response was corrupted in transit: {error}");
         HttpProblem::new(ProblemKind::Internal, detail)
     })?;
     Ok(MethodResponse {
@@ -104,14 +105,14 @@ pub(super) async fn invoke(
     })
 }
 
-/// The body's, else that of the request, else the default.
+/// Returns the timeout from the body, else the request's deadline, else the default.
 fn timeout(body_ms: Option<u64>, requested: Option<Duration>) -> Result<Duration, HttpProblem> {
     match body_ms {
         None => Ok(requested.unwrap_or(TIMEOUT_DEFAULT)),
         Some(ms) if TIMEOUT_MS.contains(&ms) => Ok(Duration::from_millis(ms)),
         Some(ms) => Err(HttpProblem::new(
             ProblemKind::InvalidBody,
-            format!("timeout_ms is {ms}, allowed is {TIMEOUT_MS:?}; nothing was sent"),
+            format!("timeout_ms is {ms} but must be in {TIMEOUT_MS:?}; nothing was sent"),
         )
         .with("field", "timeout_ms")),
     }

@@ -1,4 +1,4 @@
-//! The answering node itself, as its operators see it: facts, configuration, log, reload.
+//! Endpoints for the responding node: system information, configuration, reload and logs.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -20,19 +20,14 @@ use super::problem::{HttpProblem, ProblemKind};
 use super::respond::{bad_param, number};
 
 /// # Errors
-/// 503 while the node starts.
+/// Returns 503 while the node is starting.
 pub(super) fn control(context: &HttpRequestContext) -> Result<Arc<Control>, HttpProblem> {
     let control = context.app.control.get().cloned();
-    control.ok_or_else(|| {
-        HttpProblem::new(
-            ProblemKind::NotReady,
-            "the node is still starting; ask again in a moment",
-        )
-    })
+    control.ok_or_else(|| HttpProblem::new(ProblemKind::NotReady, "the node is still starting; retry shortly"))
 }
 
 #[utoipa::path(get, path = "/api/v1/node", tag = "node", operation_id = "getNode",
-    responses((status = 200, description = "Version, process, machine, disk and storage of the node that answers", body = Object)))]
+    responses((status = 200, description = "Version, process, machine, disk and storage information of the responding node", body = Object)))]
 pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let control = control(&context)?;
     let mut facts = blocking(move || diagnostics::gather(&control)).await?;
@@ -41,7 +36,7 @@ pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProble
     Ok(HttpResponse::Ok().json(facts))
 }
 
-/// Every key with the value in force. Secrets are shown as `"[secret]"`.
+/// Every key with its effective value. Secrets are shown as `"[secret]"`.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ConfigView {
     pub file: String,
@@ -52,7 +47,7 @@ pub struct ConfigView {
 }
 
 #[utoipa::path(get, path = "/api/v1/node/config", tag = "node", operation_id = "getNodeConfig",
-    responses((status = 200, description = "The configuration in force, without secrets", body = ConfigView)))]
+    responses((status = 200, description = "The effective configuration, without secrets", body = ConfigView)))]
 pub async fn config(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let control = control(&context)?;
     Ok(HttpResponse::Ok().json(ConfigView {
@@ -61,12 +56,12 @@ pub async fn config(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
     }))
 }
 
-/// What a reload did.
+/// The result of a configuration reload.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ReloadView {
-    /// In force now.
+    /// Changes that are now in effect.
     pub changed: Vec<ChangeView>,
-    /// In the file, and in force after a restart only.
+    /// Changes that take effect only after a restart.
     pub needs_restart: Vec<ChangeView>,
 }
 
@@ -84,8 +79,8 @@ impl From<ConfigChange> for ChangeView {
 }
 
 #[utoipa::path(post, path = "/api/v1/node/reload", tag = "node", operation_id = "reloadNode",
-    responses((status = 200, description = "As SIGHUP: the file was accepted and read again", body = ReloadView),
-        (status = 422, description = "The file is refused as a whole, nothing has changed; `problems` has file, line and key of each mistake")))]
+    responses((status = 200, description = "The configuration file was reloaded, as with SIGHUP", body = ReloadView),
+        (status = 422, description = "The file was rejected and nothing changed; `problems` lists the file, line and key of each error")))]
 pub async fn reload(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let control = control(&context)?;
     let reloaded = blocking(move || control.reload()).await?;
@@ -94,7 +89,7 @@ pub async fn reload(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
             ConfigError::Invalid { problems, .. } => problems.iter().map(settings::problem_json).collect(),
             unreadable @ ConfigError::Unreadable { .. } => vec![json!({ "reason": unreadable.to_string() })],
         };
-        let detail = format!("{error}; everything stays as it was, mend the file and reload again");
+        let detail = format!("{error}; nothing was changed; fix the file and reload again");
         HttpProblem::new(ProblemKind::ConfigRefused, detail).with("problems", problems)
     })?;
     let keys: Vec<&str> = reloaded.changed.iter().map(|change| change.key.as_str()).collect();
@@ -105,13 +100,13 @@ pub async fn reload(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
     }))
 }
 
-/// The log filter in force.
+/// The active log filter.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct LogFilterView {
     pub filter: String,
-    /// What the configuration says (`log.filter`).
+    /// The configured filter (`log.filter`).
     pub configured: String,
-    /// When the configured filter is in force again. Null: it is, or the other one has no end.
+    /// When the configured filter is restored. Null if it is active or the override does not expire.
     pub until: Option<String>,
 }
 
@@ -128,7 +123,7 @@ impl From<LogView> for LogFilterView {
 }
 
 #[utoipa::path(get, path = "/api/v1/node/log", tag = "node", operation_id = "getLogFilter",
-    responses((status = 200, description = "The log filter in force", body = LogFilterView)))]
+    responses((status = 200, description = "The active log filter", body = LogFilterView)))]
 pub async fn log(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     Ok(HttpResponse::Ok().json(LogFilterView::from(control(&context)?.log.view())))
 }
@@ -136,17 +131,17 @@ pub async fn log(context: HttpRequestContext) -> Result<HttpResponse, HttpProble
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LogFilterBody {
-    /// Such as `info,cluster=debug`; 1 to 1024 bytes.
+    /// A filter such as `info,cluster=debug`; 1 to 1024 bytes.
     filter: String,
-    /// How long, such as `10m`, 1 s to 1 d; then the configured filter returns by itself. Without
-    /// it: until DELETE or a restart.
+    /// Duration of the override, such as `10m`, from 1 s to 1 d; the configured filter is then restored. Default: until
+    /// DELETE or a restart.
     #[serde(rename = "for")]
     lasts: Option<String>,
 }
 
 #[utoipa::path(put, path = "/api/v1/node/log", tag = "node", operation_id = "putLogFilter",
     request_body(content = LogFilterBody),
-    responses((status = 200, description = "In force from the next line on", body = LogFilterView)))]
+    responses((status = 200, description = "The filter is now active", body = LogFilterView)))]
 pub async fn put_log(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let control = control(&context)?;
     let body: LogFilterBody = body.object(&[JSON])?;
@@ -155,7 +150,7 @@ pub async fn put_log(context: HttpRequestContext, body: HttpRequestBody) -> Resu
     let view = control.log.set(&body.filter, lasts).map_err(|error| {
         HttpProblem::new(
             ProblemKind::BadFilter,
-            format!("{error}; write such as \"info,cluster=debug\""),
+            format!("{error}; use a filter such as \"info,cluster=debug\""),
         )
     })?;
     context.audit_change("log filter".into(), &json!(previous), &json!(view.filter));
@@ -175,7 +170,7 @@ fn lasts(text: &str) -> Result<Duration, HttpProblem> {
 }
 
 #[utoipa::path(delete, path = "/api/v1/node/log", tag = "node", operation_id = "resetLogFilter",
-    responses((status = 200, description = "The configured filter is in force", body = LogFilterView)))]
+    responses((status = 200, description = "The configured filter is active", body = LogFilterView)))]
 pub async fn reset_log(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let control = control(&context)?;
     let (previous, view) = (control.log.view().filter, control.log.reset());
@@ -187,7 +182,7 @@ pub async fn reset_log(context: HttpRequestContext) -> Result<HttpResponse, Http
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct LinesParams {
-    /// At most so many bytes, 1..=1048576; default 1048576.
+    /// Maximum number of bytes, 1..=1048576; default 1048576.
     bytes: Option<String>,
     /// Deadline in milliseconds, 100..=60000.
     #[serde(rename = "timeout_ms")]
@@ -195,7 +190,7 @@ pub struct LinesParams {
 }
 
 #[utoipa::path(get, path = "/api/v1/node/log/lines", tag = "node", operation_id = "getLogLines", params(LinesParams),
-    responses((status = 200, description = "The last whole lines of the node's log since it started, oldest first",
+    responses((status = 200, description = "The most recent complete log lines since the node started, oldest first",
         content_type = "text/plain", body = String)))]
 pub async fn lines(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let control = control(&context)?;
@@ -208,12 +203,9 @@ pub async fn lines(context: HttpRequestContext) -> Result<HttpResponse, HttpProb
     Ok(HttpResponse::Ok().content_type("text/plain; charset=utf-8").body(text))
 }
 
-/// Runs what asks the disk on a thread that may wait.
+/// Runs blocking disk I/O on the blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, HttpProblem> {
-    web::block(work).await.map_err(|_| {
-        HttpProblem::new(
-            ProblemKind::Internal,
-            "the node is too busy to look at itself; ask again",
-        )
-    })
+    web::block(work)
+        .await
+        .map_err(|_| HttpProblem::new(ProblemKind::Internal, "a blocking task on this node failed; retry"))
 }

@@ -1,4 +1,4 @@
-//! The API's own description: OpenAPI 3.1, put together from what the handlers say of themselves.
+//! Builds the OpenAPI 3.1 document from the handlers' annotations.
 
 use std::sync::OnceLock;
 
@@ -18,14 +18,10 @@ use super::context::TIMEOUT_HEADER;
 use super::problem::PROBLEM_JSON;
 use super::router::{ApiPaths, OpenPaths, API, OPEN};
 
-/// The text served at `/openapi.json`.
+/// Returns the JSON served at `/openapi.json`.
 pub fn text() -> &'static str {
     static TEXT: OnceLock<String> = OnceLock::new();
-    TEXT.get_or_init(|| {
-        document()
-            .to_json()
-            .expect("the document is made of strings and numbers")
-    })
+    TEXT.get_or_init(|| document().to_json().expect("the OpenAPI document always serializes"))
 }
 
 pub fn document() -> Document {
@@ -36,17 +32,18 @@ pub fn document() -> Document {
     document
 }
 
-/// RFC 9457. Further members depend on `type`.
+/// A problem document (RFC 9457). Additional members depend on `type`.
 #[derive(ToSchema)]
 #[schema(as = Problem)]
-#[allow(dead_code)] // the shape of `problem::HttpProblem::to_json`, for the description only
+#[allow(dead_code)] // mirrors `problem::HttpProblem::to_json`; used only for the OpenAPI schema
 struct ProblemSchema {
-    /// `urn:holdfast:problem:<name>`; 429 and 503: nothing was committed, `…:unknown`: it may have been.
+    /// `urn:holdfast:problem:<name>`. After 429 and 503, nothing was committed; after `…:unknown`, the write may have
+    /// been.
     #[schema(rename = "type")]
     r#type: String,
     title: String,
     status: u16,
-    /// What happened, why, and what to do.
+    /// The cause of the error and how to resolve it.
     detail: String,
 }
 
@@ -54,17 +51,16 @@ struct ProblemSchema {
 #[openapi(
     info(
         title = "Holdfast",
-        description = "Devices, twins, telemetry and the cluster that keeps them"
+        description = "Manage devices, twins, telemetry and the cluster that stores them"
     ),
     components(schemas(ProblemSchema))
 )]
 struct OpenApiRoot;
 
-const DEVICE_TOKEN_DESCRIPTION: &str =
-    "A device's own token, good for its own telemetry: `SharedAccessSignature sr=…&sig=…&se=…`, \
-                         as over MQTT; `holdfast device token ID` makes one";
+const DEVICE_TOKEN_DESCRIPTION: &str = "A device's own token, valid only for its own telemetry: \
+     `SharedAccessSignature sr=…&sig=…&se=…`, as over MQTT. Create one with `holdfast device token ID`";
 
-/// What every operation has in common: the token, the deadline, and the errors anything may end in.
+/// Adds the authentication, headers and error responses that all operations share.
 struct CommonOperationParts;
 
 impl Modify for CommonOperationParts {
@@ -108,11 +104,11 @@ struct OperationTraits {
     api: bool,
     device: bool,
     write: bool,
-    /// Of a write: whether it carries a body.
+    /// For a write, whether it has a request body.
     body: bool,
 }
 
-/// What the route needs; every operation that is described is a route (a test says so).
+/// Returns the route's authorization requirement. A test ensures that every documented operation is a route.
 fn needs(path: &str, method: &str) -> AuthRequirement {
     let mut routes = API.iter().chain(OPEN);
     let route = routes.find(|(known, at, _)| known.as_str().eq_ignore_ascii_case(method) && *at == path);
@@ -120,14 +116,14 @@ fn needs(path: &str, method: &str) -> AuthRequirement {
 }
 
 fn add_common_parts(operation: &mut Operation, traits: OperationTraits) {
-    let mut errors = vec![(503, "Nothing was committed; try again after Retry-After")];
+    let mut errors = vec![(503, "Nothing was committed; retry after Retry-After")];
     if traits.needs != AuthRequirement::Nothing {
         errors.push((401, "No valid token"));
     }
     if let AuthRequirement::Token(permission) | AuthRequirement::TokenIfRemote(permission) = traits.needs {
         errors.push((
             403,
-            "The token lacks `permission`, is another tenant's, or this is not yours to do",
+            "The token lacks `permission`, belongs to another tenant, or is not allowed to perform this operation",
         ));
         let needed = Extensions::builder().add("x-holdfast-permission", permission.name());
         operation.extensions.get_or_insert_default().merge(needed.build());
@@ -153,40 +149,38 @@ fn add_common_parts(operation: &mut Operation, traits: OperationTraits) {
                 .name(TENANT_HEADER)
                 .parameter_in(ParameterIn::Header)
                 .required(Required::False)
-                .description(Some(
-                    "The tenant that is meant, by a token of the cluster's own; `default` without it",
-                ))
+                .description(Some("The tenant to act on, for cluster tokens. Default: `default`"))
                 .schema(Some(ObjectBuilder::new().schema_type(Type::String).build()))
                 .build()
                 .into(),
         );
         errors.extend([
-            (400, "The request is wrong; `detail` says where"),
-            (404, "No such thing"),
+            (400, "The request is invalid; see `detail`"),
+            (404, "The resource does not exist"),
             (
                 429,
-                "Too much is waiting; nothing was committed, try again after Retry-After",
+                "Overloaded or rate-limited; nothing was committed, retry after Retry-After",
             ),
-            (500, "The node failed, or the device is quarantined"),
+            (500, "Internal error, or the device is quarantined"),
         ]);
     }
     if traits.api && traits.write {
         errors.push((
             504,
-            "Unknown: it may have been committed; read back before trying again",
+            "The outcome is unknown: the write may have been committed; read back before retrying",
         ));
         if traits.body {
             errors.extend([
-                (408, "The body came too slowly"),
-                (413, "Too large"),
-                (415, "Another content type"),
+                (408, "Timed out reading the request body"),
+                (413, "The request body is too large"),
+                (415, "Unsupported content type"),
             ]);
         }
     }
     if traits.device && traits.write {
         errors.extend([
             (409, "The device is disabled, or its state does not allow this"),
-            (412, "The condition does not hold"),
+            (412, "The precondition failed"),
         ]);
     }
     for (status, description) in errors {
@@ -256,7 +250,7 @@ mod tests {
         assert!(!references.is_empty());
         for reference in references {
             let pointer = reference.strip_prefix('#').expect("only local references");
-            assert!(document.pointer(pointer).is_some(), "{reference} leads nowhere");
+            assert!(document.pointer(pointer).is_some(), "{reference} does not resolve");
         }
     }
 

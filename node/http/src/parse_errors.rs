@@ -1,14 +1,14 @@
-//! What a client is told whose request could not even be read: the library answers such by itself, with a status and
-//! not a word. Its answer is exchanged on its way out.
+//! Error responses for requests that cannot be parsed. actix answers these itself with a status and an empty body; this
+//! module replaces that response with a problem document.
 
 use super::problem::{HttpProblem, ProblemKind, PROBLEM_JSON};
 
-/// Bytes of a request's head that the library takes.
+/// actix's limit on the size of a request line and headers.
 const HEAD_BYTES_MAX: usize = 131_072;
-/// Header fields of a request that it takes.
+/// actix's limit on the number of headers.
 const HEADERS_MAX: usize = 96;
 
-/// The answer in words, in the place of one without any; `None`: it is another one.
+/// Returns a problem response to replace an empty 400 or 431, or `None` for any other response.
 pub fn with_problem_body(response: &[u8]) -> Option<Vec<u8>> {
     let text = std::str::from_utf8(response).ok()?;
     let head = text.strip_suffix("\r\n\r\n")?;
@@ -20,14 +20,14 @@ pub fn with_problem_body(response: &[u8]) -> Option<Vec<u8>> {
         "431 " => HttpProblem::new(
             ProblemKind::HeadTooLarge,
             format!(
-                "the request's line and headers have more than {HEAD_BYTES_MAX} bytes, or there are more than \
-                 {HEADERS_MAX} headers; nothing was done"
+                "the request line and headers exceed {HEAD_BYTES_MAX} bytes, or there are more than {HEADERS_MAX} \
+                 headers; the request was not processed"
             ),
         ),
         "400 " => HttpProblem::new(
             ProblemKind::BadRequest,
-            "this is no request of HTTP/1.1: its first line or a header cannot be read; nothing was done (where TLS is \
-             spoken, write https://)",
+            "invalid HTTP/1.1 request: the request line or a header is malformed; the request was not processed (use \
+             https:// for a TLS port)",
         ),
         _ => return None,
     };
@@ -49,7 +49,8 @@ mod tests {
     #[test]
     fn only_empty_error_responses_are_replaced() {
         let bare = |status: &str| format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-        let replaced = with_problem_body(bare("431 Request Header Fields Too Large").as_bytes()).expect("told");
+        let replaced =
+            with_problem_body(bare("431 Request Header Fields Too Large").as_bytes()).expect("a replacement");
         let replaced = String::from_utf8(replaced).expect("text");
         assert!(
             replaced.starts_with("HTTP/1.1 431 Request Header Fields Too Large\r\n") && replaced.contains("131072")

@@ -1,8 +1,7 @@
-//! Shared access policies: made, listed, shown, renewed, deleted. They belong to the tenant that the
-//! request is about.
+//! Shared access policy endpoints: create, list, show, rotate and delete the policies of the request's tenant.
 //!
-//! The keys are told when the policy is made or a key is renewed, and later to who asks for them in so
-//! many words, which the audit log tells of.
+//! Keys are returned when a policy is created or a key is rotated, and otherwise only on an explicit request, which is
+//! audited.
 
 use actix_web::http::header::{HeaderValue, CACHE_CONTROL};
 use actix_web::{web, HttpResponse, HttpResponseBuilder};
@@ -24,16 +23,15 @@ use super::credentials::{key, new_key, RotateBody, RotatedKey};
 use super::membership::admin;
 use super::problem::{HttpProblem, ProblemKind};
 
-/// What is left out is made by the node.
+/// A new policy. Omitted keys are generated.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewPolicy {
-    /// `RegistryRead`, `RegistryReadWrite`, `ServiceConnect`, `DeviceConnect`. Needed, but for the names that
-    /// each hub of Azure's begins with: `iothubowner`, `service`, `device`, `registryRead`,
-    /// `registryReadWrite`.
+    /// `RegistryRead`, `RegistryReadWrite`, `ServiceConnect`, `DeviceConnect`. Required, except for the names of
+    /// Azure's default policies: `iothubowner`, `service`, `device`, `registryRead`, `registryReadWrite`.
     #[serde(default)]
     rights: Vec<String>,
-    /// Base64 of 16 to 64 bytes, such as that of a hub which is moved here.
+    /// 16 to 64 bytes in base64, such as the key of a hub that is being migrated.
     #[serde(default)]
     primary_key: Option<String>,
     #[serde(default)]
@@ -45,7 +43,7 @@ pub struct NewPolicy {
 pub struct PolicyView {
     pub name: String,
     pub rights: Vec<String>,
-    /// What they permit.
+    /// The permissions that the rights grant.
     pub permissions: Vec<String>,
     pub created_at: String,
     pub created_by: String,
@@ -55,15 +53,15 @@ pub struct PolicyView {
     pub secrets: Option<PolicySecrets>,
 }
 
-/// Told when the policy is made or a key is renewed, and at `…/keys`.
+/// Returned when the policy is created or a key is rotated, and by `…/keys`.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct PolicySecrets {
     pub primary_key: String,
     pub secondary_key: String,
-    /// For programs with a service SDK of Azure's; null where the hub has no name.
+    /// For applications that use an Azure service SDK; null if the hub has no host name.
     pub connection_string: Option<String>,
     pub secondary_connection_string: Option<String>,
-    /// For programs that read its event hub, which is called `telemetry`.
+    /// For applications that read the hub's event hub, which is named `telemetry`.
     pub event_hub_connection_string: Option<String>,
 }
 
@@ -75,8 +73,8 @@ pub struct PolicyList {
 #[utoipa::path(put, path = "/api/v1/policies/{name}", tag = "access", operation_id = "createPolicy",
     params(("name" = String, Path, description = "1 to 64 letters, digits and -._")),
     request_body(content = NewPolicy, description = "May be empty for a well-known name"),
-    responses((status = 201, description = "Made, keys included", body = PolicyView),
-        (status = 409, description = "There is one of this name, or as many as there may be")))]
+    responses((status = 201, description = "The new policy, including its keys", body = PolicyView),
+        (status = 409, description = "A policy with this name exists, or the limit on policies is reached")))]
 pub async fn create(
     context: HttpRequestContext,
     name: web::Path<String>,
@@ -93,7 +91,7 @@ pub async fn create(
         primary: key(new.primary_key, "primary_key")?,
         secondary: key(new.secondary_key, "secondary_key")?,
         rights,
-        // These are the leader's to say.
+        // The leader sets these fields.
         created: Timestamp(0),
         updated: Timestamp(0),
         created_by: String::new(),
@@ -107,7 +105,7 @@ pub async fn create(
 }
 
 #[utoipa::path(get, path = "/api/v1/policies", tag = "access", operation_id = "listPolicies",
-    responses((status = 200, description = "Without keys, as this node knows them", body = PolicyList)))]
+    responses((status = 200, description = "This node's view of the policies, without keys", body = PolicyList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let access = context.app.backend.access().borrow().clone();
     let policies = access.policies_of(context.tenant);
@@ -117,7 +115,7 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
 
 #[utoipa::path(get, path = "/api/v1/policies/{name}", tag = "access", operation_id = "getPolicy",
     params(("name" = String, Path, description = "Policy name")),
-    responses((status = 200, description = "Without keys, as this node knows it", body = PolicyView)))]
+    responses((status = 200, description = "This node's view of the policy, without keys", body = PolicyView)))]
 pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let name = name.into_inner();
     let access = context.app.backend.access().borrow().clone();
@@ -127,7 +125,7 @@ pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result
 
 #[utoipa::path(get, path = "/api/v1/policies/{name}/keys", tag = "access", operation_id = "getPolicyKeys",
     params(("name" = String, Path, description = "Policy name")),
-    responses((status = 200, description = "With keys; the audit log tells who saw them", body = PolicyView)))]
+    responses((status = 200, description = "The policy with its keys. The request is recorded in the audit log", body = PolicyView)))]
 pub async fn keys(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let name = name.into_inner();
     require_policy_rights(&context, &name)?;
@@ -141,7 +139,7 @@ pub async fn keys(context: HttpRequestContext, name: web::Path<String>) -> Resul
 #[utoipa::path(post, path = "/api/v1/policies/{name}/rotate", tag = "access", operation_id = "rotatePolicyKey",
     params(("name" = String, Path, description = "Policy name")),
     request_body(content = RotateBody),
-    responses((status = 200, description = "That key is new, the other as it was", body = PolicyView)))]
+    responses((status = 200, description = "The key is replaced; the other key is unchanged", body = PolicyView)))]
 pub async fn rotate(
     context: HttpRequestContext,
     name: web::Path<String>,
@@ -166,7 +164,7 @@ pub async fn rotate(
 
 #[utoipa::path(delete, path = "/api/v1/policies/{name}", tag = "access", operation_id = "deletePolicy",
     params(("name" = String, Path, description = "Policy name")),
-    responses((status = 204, description = "Every node refuses its signatures as soon as it has applied this")))]
+    responses((status = 204, description = "Each node rejects the policy's signatures as soon as it has applied the deletion")))]
 pub async fn delete(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let change = PolicyChange::Delete {
         tenant: context.tenant,
@@ -182,9 +180,9 @@ async fn respond_with_keys(
     mut response: HttpResponseBuilder,
     request: impl AdminRequest<Response = StoredPolicy>,
 ) -> Result<HttpResponse, HttpProblem> {
-    // Where there is none, somebody deleted it meanwhile.
+    // `None` means that the policy was deleted concurrently.
     let policy = admin(context, request).await?.ok_or_else(|| not_found(name))?;
-    // The leader may know another one than this node did.
+    // Check again, because the leader's version of the policy may differ from this node's.
     require_rights(context, &policy.rights)?;
     Ok(response
         .insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")))
@@ -218,7 +216,7 @@ fn secrets(context: &HttpRequestContext, name: &str, policy: &AccessPolicy) -> P
         ))
     };
     let event_hub = host.as_deref().map(|host| {
-        // SDKs of event hubs know no port but their own.
+        // Event Hubs SDKs support only their default port.
         let (host, key) = (host.split(':').next().unwrap_or(host), text(&policy.primary));
         format!("Endpoint=sb://{host}/;SharedAccessKeyName={name};SharedAccessKey={key};EntityPath=telemetry")
     });
@@ -231,7 +229,7 @@ fn secrets(context: &HttpRequestContext, name: &str, policy: &AccessPolicy) -> P
     }
 }
 
-/// The name of the tenant's hub; where every name will do, that of this machine and its port for HTTPS.
+/// Returns the host name of the tenant's hub or, if any name is accepted, `localhost` with the HTTPS port.
 fn host_name(context: &HttpRequestContext) -> Option<String> {
     let config = &context.app.config;
     let tenants = context.app.backend.tenants().borrow().clone();
@@ -242,20 +240,20 @@ fn host_name(context: &HttpRequestContext) -> Option<String> {
     })
 }
 
-/// The rights that are named, or those that go with the name.
+/// Returns the given rights, or the defaults for a well-known policy name.
 fn rights(requested: &[String], policy: &str) -> Result<Vec<String>, HttpProblem> {
     let invalid = |reason: String| Err(HttpProblem::new(ProblemKind::InvalidBody, reason).with("field", "rights"));
     let names = || Right::ALL.map(Right::name).join(", ");
     if requested.is_empty() {
         return match Right::for_default_policy(policy) {
             Some(rights) => Ok(rights.iter().map(|right| right.name().to_owned()).collect()),
-            None => invalid(format!("name the rights of {policy}; there are {}", names())),
+            None => invalid(format!("specify the rights of {policy}; valid rights are {}", names())),
         };
     }
     let mut rights: Vec<String> = Vec::new();
     for name in requested {
         let Some(right) = Right::parse(name) else {
-            return invalid(format!("there is no right {name:?}; there are {}", names()));
+            return invalid(format!("there is no right {name:?}; valid rights are {}", names()));
         };
         if !rights.iter().any(|known| known == right.name()) {
             rights.push(right.name().to_owned());
@@ -264,10 +262,10 @@ fn rights(requested: &[String], policy: &str) -> Result<Vec<String>, HttpProblem
     Ok(rights)
 }
 
-/// Nobody gets or hands out what they do not have.
+/// Prevents privilege escalation: the caller must have every permission that the policy grants.
 fn require_rights(context: &HttpRequestContext, rights: &[String]) -> Result<(), HttpProblem> {
     let can_connect_devices = rights.iter().any(|right| right == Right::DeviceConnect.name());
-    // Whoever speaks for every device may as well read all their keys.
+    // Acting as any device is equivalent to reading all device keys.
     let implied = Permissions::of(if can_connect_devices {
         &[Permission::CredentialsManage]
     } else {
@@ -285,7 +283,7 @@ fn require_rights(context: &HttpRequestContext, rights: &[String]) -> Result<(),
     Err(HttpProblem::new(ProblemKind::Forbidden, detail).with("permission", lacking[0]))
 }
 
-/// As [`require_rights`], of a policy as this node knows it; the leader says whether there is one.
+/// Like [`require_rights`], for this node's copy of a policy. The leader decides whether the policy exists.
 fn require_policy_rights(context: &HttpRequestContext, name: &str) -> Result<(), HttpProblem> {
     let access = context.app.backend.access().borrow().clone();
     let policy = access.policy(context.tenant, name);

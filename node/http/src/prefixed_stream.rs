@@ -1,4 +1,4 @@
-//! A stream of which the first bytes were read already: whoever reads it next finds them again.
+//! A stream wrapper that replays bytes already read from it before continuing with the stream.
 
 use std::io;
 use std::pin::Pin;
@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub struct PrefixedStream<T> {
     stream: T,
-    /// What is to be read again, from `at` on.
+    /// Bytes to replay, starting at `at`.
     head: Vec<u8>,
     at: usize,
 }

@@ -1,4 +1,4 @@
-//! For machines that watch: is it alive, is it ready, what does it measure, what can it do.
+//! Monitoring endpoints: liveness, readiness, Prometheus metrics and the OpenAPI document.
 
 use std::sync::atomic::Ordering;
 
@@ -11,19 +11,19 @@ use super::openapi;
 use super::problem::{HttpProblem, ProblemKind};
 
 #[utoipa::path(get, path = "/livez", tag = "probes", operation_id = "livez",
-    responses((status = 200, description = "The process runs", content_type = "text/plain", body = String)))]
+    responses((status = 200, description = "The process is running", content_type = "text/plain", body = String)))]
 pub async fn livez() -> HttpResponse {
     HttpResponse::Ok().content_type("text/plain").body("ok\n")
 }
 
 #[utoipa::path(get, path = "/readyz", tag = "probes", operation_id = "readyz",
-    responses((status = 200, description = "Send devices here", content_type = "text/plain", body = String)))]
+    responses((status = 200, description = "The node is ready to accept devices", content_type = "text/plain", body = String)))]
 pub async fn readyz(request: HttpRequest, app: web::Data<HttpAppState>) -> Result<HttpResponse, HttpProblem> {
     let mut reasons = Vec::new();
     if app.stopping.load(Ordering::Relaxed) {
         reasons.push("the node is stopping".to_owned());
     }
-    // Details may name files and peers: nobody else's business.
+    // Details may contain file names and peers, so only loopback clients see them.
     let local = is_local(request.peer_addr());
     for issue in app.backend.unready_reasons() {
         reasons.push(match local && !issue.detail.is_empty() {
@@ -37,7 +37,7 @@ pub async fn readyz(request: HttpRequest, app: web::Data<HttpAppState>) -> Resul
     }
     let advice = match app.backend.quarantine() {
         Some(_) => "repair it with `holdfast cluster repair`",
-        None => "send devices to other nodes and ask again",
+        None => "send devices to other nodes and check again later",
     };
     let detail = format!("{}; {advice}", reasons.join("; "));
     Err(HttpProblem::new(ProblemKind::NotReady, detail).with("reasons", json!(reasons)))

@@ -1,7 +1,7 @@
-//! Every error of the HTTP edge as an RFC 9457 problem: the one table from domain errors to statuses.
+//! Represents every HTTP API error as an RFC 9457 problem, and maps domain errors to status codes.
 //!
-//! 429 and 503 say that nothing was committed, 504 that nobody knows. Handlers choose a [`AuditRecordKind`];
-//! none of them names a status.
+//! 429 and 503 mean that nothing was committed; 504 means that the outcome is unknown. Handlers choose a
+//! [`AuditRecordKind`], never a status code.
 
 use std::fmt;
 use std::time::Duration;
@@ -18,12 +18,12 @@ use serde_json::{Map, Value};
 
 /// Media type of every error body.
 pub const PROBLEM_JSON: &str = "application/problem+json";
-/// What `type` starts with; the rest is [`AuditRecordKind::name`].
+/// Prefix of `type`; the rest is [`AuditRecordKind::name`].
 pub const TYPE_PREFIX: &str = "urn:holdfast:problem:";
 
 macro_rules! kinds {
     ($( $(#[$doc:meta])* $kind:ident = $status:literal $name:literal $title:literal; )*) => {
-        /// What went wrong, as far as a client can act on it.
+        /// The category of an error, at the level of detail that a client can act on.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum ProblemKind { $( $(#[$doc])* $kind, )* }
 
@@ -40,7 +40,7 @@ macro_rules! kinds {
                 match self { $( ProblemKind::$kind => $name, )* }
             }
 
-            /// The same for every occurrence.
+            /// The title, which is the same for every occurrence.
             pub fn title(self) -> &'static str {
                 match self { $( ProblemKind::$kind => $title, )* }
             }
@@ -51,26 +51,26 @@ macro_rules! kinds {
 kinds! {
     BadRequest = 400 "bad-request" "The request is malformed";
     BadDeviceId = 400 "bad-device-id" "The device id is not allowed";
-    BadMethodName = 400 "bad-method-name" "The method's name is not allowed";
+    BadMethodName = 400 "bad-method-name" "The method name is not allowed";
     BadParameter = 400 "bad-parameter" "A parameter is not allowed";
     BadHeader = 400 "bad-header" "A header is not allowed";
-    BadFilter = 400 "bad-filter" "The filter cannot be read";
+    BadFilter = 400 "bad-filter" "The filter is invalid";
     BadCursor = 400 "bad-cursor" "The cursor does not belong to this query";
     MalformedJson = 400 "malformed-json" "The body is not JSON";
-    InvalidBody = 400 "invalid-body" "The body is JSON of another shape";
-    UnknownField = 400 "unknown-field" "The body names a field that does not exist";
-    TooDeep = 400 "too-deep" "The document nests too deep";
-    SectionInvalid = 400 "section-invalid" "The twin section is not acceptable";
-    TelemetryInvalid = 400 "telemetry-invalid" "The message is not acceptable";
-    MessageInvalid = 400 "message-invalid" "The message is not acceptable";
-    BadFault = 400 "bad-fault" "The fault lease is not acceptable";
+    InvalidBody = 400 "invalid-body" "The body does not match the expected schema";
+    UnknownField = 400 "unknown-field" "The body has an unknown field";
+    TooDeep = 400 "too-deep" "The document is nested too deeply";
+    SectionInvalid = 400 "section-invalid" "The twin section is invalid";
+    TelemetryInvalid = 400 "telemetry-invalid" "The message is invalid";
+    MessageInvalid = 400 "message-invalid" "The message is invalid";
+    BadFault = 400 "bad-fault" "The fault lease is invalid";
     Unauthenticated = 401 "unauthenticated" "A valid bearer token is needed";
     Forbidden = 403 "forbidden" "The token does not permit this";
     LinkRefused = 403 "link-refused" "The link is not valid";
-    JoinRefused = 403 "join-refused" "The join token admits nobody";
+    JoinRefused = 403 "join-refused" "The join token is not valid";
     DrillsNotAllowed = 403 "drills-not-allowed" "This node does not allow drills";
-    SectionForbidden = 403 "section-forbidden" "This twin section is not yours to write";
-    NotFound = 404 "not-found" "There is nothing at this path";
+    SectionForbidden = 403 "section-forbidden" "The caller may not write this twin section";
+    NotFound = 404 "not-found" "The path does not exist";
     DeviceNotFound = 404 "device-not-found" "The device is not registered";
     MessageNotFound = 404 "message-not-found" "The device has no such message";
     NodeNotFound = 404 "node-not-found" "The cluster has no such node";
@@ -80,81 +80,81 @@ kinds! {
     ArtifactNotFound = 404 "artifact-not-found" "There is no such image";
     EnrollmentNotFound = 404 "enrollment-not-found" "The cluster has no such enrollment group";
     JobNotFound = 404 "job-not-found" "The tenant has no such job";
-    ConfigurationNotFound = 404 "configuration-not-found" "The tenant has no such standing configuration";
+    ConfigurationNotFound = 404 "configuration-not-found" "The tenant has no such configuration";
     GroupNotFound = 404 "group-not-found" "The tenant has no such consumer group";
     DeadLetterNotFound = 404 "dead-letter-not-found" "The route has no such dead letter";
     RouteNotFound = 404 "route-not-found" "The tenant has no such route";
     DestinationNotFound = 404 "destination-not-found" "The tenant has no such destination";
     RuleNotFound = 404 "rule-not-found" "The tenant has no such rule or table";
-    AlarmNotFound = 404 "alarm-not-found" "There is no such alarm or notice";
-    RunNotFound = 404 "run-not-found" "The node knows no such run of a drill";
+    AlarmNotFound = 404 "alarm-not-found" "There is no such alarm or notification";
+    RunNotFound = 404 "run-not-found" "The node has no such drill run";
     ShardNotFound = 404 "shard-not-found" "The cluster has no such shard";
     NotConnected = 404 "not-connected" "The device is not connected";
-    NotSubscribed = 404 "not-subscribed" "The device does not listen for its methods";
-    MethodNotAllowed = 405 "method-not-allowed" "The path does not know this method";
-    RequestTimeout = 408 "request-timeout" "The request arrived too slowly";
+    NotSubscribed = 404 "not-subscribed" "The device is not subscribed to method calls";
+    MethodNotAllowed = 405 "method-not-allowed" "The path does not support this method";
+    RequestTimeout = 408 "request-timeout" "Timed out reading the request";
     DeviceDisabled = 409 "device-disabled" "The device is disabled";
     Conflict = 409 "conflict" "The device's state does not allow this";
-    Managed = 409 "managed" "A standing configuration holds this setting";
+    Managed = 409 "managed" "A configuration manages this setting";
     MessageIdTaken = 409 "message-id-taken" "Another message has this id";
-    ClusterConflict = 409 "cluster-conflict" "The cluster does not allow this as it is now";
-    LeasesFull = 409 "leases-full" "The node holds as many fault leases as it may";
-    DrillRunning = 409 "drill-running" "Another drill has not ended";
-    BackupNotConfigured = 409 "no-depot" "No backups are made here";
-    PreconditionFailed = 412 "precondition-failed" "The condition does not hold";
+    ClusterConflict = 409 "cluster-conflict" "The cluster's state does not allow this";
+    LeasesFull = 409 "leases-full" "The node's limit on fault leases is reached";
+    DrillRunning = 409 "drill-running" "Another drill is running";
+    BackupNotConfigured = 409 "no-depot" "Backups are not configured";
+    PreconditionFailed = 412 "precondition-failed" "The precondition failed";
     TooLarge = 413 "too-large" "The document is too large";
-    HeadTooLarge = 431 "head-too-large" "The request's head is too large";
-    ConfigRefused = 422 "config-refused" "The configuration is refused";
+    HeadTooLarge = 431 "head-too-large" "The request headers are too large";
+    ConfigRefused = 422 "config-refused" "The configuration was rejected";
     KeyReused = 422 "idempotency-key-reused" "The idempotency key belongs to another message";
-    DigestMismatch = 422 "other-digest" "The bytes have another digest";
-    RangeNotSatisfiable = 416 "range-not-satisfiable" "The image has no such bytes";
+    DigestMismatch = 422 "other-digest" "The digest does not match";
+    RangeNotSatisfiable = 416 "range-not-satisfiable" "The range is outside the image";
     UnsupportedMediaType = 415 "unsupported-media-type" "The content type is not supported here";
     /// Nothing was committed.
-    Overloaded = 429 "overloaded" "Too much is waiting already";
+    Overloaded = 429 "overloaded" "The node is overloaded";
     /// Nothing was committed.
-    QuotaExceeded = 429 "quota-exceeded" "The tenant uses as much as it may";
+    QuotaExceeded = 429 "quota-exceeded" "The tenant's quota is exceeded";
     /// Nothing was committed.
     MessageQueueFull = 429 "message-queue-full" "The device's message queue is full";
-    Internal = 500 "internal" "The node failed to answer";
+    Internal = 500 "internal" "Internal error";
     Quarantined = 500 "quarantined" "The device is quarantined";
     /// Nothing was committed.
-    NoLeader = 503 "no-leader" "The shard has no leader that could be reached";
+    NoLeader = 503 "no-leader" "The shard has no reachable leader";
     /// A read that did not finish.
     Unavailable = 503 "unavailable" "The read did not finish in time";
-    KeyOutOfReach = 503 "key-out-of-reach" "The root key of this key is not here";
-    BackupStoreUnavailable = 503 "depot-unavailable" "The depot of the backups does not answer as it should";
+    KeyOutOfReach = 503 "key-out-of-reach" "The required root key is not available";
+    BackupStoreUnavailable = 503 "depot-unavailable" "The backup store is unavailable";
     NotReady = 503 "not-ready" "The node is not ready";
-    DiskFull = 507 "disk-full" "The disk of the node is nearly full";
-    BadResponse = 502 "bad-answer" "The device's answer cannot be read";
-    /// Of a method call: it was certainly not sent to the device.
+    DiskFull = 507 "disk-full" "The node's disk is nearly full";
+    BadResponse = 502 "bad-answer" "The device's response is invalid";
+    /// A method call that was definitely not sent to the device.
     NotDelivered = 504 "not-delivered" "The call did not reach the device";
-    /// It may have been committed; of a method call: it may have been carried out.
+    /// The write may have been committed, or the method call may have been executed.
     Unknown = 504 "unknown" "The outcome is unknown";
 }
 
-/// One error, ready to be sent. `detail` says what happened, why, and what to do.
+/// An error response. `detail` gives the cause and how to resolve it.
 #[derive(Clone, Debug)]
 pub struct HttpProblem {
     pub kind: ProblemKind,
     pub detail: String,
-    /// Further members of the problem object.
+    /// Additional members of the problem object.
     pub members: Map<String, Value>,
-    /// For `Allow`, on 405.
+    /// Value of the `Allow` header of a 405 response.
     pub allow: Option<String>,
-    /// For `Retry-After`; else it is a second.
+    /// Value of `Retry-After`; defaults to one second.
     retry_secs: Option<u32>,
 }
 
-/// Devices are not deleted from one second to the next.
+/// `Retry-After` for an exhausted device quota, which is unlikely to clear within seconds.
 const DEVICE_QUOTA_RETRY: Duration = Duration::from_secs(60);
 
-/// What was asked, as far as it changes what an error means.
+/// The kind of operation, which affects how an error is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessKind {
     /// Changes nothing, so its outcome is never unknown.
     Read,
     Write,
-    /// A write that creates what is missing: a missing device means that the condition failed.
+    /// A write that creates a missing device, so "not registered" means that a precondition failed.
     Put,
 }
 
@@ -162,7 +162,7 @@ impl From<RandomUnavailableError> for HttpProblem {
     fn from(error: RandomUnavailableError) -> Self {
         Self::new(
             ProblemKind::Internal,
-            format!("{error}, so no secret could be made, and nothing was changed; look at the machine of this node"),
+            format!("failed to generate a secret: {error}; nothing was changed; check this node's machine"),
         )
     }
 }
@@ -184,7 +184,7 @@ impl HttpProblem {
         self
     }
 
-    /// The problem for an answer that somebody else (the HTTP library) made without a body.
+    /// Creates the problem for an error response that the HTTP library generated without a body.
     pub fn of_status(status: StatusCode) -> Self {
         let kind = match status.as_u16() {
             404 => ProblemKind::NotFound,
@@ -198,62 +198,64 @@ impl HttpProblem {
         let reason = status.canonical_reason().unwrap_or("no reason given");
         Self::new(
             kind,
-            format!("the request was not understood ({reason}); check it against /openapi.json"),
+            format!("failed to process the request ({reason}); check it against /openapi.json"),
         )
     }
 
-    /// The one place where a domain error becomes a status.
+    /// Maps a domain error to a problem. This is the only such mapping.
     pub fn of_call(error: CallError, access: AccessKind) -> Self {
         match error {
             CallError::Refused(refusal) => Self::of_refusal(refusal, access),
             CallError::NotLeader { shard, leader } => {
-                let known = leader.map_or("no leader is known".into(), |node| format!("node {node} may lead it"));
+                let known = leader.map_or("no leader is known".into(), |node| {
+                    format!("node {node} may be the leader")
+                });
                 Self::new(
                     ProblemKind::NoLeader,
-                    format!(
-                        "shard {shard} could not be reached at its leader ({known}); nothing was committed, try again"
-                    ),
+                    format!("failed to reach the leader of shard {shard} ({known}); nothing was committed, try again"),
                 )
                 .with("shard", shard.0)
             }
             CallError::Overloaded { what } => Self::new(
                 ProblemKind::Overloaded,
-                format!("{what}: too much is waiting already; nothing was committed, try again more slowly"),
+                format!("{what}: overloaded; nothing was committed, retry at a lower rate"),
             ),
             CallError::Unknown if access == AccessKind::Read => Self::read_timed_out(),
             CallError::Unknown => Self::outcome_unknown(),
         }
     }
 
-    /// As [`Self::of_call`], for calls to a device's methods.
+    /// Like [`Self::of_call`], for device method calls.
     pub fn of_method(error: MethodError) -> Self {
         let text = error.to_string();
         match error {
             MethodError::Refused(refusal) => Self::of_refusal(refusal, AccessKind::Write),
             MethodError::NotConnected => Self::new(
                 ProblemKind::NotConnected,
-                format!("{text}, so the call was not sent; try again when it is"),
+                format!("{text}, so the call was not sent; retry when the device is connected"),
             ),
             MethodError::NotSubscribed => Self::new(
                 ProblemKind::NotSubscribed,
-                format!("{text}, so the call was not sent; it has to subscribe to devices/<id>/methods/# first"),
+                format!("{text}, so the call was not sent; the device must subscribe to devices/<id>/methods/# first"),
             ),
             MethodError::Overloaded { .. } => Self::new(
                 ProblemKind::Overloaded,
-                format!("{text}; the call was not sent, try again more slowly"),
+                format!("{text}; the call was not sent, retry at a lower rate"),
             ),
             MethodError::NotHere | MethodError::NotDelivered { .. } => Self::new(
                 ProblemKind::NotDelivered,
-                format!("{text}; it was certainly not sent, so calling again is safe"),
+                format!("{text}; the call was definitely not sent, so it is safe to retry"),
             ),
             MethodError::Unknown => Self::new(
                 ProblemKind::Unknown,
-                "the call was sent and no answer came in time, so it may or may not have been carried out; \
-                 it is never sent again by itself, and a late answer is dropped",
+                "the call was sent but timed out, so it may or may not have been executed; it is not retried \
+                 automatically, and a late response is dropped",
             ),
             MethodError::InvalidResponse { .. } => Self::new(
                 ProblemKind::BadResponse,
-                format!("{text}; it must be a JSON object with a whole `status` and perhaps a `payload`"),
+                format!(
+                    "{text}; the response must be a JSON object with an integer `status` and an optional `payload`"
+                ),
             ),
         }
     }
@@ -268,8 +270,8 @@ impl HttpProblem {
     pub fn outcome_unknown() -> Self {
         Self::new(
             ProblemKind::Unknown,
-            "no answer came before the deadline, so the write may or may not have been committed; \
-             read back before trying again, or send telemetry again with the same Idempotency-Key",
+            "the request timed out, so the write may or may not have been committed; read back before retrying, or \
+             resend telemetry with the same Idempotency-Key",
         )
     }
 
@@ -278,12 +280,12 @@ impl HttpProblem {
         match refusal {
             Refusal::NotRegistered if access == AccessKind::Put => Self::new(
                 ProblemKind::PreconditionFailed,
-                "If-Match names a device that is not registered; leave the header out to create it",
+                "If-Match was sent for a device that is not registered; omit the header to create it",
             ),
             Refusal::NotRegistered => Self::new(ProblemKind::DeviceNotFound, format!("{text}; create it with PUT")),
             Refusal::AlreadyRegistered => Self::new(
                 ProblemKind::PreconditionFailed,
-                format!("{text}, and If-None-Match: * asked for it to be absent; read it, or leave the header out"),
+                format!("{text}, but If-None-Match: * requires it to be absent; read it, or omit the header"),
             ),
             Refusal::Disabled => Self::new(
                 ProblemKind::DeviceDisabled,
@@ -291,7 +293,7 @@ impl HttpProblem {
             ),
             Refusal::StaleVersion { expected, current } => Self::new(
                 ProblemKind::PreconditionFailed,
-                format!("{text}; read it again and decide anew"),
+                format!("{text}; read the current version and retry"),
             )
             .with("expected", expected)
             .with("current", current),
@@ -317,11 +319,11 @@ impl HttpProblem {
             ),
             Refusal::AlarmNotFound { .. } => Self::new(
                 ProblemKind::AlarmNotFound,
-                format!("{text}; it may have ended, `holdfast alarm list` shows those that are open"),
+                format!("{text}; it may have been cleared; `holdfast alarm list` shows the open alarms"),
             ),
             Refusal::NotificationNotFound => Self::new(
                 ProblemKind::AlarmNotFound,
-                format!("{text}; `holdfast delivery list` shows those that there are"),
+                format!("{text}; `holdfast delivery list` shows the existing ones"),
             ),
             Refusal::MessageNotFound => Self::new(
                 ProblemKind::MessageNotFound,
@@ -339,7 +341,7 @@ impl HttpProblem {
             Refusal::GatewayInvalid { .. } => Self::new(ProblemKind::InvalidBody, text).with("field", "gateway"),
             Refusal::SectionTooLarge { section, max, .. } => Self::new(
                 ProblemKind::TooLarge,
-                format!("{text}; move what is large out of the twin"),
+                format!("{text}; move large values out of the twin"),
             )
             .with("section", section.name())
             .with("max_bytes", max),
@@ -360,7 +362,9 @@ impl HttpProblem {
             Refusal::Quarantined => Self::new(ProblemKind::Quarantined, text),
             Refusal::Managed { path, configuration } => Self::new(
                 ProblemKind::Managed,
-                format!("{text}; change the configuration, or say override=true to keep another value on this device"),
+                format!(
+                    "{text}; change the configuration, or set override=true to use a different value on this device"
+                ),
             )
             .with("code", "managed")
             .with("path", path)
@@ -369,33 +373,31 @@ impl HttpProblem {
             Refusal::RandomUnavailable => Self::from(RandomUnavailableError),
             Refusal::TenantFull { max } => Self::new(
                 ProblemKind::QuotaExceeded,
-                format!(
-                    "{text}; nothing was created: delete devices, or have whoever runs the cluster raise the quota"
-                ),
+                format!("{text}; nothing was created: delete devices, or ask a cluster operator to raise the quota"),
             )
             .with("quota", QuotaKind::Devices.name())
             .with("max", max)
             .with_retry_after(DEVICE_QUOTA_RETRY),
             Refusal::RootKeyUnavailable { root } => Self::new(
                 ProblemKind::KeyOutOfReach,
-                format!("{text}; put that root key into security.root_key_file of every node again"),
+                format!("{text}; restore that root key to security.root_key_file on every node"),
             )
             .with("root", root),
         }
     }
 
-    /// The tenant has sent as much as it may; another message is let in after `wait`.
+    /// The tenant has exceeded its message rate quota and may retry after `wait`.
     pub fn rate_exceeded(max: u64, wait: Duration) -> Self {
         Self::new(
             ProblemKind::QuotaExceeded,
-            format!("the tenant's devices send more than {max} messages a second, its quota; nothing was stored"),
+            format!("the tenant has exceeded its quota of {max} messages a second; nothing was stored"),
         )
         .with("quota", QuotaKind::Messages.name())
         .with("max", max)
         .with_retry_after(wait)
     }
 
-    /// Says when trying again makes sense, where that is not in a second.
+    /// Overrides the default `Retry-After` of one second.
     #[must_use]
     fn with_retry_after(mut self, wait: Duration) -> Self {
         let secs = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
@@ -403,13 +405,13 @@ impl HttpProblem {
         self
     }
 
-    /// Seconds after which trying again makes sense.
+    /// Returns the `Retry-After` value in seconds, if the request can be retried.
     pub fn retry_after_secs(&self) -> Option<u32> {
         let retry = self.retry_secs.unwrap_or(1).max(1);
         matches!(self.kind.status(), 429 | 503).then_some(retry)
     }
 
-    /// The body.
+    /// Returns the response body.
     pub fn to_json(&self) -> Value {
         let mut body = self.members.clone();
         body.insert("type".into(), format!("{TYPE_PREFIX}{}", self.kind.name()).into());
@@ -455,7 +457,7 @@ mod tests {
     use actors::device::TwinSection;
     use actors::id::ShardId;
 
-    /// Every domain error has its status; 429 and 503 mean nothing was committed, 504 unknown.
+    /// Every domain error has one status. 429 and 503 mean that nothing was committed, 504 that the outcome is unknown.
     #[test]
     fn each_domain_error_has_one_status_and_type() {
         let refused = |refusal| CallError::Refused(refusal);
@@ -603,7 +605,7 @@ mod tests {
             (CallError::Unknown, AccessKind::Read, 503, "unavailable"),
         ];
         for (error, access, status, name) in rows {
-            let text = format!("{error:?} asked as {access:?}");
+            let text = format!("{error:?} for {access:?}");
             let problem = HttpProblem::of_call(error, access);
             assert_eq!((problem.kind.status(), problem.kind.name()), (status, name), "{text}");
             let retry = problem.error_response().headers().contains_key(header::RETRY_AFTER);

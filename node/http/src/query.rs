@@ -1,4 +1,4 @@
-//! Questions about many devices: lists by any condition, with the fields that are wanted, and counts.
+//! Device queries: list devices by condition with selected fields, and count them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,45 +22,45 @@ use super::respond::{bad_param, LIMIT_MAX};
 use super::selection::{FieldSelection, SelectedFields};
 use super::{cursor, filter};
 
-/// Between looks at a write that is on its way.
+/// Interval for polling a write that has not been applied yet.
 const RECEIPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What to list.
+/// Parameters of a device list.
 #[derive(Debug, Default, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct DeviceListParams {
-    /// A condition, as `tags.site = 'north' AND connected`: see the reference of expressions.
+    /// A condition, such as `tags.site = 'north' AND connected`; see the expression reference.
     #[serde(rename = "where")]
     #[param(rename = "where")]
     condition: Option<String>,
     /// Terms joined by `and`: `status=enabled|disabled`, `connected=true|false`, `id=prefix*`,
     /// `gateway=id`, `enrollment=id`.
     filter: Option<String>,
-    /// Names of expressions with commas between them, as `id,connected,tags.site`: items hold these fields and no others.
+    /// Comma-separated field names, such as `id,connected,tags.site`. Items contain only these fields.
     select: Option<String>,
-    /// A receipt: the answer knows of this write.
+    /// A receipt. The response will reflect that write.
     after: Option<String>,
     /// 1..=1000, default 100.
     limit: Option<String>,
-    /// `next` of the page before, with the same conditions.
+    /// The `next` value of the previous page, with the same conditions.
     cursor: Option<String>,
     /// Deadline in milliseconds, 100..=60000.
     #[serde(rename = "timeout_ms")]
     _timeout_ms: Option<String>,
 }
 
-/// One page of devices, in the order of their ids.
+/// One page of devices, ordered by id.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = DeviceList)]
 pub struct DeviceListView {
     /// With `select`, objects of the selected fields.
     #[schema(value_type = Vec<DeviceResource>)]
     items: DeviceListItems,
-    /// `cursor` of the next page; null on the last.
+    /// The `cursor` for the next page; null on the last page.
     next: Option<String>,
-    /// The moment of which the page speaks: for each shard in turn, the index of the last log entry that it knows of.
-    /// Empty while the cluster is upgraded from 0.1.
+    /// For each shard in order, the index of the last log entry that the page reflects. Empty during an upgrade from
+    /// 0.1.
     as_of: Vec<u64>,
 }
 
@@ -71,41 +71,40 @@ enum DeviceListItems {
     Selected(Vec<SelectedFields>),
 }
 
-/// What to ask of all devices.
+/// A query over all devices.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct QueryBody {
-    /// A condition; left out: all devices.
+    /// A condition. Default: all devices.
     #[serde(rename = "where")]
     condition: Option<String>,
-    /// As the parameter of `GET /api/v1/devices`.
+    /// Same as the parameter of `GET /api/v1/devices`.
     filter: Option<String>,
-    /// Up to three names, as `tags.site`: how many devices there are for each of their values.
+    /// Up to three fields to group the count by, such as `tags.site`.
     #[serde(default)]
     by: Vec<String>,
-    /// Left out: true if `by` is given. If false, the answer is a list as that of `GET /api/v1/devices`.
+    /// Defaults to true if `by` is given. If false, the response is a list like that of `GET /api/v1/devices`.
     count: Option<bool>,
-    /// Of a list, as the parameter of `GET /api/v1/devices`; likewise the others.
+    /// `select`, `after`, `limit` and `cursor` work like the parameters of `GET /api/v1/devices`.
     select: Option<String>,
     after: Option<String>,
     limit: Option<u32>,
     cursor: Option<String>,
 }
 
-/// How many devices there are.
+/// A device count.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Count)]
 pub struct DeviceCountView {
     count: u64,
-    /// One object for each value of what was counted by, such as `{"tags.site":"north","count":3}`, the largest first.
-    /// A value that a device lacks is null.
+    /// One object per group, such as `{"tags.site":"north","count":3}`, largest first. A missing value is null.
     #[schema(value_type = Option<Vec<Object>>)]
     #[serde(skip_serializing_if = "Option::is_none")]
     groups: Option<Vec<DeviceCountGroup>>,
-    /// Devices beyond the 1,000 groups that are told, and those with values of more than 256 bytes.
+    /// Number of devices outside the 1,000 returned groups, or with values of more than 256 bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     others: Option<u64>,
-    /// As in a list of devices.
+    /// Same as in a device list.
     as_of: Vec<u64>,
 }
 
@@ -117,19 +116,19 @@ struct DeviceCountGroup {
 }
 
 #[utoipa::path(get, path = "/api/v1/devices", tag = "devices", operation_id = "listDevices", params(DeviceListParams),
-    responses((status = 200, description = "One page, in the order of the ids", body = DeviceListView)))]
+    responses((status = 200, description = "One page of devices, ordered by id", body = DeviceListView)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let params: DeviceListParams = params(&context.request)?;
     page(&context, &params).await
 }
 
 #[utoipa::path(post, path = "/api/v1/query", tag = "devices", operation_id = "queryDevices", request_body = QueryBody,
-    responses((status = 200, description = "How many there are, or a `DeviceList`", body = DeviceCountView)))]
+    responses((status = 200, description = "A count, or a `DeviceList`", body = DeviceCountView)))]
 pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let body: QueryBody = body.object(&[JSON])?;
     if !body.count.unwrap_or(!body.by.is_empty()) {
         if !body.by.is_empty() {
-            let detail = "`by` makes groups of a count: leave `count` out, or `by`";
+            let detail = "`by` applies only to counts: omit `count` or `by`";
             return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
         }
         let params = DeviceListParams {
@@ -149,7 +148,7 @@ pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<
         ("cursor", body.cursor.is_some()),
     ];
     if let Some((name, _)) = list_only.iter().find(|(_, is_given)| *is_given) {
-        let detail = format!("`{name}` is for lists, and this is a count: leave one of them out");
+        let detail = format!("`{name}` is for lists, but this query is a count: omit one of them");
         return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
     }
     let filter = condition(body.filter.as_deref(), body.condition.as_deref())?;
@@ -202,7 +201,7 @@ async fn page(context: &HttpRequestContext, params: &DeviceListParams) -> Result
     }))
 }
 
-/// What both say must be true.
+/// Combines both parameters with AND.
 fn condition(filter: Option<&str>, condition: Option<&str>) -> Result<Option<Expr>, HttpProblem> {
     let terms = filter::parse(filter.unwrap_or_default()).map_err(bad_filter)?;
     let condition = condition.filter(|text| !text.trim().is_empty());
@@ -228,13 +227,15 @@ fn parse_group_field(text: &str) -> Result<FieldPath, HttpProblem> {
     match names.pop() {
         Some(name) if names.is_empty() && !name.is_document() => Ok(name),
         _ => {
-            let detail = format!("by: {text:?} is no single value: name one each, as [\"tags.site\", \"status\"]");
+            let detail = format!(
+                "by: {text:?} is not a single value: use one field per entry, such as [\"tags.site\", \"status\"]"
+            );
             Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "by"))
         }
     }
 }
 
-/// Comes back once every answer knows of the write that a receipt names.
+/// Waits until reads reflect the write that the receipt identifies.
 async fn wait_for_receipt(context: &HttpRequestContext, receipt: Option<&str>) -> Result<(), HttpProblem> {
     let Some(text) = receipt else { return Ok(()) };
     let bad = |expected: &str| bad_param("after", text, expected);
@@ -250,10 +251,10 @@ async fn wait_for_receipt(context: &HttpRequestContext, receipt: Option<&str>) -
         match state {
             ReceiptState::Committed => return Ok(()),
             ReceiptState::Absent => {
-                return Err(bad("the receipt of a write that this cluster has; it has none by this"))
+                return Err(bad("the receipt of a write in this cluster; no write has this receipt"))
             }
             ReceiptState::Unknown if context.remaining() <= RECEIPT_POLL_INTERVAL => {
-                let detail = format!("the write {text} is not applied yet; ask again, or without `after`");
+                let detail = format!("the write {text} is not applied yet; retry, or omit `after`");
                 return Err(HttpProblem::new(ProblemKind::Unavailable, detail));
             }
             ReceiptState::Unknown => tokio::time::sleep(RECEIPT_POLL_INTERVAL).await,
@@ -261,17 +262,17 @@ async fn wait_for_receipt(context: &HttpRequestContext, receipt: Option<&str>) -
     }
 }
 
-/// How many devices fit, counted where they lie; by listing them while the cluster is upgraded from 0.1.
+/// Counts matching devices in their shards or, during an upgrade from 0.1, by listing them.
 ///
 /// # Errors
-/// As a list; 409 for what nodes of 0.1 cannot tell.
+/// Fails like a list, and with 409 for queries that 0.1 nodes do not support.
 pub(super) async fn count(
     context: &HttpRequestContext,
     filter: Option<Expr>,
     by: Vec<FieldPath>,
 ) -> Result<DeviceCount, HttpProblem> {
     if by.len() > GROUP_BY_MAX {
-        let detail = format!("by: devices are counted by up to {GROUP_BY_MAX} names at once");
+        let detail = format!("by: devices can be grouped by at most {GROUP_BY_MAX} fields");
         return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "by"));
     }
     super::devices::check_level(context, filter.as_ref().map(Expr::level))?;
@@ -316,7 +317,7 @@ impl DeviceCountView {
             }
         };
         let mut groups: Vec<DeviceCountGroup> = tally.groups.into_iter().map(group).collect();
-        // Those of one size stay in the order of their values.
+        // The sort is stable, so groups of equal size stay ordered by value.
         groups.sort_by_key(|group| std::cmp::Reverse(group.count));
         let is_grouped = !by.is_empty();
         Self {

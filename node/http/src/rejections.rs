@@ -1,4 +1,4 @@
-//! The messages of a device that were permanently rejected over MQTT or AMQP.
+//! Endpoints for a device's messages that were permanently rejected over MQTT or AMQP.
 
 use actix_web::{web, HttpResponse};
 use actors::device::{Command, CommandResponse, RejectedMessage, RejectionCommand, RejectionLog};
@@ -16,30 +16,30 @@ use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
 #[derive(Serialize, ToSchema)]
 pub struct RejectedMessageList {
-    /// The most recent ones, oldest first.
+    /// The most recent rejected messages, oldest first.
     items: Vec<RejectedMessageItem>,
-    /// All since the list was last cleared, including those that it no longer holds.
+    /// Number of rejections since the list was last cleared, including evicted ones.
     total: u64,
 }
 
 #[derive(Serialize, ToSchema)]
 pub struct RejectedMessageItem {
-    /// Counts from 1 since the list was last cleared.
+    /// Sequence number, starting at 1 when the list was last cleared.
     number: u64,
     at: String,
-    /// Its first 256 bytes.
+    /// The first 256 bytes of the topic.
     topic: String,
     /// Such as `unknown_topic` or `packet_too_large`.
     reason: String,
-    /// The rule or limit that the message broke.
+    /// The rule or limit that the message violated.
     detail: String,
-    /// 1: the device received a PUBACK.
+    /// 1 if the device received a PUBACK.
     qos: u8,
-    /// The size of the whole payload.
+    /// Size of the complete payload.
     payload_bytes: u64,
     /// The first 256 bytes as text; bytes that are not UTF-8 are replaced.
     payload_start: String,
-    /// The same bytes, exactly.
+    /// The same bytes in base64.
     payload_start_base64: String,
 }
 

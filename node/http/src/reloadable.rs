@@ -1,4 +1,5 @@
-//! Of the server's configuration, what may change while it runs: the token, two bounds and the destinations of routes.
+//! Server settings that can be reloaded at runtime: the token, the body size limit, the default deadline and the
+//! destinations.
 
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
@@ -33,12 +34,12 @@ impl ReloadableSettings {
         Self(RwLock::new(ReloadableValues::of(config)))
     }
 
-    /// In force for every request that is looked at from now on.
+    /// Applies new settings to all subsequent requests.
     pub fn set(&self, config: &HttpConfig) {
         *self.0.write().expect("no holder of this lock panics") = ReloadableValues::of(config);
     }
 
-    /// Takes as long for a near miss as for a wild guess (of the same length).
+    /// Compares in constant time for inputs of the same length.
     pub fn is_token(&self, presented: &[u8]) -> bool {
         let values = self.values();
         let matches_token = |token: &OperatorToken| presented.ct_eq(token.as_bytes()).into();

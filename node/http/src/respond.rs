@@ -1,4 +1,4 @@
-//! Small things that answers and questions of several handlers share.
+//! Request and response helpers shared by several handlers.
 
 use actix_web::HttpResponseBuilder;
 use actors::wire::receipt::Receipt;
@@ -6,10 +6,10 @@ use actors::wire::receipt::Receipt;
 use super::problem::{HttpProblem, ProblemKind};
 
 pub const RECEIPT_HEADER: &str = "X-Holdfast-Receipt";
-/// Most items of one page.
+/// Maximum number of items per page.
 pub const LIMIT_MAX: u32 = 1000;
 
-/// Puts the evidence of a write on its answer. A write that changed nothing has none.
+/// Adds a write's receipt to the response. A write that changed nothing has none.
 pub fn receipt(response: &mut HttpResponseBuilder, receipt: Option<Receipt>) {
     if let Some(receipt) = receipt {
         response.insert_header((RECEIPT_HEADER, receipt.to_string()));
@@ -17,7 +17,7 @@ pub fn receipt(response: &mut HttpResponseBuilder, receipt: Option<Receipt>) {
 }
 
 /// # Errors
-/// 400 when it is not a number of 1..=1000.
+/// Returns 400 unless the text is a number in 1..=1000.
 pub fn limit(text: Option<&str>, default: u32) -> Result<u32, HttpProblem> {
     match text {
         None => Ok(default),
@@ -29,7 +29,7 @@ pub fn limit(text: Option<&str>, default: u32) -> Result<u32, HttpProblem> {
 }
 
 /// # Errors
-/// 400 when it is not a whole number.
+/// Returns 400 unless the text is a whole number.
 pub fn number(name: &str, text: Option<&str>) -> Result<Option<u64>, HttpProblem> {
     text.map(|text| text.parse().map_err(|_| bad_param(name, text, "a whole number")))
         .transpose()
@@ -38,7 +38,7 @@ pub fn number(name: &str, text: Option<&str>) -> Result<Option<u64>, HttpProblem
 pub fn bad_param(name: &str, given: &str, expected: &str) -> HttpProblem {
     HttpProblem::new(
         ProblemKind::BadParameter,
-        format!("{name}={given} is not allowed: give {expected}"),
+        format!("{name}={given} is not allowed: expected {expected}"),
     )
     .with("parameter", name)
 }

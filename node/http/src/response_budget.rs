@@ -1,8 +1,9 @@
-//! Room for large answers: taken before they are asked for, given back once the client has read them.
+//! Limits the memory used by large responses. Memory is reserved before the data is fetched and released once the
+//! client has read it.
 //!
-//! A page may have megabytes, and a client that asks for it and does not read it costs them until
-//! the kernel gives it up (see `server`). So all large answers of a node share one budget, and a
-//! body is handed to the socket in pieces, so that it is known when it is gone.
+//! A page can be megabytes, and a client that does not read it holds that memory until the kernel drops the connection
+//! (see `server`). All large responses of a node therefore share one budget, and a body is passed to the socket in
+//! chunks, so that its completion is known.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -23,28 +24,27 @@ use super::auth::Principal;
 use super::context::HttpAppState;
 use super::problem::{AccessKind, HttpProblem};
 
-/// Set aside for a page before it is asked for.
+/// Bytes reserved for a page before it is fetched.
 const PAGE_BYTES: usize = 8 * 1024 * 1024;
-/// Pages up to this size are not counted; the library buffers as much of each.
+/// Pages up to this size are not counted, because the library buffers that much per response anyway.
 const SMALL_PAGE_BYTES: usize = 32 * 1024;
-/// Other answers up to this size are not counted: whoever watches the node must be served while
-/// others do not read their pages.
+/// Other responses up to this size are not counted, so that monitoring works while unread pages exhaust the budget.
 const SMALL_BYTES: usize = 256 * 1024;
-/// A body is given to the socket in pieces of this size.
+/// Size of the chunks passed to the socket.
 const CHUNK_BYTES: usize = 32 * 1024;
-/// What one permit stands for.
+/// Bytes per semaphore permit.
 const UNIT_BYTES: usize = 1024;
 
-/// Bytes of large answers that this node may hold.
+/// The node's memory budget for large responses.
 pub struct ResponseBudget {
     units: Arc<Semaphore>,
     shares: Arc<TenantPool>,
 }
 
-/// Marks an answer that is read while it is sent, and has bounds of its own.
+/// Marks a response that is streamed and has its own limits.
 pub struct StreamedResponse;
 
-/// Room that is taken. Dropped, it is given back.
+/// Reserved memory, released on drop.
 pub struct MemoryReservation(OwnedSemaphorePermit, TenantPermit);
 
 impl ResponseBudget {
@@ -55,11 +55,11 @@ impl ResponseBudget {
         }
     }
 
-    /// Waits for the room of a page: first within the tenant's share, then first come, first served.
+    /// Waits for a page reservation: first within the tenant's share, then node-wide in FIFO order.
     pub async fn page(&self, tenant: TenantId) -> MemoryReservation {
         let share = self.shares.acquire(tenant, PAGE_BYTES).await;
         let permit = self.units.clone().acquire_many_owned(units(PAGE_BYTES)).await;
-        MemoryReservation(permit.expect("nobody closes this semaphore"), share)
+        MemoryReservation(permit.expect("the semaphore is never closed"), share)
     }
 
     fn try_reserve(&self, tenant: TenantId, bytes: usize) -> Option<MemoryReservation> {
@@ -74,7 +74,7 @@ fn units(bytes: usize) -> u32 {
 }
 
 impl MemoryReservation {
-    /// Gives back what the answer does not need.
+    /// Releases the part that the response does not need.
     fn shrunk_to(mut self, bytes: usize) -> Self {
         let needed = units(bytes) as usize;
         let spare = self.0.num_permits().saturating_sub(needed);
@@ -84,7 +84,8 @@ impl MemoryReservation {
     }
 }
 
-/// Holds the room of a large answer until it is read; refuses one there is no room for.
+/// Attaches a reservation to a large response until it is read, or replaces the response with 429 if the budget is
+/// exhausted.
 pub fn attach_reservation(response: ServiceResponse<BoxBody>) -> ServiceResponse<BoxBody> {
     if response.response().extensions().contains::<StreamedResponse>() {
         return response;
@@ -92,7 +93,7 @@ pub fn attach_reservation(response: ServiceResponse<BoxBody>) -> ServiceResponse
     let reservation = response.request().extensions_mut().remove::<MemoryReservation>();
     let bytes = match response.response().body().size() {
         BodySize::Sized(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
-        // A stream has bounds of its own.
+        // A stream has its own limits.
         BodySize::None | BodySize::Stream => return response,
     };
     if bytes
@@ -126,13 +127,13 @@ pub fn attach_reservation(response: ServiceResponse<BoxBody>) -> ServiceResponse
     })
 }
 
-/// Too many answers wait for clients to read them.
+/// Returns the error for an exhausted response budget.
 pub fn budget_exhausted() -> HttpProblem {
-    let what = "answers that clients have not read yet".to_owned();
+    let what = "memory for unread responses".to_owned();
     HttpProblem::of_call(CallError::Overloaded { what }, AccessKind::Read)
 }
 
-/// A body in pieces, together with its room.
+/// A body that is sent in chunks and holds its reservation.
 struct ReservedBody {
     rest: Bytes,
     _reservation: MemoryReservation,

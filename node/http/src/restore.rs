@@ -1,4 +1,4 @@
-//! The state of a cluster that was restored from a backup, and the resume that ends its pause.
+//! Endpoints for a cluster that was restored from a backup: show the restore state, and resume paused work.
 
 use std::time::Duration;
 
@@ -15,27 +15,27 @@ use super::context::{HttpAppState, HttpRequestContext};
 use super::membership;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
-/// Between two attempts to resume while this node's catalog is behind.
+/// Delay between resume attempts while this node's catalog is behind.
 const RETRY: Duration = Duration::from_millis(50);
-/// Missing images that a warning names.
+/// Maximum number of missing images named in a warning.
 const NAMED_MAX: usize = 3;
 
-/// Why a job does not proceed.
+/// The reason shown for a job that is paused after a restore.
 pub(super) const JOB_PAUSED: &str = "the cluster was restored from a backup; `holdfast backup resume` resumes all jobs";
 
 /// The last restore.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RestoreView {
-    /// Jobs, routes, notifications and the actions of rules wait for `POST /api/v1/backups/resume`.
+    /// Whether jobs, routes, notifications and rule actions are paused until `POST /api/v1/backups/resume`.
     pub paused: bool,
-    /// The restore point; null: the cluster was never restored.
+    /// The restore point; null if the cluster was never restored.
     pub restored_to: Option<String>,
     /// When the restored cluster first started.
     pub started_at: Option<String>,
     pub resumed_at: Option<String>,
-    /// Firmware images that no connected node has. Backups contain none.
+    /// Firmware images that no connected node has. Backups do not include images.
     pub missing_artifacts: Vec<MissingArtifact>,
-    /// What an operator has to do, as in `GET /api/v1/cluster`.
+    /// Health issues that need an operator's action, as in `GET /api/v1/cluster`.
     pub health_issues: Vec<HealthIssue>,
     /// The former name of `health_issues`, with the same content.
     pub worries: Vec<HealthIssue>,
@@ -50,7 +50,7 @@ pub struct MissingArtifact {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ResumeView {
-    /// False: the cluster was not paused, and nothing changed.
+    /// False if the cluster was not paused, in which case nothing changed.
     pub was_paused: bool,
     pub resumed_at: Option<String>,
 }
@@ -72,7 +72,7 @@ pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProble
 }
 
 #[utoipa::path(post, path = "/api/v1/backups/resume", tag = "backups", operation_id = "resumeAfterRestore",
-    responses((status = 200, description = "Jobs, routes, notifications and the actions of rules run, in all tenants", body = ResumeView)))]
+    responses((status = 200, description = "Jobs, routes, notifications and rule actions are resumed in all tenants", body = ResumeView)))]
 pub async fn resume(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let backend = &context.app.backend;
     let respond = |was_paused, state: RestoreState| {
@@ -85,7 +85,7 @@ pub async fn resume(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
         if !state.is_paused() {
             return respond(false, state);
         }
-        // The audit record of the restore comes first.
+        // Wait until the restore itself has been recorded in the audit log.
         if state.started_at.is_some() {
             state.resumed_at = Some(now());
             let update = AnyAdminRequest::ChangeDefinition(Box::new(definitions.restore_update(state)));
@@ -104,7 +104,7 @@ pub async fn resume(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
     }
 }
 
-/// The pause, and images that must be uploaded again.
+/// Returns health issues for the pause and for images that must be uploaded again.
 pub(super) fn warnings(app: &HttpAppState) -> Vec<HealthIssue> {
     let state = app.backend.definitions().restore();
     let mut warnings = Vec::new();
@@ -132,8 +132,8 @@ pub(super) fn warnings(app: &HttpAppState) -> Vec<HealthIssue> {
                 "firmware images are missing on all connected nodes: {}",
                 names.join(", ")
             ),
-            advice: "backups contain no images: upload each again with `holdfast artifact add FILE`, or remove it; \
-                     `holdfast artifact list` shows them with 0 copies"
+            advice: "backups contain no images: upload each again with `holdfast artifact create FILE`, or delete it; \
+                 `holdfast artifact list` shows them with 0 copies"
                 .to_owned(),
             since: None,
         });

@@ -1,5 +1,5 @@
-//! After a root key was rotated: wraps the keys of a tenant anew, a page of devices at a time, so that
-//! the former root can be taken out.
+//! Rewraps a tenant's keys after a root key rotation, one page of devices per request, so that the old root key can be
+//! removed.
 
 use actix_web::HttpResponse;
 use actors::device::{
@@ -20,16 +20,16 @@ use super::membership::admin;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::{cursor, devices};
 
-/// Devices whose keys are wrapped at the same time: they share commits.
+/// Number of devices rewrapped concurrently, so that their writes share commits.
 const CONCURRENCY: usize = 32;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct RewrapParams {
-    /// Devices to look at: 1..=1000, default 100.
+    /// Number of devices to check: 1..=1000, default 100.
     limit: Option<String>,
-    /// `next` of the answer before; without one enrollment groups and policies are looked at, too.
+    /// The `next` value of the previous response. Without it, enrollment groups and policies are also checked.
     cursor: Option<String>,
     /// Deadline in milliseconds, 100..=60000.
     #[serde(rename = "timeout_ms")]
@@ -39,15 +39,16 @@ pub struct RewrapParams {
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[schema(as = Rewrapped)]
 pub struct RewrapReport {
-    /// The root key that wraps now, by its check value.
+    /// Check value of the current root key.
     pub root: String,
-    /// Devices, groups and policies with keys that were looked at.
+    /// Number of devices, groups and policies with keys that were checked.
     pub looked_at: usize,
-    /// … whose keys were wrapped by another root key, or by none, and are wrapped by this one now.
+    /// Number of those whose keys were unwrapped or wrapped by another root key, and are now wrapped by the current
+    /// one.
     pub wrapped: usize,
-    /// … whose keys no root key of this node opens: they stay as they are, and these devices cannot connect.
+    /// Items whose keys no root key of this node can unwrap. They are unchanged, and such devices cannot connect.
     pub out_of_reach: Vec<String>,
-    /// `cursor` for the next devices; null: that was all.
+    /// The `cursor` for the next page of devices; null on the last page.
     pub next: Option<String>,
 }
 
@@ -58,16 +59,16 @@ enum RewrapOutcome {
 }
 
 #[utoipa::path(post, path = "/api/v1/keys/rewrap", tag = "access", operation_id = "rewrapKeys", params(RewrapParams),
-    responses((status = 200, description = "What was done; repeating it does no harm", body = RewrapReport),
-        (status = 409, description = "The cluster has no root key, or uses another one than this node wraps by")))]
+    responses((status = 200, description = "The result of the rewrap. Idempotent", body = RewrapReport),
+        (status = 409, description = "The cluster has no root key, or uses a different one than this node")))]
 pub async fn post(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let params: RewrapParams = params(&context.request)?;
     let key_wrapping = context.app.backend.key_protection();
     let Some(root) = key_wrapping.root() else {
-        let reason = "this cluster has no root key, so that keys are kept as they are; see docs/security.md";
+        let reason = "this cluster has no root key, so keys are stored unwrapped; see docs/security.md";
         return Err(HttpProblem::new(ProblemKind::ClusterConflict, reason));
     };
-    // A node that runs knows its cluster by the time it is asked.
+    // A running node has its cluster handle before it serves requests.
     if let Some(cluster) = context.app.control.get().and_then(|control| control.cluster.get()) {
         let in_use = *cluster.root().borrow();
         check_in_use(root, in_use).map_err(|reason| HttpProblem::new(ProblemKind::ClusterConflict, reason))?;
@@ -97,17 +98,17 @@ pub async fn post(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     Ok(HttpResponse::Ok().json(report))
 }
 
-/// Keys are wrapped by the root that is first on the node that is asked. Where that is not the one in
-/// use, they would need just the root key that is to be taken out.
+/// Checks that this node's first root key, which wraps keys, is the one that the cluster uses. Otherwise the rewrapped
+/// keys would depend on the root key that is to be removed.
 fn check_in_use(local: RootId, in_use: Option<RootId>) -> Result<(), String> {
     if in_use == Some(local) {
         return Ok(());
     }
     let in_use = in_use.map_or_else(|| "none yet".to_owned(), |root| root.to_string());
     Err(format!(
-        "this node wraps keys by the root key {local}, and the cluster uses {in_use}. After a restart of this node that \
-         is so for a moment: ask again. If it stays so, give every node the same first line in \
-         security.root_key_file, restart those that had another one, and ask again"
+        "this node wraps keys with the root key {local}, but the cluster uses {in_use}. This is temporary after a \
+         node restart, so retry. If it persists, give every node the same first line in security.root_key_file, \
+         restart the nodes that differed, and retry"
     ))
 }
 
@@ -122,13 +123,13 @@ impl RewrapReport {
     }
 }
 
-/// The same keys, written again: the device keeps them as they are unless another root wrapped them.
+/// Writes a device's keys again. The device actor changes them only if another root key wrapped them.
 async fn device(context: &HttpRequestContext, view: &DeviceView) -> Result<(String, RewrapOutcome), HttpProblem> {
-    /// Others may change the registration in between.
+    /// Attempts in case of concurrent updates to the registration.
     const ATTEMPTS_MAX: usize = 5;
     let (key, backend) = (DeviceKey::new(context.tenant, view.id.clone()), &context.app.backend);
     for _ in 0..ATTEMPTS_MAX {
-        // Shown to nobody, so that there is nothing to record.
+        // Not audited, because the keys are not returned to the caller.
         let read = backend.call(&key, Command::ReadCredentials, context.remaining()).await;
         let (credentials, etag) = match read {
             Ok(reply) => match reply.answer {
@@ -138,7 +139,7 @@ async fn device(context: &HttpRequestContext, view: &DeviceView) -> Result<(Stri
             Err(CallError::Refused(Refusal::RootKeyUnavailable { .. })) => {
                 return Ok((format!("device {}", view.id), RewrapOutcome::RootKeyMissing));
             }
-            // Deleted meanwhile.
+            // The device was deleted concurrently.
             Err(CallError::Refused(Refusal::NotRegistered)) => {
                 return Ok((view.id.to_string(), RewrapOutcome::Unchanged))
             }
@@ -157,7 +158,8 @@ async fn device(context: &HttpRequestContext, view: &DeviceView) -> Result<(Stri
         }
     }
     let reason = format!(
-        "others kept changing device {}, so that its keys may still need the former root key; run it again",
+        "failed to rewrap the keys of device {} because of concurrent changes, so they may still need the old root \
+         key; run the rewrap again",
         view.id
     );
     Err(HttpProblem::new(ProblemKind::Overloaded, reason))
@@ -195,7 +197,7 @@ async fn groups(
     Ok(())
 }
 
-/// Key by key, each only in the place of itself: one that somebody replaces meanwhile does not come back.
+/// Rewraps each policy key with a compare-and-swap, so that a concurrently replaced key is not restored.
 async fn policies(
     context: &HttpRequestContext,
     key_wrapping: KeyProtection,
@@ -226,7 +228,7 @@ async fn policies(
             };
             match admin(context, change).await {
                 Ok(_) => outcome = RewrapOutcome::Wrapped,
-                // Deleted or replaced by now: whoever did wrapped it by the root in use.
+                // The key was deleted, or replaced by one that the current root key wraps.
                 Err(problem) if problem.kind.status() == 404 => {}
                 Err(problem) => return Err(problem),
             }
@@ -240,7 +242,7 @@ async fn policies(
 mod tests {
     use super::*;
 
-    /// Otherwise the former root key would be taken out while every key needs it.
+    /// Otherwise the old root key could be removed while every key still depends on it.
     #[test]
     fn rewrap_requires_the_active_root_key() {
         let (former, new) = (RootId([1; 8]), RootId([2; 8]));

@@ -1,5 +1,5 @@
-//! The one list of paths and methods, and what each needs of whoever asks. No handler is reached
-//! around its needs, because they are registered together, and none is missing in the API's description.
+//! The routing table: every path and method with its authorization requirement. Handlers are registered together with
+//! their requirement and their OpenAPI description, so neither can be omitted.
 
 use actix_web::body::BoxBody;
 use actix_web::dev::ServiceRequest;
@@ -29,7 +29,7 @@ macro_rules! resources {
             $($method $needs $(($permission))? => $($handler)::+),*
         } )* }
 
-        /// What the handlers of these paths say of themselves.
+        /// The OpenAPI descriptions of these paths' handlers.
         #[derive(OpenApi)]
         #[openapi(paths($( $( $($handler)::+, )* )*))]
         pub struct $paths;
@@ -37,7 +37,7 @@ macro_rules! resources {
     ($list:ident, $register:ident, $prefix:literal, $( $path:literal {
         $($method:ident $needs:ident $(($permission:expr))? => $($handler:ident)::+),* $(,)?
     } )*) => {
-        /// Method and path, as registered, and what it needs.
+        /// Method, path and authorization requirement of each route.
         pub const $list: &[(Method, &str, AuthRequirement)] = &[ $( $(
             (resources!(@$method), concat!($prefix, $path), AuthRequirement::$needs $(($permission))?),
         )* )* ];
@@ -271,14 +271,13 @@ resources! { OpenPaths describes OPEN, open, "",
     "/openapi.json" { get AnyTokenIfRemote => probes::openapi }
 }
 
-// Devices that register themselves prove who they are by their own tokens, and speak another
-// dialect of errors.
+// Devices that register themselves authenticate with their own tokens and get errors in the DPS format.
 resources! { PROVISIONING, provisioning, "",
     "/{scope}/registrations/{id}/register" { put Nothing => dps::register }
     "/{scope}/registrations/{id}/operations/{operation}" { get Nothing => dps::operation }
 }
 
-// What back ends of Azure's IoT Hub ask, in that service's words and with its errors.
+// The Azure IoT Hub service API, with Azure's request and error formats.
 resources! { AZURE, azure_service, "",
     "/devices" { get Token(DevicesRead) => azure::devices::list, post Token(DevicesWrite) => azure::bulk::post }
     "/devices/" { get Token(DevicesRead) => azure::devices::list }
@@ -325,8 +324,8 @@ pub fn register(config: &mut web::ServiceConfig) {
                 .wrap(from_fn(azure::convert_errors)),
         );
     }
-    // The scope is matched on the decoded path, so no spelling of /api gets around a token, and who
-    // has none does not learn which paths there are.
+    // The scope is matched on the decoded path, so no encoding of /api bypasses authentication, and unauthenticated
+    // clients cannot discover paths.
     let mut scope = web::scope("/api").default_service(web::to(not_found));
     for resource in api() {
         scope = scope.service(resource);
@@ -339,7 +338,7 @@ async fn not_found(request: HttpRequest) -> Result<HttpResponse, HttpProblem> {
     if azure::is_azure_request(&request) {
         return Ok(azure::not_implemented(&request));
     }
-    let detail = format!("nothing is at {}; /openapi.json lists the paths", request.path());
+    let detail = format!("path {} not found; /openapi.json lists the paths", request.path());
     Err(HttpProblem::new(ProblemKind::NotFound, detail))
 }
 
@@ -356,7 +355,7 @@ async fn method_not_allowed(request: HttpRequest) -> Result<HttpResponse, HttpPr
         .collect::<Vec<_>>()
         .join(", ");
     let detail = format!(
-        "{} is not known at {}; allowed are {allow}",
+        "{} is not allowed at {}; allowed methods: {allow}",
         request.method(),
         request.path()
     );

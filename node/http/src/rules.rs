@@ -1,4 +1,4 @@
-//! Rules and the tables that they look up: what people want to be told of, and what is to be done then.
+//! Endpoints for rules, which define alarm conditions and actions, and for their lookup tables.
 
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
@@ -24,17 +24,17 @@ use super::membership::admin;
 use super::problem::{HttpProblem, ProblemKind};
 use super::unevaluated::{self, UnevaluatedView};
 
-/// As it was put, and who did it.
+/// A rule as it was submitted, with its author.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RuleView {
     pub name: String,
     pub updated_at: String,
     pub by: String,
-    /// `on`, `where`, `raise` and whatever else it says.
+    /// The rule's definition: `on`, `where`, `raise` and its other keys.
     #[serde(flatten)]
     #[schema(value_type = Object)]
     pub rule: Map<String, Value>,
-    /// Not in lists.
+    /// Evaluation status; omitted from lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watch: Option<RuleWatchView>,
     /// Problems that did not prevent storing the rule, such as a missing table. Only in the response to a PUT.
@@ -42,18 +42,18 @@ pub struct RuleView {
     pub warnings: Option<Vec<String>>,
 }
 
-/// How devices are watched, as the nodes say that can be reached.
+/// A rule's evaluation status, aggregated over the reachable nodes.
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub struct RuleWatchView {
     pub open_alarms: u64,
-    /// Messages that came too late for their window, and were left out.
+    /// Messages that were skipped because they arrived too late for their window.
     pub late_messages: u64,
-    /// Messages whose own time lay too far ahead, and which count at the time of storing.
+    /// Messages whose timestamp was too far in the future; their storage time was used instead.
     pub early_messages: u64,
-    /// Says so if `raise` has been neither true nor false of anything that came.
+    /// A warning if `raise` has evaluated to neither true nor false for every message so far.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub worry: Option<String>,
-    /// Nodes on which the rule has failed, so that nobody goes by it there.
+    /// Nodes on which the rule has failed and is disabled.
     pub set_aside_on: Vec<u64>,
     /// Readings that could not be evaluated, by reason, since the rule was edited or a node was restarted.
     pub unevaluated: Vec<UnevaluatedView>,
@@ -61,7 +61,7 @@ pub struct RuleWatchView {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RuleList {
-    /// In the order of their names.
+    /// Ordered by name.
     pub items: Vec<RuleView>,
 }
 
@@ -75,7 +75,7 @@ pub struct TableView {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TableList {
-    /// In the order of their names.
+    /// Ordered by name.
     pub items: Vec<TableView>,
 }
 
@@ -106,8 +106,9 @@ async fn watch(context: &HttpRequestContext, rule: &str) -> RuleWatchView {
     all.unevaluated = unevaluated::for_rule(context, rule, all.late_messages).await;
     all.worry = undecided.filter(|count| *count > 0).map(|count| {
         format!(
-            "raise was neither true nor false of all {count} messages so far: a name may be misspelt, a table \
-             missing, or text compared with a number; `holdfast rule test {rule}` names values that no message has"
+            "raise was neither true nor false for all {count} messages so far: a name may be misspelled, a table \
+             missing, or text compared with a number; `holdfast rule test {rule}` lists the values that no message \
+             has"
         )
     });
     all
@@ -122,7 +123,7 @@ fn table_view(name: &str, definition: &Definition) -> TableView {
     }
 }
 
-/// A rule as it was written, or as it was told.
+/// Returns the rule's JSON without the read-only fields of a GET response.
 pub fn rule_json(body: &HttpRequestBody) -> Result<String, HttpProblem> {
     let mut fields: Map<String, Value> = body.exact_object(&[JSON])?;
     for read_only in ["name", "updated_at", "by", "watch", "warnings"] {
@@ -160,8 +161,8 @@ pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result
     params(("name" = String, Path, description = "1 to 64 letters, digits and -._"),
         ("If-None-Match" = Option<String>, Header, description = "`*`: only if there is no rule of this name"),
         ("If-Match" = Option<String>, Header, description = "Only if the rule still has this ETag")), request_body = Value,
-    responses((status = 200, description = "The rule applies from now on, also to open alarms. Putting an identical rule changes nothing", body = RuleView),
-        (status = 409, description = "There are as many rules as there may be"),
+    responses((status = 200, description = "The rule is in effect, including for open alarms. Sending an identical rule changes nothing", body = RuleView),
+        (status = 409, description = "The limit on rules is reached"),
         (status = 412, description = "The rule exists already, or has changed since it was read")))]
 pub async fn put(
     context: HttpRequestContext,
@@ -194,7 +195,7 @@ fn missing_tables(context: &HttpRequestContext, rule: &Rule) -> Vec<String> {
     rule.table_names().into_iter().filter(is_missing).map(warning).collect()
 }
 
-/// The revision that a conditional request expects of a rule; 0: the rule must not exist.
+/// Returns the revision that a conditional request expects; 0 means that the rule must not exist.
 fn expected_revision(context: &HttpRequestContext, name: &str) -> Result<Option<u64>, HttpProblem> {
     if etag::must_be_absent(context.headers())? {
         return Ok(Some(0));
@@ -213,7 +214,7 @@ fn expected_revision(context: &HttpRequestContext, name: &str) -> Result<Option<
 
 #[utoipa::path(delete, path = "/api/v1/rules/{name}", tag = "alarms", operation_id = "deleteRule",
     params(("name" = String, Path, description = "Rule")),
-    responses((status = 204, description = "Its alarms end, and whoever heard of them hears of that"),
+    responses((status = 204, description = "The rule is deleted. Its alarms are cleared, and their destinations are notified"),
         (status = 404, description = "The tenant has no such rule")))]
 pub async fn delete(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     remove(&context, (context.tenant, DefinitionKind::Rule, name.into_inner())).await
@@ -241,8 +242,8 @@ pub async fn get_table(context: HttpRequestContext, name: web::Path<String>) -> 
 
 #[utoipa::path(put, path = "/api/v1/tables/{name}", tag = "alarms", operation_id = "putTable",
     params(("name" = String, Path, description = "1 to 64 letters, digits and -._")), request_body = Value,
-    responses((status = 200, description = "Rules look values up in it from now on", body = TableView),
-        (status = 409, description = "There are as many tables as there may be")))]
+    responses((status = 200, description = "The table is available to rules", body = TableView),
+        (status = 409, description = "The limit on tables is reached")))]
 pub async fn put_table(
     context: HttpRequestContext,
     name: web::Path<String>,
@@ -267,7 +268,7 @@ pub async fn put_table(
 
 #[utoipa::path(delete, path = "/api/v1/tables/{name}", tag = "alarms", operation_id = "deleteTable",
     params(("name" = String, Path, description = "Table")),
-    responses((status = 204, description = "Rules find nothing there any more"),
+    responses((status = 204, description = "The table is deleted; lookups in it find nothing"),
         (status = 404, description = "The tenant has no such table")))]
 pub async fn delete_table(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     remove(&context, (context.tenant, DefinitionKind::Table, name.into_inner())).await
@@ -285,23 +286,23 @@ fn check_name(name: &str) -> Result<(), HttpProblem> {
     match is_valid_name(name) {
         true => Ok(()),
         false => {
-            let detail = format!("a name has 1 to {NAME_CHARS_MAX} letters, digits and -._");
+            let detail = format!("a name must have 1 to {NAME_CHARS_MAX} letters, digits and -._");
             Err(HttpProblem::new(ProblemKind::InvalidBody, detail))
         }
     }
 }
 
-/// `None`: it is off.
+/// Parses a rule. Returns `None` if it is disabled.
 pub fn read(name: &str, text: &str) -> Result<Option<Rule>, HttpProblem> {
     check_name(name)?;
     Rule::compile(name, 0, text).map_err(|reason| HttpProblem::new(ProblemKind::InvalidBody, reason))
 }
 
-/// A mistake is found here, and whoever asks must be allowed to do by hand what the rule does.
+/// Validates a rule and checks that the caller has the permissions to perform its actions directly.
 fn check(context: &HttpRequestContext, name: &str, text: &str) -> Result<(), HttpProblem> {
     let Some(rule) = read(name, text)? else { return Ok(()) };
     super::devices::check_level(context, Some(rule.expression_level()))?;
-    // A node of an earlier version cannot read such a rule, and would ignore it.
+    // An older node cannot parse such a rule and would ignore it.
     let has_time_field = rule.time.as_ref().is_some_and(|source| source.field().is_some());
     if has_time_field && context.app.backend.level() < actors::level::Level::TIME_FIELDS {
         let detail = "time cannot name a field at this feature level: upgrade all nodes, then run `holdfast cluster \
@@ -358,12 +359,12 @@ fn check(context: &HttpRequestContext, name: &str, text: &str) -> Result<(), Htt
     Ok(())
 }
 
-/// What it takes to run this job by hand.
+/// Validates a rule's job and returns the permission needed to run it directly.
 fn check_job(context: &HttpRequestContext, rule: &str, text: &str) -> Result<Permission, HttpProblem> {
     let link = |id, until| match &context.app.config.images {
         Some(images) => images.link_from_config((context.tenant, id), until),
         None => Err(InvalidJob::Image(
-            "this node knows no images; ask another one".to_owned(),
+            "this node stores no firmware images; use another node".to_owned(),
         )),
     };
     let job = jobs::job_for_rule((context.tenant, rule), text, now(), &link).map_err(|error| {
@@ -385,8 +386,11 @@ fn check_templates(notification: &NotificationAction) -> Result<(), HttpProblem>
 
 fn no_destination(kind: &str, requested: &str, own: &[&str]) -> String {
     let hint = match own {
-        [] => "there is none; operators name them in each node's configuration, under [destinations.NAME]".to_owned(),
-        own => format!("there are {}", own.join(", ")),
+        [] => {
+            "none is configured; operators define destinations in each node's configuration, under [destinations.NAME]"
+                .to_owned()
+        }
+        own => format!("available destinations are {}", own.join(", ")),
     };
     format!("then: the tenant has no destination {requested:?} for {kind}: {hint}")
 }
@@ -406,7 +410,8 @@ async fn define(
         if_revision,
     };
     let definition = admin(context, Box::new(change)).await?.definition;
-    // A message that is sent after the answer is judged by it. A node that cannot be asked soon leads nothing.
+    // Wait until the leaders have the rule, so that it applies to messages sent after the response. A node that does
+    // not respond in time leads no shard.
     let backend = &context.app.backend;
     let timeout = AwaitRules::TIMEOUT.min(context.remaining());
     let nodes = backend.leaders().into_iter();

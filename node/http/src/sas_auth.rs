@@ -1,8 +1,8 @@
-//! Requests signed by a shared access policy: `Authorization: SharedAccessSignature sr=…&sig=…&se=…&skn=…`,
-//! as programs of Azure's clouds send them.
+//! Authenticates requests signed with a shared access policy, as sent by Azure IoT Hub clients: `Authorization:
+//! SharedAccessSignature sr=…&sig=…&se=…&skn=…`.
 //!
-//! The host name in `sr` says whose hub is meant, and the key of a policy of that very tenant has to have
-//! signed it: a name alone gains nobody anything.
+//! The host name in `sr` selects the tenant. The signature must match a policy key of that tenant, so the host name
+//! alone grants no access.
 
 use actix_web::dev::ServiceRequest;
 use actors::device::{AuthProof, Policy, Refusal};
@@ -17,17 +17,18 @@ use super::auth::{current_access, Caller};
 use super::context::HttpAppState;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
-/// Who signed the request, and what they may.
+/// Verifies the signature and returns the caller and its permissions.
 ///
 /// # Errors
-/// 401 unless a policy of the tenant signed it for this path; 503 if the root key of its keys is not here.
+/// 401 unless a policy of the tenant signed the request for this path; 503 if this node lacks the root key that wraps
+/// the policy's keys.
 pub fn authenticate(
     app: &HttpAppState,
     request: &ServiceRequest,
     text: &str,
     now: Timestamp,
 ) -> Result<(Caller, Permissions), HttpProblem> {
-    let token = sas::parse(text).ok_or_else(|| unauthenticated("the shared access signature cannot be read"))?;
+    let token = sas::parse(text).ok_or_else(|| unauthenticated("the shared access signature is malformed"))?;
     let name = token.policy.as_deref();
     let name = name.ok_or_else(|| unauthenticated("the shared access signature names no policy (skn)"))?;
     let host = token.resource.split('/').next().unwrap_or_default();
@@ -49,7 +50,7 @@ pub fn authenticate(
     if has_expired(token.expires_at, now, tolerance) {
         let [expired_at, now] = [token.expires_at, now].map(rfc3339::text);
         return Err(unauthenticated(&format!(
-            "the shared access signature ended at {expired_at}, and by this node's clock it is {now}"
+            "the shared access signature expired at {expired_at}; this node's time is {now}"
         )));
     }
     let verified = policy::verify(
@@ -60,7 +61,7 @@ pub fn authenticate(
         (now, tolerance),
     );
     let (vouched, policy) = verified.map_err(|refusal| match refusal {
-        Refusal::NotProven => unauthenticated("no such shared access policy signed this here"),
+        Refusal::NotProven => unauthenticated("the signature does not match any shared access policy of this hub"),
         refusal => HttpProblem::of_refusal(refusal, AccessKind::Read),
     })?;
     let who = Caller::Policy {
@@ -71,8 +72,8 @@ pub fn authenticate(
     Ok((who, right::permitted(&policy.rights).tenant_scoped()))
 }
 
-/// Back ends bring no other token: what helps them is another connection string.
+/// Builds a 401 that points to the connection string, the only credential that these applications use.
 fn unauthenticated(reason: &str) -> HttpProblem {
-    let advice = "`holdfast policy show NAME` prints the connection string that is good here";
+    let advice = "`holdfast policy show NAME` prints a valid connection string";
     HttpProblem::new(ProblemKind::Unauthenticated, format!("{reason}; {advice}"))
 }

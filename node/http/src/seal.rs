@@ -1,7 +1,7 @@
-//! What a browser keeps of a token: a text that only the nodes of this cluster can read, and that ends.
+//! Encrypts tokens for session cookies. A sealed token expires and can be read only by the nodes of this cluster.
 //!
-//! The key is derived from the cluster's secret, so that any node knows who has signed in at another one. It is good for
-//! nothing else, and the secret cannot be found from it.
+//! The key is derived from the cluster secret, so a session is valid on every node. The key is used for nothing else
+//! and does not reveal the secret.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use node_base::keys::derive_key;
 use node_base::random;
 use ring::aead::{Aad, LessSafeKey, Nonce, UnboundKey, CHACHA20_POLY1305, NONCE_LEN};
 
-/// How long somebody stays signed in.
+/// Lifetime of a console session.
 pub const SESSION: Duration = Duration::from_secs(12 * 3_600);
 const EXPIRY_BYTES: usize = 8;
 
@@ -34,7 +34,7 @@ impl fmt::Debug for SessionCookieCipher {
 impl SessionCookieCipher {
     pub fn derived_from(secret: &ClusterSecret) -> Self {
         let key = derive_key(secret, "holdfast: sessions of people, version 1");
-        // Browsers keep one cookie for all ports of a machine, where several clusters may run.
+        // Browsers share cookies across all ports of a host, where several clusters may run.
         let name = derive_key(secret, "holdfast: names of cookies, version 1");
         let key = UnboundKey::new(&CHACHA20_POLY1305, key.as_ref()).expect("both have 32 bytes");
         Self {
@@ -43,13 +43,13 @@ impl SessionCookieCipher {
         }
     }
 
-    /// What the cookie is called.
+    /// Returns the cookie's name.
     pub fn cookie(&self) -> &str {
         &self.cookie
     }
 
     /// # Errors
-    /// The system gives no random bytes.
+    /// Fails if the system's random number generator fails.
     pub fn seal(&self, token: &str, until: Timestamp) -> Result<String, RandomUnavailableError> {
         let mut nonce = [0; NONCE_LEN];
         random::fill(&mut nonce)?;
@@ -61,7 +61,7 @@ impl SessionCookieCipher {
         Ok(URL_SAFE_NO_PAD.encode([&nonce[..], &sealed].concat()))
     }
 
-    /// The token, if this cluster has sealed it, and until when it counts.
+    /// Returns the token and its expiry if this cluster sealed it and it has not expired.
     pub fn open(&self, text: &str, now: Timestamp) -> Option<(String, Timestamp)> {
         let mut bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
         let (nonce, sealed) = bytes.split_at_mut_checked(NONCE_LEN)?;
@@ -91,7 +91,7 @@ mod tests {
             seal("one").open(&text, Timestamp(999)),
             Some(("hft-a-token".to_owned(), until))
         );
-        assert_eq!(seal("one").open(&text, until), None, "it has ended");
+        assert_eq!(seal("one").open(&text, until), None, "the session has expired");
         assert_eq!(seal("two").open(&text, Timestamp(0)), None);
         assert_ne!(seal("one").cookie(), seal("two").cookie());
         for at in 0..text.len() {

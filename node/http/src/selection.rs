@@ -1,4 +1,4 @@
-//! `select=id,tags.site`: the fields that a list tells of each device, in the shape that the device has.
+//! Implements `select=id,tags.site`: projects each listed device to the selected fields, preserving their nesting.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -9,13 +9,13 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::Value;
 
-/// Most fields that are selected.
+/// Maximum number of selected fields.
 const FIELDS_MAX: usize = 64;
 
 #[derive(Debug)]
 pub struct FieldSelection(Vec<FieldPath>);
 
-/// What is told of a device; numbers stay as they were written.
+/// The selected fields of a device. Numbers keep their original text.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub enum SelectedFields {
@@ -24,10 +24,10 @@ pub enum SelectedFields {
 }
 
 impl FieldSelection {
-    /// The id is selected in any case: nobody knows what to do with the rest without it.
+    /// Parses a field list. The id is always included, so that items can be identified.
     ///
     /// # Errors
-    /// Names the first place that is not understood.
+    /// Returns the position of the first syntax error.
     pub fn parse(text: &str) -> Result<Self, ExprParseError> {
         let mut names = FieldPath::parse_list(text, ExprDialect::Device)?;
         names.push(FieldPath {
@@ -47,7 +47,7 @@ impl FieldSelection {
         self.0.iter().any(|name| name.section().is_some())
     }
 
-    /// A field that the device does not have is null.
+    /// Projects a device. Missing fields are null.
     pub fn project(&self, view: &DeviceView, twin: Option<&TwinView>) -> SelectedFields {
         let mut selected = BTreeMap::new();
         for name in &self.0 {
@@ -79,7 +79,7 @@ fn member(json: &str, steps: &[String]) -> Option<Box<RawValue>> {
     member(members.remove(step)?.get(), rest)
 }
 
-/// What is selected as a whole holds its parts already.
+/// Inserts a value at a path, unless a parent is already selected in full.
 fn insert(into: &mut BTreeMap<String, SelectedFields>, name: &str, below: &[String], value: Option<Box<RawValue>>) {
     let Some((next, rest)) = below.split_first() else {
         into.insert(name.to_owned(), SelectedFields::Value(value));

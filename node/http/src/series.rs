@@ -1,4 +1,4 @@
-//! Telemetry as series of aggregates: for charts, and for people who want to know how warm it was.
+//! Serves telemetry as aggregated time series, for charts and ad hoc queries.
 
 mod builder;
 
@@ -23,26 +23,26 @@ use super::context::HttpRequestContext;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::bad_param;
 
-/// Devices of one question.
+/// Maximum number of devices per query.
 const DEVICES_MAX: usize = 50;
-/// Values of each.
+/// Maximum number of values per device.
 const VALUES_MAX: usize = 10;
-/// Messages that are looked through for one answer.
+/// Maximum number of messages scanned per query.
 const MESSAGES_MAX: u64 = 2_000_000;
-/// Devices that are read at a time.
+/// Number of devices read concurrently.
 const CONCURRENT_DEVICES: usize = 4;
 const PAGE_ROWS: u32 = 1_000;
-/// By event time, messages that were stored so long before `from` are read too: device clocks may be ahead.
+/// With event time, messages stored up to this long before `from` are also read, because device clocks may be ahead.
 const CLOCK_AHEAD: Duration = Duration::from_secs(5 * 60);
 const POINTS_DEFAULT: u64 = 300;
 const PERIOD_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// One stretch of time.
+/// The aggregates of one interval.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SeriesPoint {
-    /// When it begins.
+    /// Start of the interval.
     at: String,
-    /// Values in it; 0 where `fill` has put the point.
+    /// Number of values in the interval; 0 for a point added by `fill`.
     count: u64,
     avg: f64,
     min: f64,
@@ -51,18 +51,18 @@ pub struct SeriesPoint {
     last: f64,
 }
 
-/// One value of one device.
+/// The series of one value of one device.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SeriesView {
     device: String,
     value: String,
     points: Vec<SeriesPoint>,
-    /// Messages that have something there which is no number.
+    /// Number of messages in which the value is not a number.
     not_numbers: u64,
-    /// With `time`: messages that have the value and were left out because their time is unreadable.
+    /// With `time`: number of messages that have the value but were skipped because their timestamp is invalid.
     #[serde(skip_serializing_if = "Option::is_none")]
     unreadable_times: Option<u64>,
-    /// Why the series is empty or incomplete, such as a misspelt value.
+    /// Why the series is empty or incomplete, such as a misspelled value.
     #[serde(skip_serializing_if = "Option::is_none")]
     hint: Option<String>,
 }
@@ -71,35 +71,35 @@ pub struct SeriesView {
 pub struct SeriesList {
     from: String,
     to: String,
-    /// How long each stretch is.
+    /// Length of each interval.
     step: String,
     series: Vec<SeriesView>,
 }
 
-/// As the documentation has them; `device` and `value` may be repeated.
+/// Parameters of a series query. `device` and `value` may be repeated.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
-#[allow(dead_code)] // read by hand, because parameters repeat
+#[allow(dead_code)] // parsed manually, because parameters may repeat
 pub struct SeriesParams {
-    /// Device id; up to 50 of them.
+    /// Device id; up to 50.
     device: Vec<String>,
-    /// Where the number stands in the message, such as `body.t`; up to 10 of them. Default: `body`.
+    /// Path of a number in the message, such as `body.t`; up to 10. Default: `body`.
     value: Option<Vec<String>>,
-    /// RFC 3339, milliseconds since 1970, or so long ago, such as `-7d`. Default: `-24h`.
+    /// Start time: RFC 3339, milliseconds since the Unix epoch, or relative, such as `-7d`. Default: `-24h`.
     from: Option<String>,
-    /// Likewise. Default: now.
+    /// End time, in the same formats. Default: now.
     to: Option<String>,
-    /// How long each stretch is, such as `5m`. Default: as `points` says.
+    /// Length of each interval, such as `5m`. Default: derived from `points`.
     step: Option<String>,
-    /// At most so many points for each series, 1..=5000, default 300.
+    /// Maximum number of points per series, 1..=5000, default 300.
     points: Option<String>,
-    /// What stands where nothing was measured: `none` (the default), `previous` or `linear`.
+    /// How to fill empty intervals: `none` (the default), `previous` or `linear`.
     fill: Option<String>,
     /// Only messages of this stream.
     stream: Option<String>,
     /// The time of each value: `stored` (the default), `device`, or a field of the message such as `body.ts`.
     time: Option<String>,
-    /// With `time`: read only messages that were stored at most so long after `to`. Default: all.
+    /// With `time`: read only messages stored at most this long after `to`. Default: all.
     late: Option<String>,
     /// Deadline in milliseconds, 100..=60000.
     timeout_ms: Option<String>,
@@ -111,9 +111,9 @@ struct SeriesQuery {
     plan: BucketPlan,
     fill: GapFill,
     stream: Option<String>,
-    /// `None`: the time of storing.
+    /// `None` selects the storage time.
     time: Option<TimeSource>,
-    /// The messages to read, by the time of storing.
+    /// Range of storage times to read.
     stored: (Timestamp, Option<Timestamp>),
 }
 
@@ -178,25 +178,25 @@ fn read(context: &HttpRequestContext) -> Result<SeriesQuery, HttpProblem> {
             "late" => &mut late,
             _ => {
                 let known = "device, value, from, to, step, points, fill, stream, time, late";
-                let detail = format!("there is no parameter {name:?}; there are {known}");
+                let detail = format!("unknown parameter {name:?}; expected one of {known}");
                 return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", name));
             }
         };
         if slot.replace(text).is_some() {
             return Err(
-                HttpProblem::new(ProblemKind::BadParameter, format!("{name} is there twice")).with("parameter", name),
+                HttpProblem::new(ProblemKind::BadParameter, format!("{name} appears twice")).with("parameter", name),
             );
         }
     }
     if devices.is_empty() || devices.len() > DEVICES_MAX {
-        let detail = format!("name 1 to {DEVICES_MAX} devices, each as device=ID");
+        let detail = format!("specify 1 to {DEVICES_MAX} devices, each as device=ID");
         return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "device"));
     }
     if values.is_empty() {
         values.extend(names("body")?);
     }
     if values.len() > VALUES_MAX {
-        let detail = format!("name at most {VALUES_MAX} values");
+        let detail = format!("specify at most {VALUES_MAX} values");
         return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "value"));
     }
     let fill = fill.map_or(Ok(GapFill::default()), |text: String| {
@@ -233,7 +233,7 @@ fn read(context: &HttpRequestContext) -> Result<SeriesQuery, HttpProblem> {
 }
 
 fn names(text: &str) -> Result<Vec<FieldPath>, HttpProblem> {
-    let expected = "names of numbers in the message, such as body.t";
+    let expected = "paths of numbers in the message, such as body.t";
     let names = FieldPath::parse_list(text, ExprDialect::Event).map_err(|_| bad_param("value", text, expected))?;
     let is_body =
         |name: &FieldPath| name.root == NameRoot::Event && name.steps.first().is_some_and(|step| step == "body");
@@ -253,9 +253,7 @@ fn plan(
     let to = to.map_or(Ok(now), |text| parse_time("to", &text, now))?;
     let from = from.map_or(Ok(before(to, PERIOD_DEFAULT)), |text| parse_time("from", &text, now))?;
     if from >= to {
-        return Err(
-            HttpProblem::new(ProblemKind::BadParameter, "from does not lie before to").with("parameter", "from"),
-        );
+        return Err(HttpProblem::new(ProblemKind::BadParameter, "from must be before to").with("parameter", "from"));
     }
     let number = |text: &String| text.parse().ok().filter(|points| (1..=POINTS_MAX).contains(points));
     let points = match &points {
@@ -264,7 +262,7 @@ fn plan(
     };
     let Some(text) = step else {
         let plan = BucketPlan::by_points(from, to, points);
-        return plan.ok_or_else(|| HttpProblem::new(ProblemKind::BadParameter, "from and to lie too far apart"));
+        return plan.ok_or_else(|| HttpProblem::new(ProblemKind::BadParameter, "from and to are too far apart"));
     };
     let step = duration::parse(&text)
         .map_err(|reason| HttpProblem::new(ProblemKind::BadParameter, reason).with("parameter", "step"))?;
@@ -273,17 +271,17 @@ fn plan(
         bad_param(
             "step",
             &text,
-            "a stretch that makes 1 to 5000 points between from and to",
+            "an interval that yields 1 to 5000 points between from and to",
         )
     })
 }
 
-/// A parameter that says when.
+/// Parses an absolute or relative time parameter.
 pub fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, HttpProblem> {
     let trimmed = text.trim();
     let ago = trimmed.strip_prefix('-').and_then(|text| duration::parse(text).ok());
     let at = ago.map(|ago| before(now, ago)).or_else(|| rfc3339::parse(trimmed));
-    let expected = "RFC 3339 (with + written as %2B), milliseconds since 1970, or so long ago, such as -24h";
+    let expected = "RFC 3339 (with + written as %2B), milliseconds since 1970, or a relative time such as -24h";
     at.ok_or_else(|| bad_param(name, text, expected))
 }
 
@@ -315,7 +313,7 @@ async fn series_of(
     loop {
         remaining.set(remaining.get().checked_sub(page.rows.len() as u64).ok_or_else(|| {
             let detail = match series_query.stored.1 {
-                Some(_) => format!("there are more than {MESSAGES_MAX} messages between from and to; ask for less"),
+                Some(_) => format!("there are more than {MESSAGES_MAX} messages between from and to; narrow the query"),
                 None => format!("more than {MESSAGES_MAX} messages were stored since from; limit them with late"),
             };
             HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "from")
@@ -324,9 +322,9 @@ async fn series_of(
             builder.add(&page.rows);
             return Ok(builder.finish(device.device.as_str()));
         };
-        // Once the beginning is found, the shard need not search for it again.
+        // Once the start is found, the shard need not search for it again.
         from = from.filter(|_| page.rows.is_empty());
-        // The shard reads the next page meanwhile.
+        // Fetch the next page while aggregating this one.
         let (following, ()) = futures::join!(fetch_page(next, from), async { builder.add(&page.rows) });
         page = following?;
     }

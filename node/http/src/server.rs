@@ -1,4 +1,4 @@
-//! The HTTP server: sockets, workers, limits, and how it stops.
+//! HTTP server lifecycle: listening sockets, workers, limits and graceful shutdown.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,14 +26,14 @@ use super::response_budget::ResponseBudget;
 use super::session::SignInLinks;
 use super::worker;
 
-/// Connections that wait to be accepted.
+/// Length of the accept queue.
 const BACKLOG: i32 = 1024;
-/// What the kernel takes of an answer before the client reads it (it doubles this).
+/// Socket send buffer size (the kernel doubles this value).
 const SEND_BUFFER_BYTES: usize = 128 * 1024;
-/// How often histograms are folded, so that they do not grow while nobody reads `/metrics`.
+/// Interval for draining histograms, which otherwise grow while `/metrics` is not scraped.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A running server. Dropped, it goes on; it ends with [`HttpServer::stop`] or the process.
+/// A running server. Dropping the handle does not stop it; call [`HttpServer::stop`].
 pub struct HttpServer {
     addr: SocketAddr,
     handle: ServerHandle,
@@ -41,10 +41,10 @@ pub struct HttpServer {
     upkeep: tokio::task::AbortHandle,
 }
 
-/// Binds and starts to serve, on worker threads of its own.
+/// Binds the listeners and starts serving on dedicated worker threads.
 ///
 /// # Errors
-/// `InvalidInput` for a setting out of range, otherwise why the address cannot be listened on.
+/// `InvalidInput` if a setting is out of range; otherwise the error from binding the address.
 pub fn serve(
     config: HttpConfig,
     backend: Arc<dyn Backend>,
@@ -78,10 +78,10 @@ pub fn serve(
     let handle = server.handle();
     tokio::spawn(async move {
         if let Err(error) = server.await {
-            tracing::error!(%error, "the http server ended");
+            tracing::error!(%error, "http server failed");
         }
     });
-    tracing::info!(%addr, tls = ?tls_addr, "http listens");
+    tracing::info!(%addr, tls = ?tls_addr, "http server listening");
     Ok(HttpServer {
         addr,
         handle,
@@ -90,14 +90,14 @@ pub fn serve(
     })
 }
 
-/// Accepted connections inherit what is set here.
+/// Creates a listener. Accepted connections inherit its socket options.
 fn listen(config: &HttpConfig, address: SocketAddr) -> io::Result<std::net::TcpListener> {
     let domain = socket2::Domain::for_address(address);
     let socket = socket2::Socket::new(domain, socket2::Type::STREAM, Some(socket2::Protocol::TCP))?;
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
-    // The library has no deadline for a client that does not read its answer. The kernel has: it
-    // gives up a connection whose peer takes nothing for so long.
+    // actix has no timeout for a client that does not read its response, so use the TCP user timeout to close such
+    // connections.
     socket.set_tcp_user_timeout(Some(config.slow_reader_timeout))?;
     socket.set_send_buffer_size(SEND_BUFFER_BYTES)?;
     socket.bind(&address.into())?;
@@ -114,33 +114,33 @@ async fn run_metrics_upkeep(metrics: MetricsExporter) {
 }
 
 impl HttpServer {
-    /// Where it listens, with the port that was chosen.
+    /// The bound address, including the assigned port.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
-    /// Serves `/api/v1/node` from now on, and follows reloads.
+    /// Enables `/api/v1/node` and configuration reloads.
     pub fn set_control(&self, control: Arc<Control>) {
-        // Called once; a second one would be of the same process.
+        // Called once per process; later calls are ignored.
         let _ = self.app.control.set(control);
     }
 
-    /// Takes token, body size and deadline of `config`; everything else was fixed at the start.
+    /// Applies the token, body size limit and timeout from `config`. All other settings are fixed at startup.
     pub fn reconfigure(&self, config: &HttpConfig) {
         self.app.live.set(config);
     }
 
-    /// Looks whether there is something to worry about, so that whoever asks later learns since when.
+    /// Records the current health issues, so that later requests can report when each one started.
     pub fn track_health_issues(&self, status: &ClusterStatus) {
         self.app.since.set_start_times(&mut health_issues(status), now());
     }
 
-    /// Makes `/readyz` fail from now on, while requests are still served.
+    /// Makes `/readyz` fail while requests are still served.
     pub fn announce_stop(&self) {
         self.app.stopping.store(true, Ordering::Relaxed);
     }
 
-    /// Takes no new connections, lets requests in flight finish, and closes. Says whether all of
-    /// them finished within `deadline` (at most `HttpConfig::stop_timeout`).
+    /// Stops accepting connections and waits for in-flight requests. Returns whether all of them finished within
+    /// `deadline` (at most `HttpConfig::stop_timeout`).
     pub async fn stop(&self, deadline: Duration) -> bool {
         self.announce_stop();
         let until = tokio::time::Instant::now() + deadline;

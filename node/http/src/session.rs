@@ -1,7 +1,7 @@
-//! People who sign in at the [console](super::console): a token, or a link that works once, becomes a cookie.
+//! Sign-in for the [console](super::console): exchanges a token or a single-use link for a session cookie.
 //!
-//! The cookie counts only beside the header [`HEADER`], which no page of another origin can send; and for as long as the
-//! token in it does.
+//! The cookie is accepted only together with the [`HEADER`] header, which cross-origin pages cannot send, and only
+//! while the token inside it is valid.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -31,24 +31,24 @@ use super::seal::SESSION;
 const HEADER: &str = "Holdfast-Console";
 const PATH: &str = "/api/v1/session";
 const LINK_PREFIX: &str = "hfl-";
-/// Random bytes of a link.
+/// Number of random bytes in a sign-in link.
 const LINK_BYTES: usize = 18;
-/// For somebody to open it.
+/// Validity period of a sign-in link.
 const LINK_TTL: Duration = Duration::from_secs(3_600);
-/// Links that nobody has opened yet; beyond, the oldest link of the tenant with the most links ends.
+/// Maximum number of unused links. At the limit, the oldest link of the tenant with the most links is evicted.
 const LINKS_MAX: usize = 64;
 
-/// The token with which somebody asks for a session, so that it can be sealed.
+/// The token presented with a sign-in request, stored so that the handler can seal it into the cookie.
 #[derive(Clone)]
 pub struct PresentedToken(String);
 
-/// Tokens behind links. They are of this process: whoever opens one does so here.
+/// Unused sign-in links and their tokens. Held in memory, so a link works only on the node that issued it.
 #[derive(Default)]
 pub struct SignInLinks(Mutex<BTreeMap<String, (Timestamp, String, TenantId)>>);
 
 impl SignInLinks {
     fn add(&self, code: String, (token, tenant): (String, TenantId), expires_at: Timestamp) {
-        let mut links = self.0.lock().expect("no holder of this lock panics");
+        let mut links = self.0.lock().expect("lock is not poisoned");
         links.retain(|_, (expires_at, ..)| now() < *expires_at);
         if links.len() >= LINKS_MAX {
             let count = |tenant: TenantId| links.values().filter(|link| link.2 == tenant).count();
@@ -62,15 +62,15 @@ impl SignInLinks {
         links.insert(code, (expires_at, token, tenant));
     }
 
-    /// Works once.
+    /// Consumes a link and returns its token, unless it has expired.
     fn take(&self, code: &str) -> Option<String> {
-        let mut links = self.0.lock().expect("no holder of this lock panics");
+        let mut links = self.0.lock().expect("lock is not poisoned");
         let (expires_at, token, _) = links.remove(code)?;
         (now() < expires_at).then_some(token)
     }
 }
 
-/// The token in the cookie of somebody who has signed in.
+/// Returns the token in the request's session cookie, if there is a valid one.
 pub fn session_token(app: &HttpAppState, request: &ServiceRequest) -> Option<String> {
     open_cookie(app, request.request()).map(|(token, _)| token)
 }
@@ -84,11 +84,11 @@ fn open_cookie(app: &HttpAppState, request: &HttpRequest) -> Option<(String, Tim
     seal.open(cookie.value(), now())
 }
 
-/// The token that somebody shows who asks for a session or a link: what stands behind `Bearer`, or what a link stands
-/// for. It is kept for the handlers below. `None`: something else is asked for.
+/// Returns the token of a request that creates a session or a link: the bearer token, or the token that a link resolves
+/// to. Also stores it in the request for the handlers. Returns `None` for other requests.
 ///
 /// # Errors
-/// 401: the link has been used, or has ended.
+/// 401 if the link was already used or has expired.
 pub fn presented_token(
     app: &HttpAppState,
     request: &ServiceRequest,
@@ -99,7 +99,7 @@ pub fn presented_token(
     }
     let mut token = String::from_utf8_lossy(bearer).into_owned();
     if request.path() == PATH && token.starts_with(LINK_PREFIX) {
-        let expired = "the link has been used, or has ended; `holdfast console` makes another";
+        let expired = "the link was already used or has expired; run `holdfast console` to create a new one";
         let expired = || HttpProblem::new(ProblemKind::Unauthenticated, expired);
         token = app.links.take(&token).ok_or_else(expired)?;
     }
@@ -107,20 +107,20 @@ pub fn presented_token(
     Ok(Some(token.into_bytes()))
 }
 
-/// Who has signed in, and what they may.
+/// The authenticated caller and its permissions.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SessionView {
-    /// As the audit log names them.
+    /// The caller's identity, as recorded in the audit log.
     pub who: String,
-    /// Of the token; empty for the configured one.
+    /// Token name; empty for the token from the node configuration.
     pub name: String,
     pub role: Option<String>,
     pub permissions: Vec<&'static str>,
-    /// The only one that the token is good for; null: any.
+    /// The tenant that the token is restricted to; null if it is valid for all tenants.
     pub tenant: Option<String>,
-    /// Of the node that answers.
+    /// Version of the responding node.
     pub version: &'static str,
-    /// When one has to sign in again; null without a session.
+    /// Session expiry time; null without a session.
     pub until: Option<String>,
 }
 
@@ -149,10 +149,10 @@ fn view(context: &HttpRequestContext, until: Option<Timestamp>) -> SessionView {
     }
 }
 
-/// The token that came with the request itself.
+/// Returns the token from the request's `Authorization` header.
 fn token(context: &HttpRequestContext) -> Result<String, HttpProblem> {
     let presented = context.request.extensions().get::<PresentedToken>().cloned();
-    let detail = "send `Authorization: Bearer <token>`: a session cannot make another one";
+    let detail = "send `Authorization: Bearer <token>`: a session cannot create another session";
     presented
         .map(|presented| presented.0)
         .ok_or_else(|| HttpProblem::new(ProblemKind::Unauthenticated, detail))
@@ -179,12 +179,13 @@ fn cookie<'a>(context: &HttpRequestContext, value: String, max_age: Duration) ->
 }
 
 #[utoipa::path(post, path = "/api/v1/session", tag = "access", operation_id = "signIn",
-    responses((status = 200, description = "The cookie counts beside the header `Holdfast-Console`, for 12 hours or as long as the token", body = SessionView)))]
+    responses((status = 200, description = "Sets a session cookie, valid together with the `Holdfast-Console` header \
+         for 12 hours or until the token expires", body = SessionView)))]
 pub async fn create(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let token = token(&context)?;
     let until = now().plus_millis(SESSION.as_millis() as u64);
     let sealed = context.app.config.seal.seal(&token, until);
-    let sealed = sealed.map_err(|_| HttpProblem::new(ProblemKind::Internal, "the system gives no random bytes"))?;
+    let sealed = sealed.map_err(|_| HttpProblem::new(ProblemKind::Internal, "failed to generate random bytes"))?;
     record_audit(&context);
     Ok(HttpResponse::Ok()
         .cookie(cookie(&context, sealed, SESSION))
@@ -192,7 +193,7 @@ pub async fn create(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
 }
 
 #[utoipa::path(get, path = "/api/v1/session", tag = "access", operation_id = "getSession",
-    responses((status = 200, description = "Who asks, and what they may", body = SessionView)))]
+    responses((status = 200, description = "The caller and its permissions", body = SessionView)))]
 pub async fn get(context: HttpRequestContext) -> HttpResponse {
     let by_cookie = !context.request.headers().contains_key(AUTHORIZATION);
     let until = open_cookie(&context.app, &context.request).filter(|_| by_cookie);
@@ -200,27 +201,27 @@ pub async fn get(context: HttpRequestContext) -> HttpResponse {
 }
 
 #[utoipa::path(delete, path = "/api/v1/session", tag = "access", operation_id = "signOut",
-    responses((status = 204, description = "The browser forgets the cookie")))]
+    responses((status = 204, description = "The session cookie is cleared")))]
 pub async fn end(context: HttpRequestContext) -> HttpResponse {
     HttpResponse::NoContent()
         .cookie(cookie(&context, String::new(), Duration::ZERO))
         .finish()
 }
 
-/// Whoever opens it is signed in with the token that asked for it.
+/// A single-use link that signs in with the token that created it.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SignInLink {
     pub url: String,
-    /// It works once, and not after this.
+    /// Expiry time of the link.
     pub until: String,
 }
 
 #[utoipa::path(post, path = "/api/v1/session/link", tag = "access", operation_id = "makeSignInLink",
-    responses((status = 201, description = "A link to the console of the node that answers", body = SignInLink)))]
+    responses((status = 201, description = "A sign-in link to the console of the responding node", body = SignInLink)))]
 pub async fn make_link(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let token = token(&context)?;
     let code = random::hex(LINK_BYTES)
-        .map_err(|_| HttpProblem::new(ProblemKind::Internal, "the system gives no random bytes"))?;
+        .map_err(|_| HttpProblem::new(ProblemKind::Internal, "failed to generate random bytes"))?;
     let code = format!("{LINK_PREFIX}{code}");
     let until = now().plus_millis(LINK_TTL.as_millis() as u64);
     let url = format!("{}/#/sign-in/{code}", base_url(&context.request));
@@ -244,7 +245,11 @@ mod tests {
         for at in 0..LINKS_MAX as u64 {
             links.add(format!("hfl-{at}"), (at.to_string(), TenantId::DEFAULT), later(at + 1));
         }
-        assert_eq!(links.take("hfl-other"), Some("other".to_owned()), "of another tenant");
+        assert_eq!(
+            links.take("hfl-other"),
+            Some("other".to_owned()),
+            "another tenant's link must not be evicted"
+        );
         assert_eq!(links.take("hfl-0"), None);
         assert_eq!(links.take("hfl-1"), Some("1".to_owned()));
         assert_eq!(links.take("hfl-1"), None);

@@ -1,5 +1,5 @@
-//! What HTTP answers while this node's catalog is not current (`docs/adr/0070`): 503 in place of anything that a newer
-//! catalog could contradict. Diagnosis stays available.
+//! HTTP behaviour while this node's catalog is stale (`docs/adr/0070`). Any response that a newer catalog could
+//! contradict is replaced by 503. Diagnostic endpoints stay available.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::problem::{HttpProblem, ProblemKind};
 /// How often a long-lived response checks the lease.
 const LEASE_POLL: Duration = Duration::from_millis(500);
 
-/// Readable with the tokens that the node knows. They hold no data of devices or tenants.
+/// Paths that stay readable with the tokens that the node knows. They expose no device or tenant data.
 const NODE_PATHS: [&str; 5] = [
     "/metrics",
     "/api/v1/node",
@@ -26,7 +26,7 @@ const NODE_PATHS: [&str; 5] = [
     "/api/v1/node/log",
     "/api/v1/node/log/lines",
 ];
-/// Likewise, unless the node knows that it is behind: another node can answer then.
+/// Paths that stay readable unless the node knows that it is lagging, in which case clients should use another node.
 const CLUSTER_PATHS: [&str; 2] = ["/api/v1/cluster", "/api/v1/cluster/history"];
 const SESSION_PATH: &str = "/api/v1/session";
 const FAULT_LEASES_PATH: &str = "/api/v1/chaos/leases";
@@ -46,8 +46,8 @@ const CATALOG_COLLECTIONS: [&str; 10] = [
 ];
 
 pub fn not_current() -> HttpProblem {
-    let detail = "this node's catalog is not current: the node has just started, or reaches no leader of the catalog; \
-                  retry, or use another node";
+    let detail = "this node's catalog is not current: the node has just started or cannot reach the catalog leader; \
+         retry, or use another node";
     HttpProblem::new(ProblemKind::NotReady, detail)
 }
 
@@ -87,7 +87,8 @@ pub fn names_catalog_item(path: &str) -> bool {
     collection.is_some_and(|(collection, _)| CATALOG_COLLECTIONS.contains(&collection))
 }
 
-/// Returns when the node could miss the revocation of the credential of a long-lived response.
+/// Completes when the catalog lease expires, after which the node could miss the revocation of a long-lived response's
+/// credential.
 pub async fn lease_expired(caller: &Caller, backend: Arc<dyn Backend>) {
     if *caller == Caller::Config {
         return pending().await;

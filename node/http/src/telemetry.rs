@@ -1,4 +1,5 @@
-//! Telemetry over HTTP: read back in order, and what one message looks like. See [`super::ingest`].
+//! Telemetry over HTTP: paginated reads, and parsing of a single message from headers and body. See [`super::ingest`]
+//! for writes.
 
 use actix_web::http::header::HeaderMap;
 use actix_web::{web, HttpResponse};
@@ -18,7 +19,7 @@ use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, limit, number};
 
 const LIMIT_DEFAULT: u32 = 100;
-/// Payload bytes after which a page ends early; it holds at least one row.
+/// Maximum payload bytes per page. A page always contains at least one row.
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 pub const ID_HEADER: &str = "Idempotency-Key";
@@ -29,36 +30,36 @@ const AZURE_TIME_HEADERS: [&str; 2] = [AZURE_TIME_PROPERTY, "iothub-app-iothub-c
 /// Header names ignore case, so properties sent this way have lower-case names.
 pub const PROPERTY_PREFIX: &str = "x-holdfast-property-";
 
-/// One page of telemetry, in the order of seq.
+/// One page of telemetry, ordered by seq.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TelemetryList {
     pub items: Vec<TelemetryItem>,
-    /// `after_seq` of the next page; null when this one reached the end.
+    /// `after_seq` for the next page; null on the last page.
     pub next: Option<u64>,
 }
 
-/// A message was stored, now or before.
+/// Acknowledgement of a stored message, new or duplicate.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TelemetryStored {
-    /// Null for a repetition of a message so old that its place is forgotten.
+    /// Null for a duplicate of a message whose sequence number is no longer known.
     pub seq: Option<u64>,
-    /// Null for a repetition of a message that is kept no more.
+    /// Null for a duplicate of a message that is no longer retained.
     pub receipt: Option<String>,
-    /// The message id was known; nothing was stored again.
+    /// The message id is a duplicate; the message was not stored again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub repeated: bool,
 }
 
-/// Which rows to read.
+/// Filters for reading telemetry.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct TelemetryParams {
     /// Rows with a greater seq. Default 0.
     after_seq: Option<String>,
-    /// Enqueued then or later: RFC 3339, or milliseconds since 1970.
+    /// Rows enqueued at or after this time: RFC 3339, or milliseconds since 1970.
     from: Option<String>,
-    /// Enqueued earlier than this.
+    /// Rows enqueued before this time.
     to: Option<String>,
     /// 1..=1000, default 100. A page also ends at 4 MiB of payload.
     limit: Option<String>,
@@ -83,7 +84,7 @@ impl TelemetryParams {
         match (query.from, query.to) {
             (Some(from), Some(to)) if from > to => Err(HttpProblem::new(
                 ProblemKind::BadParameter,
-                "from lies after to; swap them",
+                "from is later than to; swap them",
             )
             .with("parameter", "from")),
             _ => Ok(query),
@@ -93,7 +94,7 @@ impl TelemetryParams {
 
 #[utoipa::path(get, path = "/api/v1/devices/{id}/telemetry", tag = "telemetry", operation_id = "getTelemetry",
     params(("id" = String, Path, description = "Device id"), TelemetryParams),
-    responses((status = 200, description = "Rows in the order of seq", body = TelemetryList)))]
+    responses((status = 200, description = "Rows ordered by seq", body = TelemetryList)))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let query = params::<TelemetryParams>(&context.request)?.query()?;
@@ -106,7 +107,7 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
     }))
 }
 
-/// Ends a page early that would be too large to send.
+/// Truncates a page to the payload limit.
 fn truncate_page(mut page: TelemetryPage, bytes_max: usize) -> TelemetryPage {
     let mut bytes = 0;
     let fits = |row: &TelemetryRow| {
@@ -168,7 +169,7 @@ pub(super) fn message(headers: &HeaderMap, body: HttpRequestBody) -> Result<Tele
     Ok(telemetry)
 }
 
-/// The message id a client gave its request.
+/// Returns the client-supplied message id.
 pub(super) fn id_header(headers: &HeaderMap) -> Result<Option<String>, HttpProblem> {
     text(headers, ID_HEADER)
 }
@@ -193,12 +194,12 @@ fn properties(headers: &HeaderMap) -> Result<Vec<(String, String)>, HttpProblem>
             continue;
         };
         if property.is_empty() {
-            return Err(bad_header(name.as_str(), "names no property"));
+            return Err(bad_header(name.as_str(), "has no property name"));
         }
         let value = std::str::from_utf8(value.as_bytes()).map_err(|_| bad_header(name.as_str(), "is not UTF-8"))?;
         properties.push((property.to_owned(), value.to_owned()));
     }
-    // Headers of different names have no order; values of one name keep theirs.
+    // Headers with different names are unordered; the stable sort preserves the order of values with the same name.
     properties.sort_by(|a, b| a.0.cmp(&b.0));
     Ok(properties)
 }
@@ -232,7 +233,7 @@ mod tests {
         }
     }
 
-    /// A page that is cut says where to go on, and always holds something.
+    /// A truncated page has a continuation cursor and at least one row.
     #[test]
     fn page_is_truncated_at_byte_limit() {
         let page = |next| TelemetryPage {

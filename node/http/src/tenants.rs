@@ -1,4 +1,4 @@
-//! Tenants: made, listed, changed by whoever runs the cluster. There is no way to delete one.
+//! Tenant API for cluster operators: create, list and update. Tenants cannot be deleted.
 
 use std::collections::BTreeMap;
 
@@ -21,19 +21,19 @@ use super::problem::{HttpProblem, ProblemKind};
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewTenant {
-    /// 1 to 32 of the characters `a-z`, `0-9` and `-`, the first a letter. It stays.
+    /// 1 to 32 of the characters `a-z`, `0-9` and `-`, starting with a letter. Immutable.
     name: String,
-    /// Names under which its devices dial; at most 16, of no other tenant.
+    /// Host names that the tenant's devices connect to. At most 16; each must be unique across tenants.
     #[serde(default)]
     hosts: Vec<String>,
-    /// Under which its devices register themselves: 1 to 64 letters, digits and `-`. Needs a host.
+    /// ID scope for device self-registration: 1 to 64 letters, digits and `-`. Requires a host.
     #[serde(default)]
     id_scope: Option<String>,
     #[serde(default)]
     quota: QuotaPatch,
 }
 
-/// How much it may use, on all nodes together: 1 to 1,000,000,000 each, null for as much as there is.
+/// Cluster-wide quotas. Each is 1 to 1,000,000,000, or null for unlimited.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct QuotaPatch {
@@ -41,11 +41,11 @@ pub struct QuotaPatch {
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<u64>)]
     devices: Option<Option<u64>>,
-    /// MQTT connections of its devices.
+    /// MQTT connections of the tenant's devices.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<u64>)]
     connections: Option<Option<u64>>,
-    /// What its devices send: MQTT publishes, and messages of telemetry over HTTP.
+    /// Device messages per second: MQTT publishes and HTTP telemetry messages.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<u64>)]
     messages_per_sec: Option<Option<u64>>,
@@ -61,20 +61,20 @@ impl From<QuotaPatch> for QuotaSettings {
     }
 }
 
-/// What is left out stays.
+/// Changes to a tenant. Omitted fields are unchanged.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TenantPatch {
     #[serde(default)]
     hosts: Option<Vec<String>>,
-    /// Null takes it away.
+    /// Null removes the ID scope.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<String>)]
     id_scope: Option<Option<String>>,
-    /// `false` disconnects its devices and refuses them and its tokens.
+    /// `false` disconnects the tenant's devices and rejects its devices and tokens.
     #[serde(default)]
     enabled: Option<bool>,
-    /// What is left out of it stays, too.
+    /// Omitted quotas are unchanged.
     #[serde(default)]
     quota: QuotaPatch,
 }
@@ -86,19 +86,19 @@ pub struct QuotaView {
     pub messages_per_sec: Option<u64>,
 }
 
-/// What a tenant uses now, on all nodes together.
+/// Current cluster-wide usage of a tenant.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct UseView {
     pub devices: u64,
     pub connections: u64,
-    /// Over about the last second.
+    /// Averaged over about one second.
     pub messages_per_sec: f64,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TenantView {
     pub name: String,
-    /// Its number, which is never used again.
+    /// Numeric id; never reused.
     pub id: u32,
     pub enabled: bool,
     pub hosts: Vec<String>,
@@ -106,20 +106,20 @@ pub struct TenantView {
     pub quota: QuotaView,
     #[serde(rename = "use")]
     pub used: UseView,
-    /// For `If-Match`, in quotes.
+    /// Use in `If-Match`, enclosed in quotes.
     pub etag: String,
-    /// Null for `default`, which was always there.
+    /// Null for the built-in tenant `default`.
     pub created_at: Option<String>,
     pub updated_at: Option<String>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TenantList {
-    /// In the order of their names.
+    /// Sorted by name.
     pub items: Vec<TenantView>,
 }
 
-/// Tells `null` from nothing.
+/// Distinguishes an explicit `null` from an omitted field.
 fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<Option<T>>, D::Error> {
     Option::deserialize(from).map(Some)
 }
@@ -152,7 +152,7 @@ impl TenantView {
 }
 
 #[utoipa::path(get, path = "/api/v1/tenants", tag = "tenants", operation_id = "listTenants",
-    responses((status = 200, description = "All of them, as this node knows them", body = TenantList)))]
+    responses((status = 200, description = "All tenants known to this node", body = TenantList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let tenants = context.app.backend.tenants().borrow().clone();
     let uses = context.app.backend.tenant_usage().await;
@@ -161,8 +161,8 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
 }
 
 #[utoipa::path(post, path = "/api/v1/tenants", tag = "tenants", operation_id = "createTenant", request_body = NewTenant,
-    responses((status = 201, description = "On every node once it has heard of it", body = TenantView),
-        (status = 409, description = "The name, a host name or the id scope is taken, or there are 1,000 tenants")))]
+    responses((status = 201, description = "The created tenant; it propagates to the other nodes asynchronously", body = TenantView),
+        (status = 409, description = "The name, a host name or the ID scope is already in use, or the limit of 1,000 tenants is reached")))]
 pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let new: NewTenant = body.object(&[JSON])?;
     let change = TenantChange::Create {
@@ -173,7 +173,7 @@ pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Resul
             enabled: None,
             quota: new.quota.into(),
         },
-        // The leader's to say.
+        // Set by the catalog leader.
         at: Timestamp(0),
     };
     let tenant = admin(&context, change).await?;
@@ -188,7 +188,7 @@ pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Resul
 
 #[utoipa::path(get, path = "/api/v1/tenants/{name}", tag = "tenants", operation_id = "getTenant",
     params(("name" = String, Path, description = "Tenant name")),
-    responses((status = 200, description = "The tenant, as this node knows it", body = TenantView)))]
+    responses((status = 200, description = "The tenant as known to this node", body = TenantView)))]
 pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let tenants = context.app.backend.tenants().borrow().clone();
     let missing = || HttpProblem::new(ProblemKind::TenantNotFound, format!("there is no tenant {name:?}"));
@@ -200,9 +200,9 @@ pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result
     params(("name" = String, Path, description = "Tenant name"),
         ("If-Match" = Option<String>, Header, description = "The etag the tenant must have")),
     request_body(content((TenantPatch = "application/merge-patch+json"), (TenantPatch = "application/json"))),
-    responses((status = 200, description = "The tenant after the change", body = TenantView),
-        (status = 409, description = "A host name or the id scope is another tenant's"),
-        (status = 412, description = "The condition does not hold")))]
+    responses((status = 200, description = "The updated tenant", body = TenantView),
+        (status = 409, description = "A host name or the ID scope belongs to another tenant"),
+        (status = 412, description = "The precondition failed")))]
 pub async fn patch(
     context: HttpRequestContext,
     name: web::Path<String>,

@@ -1,7 +1,7 @@
-//! API tokens of people and programs: made, listed, revoked.
+//! API token endpoints: create, list and revoke.
 //!
-//! A token is made for the tenant that the request is about, if it says so, and otherwise for the
-//! cluster. The secret is made here and only its hash leaves this node; nobody can show the token again.
+//! A token belongs to the tenant that the request selects, or to the cluster if it selects none. The secret is
+//! generated on this node and only its hash is stored, so a token cannot be shown again.
 
 use actix_web::{web, HttpResponse};
 use actors::id::TenantId;
@@ -22,21 +22,21 @@ use super::context::HttpRequestContext;
 use super::membership::admin;
 use super::problem::{HttpProblem, ProblemKind};
 
-/// How long a token lives whose maker does not say.
+/// Default token lifetime.
 const DEFAULT_TTL_SECS: u64 = 90 * 24 * 3_600;
 
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewApiToken {
-    /// What people call it: 1 to 64 printable ASCII characters.
+    /// Display name: 1 to 64 printable ASCII characters.
     name: String,
     /// `owner`, `operator`, `developer` or `viewer`. `auditor` is the same as `viewer`, and is the name in responses.
     #[serde(deserialize_with = "stored_role_name")]
     role: String,
-    /// Permissions that it is narrowed to, such as `devices:read`. Default: all of its role.
+    /// Restricts the token to these permissions, such as `devices:read`. Default: all permissions of the role.
     #[serde(default)]
     scopes: Vec<String>,
-    /// How long it is valid, 60 to 31622400 seconds. Default 7776000 (90 days).
+    /// Lifetime, 60 to 31622400 seconds. Default 7776000 (90 days).
     #[serde(default)]
     ttl_secs: Option<u64>,
 }
@@ -45,20 +45,20 @@ pub struct NewApiToken {
 pub struct ApiTokenView {
     pub id: String,
     pub name: String,
-    /// Name of the only tenant it is good for; null: the cluster's own.
+    /// The tenant that the token is restricted to; null for a cluster-wide token.
     pub tenant: Option<String>,
     pub role: String,
-    /// As it was made; empty: not narrowed.
+    /// Scopes given at creation; empty if unrestricted.
     pub scopes: Vec<String>,
-    /// What it permits.
+    /// Effective permissions.
     pub permissions: Vec<String>,
     /// `valid` or `expired`.
     pub state: &'static str,
     pub created_at: String,
-    /// Id of the token that made it; `config`: the one of the configuration.
+    /// Id of the token that created this one; `config` for the token from the node configuration.
     pub created_by: String,
     pub expires_at: String,
-    /// Shown once, when it is made.
+    /// The token itself. Returned only on creation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
 }
@@ -69,8 +69,8 @@ pub struct ApiTokenList {
 }
 
 #[utoipa::path(post, path = "/api/v1/tokens", tag = "access", operation_id = "createToken", request_body = NewApiToken,
-    responses((status = 201, description = "The token, good for the tenant that is meant, or the cluster's own; it cannot be shown again", body = ApiTokenView),
-        (status = 409, description = "As many tokens are valid as there may be")))]
+    responses((status = 201, description = "The new token, for the selected tenant or cluster-wide; it cannot be shown again", body = ApiTokenView),
+        (status = 409, description = "The maximum number of valid tokens is reached")))]
 pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let new: NewApiToken = body.object(&[JSON])?;
     check(&new, context.principal.selected_tenant)?;
@@ -85,7 +85,7 @@ pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Resul
             tenant: context.principal.selected_tenant,
             role: new.role,
             scopes: new.scopes,
-            // Both are the leader's to say.
+            // Both are set by the catalog leader.
             created: Timestamp(0),
             expires: Timestamp(0),
             created_by: match &context.principal.caller {
@@ -104,7 +104,7 @@ pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Resul
 }
 
 #[utoipa::path(get, path = "/api/v1/tokens", tag = "access", operation_id = "listTokens",
-    responses((status = 200, description = "Without the tokens themselves, as this node knows them: of the tenant that is meant, or of all", body = ApiTokenList)))]
+    responses((status = 200, description = "Tokens known to this node, without secrets: those of the selected tenant, or all", body = ApiTokenList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let access = context.app.backend.access().borrow().clone();
     let chosen = context.principal.selected_tenant;
@@ -116,7 +116,7 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
 
 #[utoipa::path(delete, path = "/api/v1/tokens/{id}", tag = "access", operation_id = "revokeToken",
     params(("id" = String, Path, description = "Token id")),
-    responses((status = 204, description = "Every node refuses it as soon as it has applied this")))]
+    responses((status = 204, description = "Revoked; each node rejects the token once it has applied the revocation")))]
 pub async fn revoke(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let request = RevokeApiToken {
         id: id.into_inner(),
@@ -144,7 +144,7 @@ fn view(id: &str, token: &ApiToken, context: &HttpRequestContext) -> ApiTokenVie
     }
 }
 
-/// A node that has not heard of a tenant yet knows its number only.
+/// Returns the tenant's name, or its id if this node does not know the tenant yet.
 fn tenant_name(tenant: TenantId, tenants: &Tenants) -> String {
     tenants
         .get(tenant)
@@ -163,11 +163,11 @@ fn check(new: &NewApiToken, tenant: Option<TenantId>) -> Result<(), HttpProblem>
     let is_valid_name =
         (1..=access::FIELD_BYTES_MAX).contains(&name.len()) && name.bytes().all(|b| (0x20..0x7f).contains(&b));
     if !is_valid_name || name.trim() != name {
-        return invalid("name", "a token's name is 1 to 64 printable ASCII characters".into());
+        return invalid("name", "a token name must be 1 to 64 printable ASCII characters".into());
     }
     let Some(role) = AccessRole::parse(&new.role) else {
         let roles = AccessRole::ALL.map(AccessRole::display_name).join(", ");
-        return invalid("role", format!("there is no role {:?}; there are {roles}", new.role));
+        return invalid("role", format!("unknown role {:?}; valid roles: {roles}", new.role));
     };
     if new.scopes.len() > access::SCOPES_MAX {
         return invalid("scopes", format!("a token has at most {} scopes", access::SCOPES_MAX));
@@ -177,11 +177,11 @@ fn check(new: &NewApiToken, tenant: Option<TenantId>) -> Result<(), HttpProblem>
             Some(permission) if tenant.is_some() && !permission.is_tenant_scoped() => {
                 return invalid(
                     "scopes",
-                    format!("no tenant's token has {scope}: it is about what all tenants share"),
+                    format!("a tenant token cannot have {scope}: it is a cluster-wide permission"),
                 )
             }
             Some(permission) if role.permissions().has(permission) => {}
-            // Taken silently, it would seem to permit what it does not.
+            // Accepting the scope silently would suggest a permission that the token lacks.
             Some(_) => {
                 return invalid(
                     "scopes",
@@ -190,18 +190,24 @@ fn check(new: &NewApiToken, tenant: Option<TenantId>) -> Result<(), HttpProblem>
             }
             None => {
                 let names = Permissions::of(Permission::ALL).names().join(", ");
-                return invalid("scopes", format!("there is no permission {scope:?}; there are {names}"));
+                return invalid(
+                    "scopes",
+                    format!("unknown permission {scope:?}; valid permissions: {names}"),
+                );
             }
         }
     }
     let ttl_secs = new.ttl_secs.unwrap_or(DEFAULT_TTL_SECS);
     if !access::LIFETIME_MS.contains(&ttl_secs.saturating_mul(1_000)) {
-        return invalid("ttl_secs", "a token lives from a minute to 366 days".into());
+        return invalid(
+            "ttl_secs",
+            "a token lifetime must be between one minute and 366 days".into(),
+        );
     }
     Ok(())
 }
 
-/// Nobody hands out what they do not have.
+/// Prevents privilege escalation: the caller must have every permission of the new token.
 fn check_no_escalation(context: &HttpRequestContext, new: &NewApiToken) -> Result<(), HttpProblem> {
     let granted = Permissions::granted_for_tenant(context.principal.selected_tenant, &new.role, &new.scopes);
     let missing = granted.without(context.principal.permissions);

@@ -1,4 +1,4 @@
-//! The twin of a device: read it whole or by section, patch or replace what operators may write.
+//! Device twin endpoints: read the twin or one section, and patch or replace the sections that operators may write.
 
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
@@ -17,7 +17,7 @@ use super::etag::{self, IfMatchHeader};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, receipt};
 
-/// The sections to write. Devices write `reported` themselves; naming it here is refused.
+/// The sections to write. `reported` is written only by the device and is rejected here.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = TwinBody)]
@@ -33,7 +33,7 @@ pub struct TwinUpdateBody {
     reported: Option<Box<RawValue>>,
 }
 
-/// `null` for a section is something that was given, and wrong; not the same as nothing.
+/// Preserves an explicit `null`, which is invalid, as distinct from an omitted section.
 fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
     Box::<RawValue>::deserialize(deserializer).map(Some)
 }
@@ -43,7 +43,7 @@ fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawVal
 #[schema(as = Twin)]
 pub struct TwinResponse {
     pub id: String,
-    /// Counts the changes of all sections; the ETag of the whole twin.
+    /// Incremented on every change of any section; the ETag of the twin.
     pub version: u64,
     #[schema(value_type = Object)]
     pub tags: Box<RawValue>,
@@ -71,11 +71,11 @@ pub struct SectionTimes {
     pub reported: Option<String>,
 }
 
-/// What a write of the twin led to.
+/// Result of a twin update.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct TwinWritten {
     pub id: String,
-    /// Of the whole twin.
+    /// Version of the entire twin.
     pub version: u64,
     pub versions: SectionVersions,
 }
@@ -115,7 +115,7 @@ fn document(section: &SectionView) -> Result<Box<RawValue>, HttpProblem> {
         tracing::error!(section = section.section.name(), error = %e, "a stored twin section is not JSON");
         HttpProblem::new(
             ProblemKind::Internal,
-            "a stored twin section is not JSON; this is a fault of the node, report it",
+            "a stored twin section is not JSON; this is an internal error, please report it",
         )
     })
 }
@@ -130,9 +130,9 @@ pub(super) async fn read_twin(context: &HttpRequestContext, device: &DeviceKey) 
 
 #[utoipa::path(get, path = "/api/v1/devices/{id}/twin", tag = "twin", operation_id = "getTwin",
     params(("id" = String, Path, description = "Device id"),
-        ("If-None-Match" = Option<String>, Header, description = "ETags the reader holds")),
+        ("If-None-Match" = Option<String>, Header, description = "ETags that the client has cached")),
     responses((status = 200, description = "The twin; ETag is its version", body = TwinResponse),
-        (status = 304, description = "The reader holds this version")))]
+        (status = 304, description = "The client already has this version")))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let view = read_twin(&context, &device).await?;
@@ -160,7 +160,7 @@ pub async fn patch(
 #[utoipa::path(put, path = "/api/v1/devices/{id}/twin", tag = "twin", operation_id = "putTwin",
     params(("id" = String, Path, description = "Device id"),
         ("If-Match" = Option<String>, Header, description = "The version the twin must have")),
-    request_body(content = TwinUpdateBody, description = "Replaces the named sections, leaves the others alone"),
+    request_body(content = TwinUpdateBody, description = "Replaces the given sections; the others are unchanged"),
     responses((status = 200, description = "All named sections were replaced", body = TwinWritten)))]
 pub async fn put(
     context: HttpRequestContext,
@@ -189,7 +189,7 @@ async fn write_sections(
     if writes.is_empty() {
         return Err(HttpProblem::new(
             ProblemKind::InvalidBody,
-            "the body names no section; name tags, desired or both",
+            "the body contains no section; include tags, desired or both",
         ));
     }
     let condition = condition(&context, TwinMatch::Twin)?;
@@ -209,7 +209,7 @@ fn condition(
     to_match: impl Fn(u64) -> TwinMatch,
 ) -> Result<Option<TwinMatch>, HttpProblem> {
     Ok(match etag::if_match(context.headers())? {
-        // A registered device always has a twin, and an unregistered one is refused anyway.
+        // A registered device always has a twin, and an unregistered one is rejected anyway.
         IfMatchHeader::Absent | IfMatchHeader::Any => None,
         IfMatchHeader::Version(version) => Some(to_match(version)),
     })
@@ -221,7 +221,7 @@ struct OverrideParam {
     overrides: Option<String>,
 }
 
-/// Whoever says `override=true` changes also what a standing configuration holds.
+/// With `override=true`, the write may also change properties that a configuration manages.
 fn origin(context: &HttpRequestContext) -> Result<WriteOrigin, HttpProblem> {
     let query = web::Query::<OverrideParam>::from_query(context.request.query_string());
     match query.ok().and_then(|query| query.into_inner().overrides).as_deref() {
@@ -262,16 +262,16 @@ fn section(name: &str) -> Result<TwinSection, HttpProblem> {
     TwinSection::ALL.into_iter().find(|s| s.name() == name).ok_or_else(|| {
         HttpProblem::new(
             ProblemKind::NotFound,
-            format!("a twin has no section {name}; there are tags, desired and reported"),
+            format!("a twin has no section {name}; valid sections are tags, desired and reported"),
         )
     })
 }
 
 #[utoipa::path(get, path = "/api/v1/devices/{id}/twin/{section}", tag = "twin", operation_id = "getTwinSection",
     params(("id" = String, Path, description = "Device id"), ("section" = String, Path, description = "tags, desired or reported"),
-        ("If-None-Match" = Option<String>, Header, description = "ETags the reader holds")),
+        ("If-None-Match" = Option<String>, Header, description = "ETags that the client has cached")),
     responses((status = 200, description = "The section's document; ETag is its version", body = Object),
-        (status = 304, description = "The reader holds this version")))]
+        (status = 304, description = "The client already has this version")))]
 pub async fn get_section(
     context: HttpRequestContext,
     path: web::Path<(String, String)>,

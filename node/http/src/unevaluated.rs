@@ -1,4 +1,4 @@
-//! The readings that a rule could not evaluate, added up over the nodes.
+//! Counts the readings that a rule could not evaluate, summed over all nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use super::context::HttpRequestContext;
 
-/// A node that does not answer in this time is left out.
+/// Nodes that do not respond within this time are skipped.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Readings that a rule could not evaluate for one reason.
@@ -23,7 +23,7 @@ pub struct UnevaluatedView {
     pub count: u64,
     /// The device, or the group, of a recent example; empty if none is known.
     pub device: String,
-    /// What was wrong with that example.
+    /// Why that example could not be evaluated.
     pub detail: String,
 }
 
@@ -42,8 +42,8 @@ pub fn views(counts: impl IntoIterator<Item = SkipCount>) -> Vec<UnevaluatedView
     by_reason.into_values().collect()
 }
 
-/// Asks every node, since one that leads no shard now may have led some before. `stored_late` is the number of late
-/// readings in the devices' state, which survives restarts.
+/// Queries every node, because a node that leads no shard now may have led some earlier. `stored_late` is the number of
+/// late readings in the devices' state, which survives restarts.
 pub async fn for_rule(context: &HttpRequestContext, rule: &str, stored_late: u64) -> Vec<UnevaluatedView> {
     let backend = &context.app.backend;
     let nodes: Vec<_> = match backend.level() >= Level::UNEVALUATED {

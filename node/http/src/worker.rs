@@ -1,8 +1,8 @@
-//! What a worker does with a connection: the TLS handshake where there is one, then HTTP/1.1. A device over
-//! WebSocket that comes to the TLS port is handed to the gateway.
+//! Per-connection service of an HTTP worker: the TLS handshake, if any, then HTTP/1.1. Device WebSocket connections on
+//! the TLS port are passed to the gateway.
 //!
-//! Put together by hand, because the library's own TLS listeners speak HTTP/2 as well, and its
-//! streams are not bounded by what bounds a slow reader here.
+//! Assembled manually because actix's TLS listeners also serve HTTP/2, whose streams would bypass the slow-reader
+//! limits.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -28,15 +28,15 @@ use super::header_timeout::HeaderTimeoutStream;
 use super::prefixed_stream::PrefixedStream;
 use super::{middleware, router};
 
-/// How long a connection that is being closed may take to say goodbye.
+/// Time allowed for a connection to shut down.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// TLS handshakes of HTTP clients that were begun and have not ended.
+/// Maximum number of concurrent TLS handshakes of HTTP clients.
 const HANDSHAKES_MAX: usize = 256;
 
-/// Serves both listeners from now on.
+/// Starts serving the plain listener and the optional TLS listener.
 ///
 /// # Errors
-/// A listener cannot be used.
+/// A listener cannot be registered.
 pub fn server(
     config: &HttpConfig,
     app: &web::Data<HttpAppState>,
@@ -96,7 +96,7 @@ pub fn server(
                 let mut head = Vec::new();
                 if let (Some(websockets), Some(peer)) = (websockets, peer) {
                     let detection = tokio::time::timeout(request_timeout, is_websocket_upgrade(&mut stream, &mut head));
-                    // Whoever says nothing yet is left to the server, which knows when to close.
+                    // A client that has sent nothing yet is passed to the HTTP server, which applies its own timeouts.
                     let is_device = tokio::select! {
                         result = detection => result.unwrap_or(false),
                         () = stop.notified() => false,
@@ -117,7 +117,7 @@ pub fn server(
     Ok(builder.run())
 }
 
-/// Reads as much as it takes to tell.
+/// Reads just enough of the request to decide whether it is a device WebSocket upgrade.
 async fn is_websocket_upgrade(stream: &mut TlsStream, head: &mut Vec<u8>) -> bool {
     loop {
         if let Some(answer) = is_websocket_request(head) {
@@ -129,10 +129,10 @@ async fn is_websocket_upgrade(stream: &mut TlsStream, head: &mut Vec<u8>) -> boo
     }
 }
 
-/// The client certificate of a connection, whose key the client holds, and those above it.
+/// The verified client certificate of a connection, followed by its issuers.
 pub struct ClientCertChain(pub Vec<CertificateDer<'static>>);
 
-/// Whether nobody on the way can read what a connection carries.
+/// Whether the connection uses TLS.
 pub struct Encrypted(pub bool);
 
 trait HttpTransport {
@@ -168,7 +168,7 @@ struct HttpServiceFactory {
 }
 
 impl HttpServiceFactory {
-    /// Serves requests of one kind of stream until `stopping` says that idle connections may go.
+    /// Serves requests on one stream type. Idle connections are closed once `stopping` completes.
     fn service<T, F, Fut>(
         self,
         stopping: F,

@@ -1,4 +1,4 @@
-//! Many devices in one request, each on its own: some may be refused while others are done.
+//! Bulk registry operations. Each device is handled independently, so some may fail while others succeed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -39,7 +39,7 @@ impl BulkEntry {
         self.import_mode.as_deref().unwrap_or("create").to_ascii_lowercase()
     }
 
-    /// What it takes, beside what the route asks for.
+    /// Returns the permissions required in addition to the route's.
     fn required_permissions(&self) -> &'static [Permission] {
         match self.mode().as_str() {
             "create" if !self.twin.is_empty() => &[Permission::CredentialsManage, Permission::TwinsWrite],
@@ -54,10 +54,10 @@ pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<
     let all: Vec<BulkEntry> = body.json(&[JSON])?;
     if all.len() > DEVICES_MAX {
         return Err(invalid_body(format!(
-            "at most {DEVICES_MAX} devices fit into one request"
+            "a request may contain at most {DEVICES_MAX} devices"
         )));
     }
-    // Before anything is done: a refusal of all of them would hide it.
+    // Check permissions before any change: a 403 for the entire request would hide partial changes.
     for permission in all.iter().flat_map(BulkEntry::required_permissions) {
         auth::require_permission(&context.principal, *permission)?;
     }
@@ -67,7 +67,7 @@ pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<
         false => HttpResponse::BadRequest(),
     };
     if !errors.is_empty() {
-        // By this some clients know that the body is the answer, and no mere error.
+        // Some clients need this header to parse the body as a bulk result instead of an error.
         response.insert_header(("iothub-errorcode", "BulkRegistryOperationFailure"));
     }
     let body = json!({ "isSuccessful": errors.is_empty(), "errors": errors, "warnings": [] });
@@ -87,7 +87,7 @@ async fn apply_all(context: &HttpRequestContext, all: Vec<BulkEntry>) -> Vec<Val
     }
     let mut errors = BTreeMap::new();
     while !devices.is_empty() {
-        // Concurrent creations could exceed the quota together. If the quota is used up, each one is refused.
+        // Concurrent creations could exceed the quota together. If the quota is exhausted, each one is rejected.
         let remaining = remaining_device_quota(context)
             .await
             .filter(|remaining| *remaining > 0)
@@ -104,7 +104,7 @@ async fn apply_all(context: &HttpRequestContext, all: Vec<BulkEntry>) -> Vec<Val
     errors.into_values().collect()
 }
 
-/// How many more devices the tenant may have; `None` without a quota.
+/// Returns how many more devices the tenant may create, or `None` without a quota.
 async fn remaining_device_quota(context: &HttpRequestContext) -> Option<u64> {
     let backend = &context.app.backend;
     let quota = backend.tenants().borrow().get(context.tenant)?.quota.devices?;
@@ -132,7 +132,7 @@ async fn apply_in_order(context: &HttpRequestContext, entries: Vec<(usize, BulkE
 
 async fn apply_entry(context: &HttpRequestContext, entry: BulkEntry) -> Result<(), HttpProblem> {
     let device = context.device(&entry.id)?;
-    // What is meant for a part must not be done to the whole.
+    // An operation meant for a module must not be applied to its device.
     reject_module(entry.module_id.as_deref())?;
     let matching = |etag: Option<String>| match etag {
         Some(etag) => Ok(tag(&etag)),
@@ -147,7 +147,10 @@ async fn apply_entry(context: &HttpRequestContext, entry: BulkEntry) -> Result<(
             }
             let written = change(context, &device, entry.twin, WriteMode::Merge, &AzureIfMatch::Any).await;
             written.map_err(|mut problem| {
-                problem.detail = format!("the device is registered; of its twin: {}", problem.detail);
+                problem.detail = format!(
+                    "the device was registered, but writing its twin failed: {}",
+                    problem.detail
+                );
                 problem
             })
         }
@@ -167,6 +170,6 @@ async fn apply_entry(context: &HttpRequestContext, entry: BulkEntry) -> Result<(
             };
             change(context, &device, entry.twin, WriteMode::Merge, &condition).await
         }
-        other => Err(invalid_body(format!("importMode {other:?} is not known"))),
+        other => Err(invalid_body(format!("unknown importMode {other:?}"))),
     }
 }

@@ -1,4 +1,4 @@
-//! Automatic device configurations: standing configurations in that service's words.
+//! Azure's automatic device configurations, mapped to native configurations.
 
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
@@ -38,14 +38,17 @@ struct AzureConfigurationContent {
     module_content: Option<Value>,
 }
 
-/// `{"properties.desired.fan.speed": 3}` as a document.
+/// Expands paths such as `{"properties.desired.fan.speed": 3}` into a nested document.
 fn desired(content: &Map<String, Value>) -> Result<Value, HttpProblem> {
     let mut document = json!({});
     for (path, value) in content {
         let rest = path.strip_prefix(DESIRED);
         let steps = rest.filter(|rest| rest.is_empty() || rest.starts_with('.'));
-        let steps =
-            steps.ok_or_else(|| invalid_body(format!("deviceContent sets {DESIRED} and its parts, not {path:?}")))?;
+        let steps = steps.ok_or_else(|| {
+            invalid_body(format!(
+                "deviceContent can only set {DESIRED} and paths below it, not {path:?}"
+            ))
+        })?;
         let target = steps.split('.').skip(1).fold(&mut document, |target, step| {
             if !target.is_object() {
                 *target = json!({});
@@ -127,7 +130,7 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     Ok(HttpResponse::Ok().json(some))
 }
 
-/// Whether there is one, and it is as `If-Match` says.
+/// Checks `If-Match` and returns whether the configuration exists.
 fn check(context: &HttpRequestContext, id: &str) -> Result<bool, HttpProblem> {
     let jobs = context.app.backend.jobs();
     let record = jobs
@@ -147,7 +150,7 @@ pub async fn put(
 ) -> Result<HttpResponse, HttpProblem> {
     let input: AzureConfigurationBody = body.exact_object(&[JSON])?;
     if check(&context, &id)? && if_match(context.headers()) == AzureIfMatch::Absent {
-        let detail = format!("there is a configuration {id} already; send If-Match to change it");
+        let detail = format!("configuration {id} already exists; send If-Match to update it");
         return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
     let modules = [&input.content.modules_content, &input.content.module_content];
@@ -156,9 +159,7 @@ pub async fn put(
         .flatten()
         .any(|content| content.as_object().is_some_and(|content| !content.is_empty()))
     {
-        return Err(invalid_body(
-            "modules are not supported; a configuration has deviceContent",
-        ));
+        return Err(invalid_body("modules are not supported; use deviceContent"));
     }
     let content = input.content.device_content.unwrap_or_default();
     let more = json!({
@@ -199,14 +200,14 @@ struct AzureTestQueriesBody {
     custom_metric_queries: Map<String, Value>,
 }
 
-/// Says what is wrong with conditions, before a configuration goes by them.
+/// Validates the conditions of a configuration without creating it.
 pub async fn test_queries(_context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let input: AzureTestQueriesBody = body.object(&[JSON])?;
     let target = input.target_condition.as_deref().map(str::trim);
     let target = target.filter(|text| !["", "*"].contains(text));
     let error = target.and_then(|text| Expr::parse(text, ExprDialect::Azure).err());
     let errors = input.custom_metric_queries.keys().map(|name| {
-        let reason = "queries of metrics are kept and not evaluated here";
+        let reason = "metric queries are stored but not evaluated";
         (name.clone(), Value::from(reason))
     });
     Ok(HttpResponse::Ok().json(json!({

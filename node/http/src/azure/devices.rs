@@ -1,4 +1,4 @@
-//! The registry: devices with what they must prove.
+//! Azure's identity registry: devices and their credentials.
 
 use actix_web::http::header::{HeaderValue, CACHE_CONTROL, ETAG};
 use actix_web::{web, HttpResponse};
@@ -24,12 +24,12 @@ use super::super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::super::respond::{receipt, LIMIT_MAX};
 use super::{etag_mismatch, if_match, invalid_body, reject_module, AzureIfMatch};
 
-/// As the service writes a time that never was.
+/// Azure's timestamp for "never".
 const NEVER: &str = "0001-01-01T00:00:00Z";
-/// Reads for one list at once.
+/// Maximum number of concurrent reads for one list.
 const CONCURRENT_READS: usize = 32;
 
-/// What is set of a device. Other members are read over: clients send back what they were told.
+/// The writable fields of a device. Other fields are ignored, because clients send back what they have read.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AzureDeviceBody {
@@ -40,7 +40,7 @@ pub struct AzureDeviceBody {
     capabilities: Option<Capabilities>,
 }
 
-/// Some clients write it with a capital.
+/// A device's status. Clients differ in capitalization.
 #[derive(Clone, Copy, Debug, Deserialize)]
 enum AzureDeviceStatus {
     #[serde(alias = "enabled", alias = "ENABLED")]
@@ -82,7 +82,7 @@ struct Capabilities {
     iot_edge: Option<bool>,
 }
 
-/// A device as it is now, with its credentials if whoever asks may see them.
+/// A device's current state, with its credentials if the caller may see them.
 pub struct DeviceWithCredentials {
     pub view: DeviceView,
     pub credentials: Option<DeviceCredentials>,
@@ -103,8 +103,8 @@ struct AzureDeviceListParams {
     top: Option<String>,
 }
 
-/// With their keys, if whoever asks may see them. That is one note in the audit log, not one for each device:
-/// there may be a thousand, and programs ask again and again.
+/// Lists devices, with their keys if the caller may see them. This writes one audit record instead of one per device,
+/// because a list can have a thousand devices and applications poll it.
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let params: AzureDeviceListParams = params(&context.request)?;
     let top = params.top.and_then(|top| top.parse().ok());
@@ -130,7 +130,7 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     Ok(HttpResponse::Ok().json(devices))
 }
 
-/// `None`: the device was deleted meanwhile, or has none any more.
+/// Returns `None` if the device or its credentials were deleted in the meantime.
 async fn listed_credentials(
     context: &HttpRequestContext,
     device: &DeviceKey,
@@ -149,14 +149,14 @@ async fn listed_credentials(
     }
 }
 
-/// None: a device has no modules here.
+/// Returns an empty list, because modules are not supported.
 pub async fn modules(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     read(&context, &device).await?;
     Ok(HttpResponse::Ok().json(Vec::<Value>::new()))
 }
 
-/// Creates without `If-Match`, changes with it.
+/// Creates a device or, with `If-Match`, updates it.
 pub async fn put(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -165,7 +165,9 @@ pub async fn put(
     let device = context.device(&id)?;
     let body: AzureDeviceBody = body.object(&[JSON])?;
     if body.device_id.as_ref().is_some_and(|named| *named != *id) {
-        return Err(invalid_body("the body names another device than the path"));
+        return Err(invalid_body(
+            "the device id in the body differs from the one in the path",
+        ));
     }
     let current = match if_match(context.headers()) {
         AzureIfMatch::Absent => create(&context, &device, body).await?,
@@ -180,7 +182,7 @@ pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Resul
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Takes every message out of the device's queue.
+/// Removes all messages from the device's queue.
 pub async fn purge(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let command = Command::PurgeMessages { id: None };
@@ -204,7 +206,7 @@ pub(super) async fn read(context: &HttpRequestContext, device: &DeviceKey) -> Re
     }
 }
 
-/// And the etag of the registration that they are part of.
+/// Returns a device's credentials and the etag of its registration.
 async fn credentials(
     context: &HttpRequestContext,
     device: &DeviceKey,
@@ -237,7 +239,7 @@ pub(super) async fn create(
     let reply = reply.map_err(|problem| match problem.kind {
         ProblemKind::PreconditionFailed => {
             let detail = format!(
-                "a device {} is registered already, change it with If-Match",
+                "device {} is already registered; send If-Match to update it",
                 device.device
             );
             HttpProblem::new(ProblemKind::Conflict, detail)
@@ -253,14 +255,14 @@ pub(super) async fn create(
     }
 }
 
-/// What is not named stays; so do keys that are left empty.
+/// Updates a device. Omitted fields and empty keys are left unchanged.
 pub(super) async fn update(
     context: &HttpRequestContext,
     device: &DeviceKey,
     body: AzureDeviceBody,
     condition: &AzureIfMatch,
 ) -> Result<DeviceWithCredentials, HttpProblem> {
-    /// Others may change the registration in between.
+    /// Attempts in case of concurrent updates to the registration.
     const ATTEMPTS_MAX: usize = 5;
     auth::require_permission(&context.principal, Permission::CredentialsManage)?;
     for _ in 0..ATTEMPTS_MAX {
@@ -269,7 +271,7 @@ pub(super) async fn update(
             return Err(etag_mismatch());
         }
         body.check()?;
-        // A device that need not prove anything stays so, unless keys are asked for.
+        // A device without credentials gets none unless the request asks for them.
         let credentials = match current.is_none() && !body.wants_credentials() {
             true => None,
             false => Some(body.credentials(current.as_ref())?),
@@ -296,7 +298,7 @@ pub(super) async fn update(
     }
     Err(HttpProblem::new(
         ProblemKind::Overloaded,
-        "others kept changing this device, nothing was written, try again",
+        "the update failed because of concurrent changes to the device; nothing was written; retry",
     ))
 }
 
@@ -326,19 +328,20 @@ impl AzureDeviceBody {
         reject_module(self.module_id.as_deref())?;
         match self.capabilities.as_ref().is_some_and(|can| can.iot_edge == Some(true)) {
             true => Err(invalid_body(
-                "IoT Edge devices are not supported, leave capabilities.iotEdge out",
+                "IoT Edge devices are not supported; omit capabilities.iotEdge",
             )),
             false => Ok(()),
         }
     }
 
-    /// What a list or a read says of a device without credentials (`none`) asks for none.
+    /// Returns whether the request asks for credentials. Type `none`, which reads return for a device without
+    /// credentials, does not.
     fn wants_credentials(&self) -> bool {
         let requested = self.authentication.as_ref();
         requested.is_some_and(|requested| requested.kind.as_deref() != Some("none"))
     }
 
-    /// What the device shall have to prove, given what it has to now.
+    /// Returns the new credentials, given the current ones.
     fn credentials(&self, current: Option<&DeviceCredentials>) -> Result<DeviceCredentials, HttpProblem> {
         let nothing = Authentication::default();
         let requested = self.authentication.as_ref().unwrap_or(&nothing);
@@ -363,7 +366,7 @@ impl AzureDeviceBody {
                     secondary: one(provided(|pair| &pair.secondary), old.map(|old| old.1), "secondaryKey")?,
                 })
             }
-            // Lists leave them out, and what is left out stays.
+            // Lists omit thumbprints, so omitted ones are left unchanged.
             (Some("selfSigned"), Some(old @ DeviceCredentials::Thumbprints { .. }))
                 if requested.has_no_thumbprint() =>
             {
@@ -380,7 +383,7 @@ impl AzureDeviceBody {
             }
             (Some("certificateAuthority"), _) => Ok(DeviceCredentials::Authority),
             (Some(other), _) => Err(invalid_body(format!(
-                "authentication.type {other:?} is not supported, there are sas, selfSigned and certificateAuthority"
+                "authentication.type {other:?} is not supported; use sas, selfSigned or certificateAuthority"
             ))),
         }
     }

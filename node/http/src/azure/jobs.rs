@@ -1,7 +1,7 @@
-//! Scheduled jobs: a method or a twin update for all devices that match.
+//! Azure's scheduled jobs: a method call or twin update for all matching devices.
 //!
-//! That service calls them by names that clients choose. Here the name is the job's, and what was asked for is told
-//! again as it came.
+//! Azure clients choose the job id, which becomes the native job's name. The original request is stored and echoed in
+//! responses.
 
 use actix_web::{web, HttpRequest, HttpResponse};
 use actors::device::jobs::JobAction;
@@ -26,7 +26,7 @@ use super::super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::invalid_body;
 
 const SECS_DEFAULT: u64 = 3600;
-/// Jobs that a list tells.
+/// Maximum number of jobs in a list.
 const LIST_MAX: usize = 100;
 
 #[derive(Debug, Deserialize)]
@@ -60,7 +60,7 @@ struct AzureJobTwinProperties {
     desired: Option<Value>,
 }
 
-/// The same condition in our words; `*`, and nothing, mean all devices.
+/// Translates an Azure condition to the native syntax. `*` and an empty condition match all devices.
 pub(super) fn condition(text: Option<&str>) -> Result<String, HttpProblem> {
     match text.map(str::trim) {
         None | Some("" | "*") => Ok(String::new()),
@@ -73,21 +73,28 @@ pub(super) fn condition(text: Option<&str>) -> Result<String, HttpProblem> {
 
 fn work(request: &JobRequest) -> Result<JobAction, HttpProblem> {
     let patch = |value: &Option<Value>| value.as_ref().filter(|value| !value.is_null()).map(Value::to_string);
-    match (request.kind.as_str(), &request.cloud_to_device_method, &request.update_twin) {
+    match (
+        request.kind.as_str(),
+        &request.cloud_to_device_method,
+        &request.update_twin,
+    ) {
         ("scheduleDeviceMethod", Some(method), _) => Ok(JobAction::Method {
             name: method.method_name.clone(),
             payload: method.payload.clone().unwrap_or_default().to_string(),
             timeout_secs: method.response_timeout_in_seconds.unwrap_or(30).clamp(5, 300),
         }),
         ("scheduleUpdateTwin", _, Some(twin)) => {
-            let desired = twin.properties.as_ref().and_then(|properties| patch(&properties.desired));
+            let desired = twin
+                .properties
+                .as_ref()
+                .and_then(|properties| patch(&properties.desired));
             Ok(JobAction::Twin {
                 tags: patch(&twin.tags),
                 desired,
             })
         }
         (kind, ..) => Err(invalid_body(format!(
-            "{kind:?} with what came is no job: scheduleDeviceMethod needs cloudToDeviceMethod, scheduleUpdateTwin needs \
+            "invalid job of type {kind:?}: scheduleDeviceMethod needs cloudToDeviceMethod, scheduleUpdateTwin needs \
              updateTwin; import and export are not supported"
         ))),
     }
@@ -101,7 +108,7 @@ pub async fn put(
     let azure_request: Value = body.json(&[JSON])?;
     let request: JobRequest = body.exact_object(&[JSON])?;
     if find(&context, &id).is_some() {
-        let detail = format!("there is a job {id} already; choose another id");
+        let detail = format!("job {id} already exists; choose another id");
         return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
     let work = work(&request)?;
@@ -112,9 +119,9 @@ pub async fn put(
         .as_deref()
         .filter(|text| !text.is_empty())
         .map(|text| {
-            // Some clients write no time zone, and mean UTC.
+            // Some clients omit the time zone and mean UTC.
             let at = rfc3339::parse(text).or_else(|| rfc3339::parse(&format!("{text}Z")));
-            at.ok_or_else(|| invalid_body(format!("startTime {text:?} is no time")))
+            at.ok_or_else(|| invalid_body(format!("startTime {text:?} is not a valid timestamp")))
         });
     let start = start.transpose()?.filter(|start| *start > now);
     let secs = request
@@ -132,7 +139,7 @@ pub async fn put(
                 work,
                 until: start.unwrap_or(now).plus_millis(secs.clamp(60, 90 * 86_400) * 1000),
                 silence_secs: 3600,
-                // That service is content when the twin is written.
+                // In Azure, an execution succeeds as soon as the twin is written.
                 done_when: Some("true".to_owned()),
                 waves: vec![Wave {
                     share: PPM_SCALE,
@@ -156,7 +163,7 @@ pub async fn put(
     get(context, id).await
 }
 
-/// The newest of that name which came in this service's words.
+/// Finds the newest job with this name that was created through the Azure API.
 fn find(context: &HttpRequestContext, name: &str) -> Option<(JobId, std::sync::Arc<JobRecord>, Map<String, Value>)> {
     let jobs = context.app.backend.jobs();
     let mut named = jobs.for_tenant(context.tenant).filter(|(_, job)| job.name == name);
@@ -276,7 +283,7 @@ pub async fn query(context: HttpRequestContext) -> Result<HttpResponse, HttpProb
     }))
 }
 
-/// The SDK for Python reads an object where all others, and the service, have a list.
+/// The Python SDK expects an object, whereas Azure returns a list and all other SDKs expect one.
 fn expects_object(request: &HttpRequest) -> bool {
     let agent = request
         .headers()
@@ -285,7 +292,7 @@ fn expects_object(request: &HttpRequest) -> bool {
     agent.is_some_and(|agent| agent.contains("msrest"))
 }
 
-/// `SELECT * FROM devices.jobs WHERE …`: what jobs have come to on each device.
+/// A query of job executions: `SELECT * FROM devices.jobs WHERE …`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct JobsQuery {
     job: Option<String>,
@@ -296,7 +303,7 @@ pub(super) struct JobsQuery {
 const SOURCE: &str = "devices.jobs";
 
 impl JobsQuery {
-    /// `None`: the query is about something else.
+    /// Returns `None` if the query is not about `devices.jobs`.
     pub(super) fn read(text: &str) -> Option<Result<Self, HttpProblem>> {
         let lower = text.to_ascii_lowercase();
         let source = lower.find("from")? + "from".len();
@@ -316,7 +323,8 @@ impl JobsQuery {
         while !rest.is_empty() {
             let (name, value, after) = Self::term(rest).ok_or_else(|| {
                 invalid_body(format!(
-                    "of {SOURCE}, jobId, deviceId and status can be asked, each as {SOURCE}.jobId = 'name', joined by AND"
+                    "conditions on {SOURCE} must have the form {SOURCE}.jobId = 'name', use jobId, deviceId or \
+                     status, and be joined by AND"
                 ))
             })?;
             let part = match name.as_str() {
@@ -325,7 +333,7 @@ impl JobsQuery {
                 "status" => &mut query.status,
                 _ => {
                     return Err(invalid_body(format!(
-                        "{SOURCE} has jobId, deviceId and status to ask for, not {name}"
+                        "{SOURCE} can be filtered by jobId, deviceId and status, not by {name}"
                     )))
                 }
             };
@@ -333,13 +341,13 @@ impl JobsQuery {
             rest = match after.split_at_checked("and".len()) {
                 Some((word, after)) if word.eq_ignore_ascii_case("and") => after.trim_start(),
                 _ if after.is_empty() => after,
-                _ => return Err(invalid_body("conditions are joined by AND")),
+                _ => return Err(invalid_body("conditions must be joined by AND")),
             };
         }
         Ok(query)
     }
 
-    /// Name, value, and what follows.
+    /// Parses `name = 'value'` and returns the name, the value and the remaining text.
     fn term(text: &str) -> Option<(String, String, &str)> {
         let (name, rest) = text.split_once('=')?;
         let name = name.trim().to_ascii_lowercase();
@@ -352,14 +360,14 @@ impl JobsQuery {
         Some((name.to_owned(), value.to_owned(), after.trim_start()))
     }
 
-    /// One page, and where the next one begins.
+    /// Returns one page and the continuation token for the next.
     pub(super) async fn execute(
         &self,
         context: &HttpRequestContext,
         limit: u32,
         after: Option<&str>,
     ) -> Result<(Vec<Value>, Option<String>), HttpProblem> {
-        let wrong = || invalid_body("x-ms-continuation is not of this query");
+        let wrong = || invalid_body("x-ms-continuation does not belong to this query");
         let after = after.map(|text| {
             let (job, device) = text.split_once('/').ok_or_else(wrong)?;
             let job: JobId = job.parse().map_err(|()| wrong())?;

@@ -1,4 +1,4 @@
-//! Direct methods.
+//! Azure's direct methods: calls a method on a device, optionally waiting for it to connect.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use super::super::methods::invoke;
 use super::super::problem::{HttpProblem, ProblemKind};
 use super::invalid_body;
 
-/// How long the device may take to answer, and to connect.
+/// Allowed ranges of the response timeout and the connect timeout.
 const RESPONSE_SECS: std::ops::RangeInclusive<u64> = 5..=300;
 const CONNECT_SECS: std::ops::RangeInclusive<u64> = 0..=300;
 const RESPONSE_SECS_DEFAULT: u64 = 30;
-/// Some clients give up when both times are over: what is said a little earlier reaches them.
+/// Respond this much before the timeout, because some clients give up exactly when both timeouts have elapsed.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
-/// Between two looks for a device that is not connected yet.
+/// Interval for polling a device that is not yet connected.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
-/// For one look.
+/// Timeout of one poll.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Deserialize)]
@@ -47,7 +47,7 @@ pub async fn post(
     let connect = call.connect_timeout_in_seconds.unwrap_or(0);
     if !RESPONSE_SECS.contains(&response) || !CONNECT_SECS.contains(&connect) {
         return Err(invalid_body(format!(
-            "responseTimeoutInSeconds lies in {RESPONSE_SECS:?}, connectTimeoutInSeconds in {CONNECT_SECS:?}"
+            "responseTimeoutInSeconds must be in {RESPONSE_SECS:?} and connectTimeoutInSeconds in {CONNECT_SECS:?}"
         )));
     }
     let timeout = Duration::from_secs(response) - TIMEOUT_MARGIN;
@@ -57,12 +57,12 @@ pub async fn post(
         wait_for(&context, &device, until).await;
         let result = invoke(&context, &device, &call.method_name, call.payload.clone(), timeout).await;
         match result {
-            // It may not have subscribed yet.
+            // The device may not have subscribed yet.
             Err(problem)
                 if matches!(problem.kind, ProblemKind::NotConnected | ProblemKind::NotSubscribed)
                     && Instant::now() < until =>
             {
-                // Each attempt is recorded in the audit log.
+                // Back off, because each attempt is recorded in the audit log.
                 sleep(backoff).await;
                 backoff = (backoff * 2).min(BACKOFF_MAX);
             }
@@ -71,7 +71,7 @@ pub async fn post(
     }
 }
 
-/// Until the device is connected, or the time is over; what then is wrong, the call itself says.
+/// Waits until the device is connected or `until` has passed. Errors are left for the method call to report.
 async fn wait_for(context: &HttpRequestContext, device: &DeviceKey, until: Instant) {
     while Instant::now() < until {
         let polled = context

@@ -1,7 +1,7 @@
-//! The service side of Azure's IoT Hub, as its SDKs for back ends call it: a dialect of the API beside.
+//! The Azure IoT Hub service API, as called by Azure's service SDKs.
 //!
-//! Each handler reads the service's words, asks the same commands as the native API, and answers in the
-//! service's words. What is not here is answered with 501, so that nobody takes it for a missing device.
+//! Each handler parses an Azure request, runs the same commands as the native API and responds in Azure's format.
+//! Unsupported paths get 501, so that clients do not mistake them for a missing device.
 
 pub mod bulk;
 pub mod configurations;
@@ -24,10 +24,10 @@ use serde_json::json;
 use super::middleware::OtherDialect;
 use super::problem::{HttpProblem, ProblemKind};
 
-/// Gives errors the form that the service's clients read.
+/// Middleware that converts problem documents to Azure's error format.
 ///
 /// # Errors
-/// Those of the handler.
+/// Propagates the handler's errors.
 pub async fn convert_errors(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
@@ -40,13 +40,13 @@ pub async fn convert_errors(
     })
 }
 
-/// Whether a path that is not served was meant for that service: its clients name a version.
+/// Returns whether an unrouted request was meant for the Azure API, whose clients send `api-version`.
 pub fn is_azure_request(request: &HttpRequest) -> bool {
     request.query_string().contains("api-version=") && !request.path().starts_with("/api/")
 }
 
-/// What a client asks for that cannot send PATCH: it sends POST, and says so. Other methods are not taken from
-/// a header.
+/// Returns whether a POST is overridden to PATCH, for clients that cannot send PATCH. No other method override is
+/// accepted.
 pub fn is_patch(request: &HttpRequest) -> bool {
     let mut overrides = request.headers().get_all("X-HTTP-Method-Override");
     let is_patch = overrides
@@ -55,11 +55,12 @@ pub fn is_patch(request: &HttpRequest) -> bool {
     is_patch && overrides.next().is_none()
 }
 
-/// The answer at a path of the service that is not spoken here.
+/// Returns the 501 response for an unsupported Azure path.
 pub fn not_implemented(request: &HttpRequest) -> HttpResponse {
     let operation = format!("{} {}", request.method(), request.path());
-    let text =
-        format!("{operation} is not spoken here, see docs/migrate-from-azure.md for what is and what to use instead");
+    let text = format!(
+        "{operation} is not supported; see docs/migrate-from-azure.md for supported operations and alternatives"
+    );
     error(StatusCode::NOT_IMPLEMENTED, "NotImplemented", &text)
 }
 
@@ -74,7 +75,7 @@ fn problem_response(problem: &HttpProblem) -> HttpResponse {
     response
 }
 
-/// Clients read the code between the first `:` and the first `;`.
+/// Builds an Azure error response. Clients read the code between the first `:` and the first `;`.
 fn error(status: StatusCode, code: &'static str, text: &str) -> HttpResponse {
     let trace = trace::current().map(|trace| trace.trace_id_text());
     let body = json!({
@@ -109,7 +110,7 @@ fn code(kind: ProblemKind) -> (u16, &'static str) {
     }
 }
 
-/// What `If-Match` asks for; clients write it with quotes and without.
+/// A parsed `If-Match` header. Clients send the etag with or without quotes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum AzureIfMatch {
     Absent,
@@ -121,7 +122,7 @@ fn if_match(headers: &HeaderMap) -> AzureIfMatch {
     let Some(value) = headers.get(IF_MATCH) else {
         return AzureIfMatch::Absent;
     };
-    // What is no text is no tag of ours.
+    // A value that is not text matches no etag.
     tag(value.to_str().unwrap_or("?"))
 }
 
@@ -138,17 +139,17 @@ fn tag(text: &str) -> AzureIfMatch {
 fn etag_mismatch() -> HttpProblem {
     HttpProblem::new(
         ProblemKind::PreconditionFailed,
-        "If-Match is not the present etag, read it again",
+        "If-Match does not match the current etag; read the resource again",
     )
 }
 
 /// # Errors
-/// A module is named.
+/// Fails if a module is specified.
 fn reject_module(module_id: Option<&str>) -> Result<(), HttpProblem> {
     match module_id {
         None | Some("") => Ok(()),
         Some(module) => Err(invalid_body(format!(
-            "modules are not supported, and {module:?} is one; nothing was done to its device"
+            "module {module:?} was specified, but modules are not supported; the device was not changed"
         ))),
     }
 }

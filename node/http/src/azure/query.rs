@@ -1,4 +1,4 @@
-//! Queries of devices, and statistics.
+//! Azure's device queries and registry statistics.
 
 use actix_web::http::header::HeaderName;
 use actix_web::HttpResponse;
@@ -23,11 +23,11 @@ use super::{invalid_body, twins};
 const MAX_ITEM_COUNT: HeaderName = HeaderName::from_static("x-ms-max-item-count");
 const CONTINUATION: HeaderName = HeaderName::from_static("x-ms-continuation");
 const ITEM_TYPE: HeaderName = HeaderName::from_static("x-ms-item-type");
-/// Twins of a page.
+/// Maximum number of twins per page.
 const PAGE_MAX: u32 = 100;
-/// Bytes after which a page ends: small twins of many properties have much to say of each.
+/// A page ends after this many bytes, because per-property metadata can make even small twins large.
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Twins that are read at once where lists do not bring them along.
+/// Maximum number of concurrent twin reads when the search results do not include the twins.
 const CONCURRENT_READS: usize = 16;
 
 #[derive(Debug, Deserialize)]
@@ -35,7 +35,7 @@ struct AzureQueryBody {
     query: String,
 }
 
-/// One page of twins or of what is selected of them, in the order of the device ids; or how many there are.
+/// Returns one page of twins or selected fields, ordered by device id, or the counts of an aggregate query.
 pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let query: AzureQueryBody = body.object(&[JSON])?;
     if let Some(jobs) = JobsQuery::read(&query.query) {
@@ -64,7 +64,7 @@ pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<
         None => (top, None),
         Some(text) => {
             let position = parse_continuation(&context, filter, text);
-            position.ok_or_else(|| invalid_body("x-ms-continuation is not of this query"))?
+            position.ok_or_else(|| invalid_body("x-ms-continuation does not belong to this query"))?
         }
     };
     let mut response = HttpResponse::Ok();
@@ -98,7 +98,7 @@ pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<
     Ok(response.json(twins))
 }
 
-/// How many devices are still wanted, if that is bounded, and after which one the page begins.
+/// Parses a continuation token into the remaining `TOP` count, if any, and the device after which the page starts.
 fn parse_continuation(
     context: &HttpRequestContext,
     filter: Option<&Expr>,
@@ -127,7 +127,8 @@ async fn query_jobs(context: &HttpRequestContext, jobs: &JobsQuery) -> Result<Ht
     Ok(response.json(items))
 }
 
-/// As text, which is much smaller than what it is made of. `None`: the device was deleted meanwhile.
+/// Returns the twin serialized, which needs much less memory than the parsed value, or `None` if the device was deleted
+/// in the meantime.
 async fn twin(
     context: &HttpRequestContext,
     select: &Select,
@@ -139,11 +140,11 @@ async fn twin(
         twin => twin,
     };
     let json = twin.map(|twin| twins::twin_json(&view, &twin)).transpose()?;
-    let json = json.map(|json| to_raw_value(&select.project(json)).expect("JSON is written as JSON"));
+    let json = json.map(|json| to_raw_value(&select.project(json)).expect("a JSON value always serializes"));
     Ok((view.id, json))
 }
 
-/// A value that the devices of a group lack is left out.
+/// Builds the rows of an aggregate query. A value that a group's devices lack is omitted.
 fn groups(
     by: &[FieldPath],
     columns: &[(GroupColumn, String)],

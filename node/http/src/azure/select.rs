@@ -1,45 +1,46 @@
-//! `SELECT … FROM devices WHERE …`: what is wanted of which devices. The condition is an expression in Azure's words.
+//! Parses Azure device queries of the form `SELECT … FROM devices WHERE …`. The condition is an expression in the Azure
+//! dialect.
 
 use actors::expr::{Expr, ExprDialect, ExprParseError, FieldPath};
 use serde_json::{Map, Value};
 
-/// Most members that are selected of a twin.
+/// Maximum number of selected fields.
 const FIELDS_MAX: usize = 64;
 
 #[derive(Debug, PartialEq)]
 pub struct AzureDeviceQuery {
     pub select: Select,
-    /// Of how many devices at most.
+    /// Maximum number of devices to return.
     pub top: Option<u32>,
-    /// Modules are asked for, and no device here has one.
+    /// The query is about modules, which no device has.
     pub of_modules: bool,
-    /// `None`: all devices.
+    /// `None` matches all devices.
     pub filter: Option<Expr>,
 }
 
 #[derive(Debug, PartialEq)]
 pub enum Select {
-    /// Whole twins.
+    /// Complete twins.
     All,
-    /// Members of them, each with the name it is told by.
+    /// Twin fields, each with its path and output name.
     Fields(Vec<(Vec<String>, String)>),
-    /// How many there are for each value of these names.
+    /// Device counts grouped by these fields.
     Groups {
         by: Vec<FieldPath>,
         columns: Vec<(GroupColumn, String)>,
     },
 }
 
-/// What is told of a group.
+/// An output column of an aggregate query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupColumn {
     Count,
-    /// The value of the name at this place.
+    /// The value of the `GROUP BY` field with this index.
     Value(usize),
 }
 
 impl Select {
-    /// What is selected of a twin. A member that it does not have is left out, as that service does.
+    /// Projects a twin to the selected fields. As in Azure, missing fields are omitted.
     pub fn project(&self, twin: Value) -> Value {
         let Self::Fields(fields) = self else { return twin };
         let selected = fields.iter().filter_map(|(path, name)| {
@@ -50,25 +51,25 @@ impl Select {
     }
 }
 
-/// A query cut at its keywords.
+/// The clauses of a query.
 struct QueryClauses<'a> {
     top: Option<&'a str>,
     select: &'a str,
     source: &'a str,
-    /// With the byte where it begins.
+    /// The byte offset and text of the clause.
     condition: Option<(usize, &'a str)>,
     group: Option<(usize, &'a str)>,
 }
 
 /// # Errors
-/// Names what is not understood or not supported.
+/// Describes the invalid or unsupported part of the query.
 pub fn read(query: &str) -> Result<AzureDeviceQuery, String> {
     let parts = parts(query)?;
     let source = parts.source.trim();
     let of_modules = source.eq_ignore_ascii_case("devices.modules");
     if !of_modules && !source.eq_ignore_ascii_case("devices") {
         let source: String = source.chars().take(60).collect();
-        return Err(format!("only devices can be asked, and this query is FROM {source}"));
+        return Err(format!("only devices can be queried, but this query is FROM {source}"));
     }
     let top = match parts.top {
         None => None,
@@ -86,7 +87,7 @@ pub fn read(query: &str) -> Result<AzureDeviceQuery, String> {
         Some((at, text)) => FieldPath::parse_list(text, ExprDialect::Azure).map_err(|error| parse_error(at, error))?,
     };
     let select = selected(parts.select, by, parts.group.is_some())?;
-    // What is asked of modules may name what only they have.
+    // Skip the condition of a module query, which may use module-only fields.
     let filter = parts.condition.filter(|_| !of_modules);
     let filter = filter.map(|(at, text)| Expr::parse(text, ExprDialect::Azure).map_err(|error| parse_error(at, error)));
     Ok(AzureDeviceQuery {
@@ -108,13 +109,13 @@ fn parts(query: &str) -> Result<QueryClauses<'_>, String> {
     };
     let unsupported = [("order", "ORDER BY"), ("distinct", "DISTINCT"), ("join", "JOIN")];
     if let Some((_, name)) = unsupported.iter().find(|(word, _)| after(0, word).is_some()) {
-        return Err(format!("this query is not supported: there is no {name}"));
+        return Err(format!("unsupported query: {name} is not supported"));
     }
     let (Some((0, first)), Some(from)) = (words.first(), after(0, "from")) else {
-        return Err("a query is SELECT … FROM devices, with or without WHERE".into());
+        return Err("a query must have the form SELECT … FROM devices, optionally with WHERE".into());
     };
     if !first.eq_ignore_ascii_case("select") {
-        return Err(format!("a query begins with SELECT, not with {first}"));
+        return Err(format!("a query must start with SELECT, not with {first}"));
     }
     let begins = |at: usize| words[at].0;
     let ends = |at: usize| words[at].0 + words[at].1.len();
@@ -137,7 +138,7 @@ fn parts(query: &str) -> Result<QueryClauses<'_>, String> {
     })
 }
 
-/// The words outside of quotation marks that are no part of a name, with the byte where each begins.
+/// Returns the unquoted words with their byte offsets. A dotted name is one word.
 fn words(query: &str) -> Vec<(usize, &str)> {
     let is_of_name = |c: char| c.is_alphanumeric() || "_$.".contains(c);
     let (mut found, mut quote, mut start) = (Vec::new(), None, None);
@@ -169,14 +170,14 @@ fn selected(text: &str, by: Vec<FieldPath>, is_grouped: bool) -> Result<Select, 
             }
             _ => {
                 return Err(format!(
-                    "`{}` cannot be selected: name members, as deviceId AS id",
+                    "`{}` cannot be selected: expected a field, such as deviceId AS id",
                     item.trim()
                 ))
             }
         }
     }
     if items.len() > FIELDS_MAX {
-        return Err(format!("more than {FIELDS_MAX} members cannot be selected"));
+        return Err(format!("at most {FIELDS_MAX} fields can be selected"));
     }
     let counts = items.iter().filter(|(item_text, _)| is_count(item_text)).count();
     if !is_grouped && counts == 0 {
@@ -206,12 +207,12 @@ fn column(item_text: &str, name: Option<String>, by: &[FieldPath]) -> Result<(Gr
     match index {
         Some(index) => Ok((GroupColumn::Value(index), last)),
         None => Err(format!(
-            "`{item_text}` is selected beside COUNT(), but there is no GROUP BY {item_text}"
+            "`{item_text}` is selected with COUNT(), but there is no GROUP BY {item_text}"
         )),
     }
 }
 
-/// A member of a twin, and what it is told by.
+/// Returns the path of a twin field and its output name.
 fn field(item_text: &str, name: Option<String>) -> Result<(Vec<String>, String), String> {
     let path = match item_text.get(..8) {
         Some(start) if start.eq_ignore_ascii_case("devices.") => &item_text[8..],
@@ -221,14 +222,14 @@ fn field(item_text: &str, name: Option<String>) -> Result<(Vec<String>, String),
     let is_name = |step: &String| !step.is_empty() && step.chars().all(|c| c.is_alphanumeric() || "_$-".contains(c));
     if !steps.iter().all(is_name) {
         return Err(format!(
-            "`{item_text}` cannot be selected: there are members of twins, * and COUNT()"
+            "`{item_text}` cannot be selected: only twin fields, * and COUNT() are supported"
         ));
     }
     let last = steps.last().cloned().unwrap_or_default();
     Ok((normalize_path(steps), name.unwrap_or(last)))
 }
 
-/// Members of every twin, which queries may write in any case, and what queries call them otherwise.
+/// Normalizes the case and aliases of built-in twin fields, which are case-insensitive in queries.
 fn normalize_path(mut steps: Vec<String>) -> Vec<String> {
     const TOP_LEVEL: [&str; 14] = [
         "deviceId",
@@ -312,7 +313,7 @@ mod tests {
         );
     }
 
-    /// The names to count by, and the columns.
+    /// Each row holds a query, its grouping fields and its columns.
     #[test]
     fn parses_aggregate_queries() {
         for (query, names, rendered) in [
@@ -325,12 +326,16 @@ mod tests {
                 "0:status numberOfDevices",
             ),
             (
-                "SELECT COUNT() AS n, connectionState, tags.site FROM devices WHERE status = 'enabled' group by tags.site, \
-                 connectionState",
+                "SELECT COUNT() AS n, connectionState, tags.site FROM devices WHERE status = 'enabled' group by \
+                 tags.site, connectionState",
                 "tags.site connected",
                 "n 1:connectionState 0:site",
             ),
-            ("SELECT tags.site FROM devices GROUP BY tags.site", "tags.site", "0:site"),
+            (
+                "SELECT tags.site FROM devices GROUP BY tags.site",
+                "tags.site",
+                "0:site",
+            ),
         ] {
             let Select::Groups { by, columns } = read(query).expect(query).select else {
                 panic!("{query}");
@@ -340,7 +345,11 @@ mod tests {
                 GroupColumn::Count => name.clone(),
                 GroupColumn::Value(index) => format!("{index}:{name}"),
             });
-            assert_eq!((by.join(" "), columns.collect::<Vec<_>>().join(" ")), (names.into(), rendered.into()), "{query}");
+            assert_eq!(
+                (by.join(" "), columns.collect::<Vec<_>>().join(" ")),
+                (names.into(), rendered.into()),
+                "{query}"
+            );
         }
     }
 
@@ -354,7 +363,7 @@ mod tests {
         assert_eq!((query.of_modules, query.filter), (true, None));
     }
 
-    /// Nothing that is not understood is passed over.
+    /// No unsupported syntax is silently ignored.
     #[test]
     fn unsupported_queries_fail_with_reason() {
         for (query, part) in [

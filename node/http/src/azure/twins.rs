@@ -1,4 +1,4 @@
-//! Twins: the tags and desired properties that back ends write, with what the device reports.
+//! Azure's twin endpoints: applications write tags and desired properties, and read reported properties.
 
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
@@ -19,7 +19,7 @@ use super::super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::devices::{authentication_type, connection_state, last_activity, read};
 use super::{etag_mismatch, if_match, is_patch, reject_module, AzureIfMatch};
 
-/// What is written of a twin. Other members are read over: clients send back what they were told.
+/// The writable fields of a twin. Other fields are ignored, because clients send back what they have read.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AzureTwinBody {
@@ -34,7 +34,7 @@ struct AzureTwinProperties {
 }
 
 impl AzureTwinBody {
-    /// Whether a new device's twin is like this without being written.
+    /// Returns whether the body sets nothing, so that a new device's twin needs no write.
     pub(super) fn is_empty(&self) -> bool {
         let properties = self.properties.as_ref();
         let desired = properties.and_then(|properties| properties.desired.as_ref());
@@ -47,7 +47,7 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
     twin_response(&context, &context.device(&id)?).await
 }
 
-/// As [`patch`], by clients that cannot send PATCH.
+/// Like [`patch`], for clients that cannot send PATCH.
 pub async fn post(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -56,7 +56,7 @@ pub async fn post(
     match is_patch(&context.request) {
         true => patch(context, id, body).await,
         false => {
-            let detail = "a twin is changed with PATCH, or with POST and X-HTTP-Method-Override: PATCH";
+            let detail = "to update a twin, use PATCH, or POST with X-HTTP-Method-Override: PATCH";
             let mut problem = HttpProblem::new(ProblemKind::MethodNotAllowed, detail);
             problem.allow = Some("GET, PATCH, PUT".to_owned());
             Err(problem)
@@ -64,7 +64,7 @@ pub async fn post(
     }
 }
 
-/// A merge: null takes a member away, what is not named stays.
+/// Merges the body into the twin: null removes a field, and omitted fields are unchanged.
 pub async fn patch(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -73,7 +73,7 @@ pub async fn patch(
     write(&context, &id, &body, WriteMode::Merge).await
 }
 
-/// Both sections become what is named; what is not named is gone.
+/// Replaces tags and desired properties; omitted fields are removed.
 pub async fn put(
     context: HttpRequestContext,
     id: web::Path<String>,
@@ -110,7 +110,7 @@ pub(super) async fn change(
         .properties
         .and_then(|properties| properties.desired)
         .map(|mut desired| {
-            // The service's own, which clients send back as they read them.
+            // Drop the read-only fields that clients send back.
             desired.retain(|name, _| name != "$metadata" && name != "$version");
             desired
         });
@@ -150,7 +150,7 @@ pub(super) async fn read_twin(context: &HttpRequestContext, device: &DeviceKey) 
     }
 }
 
-/// Names what back ends write, so that a device's reports are nobody's conflict.
+/// Returns the etag. It covers only tags and desired properties, so that device reports cause no conflicts.
 fn tag(twin: &TwinView) -> String {
     let [tags, desired, _] = &twin.sections;
     format!("{}-{}", tags.version, desired.version)
@@ -164,7 +164,7 @@ fn read_tag(text: &str) -> Option<TwinMatch> {
     })
 }
 
-/// The twin with what the service says of its device.
+/// Renders a twin in Azure's format, including the device's registry fields.
 pub(super) fn twin_json(view: &DeviceView, twin: &TwinView) -> Result<Value, HttpProblem> {
     let [tags, desired, reported] = &twin.sections;
     Ok(json!({
@@ -188,7 +188,7 @@ pub(super) fn twin_json(view: &DeviceView, twin: &TwinView) -> Result<Value, Htt
     }))
 }
 
-/// With its version, and when it last changed.
+/// Renders a section with its `$version` and `$metadata`.
 fn properties(section: &SectionView, created: Timestamp) -> Result<Map<String, Value>, HttpProblem> {
     let mut document = document(section)?;
     let at = rfc3339::text(section.updated_at.unwrap_or(created));
@@ -202,8 +202,8 @@ fn properties(section: &SectionView, created: Timestamp) -> Result<Map<String, V
     Ok(document)
 }
 
-/// Clients look for it at every level, and read a member without it as something else. Of a member it is when
-/// the section last changed, because nobody keeps when each member did.
+/// Builds `$metadata` for every nesting level, because clients misread a field that has none. Each field gets the
+/// section's update time, since per-field times are not stored.
 fn metadata(document: &Map<String, Value>, change: &Value) -> Value {
     let own = change.as_object().into_iter().flatten();
     let own = own.map(|(name, value)| (name.clone(), value.clone()));
@@ -219,10 +219,10 @@ fn metadata(document: &Map<String, Value>, change: &Value) -> Value {
 
 fn document(section: &SectionView) -> Result<Map<String, Value>, HttpProblem> {
     serde_json::from_str(&section.json).map_err(|error| {
-        tracing::error!(section = section.section.name(), %error, "a stored twin section is no JSON object");
+        tracing::error!(section = section.section.name(), %error, "a stored twin section is not a JSON object");
         HttpProblem::new(
             ProblemKind::Internal,
-            "a stored twin section is no JSON object, report it",
+            "a stored twin section is not a JSON object; report this as a bug",
         )
     })
 }
@@ -231,7 +231,7 @@ fn document(section: &SectionView) -> Result<Map<String, Value>, HttpProblem> {
 mod tests {
     use super::*;
 
-    /// Clients of .NET read `Reported["battery"].GetLastUpdated()`, and nested objects by it.
+    /// .NET clients call `Reported["battery"].GetLastUpdated()` and use the metadata to parse nested objects.
     #[test]
     fn metadata_is_present_at_every_level() {
         let view = |section| SectionView {

@@ -1,4 +1,5 @@
-//! Jobs: work for many devices, with waves, limits and an explained end for each.
+//! Job endpoints. A job runs an action on many devices in rate-limited waves and records an outcome and reason for each
+//! device.
 
 mod view;
 
@@ -36,10 +37,10 @@ use super::respond::{bad_param, limit};
 
 const LIMIT_DEFAULT: u32 = 20;
 const EXECUTIONS_LIMIT_DEFAULT: u32 = 100;
-/// Devices of a rehearsal that are named.
+/// Number of device ids in a dry run's sample.
 const SAMPLE: usize = 10;
 const UNKNOWN_LISTED_MAX: usize = 100;
-/// Devices that are looked at at once.
+/// Maximum number of concurrent device reads.
 const CONCURRENT_READS: usize = 64;
 /// How long partial counts wait for a shard. Longer than a leader election.
 const PARTIAL_DEADLINE: Duration = Duration::from_secs(3);
@@ -48,7 +49,7 @@ const PARTIAL_DEADLINE: Duration = Duration::from_secs(3);
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct CreateParams {
-    /// `true`: nothing is done; the answer says whom the job would address.
+    /// If true, no job is created, and the response shows which devices it would target.
     #[serde(default)]
     dry_run: bool,
     /// Deadline in milliseconds, 100..=60000.
@@ -58,9 +59,9 @@ pub struct CreateParams {
 
 #[utoipa::path(post, path = "/api/v1/jobs", tag = "jobs", operation_id = "createJob", params(CreateParams),
     request_body = JobSpec,
-    responses((status = 201, description = "It has begun", body = JobView),
-        (status = 200, description = "With `dry_run`: whom it would address", body = JobDryRun),
-        (status = 409, description = "64 jobs of the tenant run already, or a node is of an older version")))]
+    responses((status = 201, description = "The job has started", body = JobView),
+        (status = 200, description = "With `dry_run`: the devices that the job would target", body = JobDryRun),
+        (status = 409, description = "The tenant already has 64 running jobs, or a node runs an older version")))]
 pub async fn create(context: HttpRequestContext, payload: web::Payload) -> Result<HttpResponse, HttpProblem> {
     let body = super::large_body::job(&context, payload).await?;
     let params: CreateParams = params(&context.request)?;
@@ -89,7 +90,7 @@ impl From<InvalidJob> for HttpProblem {
     }
 }
 
-/// Who makes or steers a job needs whatever one needs to do the same by hand.
+/// Checks that the caller has the permission needed to perform the job's action directly.
 pub(super) fn authorize_work(context: &HttpRequestContext, work: &JobAction) -> Result<(), HttpProblem> {
     let needed = required_permission(work);
     if context.principal.permissions.has(needed) {
@@ -99,7 +100,7 @@ pub(super) fn authorize_work(context: &HttpRequestContext, work: &JobAction) -> 
     Err(HttpProblem::new(ProblemKind::Forbidden, detail))
 }
 
-/// Makes the job, and tells what it is like at its beginning.
+/// Creates the job and returns its initial state.
 pub(super) async fn create_job(context: &HttpRequestContext, job: CreateJob) -> Result<JobView, HttpProblem> {
     let JobCreated(id) = admin(context, Box::new(job)).await?;
     job_view(context, id).await
@@ -173,11 +174,11 @@ async fn read_device<'a>(
 fn not_found(id: &str) -> HttpProblem {
     HttpProblem::new(
         ProblemKind::JobNotFound,
-        format!("there is no job {id}; `holdfast job list` shows all"),
+        format!("there is no job {id}; list jobs with `holdfast job list`"),
     )
 }
 
-/// A job that was made at another node may not be known here for a moment.
+/// Looks up a job, waiting briefly in case it was just created at another node.
 async fn find(context: &HttpRequestContext, text: &str) -> Result<(JobId, Arc<JobRecord>), HttpProblem> {
     const WAIT_MAX: Duration = Duration::from_secs(1);
     const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -235,9 +236,10 @@ async fn views(
     let is_enabled = context.app.backend.tenants().borrow().is_enabled(context.tenant);
     let hold = match (is_enabled, context.app.backend.caught_up()) {
         (false, _) => Some("its tenant is disabled; the job continues when the tenant is enabled"),
-        (true, false) => {
-            Some("this node cannot confirm the catalog, so its shards start no device; see `holdfast cluster status`")
-        }
+        (true, false) => Some(
+            "this node cannot confirm that its catalog is current, so its shards start no executions; see \
+                 `holdfast status`",
+        ),
         (true, true) => None,
     };
     let views = views.map(|((id, job), tally)| {
@@ -263,8 +265,8 @@ pub struct GetParams {
 }
 
 #[utoipa::path(get, path = "/api/v1/jobs/{id}", tag = "jobs", operation_id = "getJob",
-    params(("id" = String, Path, description = "Job, as `j-17`"), GetParams),
-    responses((status = 200, description = "The job, and how many devices are in which state", body = JobView)))]
+    params(("id" = String, Path, description = "Job id, such as `j-17`"), GetParams),
+    responses((status = 200, description = "The job and its device counts by state", body = JobView)))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let GetParams { partial } = params(&context.request)?;
     let (id, job) = find(&context, &id).await?;
@@ -284,7 +286,7 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
 pub struct JobListParams {
     /// 1..=1000, default 20.
     limit: Option<String>,
-    /// `next` of the page before.
+    /// The `next` value of the previous page.
     cursor: Option<String>,
     /// `true`: while a shard is unavailable, answer with the counts of the other shards instead of 503.
     #[serde(default)]
@@ -295,13 +297,14 @@ pub struct JobListParams {
 }
 
 #[utoipa::path(get, path = "/api/v1/jobs", tag = "jobs", operation_id = "listJobs", params(JobListParams),
-    responses((status = 200, description = "The newest first; the last 1,000 are kept", body = JobList)))]
+    responses((status = 200, description = "Jobs, newest first; the last 1,000 are retained", body = JobList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let params: JobListParams = params(&context.request)?;
     let limit = limit(params.limit.as_deref(), LIMIT_DEFAULT)? as usize;
     let cursor = params.cursor.as_deref().filter(|text| !text.is_empty());
-    let before =
-        cursor.map(|text| JobId::from_str(text).map_err(|()| bad_param("cursor", text, "`next` of the page before")));
+    let before = cursor.map(|text| {
+        JobId::from_str(text).map_err(|()| bad_param("cursor", text, "the `next` value of the previous page"))
+    });
     let before = before.transpose()?;
     let jobs = context.app.backend.jobs();
     let older = jobs
@@ -319,13 +322,13 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ExecutionListParams {
-    /// States, joined by commas: `missed,failed`.
+    /// Comma-separated states, such as `missed,failed`.
     state: Option<String>,
-    /// Reasons, joined by commas: `offline`.
+    /// Comma-separated reasons, such as `offline`.
     why: Option<String>,
     /// 1..=1000, default 100.
     limit: Option<String>,
-    /// `next` of the page before, with the same states and reasons.
+    /// The `next` value of the previous page, with the same states and reasons.
     cursor: Option<String>,
     /// Deadline in milliseconds, 100..=60000.
     #[serde(rename = "timeout_ms")]
@@ -333,14 +336,15 @@ pub struct ExecutionListParams {
 }
 
 #[utoipa::path(get, path = "/api/v1/jobs/{id}/devices", tag = "jobs", operation_id = "listJobDevices",
-    params(("id" = String, Path, description = "Job, as `j-17`"), ExecutionListParams),
-    responses((status = 200, description = "What has become of each device, in the order of the ids", body = JobExecutionList)))]
+    params(("id" = String, Path, description = "Job id, such as `j-17`"), ExecutionListParams),
+    responses((status = 200, description = "The job's execution on each device, ordered by device id", body = JobExecutionList)))]
 pub async fn devices(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let params: ExecutionListParams = params(&context.request)?;
     let (job, _) = find(&context, &id).await?;
     let cursor = params.cursor.as_deref().filter(|text| !text.is_empty());
-    let after =
-        cursor.map(|text| DeviceId::parse(text).map_err(|_| bad_param("cursor", text, "`next` of the page before")));
+    let after = cursor.map(|text| {
+        DeviceId::parse(text).map_err(|_| bad_param("cursor", text, "the `next` value of the previous page"))
+    });
     let query = JobExecutionQuery {
         tenant: context.tenant,
         job,
@@ -362,7 +366,7 @@ fn words(text: Option<&str>) -> Vec<&str> {
     words.filter(|word| !word.is_empty()).collect()
 }
 
-/// Reasons of these states that are called so; none: all.
+/// Returns the reasons that match the given state and reason names. An empty result means no filter.
 fn reasons(states: Option<&str>, reason_filter: Option<&str>) -> Result<Vec<ExecutionReason>, HttpProblem> {
     let (states, reason_filter) = (words(states), words(reason_filter));
     if let Some(bad) = states
@@ -412,34 +416,35 @@ async fn control_job(
 }
 
 #[utoipa::path(post, path = "/api/v1/jobs/{id}/pause", tag = "jobs", operation_id = "pauseJob",
-    params(("id" = String, Path, description = "Job, as `j-17`")),
-    responses((status = 200, description = "No device begins until it is resumed", body = JobView)))]
+    params(("id" = String, Path, description = "Job id, such as `j-17`")),
+    responses((status = 200, description = "No new executions start until the job is resumed", body = JobView)))]
 pub async fn pause(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     control_job(context, &id, JobControlAction::Pause).await
 }
 
 #[utoipa::path(post, path = "/api/v1/jobs/{id}/resume", tag = "jobs", operation_id = "resumeJob",
-    params(("id" = String, Path, description = "Job, as `j-17`")),
-    responses((status = 200, description = "It goes on", body = JobView)))]
+    params(("id" = String, Path, description = "Job id, such as `j-17`")),
+    responses((status = 200, description = "The job is resumed", body = JobView)))]
 pub async fn resume(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     control_job(context, &id, JobControlAction::Resume).await
 }
 
 #[utoipa::path(post, path = "/api/v1/jobs/{id}/advance", tag = "jobs", operation_id = "advanceJob",
-    params(("id" = String, Path, description = "Job, as `j-17`")),
-    responses((status = 200, description = "The next wave opens, whatever the last one has come to", body = JobView)))]
+    params(("id" = String, Path, description = "Job id, such as `j-17`")),
+    responses((status = 200, description = "The next wave opens, regardless of the results of the current one", body = JobView)))]
 pub async fn advance(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     control_job(context, &id, JobControlAction::Advance).await
 }
 
 #[utoipa::path(post, path = "/api/v1/jobs/{id}/stop", tag = "jobs", operation_id = "stopJob",
-    params(("id" = String, Path, description = "Job, as `j-17`")),
-    responses((status = 200, description = "Every device that has not ended is cancelled", body = JobView)))]
+    params(("id" = String, Path, description = "Job id, such as `j-17`")),
+    responses((status = 200, description = "All unfinished executions are cancelled", body = JobView)))]
 pub async fn stop(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     control_job(context, &id, JobControlAction::Stop).await
 }
 
-/// The same work with a new download link, because a link ends with its job. Fails if the image was removed.
+/// Returns the same action with a new download link, because a link expires with its job. Fails if the image was
+/// deleted.
 fn with_new_link(context: &HttpRequestContext, work: JobAction, until: Timestamp) -> Result<JobAction, HttpProblem> {
     let JobAction::Firmware {
         version,
@@ -464,16 +469,17 @@ fn with_new_link(context: &HttpRequestContext, work: JobAction, until: Timestamp
 #[serde(deny_unknown_fields)]
 #[schema(as = RetryGiven)]
 pub struct JobRetryBody {
-    /// Whom to try again: `missed`, `refused`, `failed`, `cancelled` or `done`. Default: all but `done`.
+    /// States of the devices to retry: `missed`, `refused`, `failed`, `cancelled` or `done`. Default: all except
+    /// `done`.
     #[serde(default)]
     states: Vec<String>,
-    /// When its time is up; default `7d`.
+    /// Deadline of the new job. Default: `7d`.
     until: Option<String>,
 }
 
 #[utoipa::path(post, path = "/api/v1/jobs/{id}/retry", tag = "jobs", operation_id = "retryJob",
-    params(("id" = String, Path, description = "Job, as `j-17`")), request_body = JobRetryBody,
-    responses((status = 201, description = "A new job of exactly those devices", body = JobView),
+    params(("id" = String, Path, description = "Job id, such as `j-17`")), request_body = JobRetryBody,
+    responses((status = 201, description = "A new job that targets exactly those devices", body = JobView),
         (status = 404, description = "The job or its firmware image does not exist"),
         (status = 409, description = "The job rolls out a configuration; put the configuration again")))]
 pub async fn retry(
@@ -496,7 +502,7 @@ pub async fn retry(
     let reason_filter = reasons(Some(&states), None)?;
     if let Some(open) = reason_filter.iter().find(|why| !why.state().is_terminal()) {
         let detail = format!(
-            "{} devices have not ended; stop the job first, or wait",
+            "devices in state {} have not finished; wait, or stop the job first",
             open.state().name()
         );
         return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
@@ -519,7 +525,7 @@ pub async fn retry(
         reasons: reason_filter,
     };
     let mut spec: Value = serde_json::from_str(&record.request_json).unwrap_or_default();
-    // A URL that the operator gave stays as it is.
+    // A URL provided by the operator is not renewed.
     if spec["do"]["firmware"]["url"].is_null() {
         plan.work = with_new_link(&context, plan.work, plan.until)?;
     }

@@ -1,4 +1,4 @@
-//! A job and its shares as they are told.
+//! API representations of jobs and job executions.
 
 use std::collections::BTreeMap;
 
@@ -20,11 +20,11 @@ pub struct JobView {
     pub name: String,
     /// `addressing`, `running`, `paused`, `held`, `stopped` or `ended`.
     pub state: &'static str,
-    /// What it waits for, or why it is so.
+    /// The reason for the current state, such as what the job is waiting for.
     pub why: String,
     pub created_at: String,
     pub until: String,
-    /// When it was over; null before.
+    /// When the job finished; null until then.
     pub ended_at: Option<String>,
     pub by: String,
     #[serde(rename = "where", skip_serializing_if = "Option::is_none")]
@@ -33,15 +33,15 @@ pub struct JobView {
     #[serde(rename = "do")]
     #[schema(value_type = Object)]
     pub work: Value,
-    /// Devices that have a share of it; the counts add up to this.
+    /// Number of targeted devices. The counts add up to this.
     pub addressed: u64,
-    /// Devices that were named and do not exist.
+    /// Number of listed devices that do not exist.
     pub unknown: u64,
-    /// What part of them may have begun, 0 to 1.
+    /// Fraction of the devices that the opened waves allow to start, 0 to 1.
     pub open: f64,
-    /// By state.
+    /// Device counts by state.
     pub counts: BTreeMap<&'static str, u64>,
-    /// By `state/reason`.
+    /// Device counts by `state/reason`.
     pub reasons: BTreeMap<String, u64>,
     pub waves: Vec<WaveView>,
     /// `true`: `addressed`, `counts` and `reasons` leave out devices, because a shard is unavailable or has not yet
@@ -55,11 +55,11 @@ pub struct JobView {
 pub struct WaveView {
     pub share: f64,
     pub min: u64,
-    /// As `500/min` or `10/h`; null: unlimited.
+    /// Rate limit, such as `500/min` or `10/h`; null if unlimited.
     pub rate: Option<String>,
     /// The same in whole devices per minute, rounded down: 0 for `10/h`.
     pub rate_per_min: Option<u32>,
-    /// Null: it has not opened.
+    /// Null if the wave has not opened.
     pub opened_at: Option<String>,
 }
 
@@ -130,13 +130,13 @@ fn reason(why: ExecutionReason) -> String {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct JobList {
-    /// The newest first.
+    /// Newest first.
     pub items: Vec<JobView>,
-    /// `cursor` of the next page; null on the last.
+    /// The `cursor` for the next page; null on the last page.
     pub next: Option<String>,
 }
 
-/// What has become of one device.
+/// A job's execution on one device.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = ShareView)]
 pub struct JobExecutionView {
@@ -144,10 +144,10 @@ pub struct JobExecutionView {
     /// `waiting`, `sent`, `working`, `done`, `refused`, `failed`, `missed` or `cancelled`.
     pub state: &'static str,
     pub why: &'static str,
-    /// Since when.
+    /// When the execution entered this state.
     pub since: String,
     pub detail: String,
-    /// Of the write that says so.
+    /// Receipt of the write that recorded this state.
     pub receipt: String,
 }
 
@@ -167,23 +167,23 @@ impl From<JobExecutionEntry> for JobExecutionView {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = ShareList)]
 pub struct JobExecutionList {
-    /// In the order of the device ids.
+    /// Ordered by device id.
     pub items: Vec<JobExecutionView>,
-    /// `cursor` of the next page; null on the last.
+    /// The `cursor` for the next page; null on the last page.
     pub next: Option<String>,
 }
 
-/// Whom a job would address.
+/// The result of a dry run: the devices that a job would target.
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[schema(as = Rehearsal)]
 pub struct JobDryRun {
     pub addressed: u64,
-    /// Of those, not connected at the moment.
+    /// Number of targeted devices that are currently offline.
     pub unreachable_now: u64,
-    /// Some of them.
+    /// A sample of the targeted device ids.
     pub sample: Vec<String>,
-    /// Ids that are no devices, at most 100 of them.
+    /// Listed ids that are not registered devices, at most 100.
     pub unknown: Vec<String>,
-    /// How many ids are no devices.
+    /// Total number of listed ids that are not registered devices.
     pub unknown_count: u64,
 }

@@ -11,14 +11,14 @@ use serde_json::Value;
 
 use super::{SeriesPoint, SeriesQuery, SeriesView};
 
-/// Messages that are searched for the names that a hint suggests.
+/// Number of messages sampled for the field names that a hint suggests.
 const SAMPLED_MESSAGES_MAX: u64 = 20;
 const SUGGESTIONS_MAX: usize = 12;
 const SUGGESTION_BYTES_MAX: usize = 100;
 
 struct ValueSeries {
     series: SeriesAggregator,
-    /// Messages that have the value, of any type and at any time.
+    /// Number of messages that contain the value, regardless of its type or timestamp.
     present: u64,
     not_numbers: u64,
     unreadable_times: u64,
@@ -29,7 +29,7 @@ pub(super) struct SeriesBuilder<'a> {
     /// In the order of the query's values.
     values: Vec<ValueSeries>,
     messages: u64,
-    /// The names of numbers in the first messages.
+    /// Names of the numeric fields in the sampled messages.
     suggestions: BTreeSet<String>,
     time_error: Option<TimeError>,
 }
@@ -70,7 +70,7 @@ impl<'a> SeriesBuilder<'a> {
                 let number = match lookup(&body, &name.steps[1..]) {
                     None | Some(Value::Null) => continue,
                     Some(Value::Number(number)) => number.as_f64(),
-                    // As switches are drawn.
+                    // Booleans are plotted as 0 and 1.
                     Some(Value::Bool(is)) => Some(f64::from(u8::from(*is))),
                     Some(_) => None,
                 };
@@ -129,7 +129,7 @@ impl<'a> SeriesBuilder<'a> {
         }
         let (source, error) = self.query.time.as_ref().zip(self.time_error)?;
         let count = value.unreadable_times;
-        (count > 0).then(|| format!("{count} messages with {name} were left out: {}", source.describe(error)))
+        (count > 0).then(|| format!("{count} messages with {name} were skipped: {}", source.describe(error)))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Images of firmware: taken whole or not at all, and handed out to whoever has a link.
+//! Tests of firmware images: atomic uploads and downloads through signed links.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use serde_json::json;
 use super::fake::FakeBackend;
 use super::{read, send, test_server_for, TestServer};
 
-/// An edge that keeps images in a directory.
+/// A test server that stores firmware images in a temporary directory.
 struct ArtifactTestServer {
     edge: TestServer,
     handout: Arc<ImageServer>,
@@ -61,7 +61,7 @@ impl ArtifactTestServer {
         send(request.body(bytes.to_vec())).await
     }
 
-    /// A link to the image, as a device gets it.
+    /// Returns a download link, as a device would receive it.
     async fn link(&self, id: &str) -> String {
         let path = format!("/artifacts/{id}/link");
         let link = self.edge.send_json("POST", &path, "").await.expect(200).json();
@@ -76,7 +76,7 @@ impl ArtifactTestServer {
         request.send().await.unwrap()
     }
 
-    /// What lies in the directory of images.
+    /// Lists the files in the image directory.
     fn files(&self) -> Vec<String> {
         let entries = self.dir.path().join("images").read_dir().unwrap();
         entries
@@ -85,7 +85,7 @@ impl ArtifactTestServer {
     }
 }
 
-/// Two and a half turns of a download.
+/// An image of two and a half download chunks.
 fn firmware() -> Vec<u8> {
     (0..160 * 1024u32).map(|at| (at / 7) as u8).collect()
 }
@@ -218,7 +218,7 @@ async fn invalid_upload_is_not_stored() {
         .header("content-type", "multipart/form-data; boundary=x");
     send(form.body("--x")).await.problem(415, "unsupported-media-type");
 
-    // A client that goes away in the middle.
+    // The client disconnects during the upload.
     use tokio::io::AsyncWriteExt as _;
     let mut socket = tokio::net::TcpStream::connect(images.edge.server.addr()).await.unwrap();
     let head = format!(
@@ -256,7 +256,7 @@ async fn image_limits_are_enforced() {
     });
     let id = images.add("", &firmware()).await.expect(201).json()["artifact"].clone();
     let url = images.link(id.as_str().unwrap()).await;
-    // It takes minutes.
+    // At this rate the download takes minutes.
     let first = images.get(&url, &[]).await;
     assert_eq!(first.status().as_u16(), 200);
     read(images.get(&url, &[]).await).await.problem(429, "overloaded");

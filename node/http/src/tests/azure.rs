@@ -1,4 +1,4 @@
-//! The service side of Azure's IoT Hub: what its SDKs ask and how they are answered.
+//! Tests of the Azure IoT Hub service API, using the requests that its SDKs send.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ impl OwnerClient {
 }
 
 impl TestResponse {
-    /// An error in the form that the SDKs read.
+    /// Asserts an error in the format that the SDKs parse.
     #[track_caller]
     fn assert_azure_error(&self, status: u16, code: &str) {
         assert_eq!(self.status, status, "{}", self.text);
@@ -70,7 +70,7 @@ async fn devices_are_created_read_changed_and_deleted() {
     let etag = created["etag"].as_str().unwrap();
     assert_eq!(read.header("etag"), Some(format!("\"{etag}\"").as_str()));
 
-    // What is not named stays, keys included.
+    // Omitted fields are unchanged, including keys.
     let disable = json!({"deviceId": "pump", "status": "disabled"});
     hub.call_if_match("PUT", "/devices/pump", ("\"999\"", &disable))
         .await
@@ -143,7 +143,7 @@ async fn invalid_device_is_rejected() {
     );
 }
 
-/// A device's report is nobody's conflict; what the service adds to a twin may be sent back.
+/// Reported properties cause no conflict, and clients may send back the metadata that the service adds to a twin.
 #[actix_web::test]
 async fn twins_are_merged_and_replaced() {
     let hub = owner().await;
@@ -157,7 +157,7 @@ async fn twins_are_merged_and_replaced() {
         desired["$metadata"]["deep"]["a"]["$lastUpdated"].is_string(),
         "{desired}"
     );
-    // The whole twin as it was read, with one change.
+    // Send back the full twin with one change.
     let mut back = twin.clone();
     back["properties"]["desired"]["deep"] = json!({"a": null, "b": 2});
     let tag = twin["etag"].as_str().unwrap();
@@ -219,7 +219,7 @@ async fn method_outcomes_are_reported() {
     assert_eq!((name.as_str(), payload.as_str()), ("blink", "\"\""));
     assert!(
         timeout < Duration::from_secs(10),
-        "it is answered before the client gives up"
+        "the response must precede the client's timeout"
     );
     let wrong = json!({"methodName": "blink", "responseTimeoutInSeconds": 1});
     hub.call("POST", path, &wrong)
@@ -304,7 +304,7 @@ async fn queries_are_paginated_and_devices_counted() {
         assert_eq!(answer.header("x-ms-item-type"), Some("Raw"));
         assert_eq!(answer.json(), expected, "{query}");
     }
-    // As many as are wanted, however they are cut into pages.
+    // `TOP` limits the total number of results, regardless of page size.
     let two = |next| page_of("SELECT TOP 2 deviceId FROM devices", "1", next);
     let next = two(None)
         .await
@@ -320,7 +320,7 @@ async fn queries_are_paginated_and_devices_counted() {
         .assert_azure_error(400, "ArgumentInvalid");
 }
 
-/// Some may fail while others are done, and each that did is named.
+/// A bulk request can partially fail; the response lists each failure.
 #[actix_web::test]
 async fn bulk_request_reports_partial_failures() {
     let hub = owner().await;
@@ -350,7 +350,7 @@ async fn bulk_request_reports_partial_failures() {
         .assert_azure_error(404, "DeviceNotFound");
 }
 
-/// One after the other, the commits would take far longer than the request's deadline.
+/// Sequential commits would far exceed the request timeout.
 #[actix_web::test]
 async fn a_full_bulk_request_succeeds_with_slow_commits() {
     let hub = owner().await;
@@ -379,7 +379,7 @@ async fn bulk_create_includes_twin() {
     assert_eq!(response["properties"]["desired"]["rate"], 5);
 }
 
-/// A refusal of all of them means that nothing was done.
+/// If the entire request is rejected, nothing was applied.
 #[actix_web::test]
 async fn bulk_permissions_are_checked_up_front() {
     let hub = owner().await;
@@ -400,7 +400,7 @@ async fn bulk_permissions_are_checked_up_front() {
     done.expect(200);
 }
 
-/// Nobody takes what is not there for a missing device.
+/// An unsupported operation must not look like a missing device.
 #[actix_web::test]
 async fn unsupported_operations_use_azure_error_format() {
     let hub = owner().await;
@@ -429,7 +429,7 @@ async fn unsupported_operations_use_azure_error_format() {
     assert_eq!(modules.expect(200).json(), json!([]));
 }
 
-/// Azure's SDK for Java writes states with a capital, and cannot send PATCH.
+/// The Azure SDK for Java capitalizes statuses and cannot send PATCH.
 #[actix_web::test]
 async fn java_sdk_requests_are_accepted() {
     let hub = owner().await;
@@ -464,7 +464,7 @@ async fn java_sdk_requests_are_accepted() {
     const OVERRIDE: &str = "X-HTTP-Method-Override";
     let twin = post("/twins/a", OVERRIDE, "PATCH").await.expect(200).json();
     assert_eq!(twin["tags"]["site"], "north");
-    // No other method hides behind POST, and none does at our own paths.
+    // The override applies only to PATCH, and not to the native API.
     for (path, value) in [
         ("/twins/a", "PUT"),
         ("/devices/a", "DELETE"),
@@ -474,7 +474,7 @@ async fn java_sdk_requests_are_accepted() {
     }
 }
 
-/// What is meant for a part of a device is not done to the device.
+/// Operations on a module are not applied to its device.
 #[actix_web::test]
 async fn module_operations_do_not_affect_device() {
     let hub = owner().await;
@@ -500,12 +500,12 @@ async fn module_operations_do_not_affect_device() {
             .assert_azure_error(400, "ArgumentInvalid");
     }
     assert_eq!(hub.call("GET", "/twins/edge", &Value::Null).await.text, before);
-    // As clients send back what they read of a device.
+    // Clients send back the null `moduleId` that they read.
     let device = json!({"deviceId": "edge", "moduleId": null, "tags": {"t": 1}});
     hub.call("PATCH", "/twins/edge", &device).await.expect(200);
 }
 
-/// A program that copies the registry copies what devices prove themselves with, if it may see that.
+/// Registry exports include device credentials if the caller may read them.
 #[actix_web::test]
 async fn lists_include_keys_only_if_permitted() {
     let hub = owner().await;

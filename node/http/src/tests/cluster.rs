@@ -1,4 +1,4 @@
-//! The cluster as operators see it, and what became of a receipt.
+//! Tests of the cluster administration and receipt endpoints.
 
 use std::sync::atomic::Ordering;
 
@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{send, test_server};
 
-/// Tools may read the answer with the cluster's own types.
+/// The response can be deserialized into the cluster's own types.
 #[actix_web::test]
 async fn the_cluster_shows_its_nodes_and_shards() {
     let edge = test_server();
@@ -164,7 +164,7 @@ async fn nodes_are_added_and_removed() {
         .problem(400, "invalid-body");
 }
 
-/// A join token is good for joining, and for nothing else.
+/// A join token authorizes only joining.
 #[actix_web::test]
 async fn join_token_only_authorizes_join() {
     let edge = test_server();

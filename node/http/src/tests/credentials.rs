@@ -1,4 +1,4 @@
-//! What a device must prove, as operators set and read it.
+//! Tests of the device credentials endpoints.
 
 use serde_json::json;
 
@@ -46,7 +46,7 @@ async fn keys_are_generated_replaced_and_rotated() {
     assert_eq!(key(&given, "secondary_key").len(), 44);
 }
 
-/// A device shows what kind it has to prove; the secrets are shown to who asks for them only.
+/// A device shows only its credential type; secrets require the credentials endpoint.
 #[actix_web::test]
 async fn device_responses_omit_secrets() {
     let edge = test_server();

@@ -1,4 +1,4 @@
-//! Telemetry by a device's own token: its own, while the token counts, and nothing else.
+//! Tests of device authentication over HTTP: a valid device token may send that device's telemetry and nothing else.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,7 +29,7 @@ impl TestServer {
     }
 }
 
-/// As `holdfast device token lamp` makes it.
+/// Creates the token that `holdfast device token lamp` would.
 fn lamp_token(key: &str) -> String {
     signed(key, "", "devices/lamp", 60)
 }
@@ -47,7 +47,7 @@ async fn device_authenticates_with_either_key() {
         lamp_token(&primary),
         lamp_token(&secondary),
         signed(&primary, "", "hub.test/devices/lamp", 60),
-        // Clocks differ.
+        // Expired, but within the clock skew tolerance.
         signed(&primary, "", "devices/lamp", -270),
     ] {
         post(&edge, TELEMETRY, &token).await.expect(201);
@@ -56,7 +56,7 @@ async fn device_authenticates_with_either_key() {
     assert_eq!(edge.get("/devices/lamp").await.json()["telemetry"]["last_seq"], 8);
 }
 
-/// Whoever has no key of a device that may send learns nothing about it, not even that it is there.
+/// A caller without a valid key of an enabled device cannot learn whether the device exists.
 #[actix_web::test]
 async fn authentication_failures_are_indistinguishable() {
     let edge = hub();
@@ -97,7 +97,7 @@ async fn authentication_failures_are_indistinguishable() {
     assert_eq!(edge.get("/devices/lamp").await.json()["telemetry"]["last_seq"], 0);
 }
 
-/// Nor does the trouble that the cluster has with a device say that there is one.
+/// Device-specific backend errors do not reveal that the device exists either.
 #[actix_web::test]
 async fn device_errors_do_not_reveal_existence() {
     let edge = test_server();
@@ -114,7 +114,7 @@ async fn device_errors_do_not_reveal_existence() {
         quarantined.problem(401, "unauthenticated"),
         unknown.problem(401, "unauthenticated")
     );
-    // Its key may be right: it has to come again.
+    // The key may be valid, so the device must retry.
     trouble(Refusal::RootKeyUnavailable {
         root: "0badc0de".into(),
     });
@@ -123,7 +123,7 @@ async fn device_errors_do_not_reveal_existence() {
     assert!(!out_of_reach.text.contains("0badc0de"), "{}", out_of_reach.text);
 }
 
-/// It is refused before its messages are counted.
+/// The device is rejected before its messages are counted.
 #[actix_web::test]
 async fn disabled_device_consumes_no_quota() {
     let edge = test_server();
@@ -138,7 +138,7 @@ async fn disabled_device_consumes_no_quota() {
     assert!(matches!(asked[..], [Command::ReadCredentials]), "{asked:?}");
 }
 
-/// Anybody may say to be a device, so that it must not take a place from those who connect over MQTT.
+/// Unauthenticated HTTP requests must not consume the permits for opening MQTT sessions.
 #[actix_web::test]
 async fn authentication_uses_no_mqtt_permit() {
     let gates = ShardLimiters::new(SHARDS);
@@ -160,7 +160,7 @@ async fn authentication_counts_toward_request_timeout() {
     let path = format!("{TELEMETRY}?timeout_ms={}", deadline.as_millis());
     post(&edge, &path, &lamp_token(&key)).await.expect(201);
     let left = *edge.fake.last_timeout.lock().unwrap();
-    assert!(left <= deadline - late, "{left:?} were left to store it");
+    assert!(left <= deadline - late, "{left:?} remained for the write");
 }
 
 #[actix_web::test]
@@ -194,13 +194,13 @@ async fn device_token_only_authorizes_own_telemetry() {
             continue;
         }
         let rejected = send(edge.anonymous(method.as_str(), &path).header("Authorization", &token)).await;
-        // Azure's words know no other refusal than 401.
+        // The Azure API uses 401 for all authorization failures.
         let status = if path.starts_with("/api/") { 403 } else { 401 };
         assert_eq!(rejected.status, status, "{method} {path}: {}", rejected.text);
     }
 }
 
-/// Only who is certainly wrong is told so; the others come again.
+/// Only a definite authentication failure returns 401; other failures are retryable.
 #[actix_web::test]
 async fn unavailable_authentication_is_retryable() {
     let edge = test_server();
@@ -221,7 +221,7 @@ async fn unavailable_authentication_is_retryable() {
     post(&edge, TELEMETRY, &token).await.expect(201);
 }
 
-/// Each tenant has a `lamp`; a name says which one is meant, and proves nothing.
+/// Each tenant has a `lamp`. A host name or header selects the tenant but does not authenticate.
 #[actix_web::test]
 async fn device_authenticates_only_in_its_tenant() {
     let edge = test_server();

@@ -53,7 +53,7 @@ async fn device_lifecycle_from_put_to_delete() {
     send(edge.request("PUT", "/devices/lamp")).await.expect(201);
 }
 
-/// Two writers that read the same version: one wins, the other learns it.
+/// If two writers read the same version, one succeeds and the other gets 412.
 #[actix_web::test]
 async fn stale_etag_is_rejected() {
     let edge = test_server();
@@ -128,7 +128,7 @@ async fn invalid_bodies_report_error_location() {
 #[actix_web::test]
 async fn device_id_characters_are_validated() {
     let edge = test_server();
-    // As written in a path, and as the device is then called.
+    // The path segment and the resulting device id.
     for (path, id) in [
         ("a-._:=@,;!()'$*", "a-._:=@,;!()'$*"),
         ("a%25b", "a%b"),
@@ -248,7 +248,7 @@ async fn devices_are_listed_by_any_condition() {
     assert_eq!(problem.problem(400, "bad-filter")["position"], 1);
 }
 
-/// The shape of the device, with null for what it lacks; numbers keep all their digits.
+/// Items mirror the device structure, with null for missing fields. Numbers retain their full precision.
 #[actix_web::test]
 async fn list_returns_selected_fields() {
     let edge = test_server();
@@ -302,7 +302,7 @@ async fn list_reports_as_of_and_waits_for_receipt() {
         usize::from(super::fake::SHARDS)
     );
     assert!(page["as_of"][receipt_parts[0]].as_u64().unwrap() >= receipt_parts[2] as u64);
-    // Nothing has been written there, nobody knows yet, there is no such shard, it is no receipt.
+    // In order: an absent write, an unknown outcome, a nonexistent shard, a malformed receipt.
     list("0-1-999999-0").await.problem(400, "bad-parameter");
     list("0-2-1-0").await.problem(503, "unavailable");
     list("99-1-1-0").await.problem(400, "bad-parameter");
@@ -367,14 +367,14 @@ async fn devices_are_counted() {
     ] {
         query(body).await.problem(400, kind);
     }
-    // Where nodes cannot count, devices are listed, as far as nodes can tell what they are.
+    // During an upgrade, counting falls back to listing, limited to the fields that old nodes return.
     edge.fake.upgrading.store(true, std::sync::atomic::Ordering::Relaxed);
     let answer = query(r#"{"by":["status"]}"#).await.expect(200).json();
     assert_eq!(answer["groups"], json!([{"status": "enabled", "count": 4}]));
     query(r#"{"by":["tags.site"]}"#).await.problem(409, "cluster-conflict");
 }
 
-/// What all versions can answer is answered while the nodes are upgraded one by one.
+/// During a rolling upgrade, only conditions that all versions support are accepted.
 #[actix_web::test]
 async fn new_conditions_require_feature_level() {
     let edge = test_server();
@@ -424,7 +424,7 @@ async fn list_parameters_are_checked() {
     );
 }
 
-/// A child names its gateway; null and a PUT without one take it away.
+/// A child device names its gateway. Null, or a PUT without a gateway, removes it.
 #[actix_web::test]
 async fn a_device_names_its_gateway() {
     let edge = test_server();
@@ -442,7 +442,7 @@ async fn a_device_names_its_gateway() {
         .send_json("PATCH", "/devices/meter", r#"{"status":"enabled"}"#)
         .await
         .expect(200);
-    assert_eq!(gateway(&unchanged), "hub", "what a PATCH leaves out stays");
+    assert_eq!(gateway(&unchanged), "hub", "fields omitted from a PATCH are unchanged");
     let removed = edge
         .send_json("PATCH", "/devices/meter", r#"{"gateway":null}"#)
         .await
@@ -461,7 +461,7 @@ async fn a_device_names_its_gateway() {
         .problem(400, "invalid-body");
 }
 
-/// No way to change a device leads past the audit log.
+/// Every device change is audited.
 #[actix_web::test]
 async fn every_change_is_audited() {
     let edge = test_server();
@@ -494,7 +494,7 @@ async fn every_change_is_audited() {
             let is_read = matches!(command, Command::ReadDevice | Command::ReadTwin | Command::ReadMessages);
             !is_read && !matches!(command, Command::Audited { .. })
         };
-        assert!(!commands.is_empty(), "{method} {path} asked the device for nothing");
+        assert!(!commands.is_empty(), "{method} {path} sent no command to the device");
         assert_eq!(commands.iter().find(is_unaudited), None, "{method} {path}");
         let Some(Command::Audited { by, .. }) = commands
             .iter()

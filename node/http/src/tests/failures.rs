@@ -1,4 +1,4 @@
-//! What a client learns when the cluster cannot answer. Unknown is never told as failed.
+//! Tests of responses when the cluster fails to answer. An unknown outcome is never reported as a failure.
 
 use std::time::Duration;
 
@@ -125,10 +125,10 @@ async fn shutdown_waits_for_in_flight_requests() {
     let edge = test_server();
     let task = in_flight(&edge).await;
     assert!(edge.server.stop(Duration::from_secs(10)).await);
-    assert_eq!(task.await.unwrap(), 503, "answered, though the server was stopping");
+    assert_eq!(task.await.unwrap(), 503, "the request completes during shutdown");
     assert!(
         edge.anonymous("GET", "/livez").send().await.is_err(),
-        "nobody listens any more"
+        "the listener is closed"
     );
 }
 

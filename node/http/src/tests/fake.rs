@@ -1,6 +1,6 @@
-//! A cluster in memory: one shard leader that never fails, unless it is told to.
+//! In-memory fake cluster with a single shard leader that fails only when a test injects a fault.
 //!
-//! Devices follow the real rules of `actors::device`; only the journey to the disks is left out.
+//! Devices use the real logic of `actors::device`; only replication and storage are omitted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,14 +38,14 @@ use tokio::sync::watch;
 
 pub const SHARDS: u16 = 4;
 
-/// What the next call meets instead of the device.
+/// A fault injected into the next backend call.
 pub enum InjectedCallFault {
     Error(CallError),
-    /// The device, after so long.
+    /// The call succeeds after this delay.
     Delay(Duration),
-    /// None: the next trouble is for the call after it.
+    /// The call succeeds; used to defer a fault to a later call.
     PassThrough,
-    /// No answer, ever.
+    /// The call never completes.
     Hang,
     Panic,
 }
@@ -75,7 +75,7 @@ struct FakeClusterState {
     groups: BTreeMap<(TenantId, String), EnrollmentGroup>,
 }
 
-/// Method calls that came, and what becomes of the next ones.
+/// Recorded method calls and the queued results for the next ones.
 #[derive(Default)]
 pub struct RecordedMethodCalls {
     pub requests: Vec<(DeviceKey, String, String, Duration)>,
@@ -86,15 +86,15 @@ pub struct RecordedMethodCalls {
 pub struct FakeBackend {
     state: Mutex<FakeClusterState>,
     pub calls: Mutex<RecordedMethodCalls>,
-    /// Every command that came over HTTP.
+    /// Every command received over HTTP.
     pub commands: Mutex<Vec<Command>>,
-    /// How long the last of them might take.
+    /// Timeout passed with the last command.
     pub last_timeout: Mutex<Duration>,
     pub draining: AtomicBool,
     pub leaderless: AtomicBool,
-    /// Some nodes speak the first feature level only.
+    /// Some nodes support only the first feature level.
     pub upgrading: AtomicBool,
-    /// Just started, and not caught up.
+    /// The node has just started and has not caught up.
     pub behind: AtomicBool,
     pub access: watch::Sender<Arc<AccessControl>>,
     pub catalog: Mutex<Arc<Catalog>>,
@@ -107,15 +107,15 @@ impl FakeBackend {
         self.state.lock().unwrap().faults.push_back(inject_fault);
     }
 
-    /// Changes who may ask what.
+    /// Modifies the access control state.
     fn change<T>(&self, change: impl FnOnce(&mut AccessControl) -> T) -> T {
         let mut changed = None;
         self.access
             .send_modify(|access| changed = Some(change(Arc::make_mut(access))));
-        changed.expect("it was called")
+        changed.expect("the closure was called")
     }
 
-    /// All that there is of a tenant.
+    /// Dumps all state of a tenant as text.
     pub fn dump_tenant(&self, tenant: TenantId) -> String {
         let state = self.state.lock().unwrap();
         let devices: Vec<_> = state.devices.iter().filter(|(key, _)| key.tenant == tenant).collect();
@@ -132,20 +132,20 @@ impl FakeBackend {
         });
         let policies: Vec<_> = policies.collect();
         let itself = self.tenants.borrow().get(tenant).cloned();
-        // Keys do not print.
+        // The `Debug` output of keys is redacted.
         let keys = groups.iter().map(|(_, group)| (&group.primary.0, &group.secondary.0));
         let keys: Vec<_> = keys.collect();
         format!("{devices:?} {groups:?} {keys:?} {tokens:?} {policies:?} {itself:?}")
     }
 
-    /// As the catalog does, but for its bounds.
+    /// Applies a policy change as the catalog does, without its limits.
     fn change_policies(&self, change: PolicyChange) -> Result<AnyAdminResponse, AdminRejection> {
         let change = change.with_requester(node_base::clock::now(), None);
         let (tenant, name) = change.target();
         let at = (tenant, name.to_owned());
         let denied = |kind| AdminRejection {
             kind,
-            reason: format!("policy {} is there, or is not", at.1),
+            reason: format!("policy {} already exists or was not found", at.1),
         };
         self.change(|access| {
             match (change.clone(), access.policies.get_mut(&at)) {
@@ -168,7 +168,7 @@ impl FakeBackend {
         })
     }
 
-    /// Adds a tenant, or says why not.
+    /// Creates or updates a tenant.
     fn change_tenants(&self, change: &TenantChange) -> Result<AnyAdminResponse, AdminRejection> {
         let (TenantChange::Create { name, .. } | TenantChange::Set { name, .. }) = change;
         let changed = self.tenants.borrow().with_change(change);
@@ -181,7 +181,10 @@ impl FakeBackend {
             },
             reason: refusal.to_string(),
         })?;
-        let tenant = changed.by_name(name).cloned().expect("it was changed");
+        let tenant = changed
+            .by_name(name)
+            .cloned()
+            .expect("the tenant exists after the change");
         self.tenants.send_replace(Arc::new(changed));
         Ok(AnyAdminResponse::TenantChanged(Box::new(tenant)))
     }
@@ -201,21 +204,21 @@ impl FakeBackend {
         self.images.send_replace(Arc::new(images));
         Ok(AnyAdminResponse::Image(ImageChanged {
             existed: before.is_some(),
-            image: before.or(after).expect("it is there, or was"),
+            image: before.or(after).expect("the image exists before or after the change"),
         }))
     }
 
-    /// How many have not been met yet.
+    /// Number of injected faults that have not been consumed.
     pub fn pending_faults(&self) -> usize {
         self.state.lock().unwrap().faults.len()
     }
 
-    /// Runs a command that did not come over HTTP.
+    /// Runs a command directly, bypassing HTTP.
     pub fn run(&self, key: &DeviceKey, command: &Command) -> CallResult {
         self.state.lock().unwrap().run(key, command)
     }
 
-    /// The next trouble, as the future every question shares.
+    /// Runs a backend call, applying the next injected fault if there is one.
     fn call_with_fault<'a, T: 'a>(
         &'a self,
         deadline: Duration,
@@ -231,7 +234,7 @@ impl FakeBackend {
                     call(&mut self.state.lock().unwrap())
                 }
                 Some(InjectedCallFault::Hang) => futures::future::pending().await,
-                Some(InjectedCallFault::Panic) => panic!("as the test asked"),
+                Some(InjectedCallFault::Panic) => panic!("injected panic"),
                 Some(InjectedCallFault::PassThrough) | None => call(&mut self.state.lock().unwrap()),
             }
         }
@@ -327,7 +330,7 @@ impl FakeClusterState {
             enqueued_at,
             expires_at,
             deliveries,
-            receipt: "0-1-1-0".parse().expect("a receipt"),
+            receipt: "0-1-1-0".parse().expect("a valid receipt"),
             message: stored.contents[&row].clone(),
         };
         let queue = messages.queue.iter().map(|q| {
@@ -374,7 +377,7 @@ impl FakeClusterState {
         Ok(FeedbackPage { rows, next })
     }
 
-    /// Those of a tenant for which the condition is true, with their twins.
+    /// Returns the tenant's devices that match the filter, with their twins.
     fn matching_devices(&self, tenant: TenantId, filter: Option<&Expr>) -> Vec<FoundDevice> {
         let of_tenant = self.devices.iter().filter(|(key, _)| key.tenant == tenant);
         let found = of_tenant.filter_map(|(key, stored)| {
@@ -482,7 +485,7 @@ impl LiveSource for FakeBackend {
         device.shard(SHARDS)
     }
 
-    /// Nothing ever happens.
+    /// The feed is always empty.
     fn page(&self, query: LiveQuery, _: usize) -> LocalBoxFuture<'_, Result<LivePage, CallError>> {
         async move {
             if query.after.is_some() {
@@ -546,7 +549,7 @@ impl Backend for FakeBackend {
         with_twins: bool,
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<FoundPage, CallError>> {
-        // As nodes of the first version do.
+        // Emulates nodes at the first feature level.
         let upgrading = self.upgrading.load(Ordering::Relaxed);
         self.call_with_fault(deadline, move |state| {
             let mut page = state.find(&query, with_twins && !upgrading);

@@ -1,8 +1,7 @@
-//! Whatever is asked, with whatever credential of another tenant: nothing of a tenant is in the
-//! answer, and nothing of it changes.
+//! Tenant isolation test: no request made with another tenant's credentials reveals or modifies a tenant's data.
 //!
-//! Random requests over every path of the API with every trick we know, from a seed. `HOLDFAST_SEED`
-//! chooses another one; a failure names seed, number and request.
+//! Sends seeded random requests to every API path. `HOLDFAST_SEED` overrides the seed; a failure prints the seed, the
+//! request number and the request.
 
 use actix_web::http::Method;
 use actors::id::TenantId;
@@ -17,23 +16,23 @@ use super::{json, send, test_server, TestResponse, TestServer};
 use crate::auth::AuthRequirement;
 use crate::router::{API, AZURE};
 
-/// `HOLDFAST_REQUESTS` asks more.
+/// Default number of requests; override with `HOLDFAST_REQUESTS`.
 const REQUESTS: usize = 4_000;
 const SEED: u64 = 36;
 
-/// Stand in what the victim has, and in no request.
+/// Marker that appears in the victim's data and in no request.
 const SECRET: &str = "zeta-keeps-this-to-itself";
 /// Base64 of a key of the victim.
 const KEY: &str = "emV0YS1rZWVwcy1pdHMta2V5cw==";
 
-/// What the victim has that others may know the names of.
+/// Identifiers of the victim that other tenants may know.
 struct VictimIdentifiers {
     receipt: String,
     cursor: String,
     token: String,
 }
 
-/// Fills the victim's tenant: a device that has the name of another's, and one of its own.
+/// Populates the victim tenant with devices, both with shared and with unique names, and other resources.
 async fn populate_victim(edge: &TestServer) -> VictimIdentifiers {
     let zeta = edge.tenant_token("zeta", "owner").await;
     let put = |path: &str, body: String| json(edge.request_as(&zeta, "PUT", path), &body);
@@ -62,7 +61,7 @@ async fn populate_victim(edge: &TestServer) -> VictimIdentifiers {
     send(put("/devices/child", r#"{"gateway":"hub"}"#.into()))
         .await
         .expect(201);
-    // Whose very name nobody else knows.
+    // Resources whose names are themselves secret.
     send(put(&format!("/devices/{SECRET}"), "{}".into())).await.expect(201);
     send(put(&format!("/enrollments/{SECRET}"), "{}".into()))
         .await
@@ -75,7 +74,7 @@ async fn populate_victim(edge: &TestServer) -> VictimIdentifiers {
     send(put("/enrollments/zgroup", group.to_string())).await.expect(200);
     let policy = json!({"rights": ["ServiceConnect"], "primary_key": KEY, "secondary_key": KEY});
     send(put("/policies/zpolicy", policy.to_string())).await.expect(201);
-    // Both are in its own answers, so that their absence elsewhere means something.
+    // Confirm that the victim's own responses contain both markers, so that their absence elsewhere is meaningful.
     let own = send(edge.request_as(&zeta, "GET", "/devices/lamp/credentials"))
         .await
         .expect(200);
@@ -95,23 +94,23 @@ async fn populate_victim(edge: &TestServer) -> VictimIdentifiers {
     }
 }
 
-/// So many of [`other_callers`] have a tenant's token; the others have the cluster's own.
+/// Number of [`non_victim_callers`] with a tenant token; the rest have cluster-wide tokens.
 const TENANT_CALLERS: usize = 4;
 
-/// Who asks, and which tenant it names by right.
+/// A caller and the tenant that it legitimately selects.
 struct TestCaller {
     token: String,
     named: Option<&'static str>,
 }
 
-/// Every credential that is not the victim's.
+/// Returns callers with every kind of credential that does not belong to the victim.
 async fn other_callers(edge: &TestServer) -> Vec<TestCaller> {
     let mut all = Vec::new();
     for role in ["owner", "operator", "developer", "auditor"] {
         let token = edge.tenant_token("acme", role).await;
         all.push(TestCaller { token, named: None });
     }
-    // The cluster's own, when they mean somebody else: the other tenant, or nobody in particular.
+    // Cluster-wide tokens that select the other tenant, or no tenant.
     let within = Permissions::of(Permission::ALL).tenant_scoped();
     let (_, token) = edge.token("owner", &within.names()).await;
     all.push(TestCaller {
@@ -257,7 +256,7 @@ fn requests(routes: usize, known: &VictimIdentifiers) -> impl Strategy<Value = G
     })
 }
 
-/// Of the API and of Azure's beside it.
+/// Returns a route of the native API or the Azure API.
 fn route(number: usize) -> &'static (Method, &'static str, AuthRequirement) {
     API.get(number).unwrap_or_else(|| &AZURE[number - API.len()])
 }
@@ -282,7 +281,7 @@ async fn send_request(
         builder = builder.header(TENANT_HEADER, named);
     }
     match request.header {
-        // By right: of the cluster's own tokens the one that names the victim is no stranger.
+        // A cluster-wide token may legitimately select the victim, so omit that header.
         Some((TENANT_HEADER, value)) if value.trim() == "zeta" && request.caller >= TENANT_CALLERS => {}
         Some((name, value)) => builder = builder.header(name, value),
         None => {}
@@ -296,7 +295,7 @@ async fn send_request(
     }
     match builder.build() {
         Ok(built) => super::read(edge.client.execute(built).await.unwrap()).await,
-        // No client can say it.
+        // The request is not valid HTTP.
         Err(_) => TestResponse {
             status: 0,
             headers: Default::default(),
@@ -315,7 +314,7 @@ async fn no_request_crosses_tenants() {
     edge.tenant("acme").await;
     edge.tenant("zeta").await;
     let victim = edge.fake.tenants.borrow().by_name("zeta").unwrap().id;
-    assert_eq!(victim, TenantId(3), "the tricks name it by its number");
+    assert_eq!(victim, TenantId(3), "the generated requests refer to this tenant id");
     let known = populate_victim(&edge).await;
     let non_victim_callers = other_callers(&edge).await;
     let before = edge.fake.dump_tenant(victim);
@@ -332,7 +331,7 @@ async fn no_request_crosses_tenants() {
     for number in 0..count {
         let request = requests.new_tree(&mut runner).unwrap().current();
         let &(_, path, needs) = route(request.route);
-        // A feed has no end; what it tells is filtered by the same tenant, and tested on real nodes.
+        // The event stream never ends. Its tenant filter is tested on real nodes.
         if path == "/api/v1/events" {
             continue;
         }
@@ -345,9 +344,13 @@ async fn no_request_crosses_tenants() {
         let response_text = format!("{} {:?}", response.text, response.headers);
         assert!(
             !response_text.contains(SECRET) && !response_text.contains(KEY),
-            "it was told: {description}"
+            "the victim's data leaked: {description}"
         );
-        assert_eq!(edge.fake.dump_tenant(victim), before, "it was changed: {description}");
+        assert_eq!(
+            edge.fake.dump_tenant(victim),
+            before,
+            "the victim's data changed: {description}"
+        );
         assert_ne!(response.status, 500, "{description}");
         successes[request.caller] += usize::from((200..300).contains(&response.status));
     }
@@ -360,7 +363,7 @@ async fn no_request_crosses_tenants() {
         .iter()
         .any(|(key, ..)| key.tenant == victim);
     assert!(!called, "a method of the victim's device was called");
-    // They were no idle knocks: each did a lot in its own tenant.
+    // Check that the test is not vacuous: every caller had successful requests in its own tenant.
     assert!(successes.iter().all(|count| *count > 5), "{successes:?}");
     assert!(matches!(API[0].2, AuthRequirement::Token(_)));
 }

@@ -1,4 +1,4 @@
-//! Method calls: what is asked of the device, and how each end is told.
+//! Tests of device method calls: the request sent to the device and the response for each outcome.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ async fn call_and_response_are_passed_through() {
     );
 }
 
-/// 404 and `not-delivered` say that nothing was sent; `unknown` that it was.
+/// 404 and `not-delivered` mean that the call was not sent; `unknown` means that it was.
 #[actix_web::test]
 async fn each_method_error_maps_to_a_problem() {
     let edge = test_server();

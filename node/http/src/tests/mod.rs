@@ -1,4 +1,4 @@
-//! The HTTP edge over real sockets, in front of a cluster in memory.
+//! Tests of the HTTP server over real sockets, backed by an in-memory cluster.
 
 mod artifacts;
 mod azure;
@@ -35,14 +35,14 @@ use fake::FakeBackend;
 
 const TOKEN: &str = "operator-token-of-the-tests";
 
-/// A running server, its client and its cluster.
+/// A running server with a client and a fake cluster.
 struct TestServer {
     server: HttpServer,
     client: Client,
     fake: Arc<FakeBackend>,
 }
 
-/// One answer, read to the end.
+/// A fully read response.
 struct TestResponse {
     status: u16,
     headers: HeaderMap,
@@ -76,7 +76,7 @@ impl TestServer {
         format!("http://{}{path}", self.server.addr())
     }
 
-    /// Without a token.
+    /// Builds a request without a token.
     fn anonymous(&self, method: &str, path: &str) -> RequestBuilder {
         self.client
             .request(Method::from_bytes(method.as_bytes()).unwrap(), self.url(path))
@@ -94,7 +94,7 @@ impl TestServer {
         send(json(self.request(method, path), body)).await
     }
 
-    /// Registers a device that must not be there yet.
+    /// Registers a new device.
     async fn create(&self, id: &str) -> TestResponse {
         self.send_json("PUT", &format!("/devices/{id}"), "{}").await.expect(201)
     }
@@ -132,7 +132,7 @@ impl TestResponse {
         self.headers.get(name).map(|value| value.to_str().unwrap())
     }
 
-    /// Checks that this is the problem `name` in full form, and returns it.
+    /// Asserts that the response is a well-formed problem of type `name`, and returns it.
     #[track_caller]
     fn problem(&self, status: u16, name: &str) -> Value {
         assert_eq!(self.status, status, "{}", self.text);

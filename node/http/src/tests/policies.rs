@@ -1,4 +1,4 @@
-//! Shared access policies: made, shown to few, renewed, deleted; and what they sign.
+//! Tests of shared access policies: creation, key access, rotation, deletion and signed requests.
 
 use base64::Engine as _;
 use node_base::clock::now;
@@ -7,7 +7,7 @@ use serde_json::{json, Value};
 
 use super::{json, send, test_server, test_server_with, TestResponse, TestServer};
 
-/// An edge whose hub is `hub.test`.
+/// A test server whose hub host name is `hub.test`.
 pub(super) fn hub() -> TestServer {
     test_server_with(|config| {
         config.hub = HubHosts {
@@ -21,7 +21,7 @@ fn decoded(key: &str) -> actors::device::SecretKey {
     actors::device::SecretKey(base64::engine::general_purpose::STANDARD.decode(key).unwrap())
 }
 
-/// As SDKs sign, for this resource and for so many seconds from now.
+/// Signs a token as the SDKs do, for `resource` and valid for `secs` seconds.
 pub(super) fn signed(key: &str, policy: &str, resource: &str, secs: i64) -> String {
     let end = now().0 as i64 / 1_000 + secs;
     let resource = resource.replace('/', "%2F").replace(':', "%3A");
@@ -32,13 +32,13 @@ pub(super) fn signed(key: &str, policy: &str, resource: &str, secs: i64) -> Stri
 }
 
 impl TestServer {
-    /// Makes a policy of the default tenant and returns it with its keys.
+    /// Creates a policy in the default tenant and returns it with its keys.
     pub(super) async fn policy(&self, name: &str, body: &str) -> Value {
         let created = self.send_json("PUT", &format!("/policies/{name}"), body).await;
         created.expect(201).json()
     }
 
-    /// Signed by the policy's primary key for the whole hub.
+    /// Sends a request signed with the policy's primary key for the entire hub.
     pub(super) async fn send_signed(&self, policy: &Value, method: &str, path: &str, body: &str) -> TestResponse {
         let key = policy["primary_key"].as_str().unwrap();
         let token = signed(key, policy["name"].as_str().unwrap(), "hub.test", 600);
@@ -85,7 +85,7 @@ async fn keys_are_returned_only_on_create_and_on_request() {
     }
 }
 
-/// The keys of a hub that is moved go on; and what is no policy is refused.
+/// Keys of a migrated hub can be imported, and invalid policies are rejected.
 #[actix_web::test]
 async fn policy_imports_keys_and_validates_rights() {
     let edge = hub();
@@ -103,7 +103,7 @@ async fn policy_imports_keys_and_validates_rights() {
         let rejected = edge.send_json("PUT", &format!("/policies/{name}"), body).await;
         assert_eq!(rejected.status, 400, "{name} {body}: {}", rejected.text);
     }
-    // An open hub answers to every name, and a closed one without names to none.
+    // A closed hub without host names has no connection string.
     let created = super::test_server().policy("service", "").await;
     assert_eq!(created["connection_string"], Value::Null);
 }
@@ -134,7 +134,7 @@ async fn policy_cannot_exceed_caller_permissions() {
     }
 }
 
-/// Each signature that is not exactly right is refused in the same way.
+/// All invalid signatures are rejected in the same way.
 #[actix_web::test]
 async fn signature_requires_policy_key_and_matching_resource() {
     let edge = hub();
@@ -183,7 +183,7 @@ async fn signature_requires_policy_key_and_matching_resource() {
     get(signed(&secondary, "service", "hub.test", 60)).await.expect(200);
 }
 
-/// What a policy may not, it may not at any path; and none of them hands out rights.
+/// A policy's rights apply equally on all paths, and no policy can grant access.
 #[actix_web::test]
 async fn rights_grant_only_their_permissions() {
     let edge = hub();
@@ -222,7 +222,7 @@ async fn rights_grant_only_their_permissions() {
     }
 }
 
-/// A tenant's policy is good for that tenant, whatever host, header or name it is given.
+/// A policy is valid only for its tenant, regardless of host, header or name.
 #[actix_web::test]
 async fn policy_is_scoped_to_its_tenant() {
     let edge = test_server();

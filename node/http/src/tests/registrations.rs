@@ -1,4 +1,4 @@
-//! Devices that register themselves over HTTP, as Azure's Device Provisioning Service has them do it.
+//! Tests of device self-registration over HTTP, compatible with Azure's Device Provisioning Service.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -43,7 +43,7 @@ fn group() -> EnrollmentGroup {
     }
 }
 
-/// A cluster with this group, and what registers devices there.
+/// Creates a fake cluster with this enrollment group, and its registrar.
 fn registrar(group: EnrollmentGroup) -> (Arc<FakeBackend>, Registrar) {
     let fake = Arc::new(FakeBackend::default());
     let mut catalog = Catalog::default();
@@ -69,7 +69,7 @@ fn edge_with_group() -> TestServer {
     })
 }
 
-/// What a device of the group signs with.
+/// The device key derived from the group key.
 fn derived() -> SecretKey {
     match group().derive("Lamp-1") {
         Some(DeviceCredentials::Keys { primary, .. }) => primary,
@@ -108,10 +108,10 @@ async fn device_registers_and_polling_is_read_only() {
     assert_eq!(
         edge.get("/devices/lamp-1/twin").await.text,
         before,
-        "a look changed the twin"
+        "polling changed the twin"
     );
 
-    // To register again is another thing: the group says that the twin then begins again.
+    // Registering again does reset the twin, as the group's reprovisioning policy specifies.
     let patch = r#"{"desired":{"interval":99}}"#;
     edge.send_json("PATCH", "/devices/lamp-1/twin", patch).await.expect(200);
     send_signed(&edge, "GET", &path, &derived()).await.expect(200);
@@ -134,7 +134,7 @@ async fn unauthenticated_device_cannot_register() {
     edge.get("/devices/lamp-1").await.problem(404, "device-not-found");
 }
 
-/// What an operator wrote of a device before it came is not the group's to begin.
+/// The group's initial twin does not overwrite data that an operator wrote before the first registration.
 #[actix_web::test]
 async fn first_registration_preserves_existing_twin() {
     let edge = edge_with_group();
@@ -146,7 +146,7 @@ async fn first_registration_preserves_existing_twin() {
     assert_eq!(twin["tags"], json!({"site": "north"}), "{twin}");
     assert_eq!(twin["desired"], json!({"interval": 30}), "{twin}");
 
-    // One that was deleted has no twin, whatever its versions were.
+    // A deleted device has no twin, regardless of its earlier versions.
     send(edge.request("DELETE", "/devices/lamp-1")).await.expect(204);
     edge.create("lamp-1").await;
     send_signed(&edge, "PUT", PUT, &derived()).await.expect(202);
@@ -155,12 +155,12 @@ async fn first_registration_preserves_existing_twin() {
     assert_eq!(twin["desired"], json!({"interval": 30}), "{twin}");
 }
 
-/// An operator who writes tags at the same moment does not cost the device its desired properties.
+/// A concurrent tag write by an operator does not prevent the desired properties from being initialized.
 #[actix_web::test]
 async fn twin_initialization_is_retried_after_conflict() {
     let (fake, registrar) = registrar(group());
     let registrant = Registrant::new(scope(), "Lamp-1", &token(&derived()), &[]).unwrap();
-    // Credentials are read, the device is made, its twin is read, and then it is written.
+    // Skip three calls (read credentials, create the device, read the twin), then fail the twin write.
     (0..3).for_each(|_| fake.inject_fault(InjectedCallFault::PassThrough));
     let stale = Refusal::StaleVersion {
         expected: 0,
@@ -176,13 +176,12 @@ async fn twin_initialization_is_retried_after_conflict() {
         .unwrap();
     let device = DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("lamp-1").unwrap());
     let actors::device::CommandResponse::Twin(twin) = fake.run(&device, &Command::ReadTwin).unwrap().answer else {
-        panic!("a twin expected")
+        panic!("expected a twin")
     };
     assert_eq!(twin.sections[TwinSection::Desired as usize].json, r#"{"interval":30}"#);
 }
 
-/// An operator's device without credentials is taken over, unless the operator disabled it; one with
-/// others never is.
+/// A group adopts an existing device only if it is enabled and has no credentials.
 #[actix_web::test]
 async fn group_does_not_adopt_disabled_or_keyed_device() {
     let edge = edge_with_group();
@@ -206,7 +205,7 @@ async fn group_does_not_adopt_disabled_or_keyed_device() {
     send_signed(&edge, "PUT", PUT, &derived()).await.expect(401);
 }
 
-/// What registers with such a group waits for an operator, and the list of its registrations says who does.
+/// Devices of a quarantining group await operator approval and appear in the group's registration list.
 #[actix_web::test]
 async fn group_can_quarantine_new_devices() {
     let (fake, registrar) = registrar(EnrollmentGroup {
@@ -254,14 +253,14 @@ async fn oversized_or_stalled_body_gets_dps_error() {
     stalled.write_all(head.as_bytes()).await.unwrap();
     let mut answer = vec![0; 4096];
     let read = tokio::time::timeout(Duration::from_secs(30), stalled.read(&mut answer));
-    let n = read.await.expect("the server gives up").unwrap();
+    let n = read.await.expect("the server times out").unwrap();
     let answer = String::from_utf8_lossy(&answer[..n]).into_owned();
     assert!(answer.starts_with("HTTP/1.1 408"), "{answer}");
     assert!(answer.contains("\"errorCode\":408000"), "{answer}");
 }
 
-/// A certificate of the group's authority, for this registration, is what the device then is known by;
-/// a renewed one of the same authority takes its place.
+/// The device is identified by the certificate that the group's CA issued for this registration. A renewed certificate
+/// from the same CA replaces it.
 #[actix_web::test]
 async fn a_certificate_registers_and_is_renewed() {
     let (ours, theirs) = (ca("ours"), ca("theirs"));
@@ -273,13 +272,13 @@ async fn a_certificate_registers_and_is_renewed() {
         ..group()
     });
     let register = async |chain: &[CertificateDer<'static>]| {
-        let registrant = Registrant::new(scope(), "Lamp-1", "", chain).expect("it brings a certificate");
+        let registrant = Registrant::new(scope(), "Lamp-1", "", chain).expect("a certificate is presented");
         registrar.register(&registrant, RegistrationOperation::Register).await
     };
     let rejected = Err(RegistrationError::Unauthenticated);
     assert!(
         Registrant::new(scope(), "Lamp-1", "", &[]).is_none(),
-        "it brings nothing"
+        "no credentials are presented"
     );
     assert_eq!(register(&issued(&theirs, "Lamp-1")).await, rejected);
     assert_eq!(register(&issued(&ours, "Lamp-2")).await, rejected, "for another device");
@@ -291,12 +290,12 @@ async fn a_certificate_registers_and_is_renewed() {
     let renewed = issued(&ours, "Lamp-1");
     assert_ne!(renewed, first);
     register(&renewed).await.unwrap();
-    // The former one registers too: its authority still vouches for it.
+    // The previous certificate still registers, because the CA is still trusted.
     register(&first).await.unwrap();
     assert_eq!(register(&issued(&theirs, "Lamp-1")).await, rejected);
 }
 
-/// A device that an operator gave thumbprints is not a group's, whatever its authority issues.
+/// A group cannot adopt a device with operator-assigned thumbprints, even with a certificate from its CA.
 #[actix_web::test]
 async fn ca_does_not_adopt_device_with_other_thumbprints() {
     let ours = ca("ours");
@@ -328,7 +327,7 @@ async fn ca_does_not_adopt_device_with_other_thumbprints() {
     assert_eq!(result, Err(RegistrationError::Unauthenticated));
 }
 
-/// Also when the device is known by the thumbprint of that very certificate.
+/// This holds even if the device is registered with the thumbprint of that certificate.
 #[actix_web::test]
 async fn a_certificate_outside_its_validity_period_does_not_register() {
     let (ours, day) = (ca("ours"), Duration::from_secs(86_400));

@@ -1,10 +1,10 @@
-//! Telemetry as series.
+//! Tests of the telemetry time series endpoint.
 
 use serde_json::{json, Value};
 
 use super::{test_server, TestServer};
 
-/// The double's messages come milliseconds behind one another, at this time.
+/// Time range that covers the fake backend's messages, which are milliseconds apart.
 const TIME_RANGE: &str = "from=2023-11-14T22:13:20Z&to=2023-11-14T22:13:21Z&step=1s";
 
 async fn create_with_telemetry(edge: &TestServer, device: &str, bodies: &[&str]) {

@@ -1,4 +1,4 @@
-//! The console's page, and how a browser signs in.
+//! Tests of the console page and browser sign-in.
 
 use reqwest::{RequestBuilder, StatusCode};
 use serde_json::json;
@@ -6,7 +6,8 @@ use serde_json::json;
 use super::{send, test_server, TestResponse, TestServer};
 
 impl TestServer {
-    /// As the console asks: with the cookie that the answer has set, and the header that no other page can send.
+    /// Builds a request as the console does: with the session cookie and the header that cross-origin pages cannot
+    /// send.
     fn browser(&self, signed: &TestResponse, method: &str, path: &str) -> RequestBuilder {
         let cookie = signed.header("set-cookie").unwrap().split(';').next().unwrap();
         let request = self.anonymous(method, &format!("/api/v1{path}"));
@@ -57,11 +58,11 @@ async fn cookie_requires_console_header_and_valid_token() {
     send(edge.browser(&signed, "PUT", "/devices/lamp"))
         .await
         .problem(403, "forbidden");
-    // Another page of the machine sends the cookie, and cannot send the header.
+    // Another page on the same host sends the cookie but cannot send the header.
     let cookie = cookie.split(';').next().unwrap();
     let cross_origin = edge.anonymous("GET", "/api/v1/devices").header("Cookie", cookie);
     send(cross_origin).await.problem(401, "unauthenticated");
-    // It lasts no longer for being used.
+    // A session cannot extend itself.
     send(edge.browser(&signed, "POST", "/session"))
         .await
         .problem(401, "unauthenticated");

@@ -1,4 +1,4 @@
-//! A tenant that uses all it can of an HTTP limit leaves the reservation of another.
+//! Tests that a tenant that exhausts its share of an HTTP limit does not consume another tenant's reservation.
 
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ async fn a_tenant_with_many_idle_connections_loses_keep_alive_and_is_still_serve
 async fn a_single_tenant_keeps_all_its_idle_connections() {
     let edge = test_server_with(|config| config.connections_max = 16);
     let (token, mut idle) = (edge.tenant_token("default", "owner").await, Vec::new());
-    // One more is that of the client that created the token.
+    // The client that created the token holds the 16th connection.
     for _ in 0..15 {
         let (head, stream) = session(&edge, &token).await;
         assert!(head.starts_with("http/1.1 200") && !head.contains(CLOSE), "{head}");

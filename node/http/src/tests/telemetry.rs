@@ -1,4 +1,4 @@
-//! Telemetry read back, and taken in, over HTTP.
+//! Tests of telemetry ingestion and reads over HTTP.
 
 use actors::id::ShardId;
 use actors::ports::CallError;
@@ -42,7 +42,7 @@ async fn telemetry_is_read_back_in_order() {
     let read = edge.get("/devices/lamp/telemetry").await.expect(200);
     assert!(
         read.text.contains(r#""body":{"t":1.50}"#),
-        "payloads come back as they were: {}",
+        "payloads are returned unchanged: {}",
         read.text
     );
     let page = read.json();
@@ -93,7 +93,7 @@ async fn a_repeated_message_id_is_acknowledged_again_and_stored_once() {
     );
 }
 
-/// It was stored: no trouble in looking at it makes that "nothing was committed".
+/// The message is already stored, so a failure to read it must not be reported as "nothing was committed".
 #[actix_web::test]
 async fn duplicate_is_acknowledged_if_original_is_unreadable() {
     let edge = test_server();
@@ -117,7 +117,7 @@ async fn duplicate_is_acknowledged_if_original_is_unreadable() {
         edge.fake.inject_fault(trouble);
         let again = post(&edge, &headers, "1").await.expect(200).json();
         assert_eq!((&again["seq"], &again["repeated"]), (&json!(1), &json!(true)));
-        assert_eq!(edge.fake.pending_faults(), 0, "the read was tried");
+        assert_eq!(edge.fake.pending_faults(), 0, "the read was attempted");
     }
 }
 
@@ -162,7 +162,7 @@ async fn telemetry_pages_by_seq_and_by_time() {
         .iter()
         .map(|i| i["seq"].as_u64().unwrap())
         .collect();
-    assert_eq!(seqs, [3, 4], "`from` counts, `to` does not");
+    assert_eq!(seqs, [3, 4], "`from` is inclusive, `to` is exclusive");
     let millis = edge
         .get("/devices/lamp/telemetry?to=1700000000003")
         .await
@@ -305,7 +305,7 @@ async fn a_batch_of_any_size_is_stored_once_under_its_key() {
     assert_eq!(edge.get("/devices/lamp").await.json()["telemetry"]["last_seq"], 300);
 }
 
-/// Ids of their own are remembered one by one, and only the latest.
+/// Individual message ids are deduplicated only within a window of the most recent ones.
 #[actix_web::test]
 async fn batch_beyond_dedup_window_requires_key() {
     let edge = test_server();

@@ -1,4 +1,4 @@
-//! Tenants: made and changed by the operator; and what their tokens see of each other.
+//! Tests of tenant administration and of isolation between tenant tokens.
 
 use node_base::access::permission::AccessRole;
 use node_base::view::TENANT_HEADER;
@@ -14,7 +14,7 @@ impl TestServer {
         self.send_json("POST", "/tenants", &body).await.expect(201);
     }
 
-    /// Makes a token that is good for this tenant only.
+    /// Creates a token restricted to this tenant.
     pub(super) async fn tenant_token(&self, tenant: &str, role: &str) -> String {
         let body = json!({"name": "a test", "role": role}).to_string();
         let request = self.request("POST", "/tokens").header(TENANT_HEADER, tenant);
@@ -76,7 +76,7 @@ async fn tenants_are_created_listed_and_updated() {
         .expect(200)
         .json();
     assert_eq!((&off["enabled"], &off["id_scope"]), (&json!(false), &json!(null)));
-    assert_eq!(off["hosts"], json!(["acme.test"]), "what is left out stays");
+    assert_eq!(off["hosts"], json!(["acme.test"]), "omitted fields are unchanged");
     send(patch("{}", &etag)).await.problem(412, "precondition-failed");
 
     let create = |body: &'static str| edge.send_json("POST", "/tenants", body);
@@ -94,7 +94,7 @@ async fn tenants_are_created_listed_and_updated() {
         .problem(404, "tenant-not-found");
 }
 
-/// Two devices of one name are two devices, and nobody gets from one to the other.
+/// Devices with the same id in different tenants are independent and isolated.
 #[actix_web::test]
 async fn tenant_token_accesses_only_own_devices() {
     let edge = test_server();
@@ -122,7 +122,7 @@ async fn tenant_token_accesses_only_own_devices() {
         "{}",
         list.text
     );
-    // There as elsewhere: one that is another's answers as one that is nobody's.
+    // Another tenant's device is indistinguishable from a nonexistent one.
     let others = send(edge.request_as(&acme, "GET", "/devices/zetas-own")).await;
     let missing = send(edge.request_as(&acme, "GET", "/devices/nobodys-at-all")).await;
     assert_eq!((others.status, missing.status), (404, 404));
@@ -134,7 +134,7 @@ async fn tenant_token_accesses_only_own_devices() {
         .await
         .expect(204);
     send(edge.request_as(&zeta, "GET", "/devices/lamp")).await.expect(200);
-    // A page of one tenant is no page of the other.
+    // A cursor is valid only in the tenant that received it.
     send(create(&acme, "a")).await.expect(201);
     send(create(&acme, "b")).await.expect(201);
     let page = send(edge.request_as(&acme, "GET", "/devices?limit=1"))
@@ -145,7 +145,7 @@ async fn tenant_token_accesses_only_own_devices() {
     send(edge.request_as(&zeta, "GET", &path))
         .await
         .problem(400, "bad-cursor");
-    // The cluster's own token names whom it means; without a word it is the default.
+    // A cluster-wide token selects the tenant by header; without it, the default tenant is used.
     let named = |name: &str| edge.request("GET", "/devices/zetas-own").header(TENANT_HEADER, name);
     send(named("zeta")).await.expect(200);
     send(named("acme")).await.problem(404, "device-not-found");
@@ -173,7 +173,7 @@ async fn tenant_token_cannot_select_or_discover_other_tenants() {
         .problem(403, "forbidden");
 }
 
-/// Whatever its role: what all tenants share is not for one of them.
+/// Regardless of its role, a tenant token cannot access cluster-wide resources.
 #[actix_web::test]
 async fn tenant_token_cannot_access_cluster_resources() {
     let edge = test_server();
@@ -216,7 +216,10 @@ async fn token_management_is_scoped_to_tenant() {
     ))
     .await;
     let created = created.expect(201).json();
-    assert_eq!(created["tenant"], "acme", "its own makes its own");
+    assert_eq!(
+        created["tenant"], "acme",
+        "a tenant token creates tokens of the same tenant"
+    );
     let listed = send(edge.request_as(&acme, "GET", "/tokens")).await.expect(200);
     assert!(listed.text.contains(&id(&acme)) && !listed.text.contains(&id(&zeta)));
     assert_eq!(edge.get("/tokens").await.json()["items"].as_array().unwrap().len(), 3);
@@ -238,12 +241,12 @@ async fn disabling_tenant_rejects_tokens_and_ends_streams() {
     edge.send_json("PATCH", "/tenants/acme", r#"{"enabled":false}"#)
         .await
         .expect(200);
-    // Read to its end, which comes because of the tenant.
+    // The stream ends because the tenant was disabled.
     assert!(read(feed).await.text.starts_with("retry:"));
     send(edge.request_as(&acme, "GET", "/devices"))
         .await
         .problem(403, "forbidden");
-    // Whoever runs the cluster still sees to it.
+    // Cluster operators can still access the tenant.
     send(edge.request("GET", "/devices").header(TENANT_HEADER, "acme"))
         .await
         .expect(200);

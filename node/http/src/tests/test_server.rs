@@ -1,4 +1,4 @@
-//! What holds for every request: the token, the form of errors, limits, ids.
+//! Tests of behaviour common to all requests: authentication, error format, limits and request ids.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -74,7 +74,7 @@ async fn probes_metrics_and_description_are_open_on_loopback() {
     assert!(description["openapi"].as_str().unwrap().starts_with("3.1"));
 }
 
-/// From elsewhere figures and description need a token; whether it lives and is ready anybody may ask.
+/// Remote clients need a token for metrics and the OpenAPI document, but not for liveness and readiness probes.
 #[actix_web::test]
 async fn metrics_and_description_need_a_token_from_other_machines() {
     use actix_web::test::{call_service, init_service, TestRequest};
@@ -96,7 +96,7 @@ async fn metrics_and_description_need_a_token_from_other_machines() {
         shard_count: tokio::sync::OnceCell::new(),
     };
     let service = init_service(WebApp::new().app_data(web::Data::new(app)).configure(router::register)).await;
-    // A link is a proof of its own.
+    // Download links carry their own signature.
     let routes = OPEN.iter().filter(|(_, path, _)| !path.starts_with("/artifacts/"));
     for (method, path, needs) in routes {
         let anonymous_status = if *needs == AuthRequirement::Nothing { 200 } else { 401 };
@@ -157,7 +157,7 @@ async fn body_limit_applies_to_all_encodings() {
     assert_eq!(edge.get(path).await.json()["items"].as_array().unwrap().len(), 1);
 }
 
-/// Sends bytes as they are and returns all that comes back.
+/// Sends raw bytes and returns the full response.
 async fn raw(addr: std::net::SocketAddr, text: String) -> String {
     let exchange = move || {
         let mut socket = TcpStream::connect(addr).unwrap();
@@ -197,7 +197,7 @@ async fn partial_and_malformed_requests_are_closed() {
     send(edge.anonymous("GET", "/livez")).await.expect(200);
 }
 
-/// The library has a deadline for the first head of a connection only.
+/// actix applies its header timeout only to the first request of a connection.
 #[actix_web::test]
 async fn partial_second_request_times_out() {
     let edge = test_server_with(|config| config.request_timeout = Duration::from_secs(1));
@@ -289,7 +289,7 @@ async fn oversized_headers_report_the_limit() {
     );
     let response = raw(edge.server.addr(), "hello there\r\n\r\n".to_owned()).await;
     assert!(
-        response.starts_with("HTTP/1.1 400 ") && response.contains("no request of HTTP/1.1"),
+        response.starts_with("HTTP/1.1 400 ") && response.contains("invalid HTTP/1.1 request"),
         "{response}"
     );
 }

@@ -1,4 +1,4 @@
-//! API tokens: made, listed, judged, taken back; and what each role may.
+//! Tests of API tokens: creation, listing, verification, revocation and role permissions.
 
 use std::sync::atomic::Ordering;
 
@@ -10,7 +10,7 @@ use crate::auth::AuthRequirement;
 use crate::router::API;
 
 impl TestServer {
-    /// Makes a token with the operator's, and returns its id and itself.
+    /// Creates a token using the operator token. Returns its id and the token.
     pub(super) async fn token(&self, role: &str, scopes: &[&str]) -> (String, String) {
         let body = json!({"name": "a test", "role": role, "scopes": scopes}).to_string();
         let created = self.send_json("POST", "/tokens", &body).await.expect(201).json();
@@ -38,10 +38,10 @@ async fn token_is_shown_once_and_valid_until_revoked() {
 
     let listed = edge.get("/tokens").await.expect(200);
     let secret = token.rsplit('-').next().unwrap();
-    assert!(!listed.text.contains(secret), "the secret is shown again");
+    assert!(!listed.text.contains(secret), "the secret must not be listed");
     assert_eq!(listed.json()["items"][0]["id"], id);
     let stored = format!("{:?}", edge.fake.access.borrow());
-    assert!(!stored.contains(secret), "the secret is kept");
+    assert!(!stored.contains(secret), "the secret must not be stored");
 
     edge.create("lamp").await;
     send(edge.request_as(token, "GET", "/devices/lamp")).await.expect(200);
@@ -62,7 +62,7 @@ async fn token_is_shown_once_and_valid_until_revoked() {
         .problem(404, "token-not-found");
 }
 
-/// It may have been revoked while the node was away.
+/// The token may have been revoked while the node was offline.
 #[actix_web::test]
 async fn tokens_are_not_accepted_before_catch_up() {
     let edge = test_server();
@@ -89,7 +89,7 @@ async fn lagging_node_returns_503_instead_of_401_or_404() {
     edge.get("/tenants/acme").await.problem(503, "not-ready");
 }
 
-/// Each route with each role: let through exactly where the table says so, and told what is missing.
+/// Tries every route with every role. Access matches the route table, and a 403 names the missing permission.
 #[actix_web::test]
 async fn routes_enforce_role_permissions() {
     let edge = test_server();
@@ -97,14 +97,14 @@ async fn routes_enforce_role_permissions() {
         let (id, token) = edge.token(role.name(), &[]).await;
         for (method, path, needs) in API {
             let AuthRequirement::Token(permission) = needs else {
-                panic!("{method} {path} needs no token");
+                panic!("{method} {path} does not require a token");
             };
             let path = path
                 .replace("{id}", "1")
                 .replace("{section}", "tags")
                 .replace("{receipt}", "0-1-1-1")
                 .replace("{name}", "default");
-            // A stream would last: its permission is tried below.
+            // The event stream never ends; its permission is tested below.
             if path == "/api/v1/events" {
                 continue;
             }
@@ -195,7 +195,7 @@ async fn invalid_token_request_names_the_field() {
     assert_eq!(edge.get("/tokens").await.json()["items"], json!([]));
 }
 
-/// Live events end with the token that opened them.
+/// An event stream ends when its token is revoked.
 #[actix_web::test]
 async fn live_events_end_when_their_token_is_revoked() {
     let edge = test_server();
@@ -203,7 +203,7 @@ async fn live_events_end_when_their_token_is_revoked() {
     let feed = edge.request_as(&token, "GET", "/events").send().await.unwrap();
     assert_eq!(feed.status(), 200);
     send(edge.request("DELETE", &format!("/tokens/{id}"))).await.expect(204);
-    // Read to its end, which comes because of the token.
+    // The stream ends because the token was revoked.
     assert!(read(feed).await.text.starts_with("retry:"));
     let (_, writer) = edge.token("developer", &["devices:write"]).await;
     send(edge.request_as(&writer, "GET", "/events"))

@@ -1,4 +1,4 @@
-//! Twins: merge patches, sections, conditions and bounds.
+//! Tests of twins: merge patches, sections, preconditions and limits.
 
 use serde_json::json;
 
