@@ -1,4 +1,4 @@
-//! `holdfast alarm …`: what rules have found, and what people say to it.
+//! `holdfast alarm …`: lists, acknowledges, snoozes and clears the alarms that rules raise.
 
 use clap::{Args, Subcommand};
 use reqwest::Method;
@@ -13,22 +13,22 @@ const PATH: &str = "/api/v1/alarms";
 
 #[derive(Args, Clone, Debug)]
 pub struct AlarmListArgs {
-    /// pending, active, acknowledged, snoozed, latched, or cleared; several with commas. Default: all open ones
+    /// Comma-separated states: pending, active, acknowledged, snoozed, latched, cleared. Default: all open alarms
     #[arg(long, value_name = "STATES", value_parser = value_parsers::trimmed)]
     state: Option<String>,
-    /// info, warning, critical; several with commas
+    /// Comma-separated severities: info, warning, critical
     #[arg(long, value_name = "SEVERITIES", value_parser = value_parsers::trimmed)]
     severity: Option<String>,
-    /// Only of this rule
+    /// Only alarms of this rule
     #[arg(long, value_name = "NAME", value_parser = value_parsers::trimmed)]
     rule: Option<String>,
-    /// Only of devices of which this is true: tags.site = 'north'
+    /// Only alarms of devices that match this condition, such as tags.site = 'north'
     #[arg(long = "where", value_name = "CONDITION")]
     condition: Option<String>,
-    /// Only raised since: a time such as 2026-03-01T08:00:00Z, or so long ago, as -7d
+    /// Only alarms raised since this time: absolute (2026-03-01T08:00:00Z) or relative (-7d)
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = value_parsers::trimmed)]
     from: Option<String>,
-    /// Devices of a page, 1..=1000
+    /// Devices per page, 1..=1000
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
     /// Continue after an earlier page
@@ -40,10 +40,10 @@ pub struct AlarmListArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct AlarmIdArgs {
-    /// Rule and device, as `holdfast alarm list` shows them: hot-pump:pump-7
+    /// Alarm id (rule and device) from `holdfast alarm list`, such as hot-pump:pump-7
     #[arg(value_name = "ALARM", value_parser = value_parsers::trimmed)]
     id: String,
-    /// What others should know
+    /// Note to record with the change
     #[arg(long, value_name = "TEXT", default_value = "")]
     note: String,
     #[command(flatten)]
@@ -55,28 +55,30 @@ pub enum AlarmCommand {
     /// List alarms
     #[command(after_help = "Example:\n  holdfast alarm list --severity critical --where \"tags.site = 'north'\"")]
     List(AlarmListArgs),
-    /// Say that you have seen an alarm
+    /// Acknowledge an alarm
     #[command(after_help = "Example:\n  holdfast alarm ack hot-pump:pump-7 --note \"on my way\"")]
     Ack(AlarmIdArgs),
-    /// Hear nothing of an alarm for a while
+    /// Suppress an alarm's notifications temporarily
     #[command(after_help = "Example:\n  holdfast alarm snooze hot-pump:pump-7 --until 2h")]
     Snooze {
         #[command(flatten)]
         one: AlarmIdArgs,
-        /// How long, as 2h, or until when; 0s ends it
+        /// A duration such as 2h, or an end time; 0s ends the snooze
         #[arg(long, value_name = "TIME", value_parser = value_parsers::trimmed)]
         until: String,
     },
-    /// End an alarm by hand
+    /// Clear an alarm manually
     #[command(after_help = "Example:\n  holdfast alarm clear hot-pump:pump-7 --note \"sensor replaced\"")]
     Clear(AlarmIdArgs),
-    /// List alarms that are over, with what happened to them
+    /// List cleared alarms and their state changes
     #[command(after_help = "Example:\n  holdfast alarm history --from -7d --rule hot-pump")]
     History(AlarmListArgs),
 }
 
+/// Runs an alarm subcommand.
+///
 /// # Errors
-/// What went wrong, with its exit code.
+/// The command failed; the error carries the exit code.
 pub async fn run(command: AlarmCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         AlarmCommand::List(args) => list(args, output, false).await,

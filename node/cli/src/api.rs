@@ -1,7 +1,7 @@
-//! The CLI's own HTTP client: asks the nodes of a cluster in turn until one answers.
+//! HTTP client of the CLI. It tries the nodes of a cluster in order until one responds.
 //!
-//! Only a request that certainly did nothing (no connection) or changes nothing (GET) goes to the
-//! next node; anything else might be done twice.
+//! A request fails over to the next node only if it was never sent (connection failure) or is read-only (GET); any
+//! other request could be applied twice.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,36 +18,36 @@ use serde_json::Value;
 use super::failure::{CliError, Exit};
 use super::numbers;
 
-/// Time for one request, to be longer than the node's own deadline.
+/// Request timeout; longer than the node's own.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// Time for a large body: whoever is too slow for it is cut off by the node.
+/// Timeout for uploads. The node disconnects clients that send too slowly.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const UNAUTHORIZED: u16 = 401;
 
-const UNREACHABLE_ADVICE: &str = "see what runs with `holdfast cluster status`, start it with `holdfast cluster up` (or `systemctl status holdfast`), \
-                      and check the address given with --url";
-const TLS_ADVICE: &str = "name the file with the roots that vouch for it with --ca or HOLDFAST_CA (of a local cluster \
-                      DIR/ca/ca.pem), and dial a name or an address that its certificate has";
+const UNREACHABLE_ADVICE: &str = "check the nodes with `holdfast status`, start them with `holdfast cluster up` (or \
+     see `systemctl status holdfast`), and check the address given with --url";
+const TLS_ADVICE: &str = "pass the trusted root certificates with --ca or HOLDFAST_CA (DIR/ca/ca.pem for a local \
+     cluster), and use a host name or address that the node's certificate contains";
 const NOT_HTTP_ADVICE: &str =
-    "name the address of a node's HTTP API: listen.http, on a local cluster base port + 1 (MQTT is base port + 0)";
+    "use the address of a node's HTTP API: listen.http, or base port + 1 on a local cluster (MQTT is base port + 0)";
 
 pub struct ApiClient {
     http: reqwest::Client,
     endpoints: Vec<NodeEndpoint>,
-    /// Tried one after the other, while they are refused.
+    /// Tokens to try in order until one is accepted.
     tokens: Vec<String>,
-    /// Whose devices are meant.
+    /// The tenant to select in each request.
     tenant: Option<String>,
     deadline: Duration,
 }
 
-/// A node that may be asked.
+/// A node that the client may contact.
 #[derive(Clone)]
 pub struct NodeEndpoint {
-    /// `http://host:port`, without a slash at the end.
+    /// `http://host:port`, without a trailing slash.
     pub url: String,
-    /// Says why whoever is there must not be asked, if so; looked at before each request.
+    /// Checked before each request; returns the reason if this address must be skipped.
     pub guard: Option<EndpointGuard>,
 }
 
@@ -68,14 +68,14 @@ pub struct ApiResponse {
 }
 
 impl ApiResponse {
-    /// Whether it is the problem of that name.
+    /// Whether the response is a problem of the given type.
     pub fn is(&self, name: &str) -> bool {
         let kind = self.body.get("type").and_then(Value::as_str);
         kind.is_some_and(|kind| kind.rsplit(':').next() == Some(name))
     }
 }
 
-/// What is asked; `headers` are names and values.
+/// An API request. `headers` are name-value pairs.
 #[derive(Clone, Default)]
 pub struct ApiRequest<'a> {
     pub path: &'a str,
@@ -84,16 +84,18 @@ pub struct ApiRequest<'a> {
 }
 
 impl ApiClient {
+    /// Creates a client for the given node URLs.
+    ///
     /// # Errors
-    /// The token cannot be sent, or the client cannot be made.
+    /// The token is malformed, or the HTTP client cannot be built.
     pub fn new(endpoints: Vec<String>, token: &str) -> Result<Self, CliError> {
         Self::with_ca(endpoints, token, None)
     }
 
-    /// As [`Self::new`]; over HTTPS the roots in `ca` are believed, or else those of this machine.
+    /// Like [`Self::new`], but HTTPS trusts the root certificates in `ca` instead of the system's.
     ///
     /// # Errors
-    /// As [`Self::new`], or there are no roots.
+    /// As [`Self::new`], or no root certificates are found.
     pub fn with_ca(endpoints: Vec<String>, token: &str, ca: Option<&Path>) -> Result<Self, CliError> {
         check_token(token)?;
         let http = build(builder(), &endpoints, ca)?;
@@ -104,10 +106,10 @@ impl ApiClient {
         Ok(Self::from_parts(http, endpoints.into_iter().map(base).collect(), token))
     }
 
-    /// For nodes of this machine, by plain HTTP.
+    /// Creates a plain HTTP client for local nodes.
     ///
     /// # Errors
-    /// The client cannot be made.
+    /// The token is malformed, or the HTTP client cannot be built.
     pub fn for_endpoints(endpoints: Vec<NodeEndpoint>, token: &str) -> Result<Self, CliError> {
         check_token(token)?;
         Ok(Self::from_parts(build(builder(), &[], None)?, endpoints, token))
@@ -123,14 +125,14 @@ impl ApiClient {
         }
     }
 
-    /// Where the first token is refused, this one is tried.
+    /// Adds a token to try if the first is rejected.
     #[must_use]
     pub fn or_token(mut self, token: Option<String>) -> Self {
         self.tokens.extend(token);
         self
     }
 
-    /// Names the tenant with every request.
+    /// Selects the tenant in every request.
     #[must_use]
     pub fn for_tenant(self, tenant: Option<String>) -> Self {
         Self { tenant, ..self }
@@ -143,26 +145,26 @@ impl ApiClient {
         }
     }
 
-    /// For requests whose answer may take longer than usual.
+    /// Overrides the request timeout.
     #[must_use]
     pub fn with_deadline(self, deadline: Duration) -> Self {
         Self { deadline, ..self }
     }
 
-    /// Nodes it may ask.
+    /// The nodes that the client may contact.
     pub fn endpoints(&self) -> &[NodeEndpoint] {
         &self.endpoints
     }
 
-    /// Opens a feed at the node `base`: server-sent events without an end, after `last_id`.
+    /// Opens a server-sent event stream on the node with index `base`, resuming after `last_id`.
     ///
     /// # Errors
-    /// `Unavailable` when another node may do better, or this one later.
+    /// `Unavailable` if a retry or another node may succeed.
     pub async fn open(&self, base: usize, path: &str, last_id: Option<&str>) -> Result<reqwest::Response, CliError> {
         let node = &self.endpoints[base];
         let base = &node.url;
         let unreachable =
-            |reason: String| CliError::new(Exit::Unavailable, format!("{base} does not answer")).because(reason);
+            |reason: String| CliError::new(Exit::Unavailable, format!("{base} is unreachable")).because(reason);
         if let Some(reason) = node.skip_reason() {
             return Err(unreachable(reason));
         }
@@ -197,14 +199,16 @@ impl ApiClient {
         match check_status(answer, &Method::GET, path) {
             Ok(_) => Err(CliError::new(
                 Exit::Internal,
-                format!("{base} answered with {status} instead of a feed"),
+                format!("{base} returned status {status} instead of an event stream"),
             )),
             Err(failure) => Err(failure),
         }
     }
 
+    /// Sends a GET request.
+    ///
     /// # Errors
-    /// Nobody answered, or the answer was no success; the text says which.
+    /// No node responded, or the response is an error.
     pub async fn get(&self, path: &str) -> Result<ApiResponse, CliError> {
         let request = ApiRequest {
             path,
@@ -213,8 +217,10 @@ impl ApiClient {
         self.send(Method::GET, request).await
     }
 
+    /// Sends a request and checks the response status.
+    ///
     /// # Errors
-    /// As [`Self::get`]; says so when the outcome is unknown.
+    /// As [`Self::get`]. The error states whether the outcome is unknown.
     pub async fn send(&self, method: Method, request: ApiRequest<'_>) -> Result<ApiResponse, CliError> {
         let path = request.path;
         let response = self.send_unchecked(&method, request).await?;
@@ -223,19 +229,19 @@ impl ApiClient {
             match is_unauthorized && self.tokens.iter().any(|token| is_in_quotes(token)) {
                 true => {
                     let reason = format!(
-                        "{}\nthe token that was sent begins and ends with a quotation mark",
+                        "{}\nthe token that was sent starts and ends with a quotation mark",
                         failure.cause
                     );
                     failure
                         .because(reason)
-                        .advise("leave the quotation marks out of --token or HOLDFAST_TOKEN")
+                        .advise("remove the quotation marks from --token or HOLDFAST_TOKEN")
                 }
                 false => failure,
             }
         })
     }
 
-    /// Posts a body of any size, which is opened anew for each attempt.
+    /// Posts a streaming body, which is reopened for each attempt.
     ///
     /// # Errors
     /// As [`Self::send`].
@@ -271,15 +277,15 @@ impl ApiClient {
                 }
             }
         }
-        Err(CliError::new(Exit::Unavailable, "no node answers")
+        Err(CliError::new(Exit::Unavailable, "no node is reachable")
             .because(errors.join("\n"))
             .advise(UNREACHABLE_ADVICE))
     }
 
-    /// As [`Self::send`], for whoever judges the answer himself.
+    /// Like [`Self::send`], but returns error responses for the caller to handle.
     ///
     /// # Errors
-    /// Nobody answered.
+    /// No node responded.
     pub async fn send_unchecked(&self, method: &Method, request: ApiRequest<'_>) -> Result<ApiResponse, CliError> {
         let mut errors = Vec::new();
         let mut advice = UNREACHABLE_ADVICE;
@@ -303,7 +309,7 @@ impl ApiClient {
                 Err(error) => return Err(unknown_outcome(method, request.path, &root_cause(&error))),
             }
         }
-        Err(CliError::new(Exit::Unavailable, "no node answers")
+        Err(CliError::new(Exit::Unavailable, "no node is reachable")
             .because(errors.join("\n"))
             .advise(advice))
     }
@@ -318,7 +324,7 @@ impl ApiClient {
         loop {
             let token = tokens.next().map_or("", String::as_str);
             let answer = self.attempt_as(token, method, url, request).await?;
-            // Nothing was done.
+            // A 401 means that nothing was applied, so the next token can be tried.
             if answer.status != UNAUTHORIZED || tokens.len() == 0 {
                 return Ok(answer);
             }
@@ -372,9 +378,12 @@ async fn read(response: reqwest::Response) -> Result<ApiResponse, reqwest::Error
 fn check_token(token: &str) -> Result<(), CliError> {
     match token_syntax_error(token) {
         None => Ok(()),
-        Some(reason) => Err(CliError::new(Exit::BadInput, "the token cannot be sent")
+        Some(reason) => Err(CliError::new(Exit::BadInput, "the token is malformed")
             .because(format!("it {reason}"))
-            .advise("copy it again, whole and alone; it comes from --token, HOLDFAST_TOKEN or cluster.json")),
+            .advise(
+                "copy the complete token again, with no other characters; it comes from --token, HOLDFAST_TOKEN \
+                 or cluster.json",
+            )),
     }
 }
 
@@ -386,10 +395,10 @@ pub fn is_https(url: &str) -> bool {
     reqwest::Url::parse(url).is_ok_and(|url| url.scheme() == "https")
 }
 
-/// A client for these addresses; see [`Client::with_ca`].
+/// Builds an HTTP client for these URLs; see [`Client::with_ca`].
 ///
 /// # Errors
-/// One of them is HTTPS, and there are no roots.
+/// A URL is HTTPS and no root certificates are found.
 pub fn build(builder: ClientBuilder, endpoints: &[String], ca: Option<&Path>) -> Result<reqwest::Client, CliError> {
     let builder = match endpoints.iter().any(|base| is_https(base)) {
         true => https::roots(ca)
@@ -397,12 +406,12 @@ pub fn build(builder: ClientBuilder, endpoints: &[String], ca: Option<&Path>) ->
             .map_err(|reason| {
                 CliError::new(Exit::BadInput, "no trusted root certificates for HTTPS")
                     .because(reason)
-                    .advise("name the file with the root certificates: --ca or HOLDFAST_CA")
+                    .advise("pass the root certificate file with --ca or HOLDFAST_CA")
             })?,
         false => builder,
     };
     let built = builder.build();
-    built.map_err(|error| CliError::new(Exit::Internal, "no HTTP client").because(error))
+    built.map_err(|error| CliError::new(Exit::Internal, "failed to create the HTTP client").because(error))
 }
 
 fn headers(request: &ApiRequest<'_>) -> HeaderMap {
@@ -413,10 +422,10 @@ fn headers(request: &ApiRequest<'_>) -> HeaderMap {
     pairs.collect()
 }
 
-/// Turns a problem document into a failure.
+/// Converts an error response into a failure with advice.
 ///
 /// # Errors
-/// The answer is no success.
+/// The status is not 2xx.
 pub fn check_status(response: ApiResponse, method: &Method, path: &str) -> Result<ApiResponse, CliError> {
     if (200..300).contains(&response.status) {
         return Ok(response);
@@ -439,17 +448,17 @@ pub fn check_status(response: ApiResponse, method: &Method, path: &str) -> Resul
     let (exit, advice) = match response.status {
         404 if response.is("not-connected") || response.is("not-subscribed") => (
             Exit::Unavailable,
-            "nothing was sent; try again when the device is connected and listens",
+            "nothing was sent; retry when the device is connected and subscribed",
         ),
-        504 if response.is("not-delivered") => (Exit::Unavailable, "nothing was sent; calling again is safe"),
-        502 => (Exit::BadInput, "correct what the device answers"),
+        504 if response.is("not-delivered") => (Exit::Unavailable, "nothing was sent; it is safe to retry"),
+        502 => (Exit::BadInput, "fix the response that the device sends"),
         403 if response.is("forbidden") => (
             Exit::BadInput,
-            "ask with a token that has it: an owner makes one with `holdfast token create`",
+            "use a token with this permission; an owner can create one with `holdfast token create`",
         ),
         401 | 403 => (
             Exit::BadInput,
-            "give a token of this cluster with --token, HOLDFAST_TOKEN or --dir",
+            "pass a token of this cluster with --token, HOLDFAST_TOKEN or --dir",
         ),
         404 if response.is("tenant-not-found") => (
             Exit::BadInput,
@@ -464,76 +473,74 @@ pub fn check_status(response: ApiResponse, method: &Method, path: &str) -> Resul
         ),
         412 if path.starts_with("/api/v1/enrollments") => (
             Exit::BadInput,
-            "there is a group of this id already: `holdfast enrollment get` shows it",
+            "a group with this id already exists; see `holdfast enrollment show`",
         ),
-        404 if path.starts_with("/api/v1/routes") => (Exit::BadInput, "check the name of the route and the id"),
+        404 if path.starts_with("/api/v1/routes") => (Exit::BadInput, "check the route name and the id"),
         404 if path.starts_with("/api/v1/groups") => {
             (Exit::BadInput, "check the name; `holdfast group list` shows the groups")
         }
         404 if path.starts_with("/api/v1/jobs") && response.is("artifact-not-found") => {
-            (Exit::BadInput, "upload the image with `holdfast artifact add`")
+            (Exit::BadInput, "upload the image with `holdfast artifact create`")
         }
         404 if path.starts_with("/api/v1/jobs") => (Exit::BadInput, "check the id; `holdfast job list` shows the jobs"),
         404 if path.starts_with("/api/v1/configurations") => (
             Exit::BadInput,
-            "check the id; `holdfast configuration list` shows what there is",
+            "check the id; `holdfast configuration list` shows the configurations",
         ),
         404 if path.starts_with("/api/v1/cluster/") => (
             Exit::BadInput,
-            "check the id; `holdfast cluster status` shows the nodes, `cluster token list` the tokens",
+            "check the id; `holdfast status` shows the nodes, `holdfast cluster token list` the tokens",
         ),
         404 => (
             Exit::BadInput,
-            "check the name; `holdfast device list` shows what there is",
+            "check the name; `holdfast device list` shows the devices",
         ),
         409 if text("type").ends_with(":cluster-conflict") => (Exit::BadInput, "nothing was changed"),
         409 if response.is("managed") => (
             Exit::BadInput,
-            "`holdfast configuration explain DEVICE` shows what holds it: change that configuration",
+            "`holdfast configuration explain DEVICE` shows which configuration manages it; change that configuration",
         ),
-        409 if path.starts_with("/api/v1/jobs") => (Exit::BadInput, "`holdfast job show` tells how the job stands"),
+        409 if path.starts_with("/api/v1/jobs") => (Exit::BadInput, "`holdfast job show` shows the state of the job"),
         409 | 412 => (
             Exit::BadInput,
-            "somebody changed it meanwhile: read it again, then decide",
+            "it was modified concurrently; read it again before retrying",
         ),
         429 if response.is("quota-exceeded") => (
             Exit::Unavailable,
-            "make room, or have whoever runs the cluster raise the quota: `holdfast tenant show` tells it",
+            "reduce usage, or ask the cluster operator to raise the quota; `holdfast tenant show` shows it",
         ),
-        503 if response.is("depot-unavailable") => {
-            (Exit::Unavailable, "repeat the command when the backup store answers")
-        }
-        429 | 503 => (Exit::Unavailable, "nothing was done; try again in a moment"),
+        503 if response.is("depot-unavailable") => (Exit::Unavailable, "retry when the backup store is reachable"),
+        429 | 503 => (Exit::Unavailable, "nothing was changed; retry shortly"),
         504 => return Err(unknown_outcome(method, path, &reason)),
-        400..=499 => (Exit::BadInput, "correct what the answer names"),
-        _ => (Exit::Internal, "look into the log of the node"),
+        400..=499 => (Exit::BadInput, "fix the problem described above"),
+        _ => (Exit::Internal, "check the log of the node"),
     };
-    let summary = format!("{method} {path} was answered with {}", response.status);
+    let summary = format!("{method} {path} failed with status {}", response.status);
     Err(CliError::new(exit, summary).because(reason).advise(advice))
 }
 
 fn unknown_outcome(method: &Method, path: &str, reason: &str) -> CliError {
     CliError::new(Exit::Unavailable, format!("the outcome of {method} {path} is unknown"))
         .because(reason)
-        .advise("it may have been done: read it back before trying again")
+        .advise("the request may have been applied; check the current state before retrying")
 }
 
-/// What went wrong with a request, in words.
+/// Describes a transport error and its likely cause.
 fn describe_error(error: &reqwest::Error) -> String {
     let reason = root_cause(error);
     if error.is_timeout() {
-        return format!("no answer in time ({reason}); the node is paused, overloaded or cut off");
+        return format!("timed out ({reason}); the node is paused, overloaded or unreachable");
     }
     if https::is_tls_failure(error) {
-        return format!("{reason}; something answers there, and no TLS came about with it");
+        return format!("{reason}; the port is open, but the TLS handshake failed");
     }
     if error.is_connect() {
-        return format!("{reason}; nothing listens there");
+        return format!("{reason}; nothing is listening at this address");
     }
-    format!("{reason}; something answers there, but not the HTTP API")
+    format!("{reason}; the port is open, but does not serve the HTTP API")
 }
 
-/// The innermost reason; reqwest's own text only repeats the URL.
+/// Returns the root cause; reqwest's own message only repeats the URL.
 pub fn root_cause(error: &reqwest::Error) -> String {
     let mut source: &dyn std::error::Error = error;
     while let Some(inner) = source.source() {

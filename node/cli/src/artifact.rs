@@ -1,4 +1,4 @@
-//! `holdfast artifact …`: images of firmware, for jobs that bring them to devices.
+//! `holdfast artifact …`: manages the firmware images that jobs deliver to devices.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -24,55 +24,56 @@ use super::output::{self, OutputMode, ProgressLine};
 use super::value_parsers;
 
 const PATH: &str = "/api/v1/artifacts";
-/// Bytes that are read and sent at once.
+/// Block size for reading and uploading.
 const BLOCK_BYTES: usize = 256 << 10;
-/// How long other nodes may take to fetch an image before this says that they still do.
+/// How long to wait for other nodes to replicate an image.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const REPLICATION_POLL: Duration = Duration::from_millis(500);
-/// Digits of a digest that may stand for all of it.
+/// Minimum length of an abbreviated digest.
 const DIGITS_MIN: usize = 6;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum ArtifactCommand {
-    /// Store an image of firmware on every node
+    /// Upload a firmware image and replicate it to every node
     #[command(
-        after_help = "Examples:\n  holdfast artifact add pump-2.4.1.bin --dir /tmp/hf\n  holdfast artifact add build/image.bin --name 'pump 2.4.1'"
+        after_help = "Examples:\n  holdfast artifact create pump-2.4.1.bin --dir /tmp/hf\n  holdfast artifact create \
+             build/image.bin --name 'pump 2.4.1'"
     )]
     #[command(alias = "add")]
     Create {
-        /// The image, at most 2 GiB
+        /// The image file, at most 2 GiB
         #[arg(value_name = "FILE", value_parser = value_parsers::path())]
         file: PathBuf,
-        /// What people call it [default: the file's name]
+        /// Display name [default: the file name]
         #[arg(long, value_name = "NAME", value_parser = value_parsers::trimmed)]
         name: Option<String>,
         #[command(flatten)]
         target: ClusterTarget,
     },
-    /// List images, the newest first
+    /// List images, newest first
     #[command(after_help = "Example:\n  holdfast artifact list --dir /tmp/hf")]
     List(ClusterTarget),
-    /// Show one image, and how many nodes have it
+    /// Show an image and the number of nodes that store it
     #[command(after_help = "Example:\n  holdfast artifact show pump-2.4.1.bin --dir /tmp/hf")]
     Show(ArtifactRefArgs),
-    /// Print a link by which anybody gets the image until it ends
+    /// Print an expiring download link that needs no token
     #[command(after_help = "Example:\n  curl -O \"$(holdfast artifact link pump-2.4.1.bin --for 1h --dir /tmp/hf)\"")]
     Link {
         #[command(flatten)]
         one: ArtifactRefArgs,
-        /// How long the link is good for, 1m to 90d
+        /// Validity period of the link, 1m to 90d
         #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = life)]
         life: Duration,
     },
-    /// Remove an image from every node; no device gets it any more
-    #[command(after_help = "Example:\n  holdfast artifact remove pump-2.4.1.bin --dir /tmp/hf")]
+    /// Delete an image from every node; devices can no longer download it
+    #[command(after_help = "Example:\n  holdfast artifact delete pump-2.4.1.bin --dir /tmp/hf")]
     #[command(alias = "remove")]
     Delete(ArtifactRefArgs),
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct ArtifactRefArgs {
-    /// Its digest (sha256:…), the first 6 or more digits of that, or its name
+    /// The image's digest (sha256:…), a digest prefix of at least 6 digits, or its name
     #[arg(value_name = "SHA|NAME", value_parser = value_parsers::trimmed)]
     artifact: String,
     #[command(flatten)]
@@ -83,12 +84,14 @@ fn life(text: &str) -> Result<Duration, String> {
     let life = actors::wire::duration::parse(text)?;
     match (Duration::from_secs(60)..=Duration::from_secs(90 * 24 * 3600)).contains(&life) {
         true => Ok(life),
-        false => Err("allowed is 1m to 90d".into()),
+        false => Err("must be between 1m and 90d".into()),
     }
 }
 
+/// Runs an artifact subcommand.
+///
 /// # Errors
-/// What went wrong, with its exit code.
+/// The command failed; the error carries the exit code.
 pub async fn run(command: ArtifactCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         ArtifactCommand::Create { file, name, target } => add(&file, name, &target, output).await,
@@ -125,7 +128,9 @@ pub async fn run(command: ArtifactCommand, output: OutputMode) -> Result<(), Cli
             let (id, name) = (&artifact["artifact"], &artifact["name"]);
             match output {
                 OutputMode::Json => output::json(&json!({ "artifact": id, "name": name, "removed": true })),
-                OutputMode::Table => output::line(&format!("no device gets {} any more", text(name))),
+                OutputMode::Table => {
+                    output::line(&format!("deleted {}; devices can no longer download it", text(name)))
+                }
             }
             Ok(())
         }
@@ -152,7 +157,7 @@ fn show(artifacts: &[Value]) {
     );
 }
 
-/// The one image that is meant.
+/// Resolves a name or digest prefix to exactly one image.
 async fn find(one: &ArtifactRefArgs) -> Result<Value, CliError> {
     let body = call(&one.target, Method::GET, PATH, vec![], None).await?.body;
     let items = body["items"].as_array().cloned().unwrap_or_default();
@@ -170,15 +175,15 @@ async fn find(one: &ArtifactRefArgs) -> Result<Value, CliError> {
     match found[..] {
         [one] => Ok(one.clone()),
         [] => Err(CliError::new(Exit::BadInput, format!("there is no image {reference}"))
-            .advise("`holdfast artifact list` shows what there is")),
+            .advise("`holdfast artifact list` shows the images")),
         _ => {
             let ids: Vec<String> = found.iter().map(|item| text(&item["artifact"])).collect();
             Err(CliError::new(
                 Exit::BadInput,
-                format!("{reference} may be any of {} images", found.len()),
+                format!("{reference} is ambiguous: it matches {} images", found.len()),
             )
             .because(ids.join("\n"))
-            .advise("name it by its digest"))
+            .advise("specify the image by its digest"))
         }
     }
 }
@@ -227,11 +232,11 @@ async fn add(file: &Path, name: Option<String>, target: &ClusterTarget, output: 
         artifact["copies"], artifact["nodes"]
     );
     Err(CliError::new(Exit::Unavailable, summary)
-        .because("the others fetch it as soon as they run and have room on their disks")
-        .advise("see `holdfast cluster status`, then `holdfast artifact show`"))
+        .because("the other nodes fetch it once they are running and have enough disk space")
+        .advise("check `holdfast status`, then `holdfast artifact show`"))
 }
 
-/// Whether the greater half of the nodes has it.
+/// Whether a majority of the nodes store the image.
 fn is_on_majority(artifact: &Value) -> bool {
     let number = |key: &str| artifact[key].as_u64().unwrap_or(0);
     number("copies") > number("nodes") / 2
@@ -250,7 +255,7 @@ async fn fetch_artifact(client: &ApiClient, id: ImageId) -> Result<Option<Value>
     super::api::check_status(response, &Method::GET, &path).map(|response| Some(response.body))
 }
 
-/// Says how far it is.
+/// Awaits an upload while reporting its progress.
 async fn with_progress(
     progress: &mut ProgressLine,
     (sent, total): (&AtomicU64, u64),
@@ -258,9 +263,9 @@ async fn with_progress(
 ) -> Result<ApiResponse, CliError> {
     let mut upload = std::pin::pin!(upload);
     loop {
-        // In steps, for those who keep what is printed.
+        // Steps of 10 % limit the number of lines when the output is logged.
         let percent = sent.load(Ordering::Relaxed) * 10 / total * 10;
-        progress.set_status(&format!("sending: {percent} % of {total} bytes"));
+        progress.set_status(&format!("uploading: {percent} % of {total} bytes"));
         tokio::select! {
             response = &mut upload => return response,
             () = tokio::time::sleep(Duration::from_millis(100)) => {}
@@ -283,7 +288,7 @@ fn digest(path: &Path) -> io::Result<(ImageId, u64)> {
     }
 }
 
-/// A file, as the body of a request.
+/// Streams a file as a request body.
 struct FileBody {
     file: File,
     remaining: u64,
@@ -305,7 +310,7 @@ impl http_body::Body for FileBody {
     type Data = Bytes;
     type Error = io::Error;
 
-    /// Reads at once: nothing else runs on this thread but what waits for it.
+    /// Blocking reads are acceptable: everything else on this thread waits for the upload.
     fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         if self.remaining == 0 {
             return Poll::Ready(None);

@@ -1,10 +1,9 @@
-//! `holdfast bench`: what this program does on this machine, beside what the machine can do at all
-//! and what Mosquitto does with the same load in the same run.
+//! `holdfast bench`: measures Holdfast on this machine, and compares it with the machine's limits and with Mosquitto
+//! under the same load in the same run.
 //!
-//! The load generator lives in this process on few threads and shares the machine with what it
-//! measures; CPU per message of the servers is therefore the figure to compare between machines,
-//! messages per second only within one run. Every section is bounded in count and time. A figure that
-//! has a target is told with it, and a target that is missed fails nothing.
+//! The load generator runs in this process on a few threads and shares the machine with the servers. Compare server CPU
+//! per message across machines, and messages per second only within one run. Every section is limited in count and
+//! time. Results are shown with their targets, if any; a missed target does not fail the run.
 
 mod comparison;
 mod consumers;
@@ -37,42 +36,42 @@ use super::local::{HarnessError, Interrupt, LocalCluster, LocalClusterOptions};
 use super::output::OutputMode;
 use report::BenchReport;
 
-/// The test equipment failed; nothing is said about the product.
+/// The harness failed; the result says nothing about the product.
 const EXIT_HARNESS: u8 = 75;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum BenchSection {
     /// fsync rate and loopback round trips of this machine
     Limits,
-    /// QoS 1 throughput, CPU, fsyncs and latency, beside Mosquitto
+    /// QoS 1 throughput, CPU, fsyncs and latency, compared with Mosquitto
     Ingest,
     /// Round trips of method calls
     Methods,
-    /// Two and five times as much as the cluster takes: goodput, refusals, latency, memory, recovery
+    /// Two and five times the cluster's capacity: goodput, rejections, latency, memory, recovery
     Overload,
     /// Bytes per connection and per device
     Memory,
     /// Write gap of each shard after kill -9 and after SIGSTOP of a leader
     Failover,
-    /// Time until everything serves after kill -9 of all nodes
+    /// Time until all shards serve again after kill -9 of all nodes
     Restart,
-    /// Twin reports over MQTT: patches a second and CPU per patch
+    /// Twin reports over MQTT: patches per second and CPU per patch
     Twin,
-    /// The same load with few and with many devices registered; takes minutes, only when asked for
+    /// The same load with few and with many registered devices; takes minutes and runs only on request
     Scale,
-    /// Time from an operator's request to the device that gets the message
+    /// Latency of cloud-to-device messages, from the API request to the device
     Messages,
-    /// Time to find one in a thousand of many devices by a tag, and what that does to those that publish
+    /// Latency of a tag query that matches one device in a thousand, and its effect on ingest
     #[value(alias = "questions")]
     Queries,
-    /// What it costs that a back end reads everything, and how fast one catches up
+    /// Cost of a consumer that reads all telemetry, and its catch-up rate
     Consumers,
-    /// What it costs that rules look at every message
+    /// Cost of evaluating rules on every message
     Rules,
-    /// What TLS costs: connects a second and CPU per connect, with sessions resumed and without,
-    /// beside Mosquitto; QoS 1 throughput over TLS and plain
+    /// Cost of TLS: connects per second and CPU per connect, with and without session resumption, compared with
+    /// Mosquitto; QoS 1 throughput with and without TLS
     Tls,
-    /// CPU and memory of an idle node, and what a message costs that comes alone
+    /// CPU and memory of an idle node, and the cost of an isolated message
     #[value(alias = "quiet")]
     Idle,
 }
@@ -80,25 +79,29 @@ pub enum BenchSection {
 /// Measure speed, memory, failover and restart on this machine
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Example:\n  holdfast bench\n  holdfast bench --section ingest --repetitions 5 --output json\n  holdfast bench --section restart --restart-devices 200000 --restart-bytes 5GB\n  holdfast bench --section scale --scale-devices 1000000 --scale-connected 18000\n\nTakes about twenty minutes with the defaults. Mosquitto is measured where /usr/sbin/mosquitto is installed."
+    after_help = "Example:\n  holdfast bench\n  holdfast bench --section ingest --repetitions 5 --output json\n  \
+         holdfast bench --section restart --restart-devices 200000 --restart-bytes 5GB\n  holdfast bench --section \
+         scale --scale-devices 1000000 --scale-connected 18000\n\n\
+         Takes about twenty minutes with the defaults. Mosquitto is measured where /usr/sbin/mosquitto is \
+         installed."
 )]
 pub struct BenchArgs {
-    /// What to measure; may be given several times [default: all but scale]
+    /// Section to run; may be repeated [default: all but scale]
     #[arg(long = "section", value_enum)]
     pub sections: Vec<BenchSection>,
-    /// Directory for the clusters' data; measure on the disk that matters [default: temporary files]
+    /// Directory for cluster data; choose the disk that you want to measure [default: the system's temporary directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Repetitions of each ingest measurement; medians are reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=20))]
     pub repetitions: u32,
-    /// How long each ingest measurement lasts
+    /// Duration of each ingest measurement
     #[arg(long = "duration", alias = "time", value_name = "DURATION", default_value = "6s", value_parser = super::demo::duration)]
     pub time: Duration,
-    /// How long the load runs before each ingest measurement
+    /// Warm-up time before each ingest measurement
     #[arg(long, default_value = "2s", value_parser = super::demo::duration)]
     pub warm_up: Duration,
-    /// Devices of the ingest measurements
+    /// Number of devices in the ingest measurements
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=15_000))]
     pub devices: u32,
     /// Bytes per message
@@ -107,13 +110,13 @@ pub struct BenchArgs {
     /// Threads of the load generator
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub threads: u32,
-    /// Idle connections to hold (each needs a file here and one in a node)
+    /// Number of idle connections (each needs a file descriptor here and in a node)
     #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u32).range(100..=45_000))]
     pub idle_connections: u32,
-    /// Devices to register for the memory per device
+    /// Number of devices to register when measuring memory per device
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1_000..=1_000_000))]
     pub registered_devices: u32,
-    /// kill -9 and SIGSTOP, this many times each
+    /// Repetitions of kill -9 and of SIGSTOP
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=50))]
     pub failover_repetitions: u32,
     /// Registered devices before the restart
@@ -125,13 +128,13 @@ pub struct BenchArgs {
     /// Devices to register for `scale`
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1_000..=10_000_000))]
     pub scale_devices: u32,
-    /// Devices of `scale` that are connected and publish (each needs a file here and one in a node)
+    /// Connected, publishing devices for `scale` (each needs a file descriptor here and in a node)
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1_000..=45_000))]
     pub scale_connected: u32,
-    /// Devices to ask about for `questions`
+    /// Devices to register for `queries`
     #[arg(long = "query-devices", alias = "question-devices", value_name = "N", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1_000..=10_000_000))]
     pub question_devices: u32,
-    /// Messages a second of `scale`, over all connected devices
+    /// Total messages per second for `scale`
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
     pub scale_rate: u32,
 }
@@ -164,17 +167,17 @@ fn bytes(text: &str) -> Result<u64, String> {
         "KB" => 1_000,
         "MB" => 1_000_000,
         "GB" => 1_000_000_000,
-        unit => return Err(format!("{unit:?} is no unit; use B, KB, MB or GB")),
+        unit => return Err(format!("{unit:?} is not a unit; use B, KB, MB or GB")),
     };
     let size = number.saturating_mul(factor);
     match (1..=100_000_000_000).contains(&size) {
         true => Ok(size),
-        false => Err("allowed is 1B to 100GB".into()),
+        false => Err("must be between 1B and 100GB".into()),
     }
 }
 
-/// Measures, prints, and returns the exit code: 0 measured, 1 an acknowledged message was lost on
-/// the way, 75 something could not be measured.
+/// Runs the benchmark, prints the results and returns the exit code: 0 on success, 1 if an acknowledged message was
+/// lost, 75 if a measurement failed.
 pub async fn run(args: BenchArgs, output: OutputMode) -> u8 {
     let result = match Interrupt::install() {
         Ok(interrupt) => tokio::task::spawn_blocking(move || bench(&args, output, &interrupt)).await,
@@ -183,17 +186,17 @@ pub async fn run(args: BenchArgs, output: OutputMode) -> u8 {
     match result {
         Ok(Ok(code)) => code,
         Ok(Err(error)) => {
-            eprintln!("the benchmark could not be completed: {error}");
+            eprintln!("the benchmark failed: {error}");
             EXIT_HARNESS
         }
         Err(error) => {
-            eprintln!("the benchmark ended early: {error}");
+            eprintln!("the benchmark task failed: {error}");
             EXIT_HARNESS
         }
     }
 }
 
-/// Sections run one after another; what was measured is printed even if a later one fails.
+/// Runs the sections in order. Completed results are printed even if a later section fails.
 fn bench(args: &BenchArgs, output: OutputMode, interrupt: &Interrupt) -> Result<u8, HarnessError> {
     raise_file_limit();
     let mut report = BenchReport::default();
@@ -266,17 +269,17 @@ fn sections(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -
     Ok(())
 }
 
-/// Progress, on stderr so that the table or JSON stands alone on stdout.
+/// Prints progress to stderr, so that stdout contains only the results.
 fn log_progress(text: &str) {
     eprintln!("bench: {text}");
 }
 
-/// Thousands of sockets need as many files; the nodes inherit the limit.
+/// Raises the open file limit for thousands of sockets. The nodes inherit it.
 fn raise_file_limit() {
     use nix::sys::resource::{getrlimit, setrlimit, Resource};
     if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
         if let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
-            log_progress(&format!("the limit of open files stays as it is: {error}"));
+            log_progress(&format!("failed to raise the open file limit: {error}"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `holdfast config check`: would a node accept this file, and with which values would it run?
+//! `holdfast config check`: validates a node configuration file and shows its effective values.
 
 use std::path::PathBuf;
 
@@ -14,28 +14,32 @@ use super::output::{self, OutputMode};
 pub enum ConfigCommand {
     /// Validate a configuration file without starting a node
     ///
-    /// Reads the file and the HOLDFAST_SECTION_KEY variables exactly as `holdfast node` does, and
-    /// lists the problems at once, the first 50 of them: unknown keys, wrong types, values out of range,
-    /// contradictions. Each one is named with file, line and key. What is accepted and hardly meant, such
-    /// as a variable HOLDFAST_… that is no key, is a warning. Nothing is started, made or locked.
+    /// Reads the file and the HOLDFAST_SECTION_KEY variables exactly as `holdfast node` does, and lists up to 50
+    /// problems with file, line and key: unknown keys, wrong types, values out of range and contradictions. Likely
+    /// mistakes, such as a HOLDFAST_… variable that matches no key, are warnings. Nothing is started, created or
+    /// locked.
     #[command(
         after_help = "Example:\n  holdfast config check /etc/holdfast/node.toml",
-        after_long_help = "Examples:\n  holdfast config check /etc/holdfast/node.toml\n  holdfast config check node.toml --show-effective     every value and where it comes from\n  holdfast config check node.toml --output json | jq '.problems[]'\n\nEnvironment:\n  HOLDFAST_SECTION_KEY   overrides a key, such as HOLDFAST_RAFT_HEARTBEAT_MS=200\n\nExit codes: 0 accepted; 65 refused, or the file cannot be read."
+        after_long_help = "Examples:\n  holdfast config check /etc/holdfast/node.toml\n  holdfast config check \
+             node.toml --show-effective     every value and its source\n  holdfast config check node.toml --output \
+             json | jq '.problems[]'\n\nEnvironment:\n  HOLDFAST_SECTION_KEY   overrides a key, such as \
+             HOLDFAST_RAFT_HEARTBEAT_MS=200\n\nExit codes: 0 valid; 65 invalid, or the file cannot be read."
     )]
     Check {
         /// The node's configuration file
         #[arg(value_name = "FILE")]
         file: PathBuf,
-        /// Also print every key with its value in force, where that comes from (file:line, an
-        /// environment variable, the default), and whether SIGHUP takes a change of it over.
-        /// Secrets are not shown
+        /// Also print every key with its effective value, its source (file:line, an environment variable or the
+        /// default), and whether SIGHUP reloads it. Secrets are not shown
         #[arg(long)]
         show_effective: bool,
     },
 }
 
+/// Runs a config subcommand.
+///
 /// # Errors
-/// 65 when the file is refused.
+/// 65 if the file is invalid or unreadable.
 pub fn run(command: ConfigCommand, output: OutputMode) -> Result<(), CliError> {
     let ConfigCommand::Check { file, show_effective } = command;
     let checked = config::load(&file);
@@ -44,16 +48,16 @@ pub fn run(command: ConfigCommand, output: OutputMode) -> Result<(), CliError> {
             output::json(&document(&file, &checked, show_effective));
             checked
                 .map(|_| ())
-                .map_err(|_| CliError::new(Exit::BadInput, "the configuration is refused").because("see `problems`"))
+                .map_err(|_| CliError::new(Exit::BadInput, "the configuration is invalid").because("see `problems`"))
         }
         (OutputMode::Table, Ok(config)) => {
             output::line(&format!(
-                "{} is accepted: node {} of cluster {}",
+                "{} is valid: node {} of cluster {}",
                 file.display(),
                 config
                     .node
                     .id
-                    .map_or_else(|| "that joins".to_owned(), |id| id.to_string()),
+                    .map_or_else(|| "(joining)".to_owned(), |id| id.to_string()),
                 config.cluster.id
             ));
             for warning in &config.warnings {
@@ -85,7 +89,7 @@ fn document(file: &std::path::Path, checked: &Result<NodeConfig, ConfigError>, s
     document
 }
 
-/// The longest value that a table shows whole; JSON has all of it.
+/// Longer values are truncated in the table; the JSON output is complete.
 const SHOWN_CHARS_MAX: usize = 60;
 
 fn truncate(value: &str) -> String {
@@ -111,18 +115,18 @@ fn table(settings: &[ConfigSetting]) {
         ]
     };
     output::table(
-        &["key", "value", "from", "changes with"],
+        &["key", "value", "from", "applied on"],
         settings.iter().map(row).collect(),
     );
 }
 
-/// As it ends every command that reads one.
+/// Converts a configuration error into a command failure.
 pub fn bad_config(error: ConfigError) -> CliError {
     let advice = match &error {
-        ConfigError::Unreadable { .. } => "name a file that this user can read",
-        ConfigError::Invalid { .. } => "fix what is named; every key is explained in deploy/config/node.toml",
+        ConfigError::Unreadable { .. } => "pass a file that this user can read",
+        ConfigError::Invalid { .. } => "fix the problems above; every key is documented in deploy/config/node.toml",
     };
-    CliError::new(Exit::BadInput, "the configuration is refused")
+    CliError::new(Exit::BadInput, "the configuration is invalid")
         .because(error)
         .advise(advice)
 }

@@ -1,4 +1,4 @@
-//! `holdfast configuration …`: settings for whoever matches an expression.
+//! `holdfast configuration …`: manages desired settings for all devices that match an expression.
 
 use std::path::PathBuf;
 
@@ -25,37 +25,37 @@ pub struct ConfigurationArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum ConfigurationCommand {
-    /// Make a standing configuration, or replace it
-    #[command(
-        after_help = "Example:\n  holdfast configuration put north-fast.toml\n\nThe file:\n  id = \"north-fast\"\n  where = \"tags.site = 'north'\"\n  priority = 10\n  desired = { interval = 30 }"
-    )]
+    /// Create or replace a configuration
+    #[command(after_help = "Example:\n  holdfast configuration put north-fast.toml\n\n\
+             The file:\n  id = \"north-fast\"\n  where = \"tags.site = 'north'\"\n  priority = 10\n  desired = \
+             { interval = 30 }")]
     Put {
         /// TOML or JSON file with id, where, desired, priority and waves; - reads standard input
         #[arg(value_name = "FILE", value_parser = value_parsers::path())]
         file: PathBuf,
-        /// Its id, instead of the one in the file
+        /// Configuration id; overrides the id in the file
         #[arg(long, value_name = "ID", value_parser = value_parsers::trimmed)]
         id: Option<String>,
         #[command(flatten)]
         target: ClusterTarget,
     },
-    /// List standing configurations
+    /// List configurations
     #[command(after_help = "Example:\n  holdfast configuration list")]
     List(ClusterTarget),
-    /// Show one standing configuration
+    /// Show a configuration
     #[command(after_help = "Example:\n  holdfast configuration show north-fast --output json")]
     Show(ConfigurationArgs),
-    /// Remove a standing configuration; its devices fall back to the next one
-    #[command(after_help = "Example:\n  holdfast configuration remove north-fast")]
+    /// Delete a configuration; its devices fall back to the next matching one
+    #[command(after_help = "Example:\n  holdfast configuration delete north-fast")]
     #[command(alias = "remove")]
     Delete(ConfigurationArgs),
-    /// Show which configuration gives a device which setting
+    /// Show which configuration provides each setting of a device
     #[command(after_help = "Example:\n  holdfast configuration explain pump-1")]
     Explain(DeviceArgs),
 }
 
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn run(command: ConfigurationCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         ConfigurationCommand::Put { file, id, target } => {
@@ -63,11 +63,11 @@ pub async fn run(command: ConfigurationCommand, output: OutputMode) -> Result<()
             let file_id = configuration.remove("id").and_then(|id| id.as_str().map(str::to_owned));
             let id = id.or(file_id).ok_or_else(|| {
                 CliError::new(Exit::BadInput, format!("{} has no id", file.display()))
-                    .advise("write id = \"north-fast\" into it, or --id north-fast")
+                    .advise("add id = \"north-fast\" to the file, or pass --id north-fast")
             })?;
             let body = Some((JSON, Value::Object(configuration)));
             let response = call(&target, Method::PUT, &path(&id), vec![], body).await?;
-            show_change(output, &response.body, &format!("configuration {id} stands"));
+            show_change(output, &response.body, &format!("configuration {id} is saved"));
         }
         ConfigurationCommand::List(target) => {
             let response = call(&target, Method::GET, PATH, vec![], None).await?;
@@ -86,7 +86,7 @@ pub async fn run(command: ConfigurationCommand, output: OutputMode) -> Result<()
         }
         ConfigurationCommand::Delete(one) => {
             let response = call(&one.target, Method::DELETE, &path(&one.id), vec![], None).await?;
-            show_change(output, &response.body, &format!("configuration {} is removed", one.id));
+            show_change(output, &response.body, &format!("configuration {} is deleted", one.id));
         }
         ConfigurationCommand::Explain(one) => {
             let path = device_path(&one.id, "/configurations");
@@ -104,13 +104,13 @@ fn path(id: &str) -> String {
     format!("{PATH}/{}", escape(id))
 }
 
-/// A change reaches devices that match already by a job.
+/// Prints the result and the job that applies the change to devices that already match.
 fn show_change(output: OutputMode, response: &Value, summary: &str) {
     match (output, response["job"]["id"].as_str()) {
         (OutputMode::Json, _) => output::json(response),
         (OutputMode::Table, _) if response["changed"] == false => output::line(&format!("{summary}; nothing changed")),
         (OutputMode::Table, Some(job)) => output::line(&format!(
-            "{summary}; job {job} tells the devices that match already: holdfast job watch {job}"
+            "{summary}; job {job} updates the devices that already match: holdfast job watch {job}"
         )),
         (OutputMode::Table, None) => output::line(summary),
     }
@@ -119,7 +119,7 @@ fn show_change(output: OutputMode, response: &Value, summary: &str) {
 fn print_explanation(device: &str, response: &Value) {
     let settings = response["settings"].as_array().map_or(&[][..], Vec::as_slice);
     if settings.is_empty() {
-        return output::line(&format!("no configuration holds a setting of {device}"));
+        return output::line(&format!("no configuration provides a setting for {device}"));
     }
     let head = ["setting", "value", "from", "priority", "over"];
     output::table(&head, settings.iter().map(setting).collect());
@@ -129,7 +129,7 @@ fn setting(setting: &Value) -> Vec<String> {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let over = setting["over"].as_array().into_iter().flatten().map(text);
     let over = over.collect::<Vec<_>>().join(", ");
-    // A value keeps its quotes: 30 and "30" are two settings.
+    // Keep the quotes: 30 and "30" are different values.
     let value = match setting["overridden"] == true {
         true => format!("{} (set by an operator)", setting["value"]),
         false => setting["value"].to_string(),

@@ -1,4 +1,4 @@
-//! `holdfast console`: a link that signs its reader in at the console.
+//! `holdfast console`: prints a single-use sign-in link for the web console.
 
 use clap::Args;
 use reqwest::Method;
@@ -11,16 +11,15 @@ use super::failure::CliError;
 use super::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
-#[command(
-    after_help = "Example:\n  holdfast console --dir /tmp/hf\n\nStandard output is the link alone. Whoever opens it may do what the token may that asked for it."
-)]
+#[command(after_help = "Example:\n  holdfast console --dir /tmp/hf\n\n\
+         Only the link is written to standard output. It grants the permissions of the token that requested it.")]
 pub struct ConsoleArgs {
     #[command(flatten)]
     target: ClusterTarget,
 }
 
 /// # Errors
-/// Nobody answers, or the token is not valid.
+/// Fails if no node responds or the token is invalid.
 pub async fn run(args: ConsoleArgs, output: OutputMode) -> Result<(), CliError> {
     let link = link(&client(&args.target)?).await?;
     match output {
@@ -28,7 +27,7 @@ pub async fn run(args: ConsoleArgs, output: OutputMode) -> Result<(), CliError> 
         OutputMode::Table => {
             output::line(link["url"].as_str().unwrap_or_default());
             let until = link["until"].as_str().unwrap_or("?");
-            output::warn(&format!("it signs in once, until {until}"));
+            output::warn(&format!("the link can be used once and is valid until {until}"));
         }
     }
     Ok(())
@@ -42,7 +41,7 @@ async fn link(client: &ApiClient) -> Result<Value, CliError> {
     Ok(client.send(Method::POST, request).await?.body)
 }
 
-/// To the first node of a local cluster that answers; `None`: there is none, or it is of a version without a console.
+/// Link to the first responding node of a local cluster. Returns `None` if there is none or its version has no console.
 pub async fn local_link(directory: &ClusterDirectory) -> Option<String> {
     for node in &directory.file.nodes {
         if let Ok(link) = link(&view::client(directory, node).ok()?).await {
@@ -52,7 +51,7 @@ pub async fn local_link(directory: &ClusterDirectory) -> Option<String> {
     None
 }
 
-/// As [`local_link`], for who cannot wait otherwise.
+/// Blocking version of [`local_link`].
 pub fn local_link_blocking(directory: &ClusterDirectory) -> Option<String> {
     super::block_on(async { Ok(local_link(directory).await) }).ok()?
 }

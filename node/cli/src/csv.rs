@@ -1,8 +1,8 @@
-//! Rows that spreadsheets read, and what people have saved from one.
+//! CSV output that is safe to open in spreadsheets, and the reverse unescaping for input.
 
 use serde_json::Value;
 
-/// Text without its quotes, on one line, and without what would steer a terminal; everything else as JSON.
+/// Formats a cell: strings unquoted with control characters replaced by spaces, other values as JSON.
 pub fn cell_text(value: &Value) -> String {
     match value {
         Value::String(text) => text.replace(char::is_control, " "),
@@ -11,7 +11,7 @@ pub fn cell_text(value: &Value) -> String {
     }
 }
 
-/// A row of CSV, whose texts are text to spreadsheets, too.
+/// Formats a CSV row, escaping strings that a spreadsheet would evaluate.
 pub fn line<'a>(cells: impl IntoIterator<Item = &'a Value>) -> String {
     let cell = |value: &Value| {
         let text = cell_text(value);
@@ -24,17 +24,17 @@ pub fn line<'a>(cells: impl IntoIterator<Item = &'a Value>) -> String {
     cells.into_iter().map(cell).collect::<Vec<_>>().join(",") + "\n"
 }
 
-/// The first row.
+/// Formats the header row.
 pub fn header<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     line(&names.into_iter().map(Value::from).collect::<Vec<_>>())
 }
 
-/// Whether a spreadsheet would compute it, or takes the quote before it for its own.
+/// Whether the text looks like a formula, ignoring leading apostrophes.
 fn is_formula(text: &str) -> bool {
     text.trim_start_matches('\'').starts_with(['=', '+', '-', '@'])
 }
 
-/// A quote in front keeps a spreadsheet from computing what a device or a person wrote.
+/// Prefixes an apostrophe to prevent formula injection.
 fn escape_formula(text: &str) -> String {
     match is_formula(text) {
         true => format!("'{text}"),
@@ -42,7 +42,7 @@ fn escape_formula(text: &str) -> String {
     }
 }
 
-/// What [`escape_formula`] was given.
+/// Inverse of [`escape_formula`].
 pub fn unescape_formula(text: &str) -> &str {
     text.strip_prefix('\'').filter(|rest| is_formula(rest)).unwrap_or(text)
 }

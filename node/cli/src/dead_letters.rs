@@ -14,7 +14,7 @@ pub struct DeadLetterSelection {
     /// Route name
     #[arg(value_name = "ROUTE", value_parser = value_parsers::trimmed)]
     route: String,
-    /// One dead letter, as the list shows it; without it, all of the route
+    /// Dead letter id from the list [default: all dead letters of the route]
     #[arg(value_name = "ID", value_parser = value_parsers::trimmed)]
     id: Option<String>,
     #[command(flatten)]
@@ -38,7 +38,7 @@ pub enum DeadLetterCommand {
         /// Route name
         #[arg(value_name = "ROUTE", value_parser = value_parsers::trimmed)]
         route: String,
-        /// The dead letter, as the list shows it
+        /// Dead letter id from the list
         #[arg(value_name = "ID", value_parser = value_parsers::trimmed)]
         id: String,
         #[command(flatten)]
@@ -47,13 +47,13 @@ pub enum DeadLetterCommand {
     /// Send dead letters to the destination again
     #[command(after_help = "Example:\n  holdfast route dead-letters replay hot")]
     Replay(DeadLetterSelection),
-    /// Remove dead letters without sending them
+    /// Delete dead letters without sending them
     #[command(after_help = "Example:\n  holdfast route dead-letters purge hot telemetry-3-70")]
     Purge(DeadLetterSelection),
 }
 
 /// # Errors
-/// The failure, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn run(command: DeadLetterCommand, output: OutputMode) -> Result<(), CliError> {
     let (selection, method, suffix, outcome) = match command {
         DeadLetterCommand::List { route, target } => return list(&route, &target, output).await,

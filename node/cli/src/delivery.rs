@@ -1,4 +1,4 @@
-//! `holdfast delivery …`: notices of alarms that did not arrive.
+//! `holdfast delivery …`: manages undelivered alarm notifications.
 
 use clap::{Args, Subcommand};
 use reqwest::Method;
@@ -13,7 +13,7 @@ const PATH: &str = "/api/v1/deliveries";
 
 #[derive(Args, Clone, Debug)]
 pub struct DeliveryArgs {
-    /// As `holdfast delivery list` shows it: 3:pump-7
+    /// Delivery id from `holdfast delivery list`, such as 3:pump-7
     #[arg(value_name = "DELIVERY", value_parser = value_parsers::trimmed)]
     id: String,
     #[command(flatten)]
@@ -22,28 +22,28 @@ pub struct DeliveryArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum DeliveryCommand {
-    /// List notices that wait, and those that nobody took
+    /// List pending and dead-lettered notifications
     #[command(after_help = "Example:\n  holdfast delivery list --state dead")]
     List {
-        /// waiting or dead. Default: both
+        /// Filter by state: waiting or dead [default: both]
         #[arg(long, value_parser = value_parsers::trimmed)]
         state: Option<String>,
-        /// At most so many, 1..=1000
+        /// Maximum number of results, 1..=1000
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
         limit: u32,
         #[command(flatten)]
         target: ClusterTarget,
     },
-    /// Try a dead notice again
+    /// Retry a dead-lettered notification
     #[command(after_help = "Example:\n  holdfast delivery replay 3:pump-7")]
     Replay(DeliveryArgs),
-    /// Forget a dead notice
+    /// Delete a dead-lettered notification
     #[command(after_help = "Example:\n  holdfast delivery delete 3:pump-7")]
     Delete(DeliveryArgs),
 }
 
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn run(command: DeliveryCommand, output: OutputMode) -> Result<(), CliError> {
     let (one, method, suffix, done) = match command {
         DeliveryCommand::List { state, limit, target } => {
@@ -56,14 +56,14 @@ pub async fn run(command: DeliveryCommand, output: OutputMode) -> Result<(), Cli
                     let items = response.body["items"].as_array().map_or(&[][..], Vec::as_slice);
                     output::table(&head, items.iter().map(row).collect());
                     if response.body["has_more"] == true {
-                        output::line("there are more; --limit shows them");
+                        output::line("more results are available; increase --limit");
                     }
                 }
             }
             return Ok(());
         }
-        DeliveryCommand::Replay(one) => (one, Method::POST, "/replay", "is tried again"),
-        DeliveryCommand::Delete(one) => (one, Method::DELETE, "", "is forgotten"),
+        DeliveryCommand::Replay(one) => (one, Method::POST, "/replay", "is queued for retry"),
+        DeliveryCommand::Delete(one) => (one, Method::DELETE, "", "is deleted"),
     };
     let path = format!("{PATH}/{}{suffix}", escape(&one.id));
     call(&one.target, method, &path, vec![], None).await?;

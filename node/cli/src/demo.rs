@@ -1,6 +1,7 @@
-//! `holdfast demo`: three nodes, a fleet, one `kill -9`, and a verdict that anyone can read.
+//! `holdfast demo`: runs a simulated fleet against a local cluster, kills one node, and reports whether acknowledged
+//! data was lost.
 //!
-//! Runs for about a minute and leaves nothing behind, also when it is interrupted or fails.
+//! Takes about a minute and cleans up afterwards, even if it is interrupted or fails.
 
 use std::fmt;
 use std::io::IsTerminal;
@@ -20,48 +21,50 @@ use simulator::scenario::{self, LoadedScenario};
 
 use super::local::{HarnessError, Interrupt, LocalCluster, LocalClusterOptions};
 
-/// The test equipment failed; nothing is said about the product.
+/// Exit code for a harness failure, which implies nothing about the cluster.
 const EXIT_HARNESS: u8 = 75;
-/// How long the killed node stays away.
+/// Downtime of the killed node.
 const DOWNTIME: Duration = Duration::from_secs(4);
-/// Connections opened a second before the fleet publishes in full.
+/// Connections opened per second during ramp-up.
 const CONNECT_RATE: u32 = 200;
-/// Names the only run of the demo in message ids.
+/// Run number used in message ids.
 const RUN: u32 = 1;
-/// What the fleet does, beside how many and how long.
+/// Scenario template; device count and durations are substituted.
 const SCENARIO: &str = include_str!("demo.toml");
 
 /// Run a local cluster under load, kill a node, and check that nothing acknowledged is lost
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Example:\n  holdfast demo\n  holdfast demo --duration 2m --devices 500\n\nEnds with 0 when nothing acknowledged was lost, 1 when something was, 75 when the demo itself failed."
+    after_help = "Example:\n  holdfast demo\n  holdfast demo --duration 2m --devices 500\n\n\
+         Exit codes: 0 if no acknowledged data was lost, 1 if some was lost, 75 if the demo itself failed."
 )]
 pub struct DemoArgs {
-    /// How long the fleet publishes; the node is killed in the middle (10s..1h)
+    /// How long the fleet publishes; the node is killed halfway through (10s..1h)
     #[arg(long, default_value = "30s", value_parser = duration)]
     pub duration: Duration,
-    /// Simulated devices, each over a socket of its own
+    /// Number of simulated devices, each with its own connection
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub devices: u32,
-    /// Node processes; a majority survives the kill
+    /// Number of nodes; a majority survives the kill
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..=9))]
     pub nodes: u16,
-    /// Keep the cluster's directory (data, logs) and print its path; its processes end anyway
+    /// Keep the cluster's directory (data, logs) and print its path; the nodes are still stopped
     #[arg(long)]
     pub keep: bool,
 }
 
-/// `30s`, `2m`, `500ms`, `1h`, or plain seconds.
+/// Parses `30s`, `2m`, `500ms`, `1h`, or plain seconds.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let time = text.parse().map(Duration::from_secs);
     let time = time.or_else(|_| actors::wire::duration::parse(text))?;
     match (Duration::from_secs(1)..=Duration::from_secs(3_600)).contains(&time) {
         true => Ok(time),
-        false => Err("allowed is 1s to 1h".into()),
+        false => Err("must be 1s to 1h".into()),
     }
 }
 
-/// Runs the demo and returns the exit code: 0 nothing lost, 1 a promise broken, 75 it failed itself.
+/// Runs the demo and returns the exit code: 0 if nothing was lost, 1 for a violated guarantee, 75 for a harness
+/// failure.
 pub async fn run(args: DemoArgs) -> u8 {
     let interrupt = match Interrupt::install() {
         Ok(interrupt) => interrupt,
@@ -76,7 +79,7 @@ pub async fn run(args: DemoArgs) -> u8 {
 
 fn failed(error: &HarnessError) -> u8 {
     eprintln!("the demo could not be completed: {error}");
-    eprintln!("This says nothing about the cluster. Processes were ended and temporary files removed.");
+    eprintln!("This does not indicate a cluster failure. Processes were stopped and temporary files removed.");
     EXIT_HARNESS
 }
 
@@ -120,7 +123,7 @@ fn demo(args: &DemoArgs, interrupt: &Interrupt) -> Result<u8, HarnessError> {
     Ok(report.verdict.exit_code())
 }
 
-/// How long connecting takes; the load rises meanwhile.
+/// Duration of the ramp-up, in which devices connect and the load rises.
 fn ramp(devices: u32) -> Duration {
     Duration::from_secs(u64::from(devices.div_ceil(CONNECT_RATE)).max(2))
 }
@@ -135,8 +138,7 @@ fn scenario(args: &DemoArgs, cluster: &Path, out: &Path) -> Result<LoadedScenari
     scenario::parse(&out.join("scenario.toml"), text).map_err(|e| HarnessError::new("the demo's scenario", e))
 }
 
-/// What happens to the cluster while the fleet runs: in the middle a leader is killed, and later
-/// started again.
+/// Kills a leader halfway through the run and restarts it later.
 struct DemoFaultDriver<'a> {
     cluster: &'a mut LocalCluster,
     screen: &'a mut DemoProgress,
@@ -144,7 +146,7 @@ struct DemoFaultDriver<'a> {
     kill_at: Duration,
     heal_at: Duration,
     victim: Option<u64>,
-    /// Starting takes a while and the fleet goes on meanwhile.
+    /// The restart runs on its own thread while the fleet continues.
     healing: Option<JoinHandle<Result<(), HarnessError>>>,
     healed: bool,
     notes: Vec<String>,
@@ -184,11 +186,11 @@ impl<'a> DemoFaultDriver<'a> {
     }
 
     fn heal(&mut self, victim: u64) {
-        self.record_event(format!("starting node {victim} again"));
+        self.record_event(format!("restarting node {victim}"));
         self.healing = Some(std::thread::spawn(self.cluster.starter(victim)));
     }
 
-    /// Waits for the node that was started; the cluster is whole again afterwards.
+    /// Waits for the restart to complete.
     fn join(&mut self) -> Result<(), HarnessError> {
         if let Some(healing) = self.healing.take() {
             let healed = healing.join();
@@ -196,7 +198,7 @@ impl<'a> DemoFaultDriver<'a> {
             self.cluster.reload()?;
             self.healed = true;
             if let Some(victim) = self.victim {
-                self.record_event(format!("node {victim} serves again"));
+                self.record_event(format!("node {victim} is ready again"));
             }
         }
         Ok(())
@@ -220,7 +222,7 @@ impl<'a> DemoFaultDriver<'a> {
     }
 
     /// # Errors
-    /// The user interrupted, or a node could not be killed or started again.
+    /// Fails if the user interrupted the demo or a node could not be killed or restarted.
     fn finish(mut self) -> Result<(), HarnessError> {
         let joined = self.join();
         self.interrupt.check()?;
@@ -264,8 +266,7 @@ impl RunObserver for DemoFaultDriver<'_> {
     }
 }
 
-/// Reads everything back. When the user interrupts, the reading thread is left alone and ends with
-/// the command.
+/// Reads all data back and verifies it. On interruption the reader thread is detached and exits with the process.
 fn verify(out: &Path, interrupt: &Interrupt) -> Result<SimulatorReport, HarnessError> {
     let dir: PathBuf = out.to_owned();
     let reading = std::thread::spawn(move || conclude(&dir, AuditMode::Now, &AtomicU64::new(0)));
@@ -281,12 +282,13 @@ fn verify(out: &Path, interrupt: &Interrupt) -> Result<SimulatorReport, HarnessE
     }
 }
 
-/// The verdict line is the last one, whatever was found.
+/// Prints the results. The summary is always the last line.
 fn print_verdict(report: &SimulatorReport, (nodes, shards): (usize, usize)) {
     let none = AuditFindings::default();
     let (counts, audit) = (&report.counts, report.audit.as_ref().unwrap_or(&none));
     println!(
-        "{} telemetry messages and {} twin reports acknowledged, {} answers unknown ({} of them stored), {} connections lost",
+        "{} telemetry messages and {} twin reports acknowledged, {} outcomes unknown ({} of them stored), {} \
+         connections lost",
         grouped(counts.acked),
         grouped(counts.reports_acked),
         grouped(audit.unknown_stored + audit.unknown_absent),
@@ -294,7 +296,7 @@ fn print_verdict(report: &SimulatorReport, (nodes, shards): (usize, usize)) {
         grouped(counts.lost),
     );
     for violation in audit.violations.iter().take(20) {
-        println!("BROKEN {violation}");
+        println!("VIOLATION {violation}");
     }
     if report.verdict != SimulatorVerdict::Pass {
         println!("{}: {}", report.verdict, report.reasons.join("; "));
@@ -310,7 +312,7 @@ fn print_verdict(report: &SimulatorReport, (nodes, shards): (usize, usize)) {
     println!("{summary}");
 }
 
-/// The line a person reads last.
+/// The final summary line.
 struct DemoSummary {
     acknowledged: u64,
     lost: u64,
@@ -335,7 +337,7 @@ impl fmt::Display for DemoSummary {
     }
 }
 
-/// A bar on a terminal, a line every few seconds elsewhere.
+/// Shows a progress bar on a terminal, otherwise a line every few seconds.
 struct DemoProgress {
     bar: Option<ProgressBar>,
     last_line: Option<Instant>,
@@ -355,7 +357,7 @@ impl DemoProgress {
         Self { bar, last_line: None }
     }
 
-    /// What is going on now.
+    /// Sets the current status message.
     fn set_status(&self, text: &str) {
         match &self.bar {
             Some(bar) => bar.set_message(text.to_owned()),
@@ -363,7 +365,7 @@ impl DemoProgress {
         }
     }
 
-    /// Something that happened and stays on the screen.
+    /// Prints a line that stays on the screen.
     fn note(&self, text: &str) {
         match &self.bar {
             Some(bar) => bar.println(text),
@@ -399,7 +401,7 @@ impl Drop for DemoProgress {
 mod tests {
     use super::*;
 
-    /// The scenario is sound for the least and for the most that the command line allows.
+    /// The scenario is valid for the smallest and largest accepted arguments.
     #[test]
     fn scenario_is_valid_for_every_size() {
         use clap::Parser;

@@ -14,13 +14,13 @@ use super::output::{self, OutputMode};
 use super::value_parsers;
 
 const PATH: &str = "/api/v1/destinations";
-/// The node gives up first, and returns the failures that it has found.
+/// The node's timeout is shorter than the client's, so it returns the failures found so far.
 const FAILURES_PATH: &str = "/api/v1/cluster/destination-failures?timeout_ms=2000";
 const FAILURES_DEADLINE: Duration = Duration::from_secs(3);
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum DestinationCommand {
-    /// List the tenant's destinations, and why they fail
+    /// List the tenant's destinations with their state and last error
     #[command(after_help = "Example:\n  holdfast destination list --dir /tmp/hf")]
     List(ClusterTarget),
     /// Send a test notification
@@ -87,7 +87,7 @@ struct DestinationFailureItem {
     error: String,
 }
 
-/// One warning per failure. Empty also if no node answers, or the nodes are of an older version.
+/// One warning per failure. Also returns an empty list if no node responds or the nodes run an older version.
 pub async fn warnings(target: &ClusterTarget) -> Vec<HealthIssue> {
     let Ok(client) = client(target) else { return Vec::new() };
     let response = client.with_deadline(FAILURES_DEADLINE).get(FAILURES_PATH).await;

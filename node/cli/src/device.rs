@@ -1,4 +1,4 @@
-//! `holdfast device …`: the everyday calls on devices, over the HTTP API.
+//! `holdfast device …`: common device operations over the HTTP API.
 
 mod invoke;
 mod keys;
@@ -55,7 +55,7 @@ pub struct DeviceArgs {
 pub struct ConditionalDeviceArgs {
     #[command(flatten)]
     one: DeviceArgs,
-    /// Only if the registration still has this etag
+    /// Apply only if the registration still has this etag
     #[arg(long)]
     etag: Option<String>,
 }
@@ -74,18 +74,21 @@ pub enum DeviceCommand {
         #[arg(long, value_name = "ID")]
         gateway: Option<String>,
     },
-    /// Show one device
-    #[command(after_help = "Example:\n  holdfast device get lamp-1 --output json")]
+    /// Show a device
+    #[command(after_help = "Example:\n  holdfast device show lamp-1 --output json")]
     #[command(alias = "get")]
     Show(DeviceArgs),
-    /// List devices in the order of their ids
+    /// List devices, sorted by id
     #[command(
-        after_help = "Example:\n  holdfast device list --where \"connected and tags.site = 'north'\" --limit 20\n  holdfast device list --where \"not connected\" --select id,tags.site,reported.fw\n  holdfast device list --count --by tags.site"
+        after_help = "Example:\n  holdfast device list --where \"connected and tags.site = 'north'\" --limit 20\n  \
+             holdfast device list --where \"not connected\" --select id,tags.site,reported.fw\n  holdfast device list \
+             --count --by tags.site"
     )]
     List(list::DeviceListArgs),
     /// Change a device's registration
     #[command(
-        after_help = "Example:\n  holdfast device update lamp-1 --status disabled --etag 3\n  holdfast device update meter-7 --gateway hub-1"
+        after_help = "Example:\n  holdfast device update lamp-1 --status disabled --etag 3\n  holdfast device update \
+             meter-7 --gateway hub-1"
     )]
     Update {
         #[command(flatten)]
@@ -100,24 +103,26 @@ pub enum DeviceCommand {
         #[arg(long)]
         no_gateway: bool,
     },
-    /// Remove a device with its twin and telemetry
+    /// Delete a device with its twin and telemetry
     #[command(after_help = "Example:\n  holdfast device delete lamp-1\n  holdfast device delete lamp-1 --erase")]
     Delete {
         #[command(flatten)]
         device: ConditionalDeviceArgs,
-        /// Also from every backup: no restore brings the device back
+        /// Also erase the device from all backups, so that it cannot be restored
         #[arg(long)]
         erase: bool,
     },
-    /// Let a device connect
+    /// Allow a device to connect
     #[command(after_help = "Example:\n  holdfast device enable lamp-1")]
     Enable(ConditionalDeviceArgs),
-    /// Disconnect a device and refuse it from now on
+    /// Disconnect a device and reject its future connections
     #[command(after_help = "Example:\n  holdfast device disable lamp-1")]
     Disable(ConditionalDeviceArgs),
     /// Show a device's twin, or change its tags and desired properties
     #[command(
-        after_help = "Example:\n  holdfast device twin lamp-1\n  holdfast device twin lamp-1 --desired '{\"lit\": true, \"colour\": null}'\n  holdfast device twin lamp-1 --desired '{\"interval\": 5}' --override\n\nPatches are JSON merge patches: null deletes."
+        after_help = "Example:\n  holdfast device twin lamp-1\n  holdfast device twin lamp-1 --desired \
+             '{\"lit\": true, \"colour\": null}'\n  holdfast device twin lamp-1 --desired '{\"interval\": 5}' \
+             --override\n\nPatches are JSON merge patches: null deletes."
     )]
     Twin {
         #[command(flatten)]
@@ -128,10 +133,10 @@ pub enum DeviceCommand {
         /// Merge patch for the tags
         #[arg(long, value_name = "JSON", value_parser = json_object)]
         tags: Option<Value>,
-        /// Only if the twin still has this etag
+        /// Apply only if the twin still has this etag
         #[arg(long)]
         etag: Option<String>,
-        /// Change also what a standing configuration holds, on this device only
+        /// Also override settings managed by a configuration, on this device only
         #[arg(long = "override", requires = "desired")]
         overrides: bool,
     },
@@ -139,7 +144,7 @@ pub enum DeviceCommand {
     Keys(keys::DeviceKeysArgs),
     /// Sign a temporary token with which a device can connect
     Token(keys::DeviceTokenArgs),
-    /// Call a method of a connected device and print its answer
+    /// Call a method on a connected device and print its response
     Invoke(invoke::InvokeArgs),
     /// Print live events of devices
     Watch(watch::DeviceWatchArgs),
@@ -151,37 +156,40 @@ pub enum DeviceCommand {
         /// Only messages after this seq
         #[arg(long, value_name = "SEQ")]
         after_seq: Option<u64>,
-        /// Only from this time on, such as 2026-03-01T08:00:00Z
+        /// Only messages from this time on, such as 2026-03-01T08:00:00Z
         #[arg(long, value_name = "TIME")]
         from: Option<String>,
-        /// Only before this time
+        /// Only messages before this time
         #[arg(long, value_name = "TIME")]
         to: Option<String>,
-        /// At most so many, 1..=1000
+        /// Maximum number of messages, 1..=1000
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
         limit: u32,
     },
     /// List the messages of a device that were permanently rejected
     Rejected(rejected::RejectedArgs),
-    /// Show stored numbers as averages and extremes over time
+    /// Show numeric telemetry as a time series with averages, minima and maxima
     Series(series::SeriesArgs),
     /// Queue a message for a device, whether it is connected or not
     #[command(
-        after_help = "Example:\n  holdfast device send lamp-1 --payload '{\"blink\": 3}' --ttl 10m --property urgent=yes\n  holdfast device send lamp-1 --file firmware-note.txt --message-id note-7"
+        after_help = "Example:\n  holdfast device send lamp-1 --payload '{\"blink\": 3}' --ttl 10m --property \
+             urgent=yes\n  holdfast device send lamp-1 --file firmware-note.txt --message-id note-7"
     )]
     Send(messages::SendMessageArgs),
     /// Show and change the message queue, dead letters and feedback of a device
     #[command(
-        after_help = "Example:\n  holdfast device messages lamp-1\n  holdfast device messages lamp-1 dead\n  holdfast device messages lamp-1 replay note-7 --ttl 1h\n  holdfast device messages lamp-1 purge --all\n  holdfast device messages lamp-1 feedback --limit 10"
+        after_help = "Example:\n  holdfast device messages lamp-1\n  holdfast device messages lamp-1 dead-letters\n  \
+             holdfast device messages lamp-1 replay note-7 --ttl 1h\n  holdfast device messages lamp-1 purge --all\n  \
+             holdfast device messages lamp-1 feedback --limit 10"
     )]
     Messages(messages::MessageQueueArgs),
 }
 
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError> {
     let output = match &command {
-        // Judges for itself what can be printed as CSV.
+        // These commands handle the output format themselves because they support CSV.
         DeviceCommand::List(_) | DeviceCommand::Series(_) => OutputMode::default(),
         _ => format.plain()?,
     };
@@ -294,7 +302,7 @@ fn show_twin(id: &str, response: &ApiResponse, output: OutputMode) {
             output::line(&format!("twin of {id}, etag {etag}"));
         }
     }
-    // A document reads best as a document, also for people.
+    // The twin is printed as JSON in both output formats.
     output::json(&response.body);
 }
 
@@ -309,7 +317,7 @@ pub(super) async fn call(
 }
 
 pub(super) fn device_path(id: &str, suffix: &str) -> String {
-    // They would be taken out of the path.
+    // URL normalization would remove these path segments.
     let mark = if matches!(id, "." | "..") { "~" } else { "" };
     format!("/api/v1/devices/{mark}{}{suffix}", escape(id))
 }
@@ -349,11 +357,11 @@ fn if_match(etag: Option<String>) -> Vec<(&'static str, String)> {
 pub(super) fn json_object(text: &str) -> Result<Value, String> {
     match serde_json::from_str(text) {
         Ok(Value::Object(_)) if numbers::quote_inexact(text) != text => {
-            Err("has a number of more digits than this command can pass on; write it as text, in quotes".to_owned())
+            Err("contains a number with too many digits to send exactly; pass it as a quoted string".to_owned())
         }
         Ok(value @ Value::Object(_)) => Ok(value),
         Ok(_) => Err("must be a JSON object, such as '{\"lit\": true}'".to_owned()),
-        Err(error) => Err(format!("is no JSON: {error}")),
+        Err(error) => Err(format!("is not valid JSON: {error}")),
     }
 }
 
@@ -370,13 +378,13 @@ pub(super) fn show_device(output: OutputMode, device: &Value) {
     output::table(&["field", "value"], rows.collect());
 }
 
-/// How to go on, where there are more.
+/// Prints the cursor of the next page, if there is one.
 pub(super) fn show_next(page: &Value) {
     let cursor = ["next", "cursor"]
         .iter()
         .find_map(|name| page.get(*name).and_then(Value::as_str));
     if let Some(cursor) = cursor {
-        output::line(&format!("there are more: go on with --cursor {cursor}"));
+        output::line(&format!("more results: continue with --cursor {cursor}"));
     }
 }
 
@@ -390,7 +398,7 @@ fn show_telemetry(output: OutputMode, page: &Value) {
         Some(("/body", "body")),
     );
     if let Some(next) = page.get("next").filter(|next| !next.is_null()) {
-        output::line(&format!("there is more: go on with --after-seq {next}"));
+        output::line(&format!("more results: continue with --after-seq {next}"));
     }
 }
 
@@ -414,7 +422,7 @@ pub(super) fn show_rows(page: &Value, columns: &[&str], last: Option<(&str, &str
     output::table(&header, items.iter().map(row).collect());
 }
 
-/// Text without its quotes; everything else as JSON.
+/// Formats strings without quotes and other values as JSON.
 pub(super) fn display_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),

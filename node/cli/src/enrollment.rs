@@ -1,4 +1,4 @@
-//! `holdfast enrollment …`: which devices may register themselves.
+//! `holdfast enrollment …`: manages enrollment groups, which allow devices to register themselves.
 
 use std::path::PathBuf;
 
@@ -15,11 +15,11 @@ use super::output::{self, OutputMode};
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum ReprovisionArg {
-    /// It is told where it belongs; its twin stays
+    /// Return the device's assignment and keep its twin
     Keep,
-    /// Its desired properties and tags begin again
+    /// Reset the device's desired properties and tags to the group's initial values
     Reset,
-    /// Nothing about it changes
+    /// Leave the device unchanged
     Never,
 }
 
@@ -46,22 +46,23 @@ pub struct EnrollmentGroupArgs {
 pub enum EnrollmentCommand {
     /// Create a group with two new keys, from which device keys are derived, or with a CA
     #[command(
-        after_help = "Examples:\n  holdfast enrollment create meters --desired '{\"interval\": 60}' --tags '{\"site\": \"north\"}'\n  holdfast enrollment create pumps --authority factory-ca.pem"
+        after_help = "Examples:\n  holdfast enrollment create meters --desired '{\"interval\": 60}' --tags \
+             '{\"site\": \"north\"}'\n  holdfast enrollment create pumps --ca-cert factory-ca.pem"
     )]
     Create {
         #[command(flatten)]
         group: EnrollmentGroupArgs,
-        /// Instead of keys: a certificate (PEM; root or intermediate) that vouches for devices whose
-        /// certificates it issued; twice while one takes the other's place
+        /// Use a CA instead of keys: a root or intermediate certificate (PEM) that issues the device certificates;
+        /// repeat during a CA rotation
         #[arg(long = "ca-cert", alias = "authority", value_name = "FILE")]
         authority: Vec<PathBuf>,
-        /// Desired properties a device begins with
+        /// Initial desired properties of new devices
         #[arg(long, value_name = "JSON", value_parser = json_object)]
         desired: Option<Value>,
-        /// Tags a device begins with
+        /// Initial tags of new devices
         #[arg(long, value_name = "JSON", value_parser = json_object)]
         tags: Option<Value>,
-        /// What becomes of a device that registers again
+        /// What to do when a device registers again
         #[arg(long, value_enum, default_value = "keep")]
         reprovision: ReprovisionArg,
         /// New devices stay disabled until `holdfast device enable ID`
@@ -70,32 +71,33 @@ pub enum EnrollmentCommand {
     },
     /// List the devices that registered with a group: when, how often, and whether they are enabled
     #[command(
-        after_help = "Examples:\n  holdfast enrollment registrations meters\n  holdfast device list --filter 'enrollment=meters and status=disabled'"
+        after_help = "Examples:\n  holdfast enrollment registrations meters\n  holdfast device list --filter \
+             'enrollment=meters and status=disabled'"
     )]
     Registrations {
         #[command(flatten)]
         group: EnrollmentGroupArgs,
-        /// Devices of a page, 1 to 1000
+        /// Devices per page, 1 to 1000
         #[arg(long, value_name = "N", default_value_t = 100)]
         limit: u32,
-        /// Go on after the page before
+        /// Continue after an earlier page
         #[arg(long, value_name = "TEXT")]
         cursor: Option<String>,
     },
     /// Show a group, keys included
-    #[command(after_help = "Example:\n  holdfast enrollment get meters --output json")]
+    #[command(after_help = "Example:\n  holdfast enrollment show meters --output json")]
     #[command(alias = "get")]
     Show(EnrollmentGroupArgs),
     /// List the groups
     #[command(after_help = "Example:\n  holdfast enrollment list")]
     List(ClusterTarget),
-    /// Delete a group; its registered devices stay
+    /// Delete a group; its registered devices are kept
     #[command(after_help = "Example:\n  holdfast enrollment delete meters")]
     Delete(EnrollmentGroupArgs),
 }
 
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         EnrollmentCommand::Create {
@@ -154,12 +156,13 @@ pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), C
     Ok(())
 }
 
-/// The certificates of all these files, as text; `None` without a file.
+/// Reads all certificates in these files as PEM text. Returns `None` if there are no files.
 fn authorities(files: &[PathBuf]) -> Result<Option<Vec<String>>, CliError> {
     let mut texts = Vec::new();
     for file in files {
         let found = tls::certificates(file).map_err(|reason| {
-            CliError::new(Exit::BadInput, reason).advise("give a certificate in PEM form: -----BEGIN CERTIFICATE-----")
+            CliError::new(Exit::BadInput, reason)
+                .advise("provide a certificate in PEM format: -----BEGIN CERTIFICATE-----")
         })?;
         texts.extend(found.iter().map(|der| tls::pem(der)));
     }

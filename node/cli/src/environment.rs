@@ -27,10 +27,10 @@ const NODE_IDENTITY: [&str; 7] = [
 /// Sections that describe a deployment. The others tune a node, which is useful in benchmarks and chaos drills.
 const DEPLOYMENT_SECTIONS: [&str; 6] = ["BACKUP_", "CLUSTER_", "DESTINATIONS_", "LISTEN_", "SECURITY_", "TLS_"];
 
-/// Reads a configuration that this program generated, and ignores the environment.
+/// Reads a configuration that this binary generated, ignoring the environment.
 ///
 /// # Errors
-/// As [`config::load`].
+/// Same as [`config::load`].
 pub fn load_generated(file: &Path) -> Result<NodeConfig, ConfigError> {
     load(file, BTreeMap::new())
 }

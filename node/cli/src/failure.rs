@@ -1,37 +1,36 @@
-//! How a command ends: one exit code per kind of ending, and errors that say what happened, why,
-//! and what to do.
+//! Exit codes, and the CLI error type that states what failed, why, and what to do.
 
 use std::fmt;
 
-/// The exit codes of `holdfast`; other people's scripts rely on them.
+/// Exit codes of `holdfast`. They are a stable interface for scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
     Success = 0,
-    /// A verdict found a promise broken.
+    /// A check found a violated guarantee.
     Violation = 1,
     /// Invalid command line.
     Usage = 64,
-    /// A file or a value given by the user is refused.
+    /// A file or value supplied by the user is invalid.
     BadInput = 65,
-    /// Something that is needed does not answer, or a port is taken.
+    /// A required service is unreachable, or a port is in use.
     Unavailable = 69,
     /// A bug in holdfast.
     Internal = 70,
-    /// The disk: no permission, full, damaged, or somebody else's directory.
+    /// Storage error: permission denied, disk full, corrupt data, or a directory that belongs to another node.
     Disk = 74,
-    /// The test equipment failed; says nothing about the product.
+    /// The test harness failed; this implies nothing about the cluster.
     Harness = 75,
 }
 
-/// Why a command did not do what it was asked.
+/// Error of a CLI command.
 #[derive(Clone, Debug)]
 pub struct CliError {
     pub exit: Exit,
     pub message: String,
-    /// May be empty when `what` says it all.
+    /// The cause; may be empty.
     pub cause: String,
-    /// May be empty when nothing can be done.
+    /// Suggested action; may be empty.
     pub advice: String,
 }
 
@@ -57,12 +56,12 @@ impl CliError {
         self
     }
 
-    /// A failed operation on a file or directory of ours.
+    /// Error for a failed file or directory operation.
     pub fn disk(what: impl Into<String>, error: &std::io::Error) -> Self {
         let advice = match error.kind() {
-            std::io::ErrorKind::PermissionDenied => "give this user access, or choose another directory",
+            std::io::ErrorKind::PermissionDenied => "grant this user access, or choose another directory",
             std::io::ErrorKind::StorageFull => "free some space, then try again",
-            std::io::ErrorKind::NotFound => "check the path; only the last directory of it is created",
+            std::io::ErrorKind::NotFound => "check the path; missing parent directories are not created",
             _ => "check the disk, then try again",
         };
         Self::new(Exit::Disk, what).because(error).advise(advice)

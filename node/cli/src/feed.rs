@@ -1,4 +1,4 @@
-//! `holdfast feed …`: everything that devices send and that happens to them, in order.
+//! `holdfast feed …`: reads the ordered feeds of telemetry and device changes.
 
 use clap::{Args, Subcommand, ValueEnum};
 use futures::stream::FuturesUnordered;
@@ -11,15 +11,15 @@ use super::device::{client, format_event, query, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 
-/// How long a node waits for something new before it answers.
+/// Long-poll timeout.
 const WAIT: &str = "10s";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum FeedTopicArg {
-    /// What devices sent
+    /// Messages sent by devices
     #[default]
     Telemetry,
-    /// Twins, registrations, connections
+    /// Changes to twins, registrations and connections
     Changes,
 }
 
@@ -34,15 +34,17 @@ impl FeedTopicArg {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum FeedCommand {
-    /// Print records as they come, each once and in the order of its shard
+    /// Print records as they arrive, each once and in shard order
     #[command(
-        after_help = "Examples:\n  holdfast feed tail --dir /tmp/hf\n  holdfast feed tail --topic changes --from oldest --count 100 --output json\n\nBetween shards there is no order; all records of one device are in one shard."
+        after_help = "Examples:\n  holdfast feed tail --dir /tmp/hf\n  holdfast feed tail --topic changes --from \
+             oldest --count 100 --output json\n\n\
+             Records are not ordered across shards; all records of a device are in the same shard."
     )]
     Tail(FeedTailArgs),
-    /// Show where each shard's part begins and ends
+    /// Show the oldest and the end offset of each shard
     #[command(after_help = "Example:\n  holdfast feed show --dir /tmp/hf")]
     Show {
-        /// Which feed
+        /// Feed to show
         #[arg(long, value_enum, default_value_t)]
         topic: FeedTopicArg,
         #[command(flatten)]
@@ -52,16 +54,16 @@ pub enum FeedCommand {
 
 #[derive(Args, Clone, Debug)]
 pub struct FeedTailArgs {
-    /// Which feed
+    /// Feed to read
     #[arg(long, value_enum, default_value_t)]
     topic: FeedTopicArg,
-    /// Where to begin: end, oldest, or a time such as 2026-03-01T08:00:00Z
+    /// Start position: end, oldest, or a time such as 2026-03-01T08:00:00Z
     #[arg(long, value_name = "WHERE", default_value = "end")]
     from: String,
     /// Only this shard
     #[arg(long, value_name = "SHARD")]
     shard: Option<u16>,
-    /// End after so many records
+    /// Exit after this many records
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]
@@ -69,7 +71,7 @@ pub struct FeedTailArgs {
 }
 
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn run(command: FeedCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         FeedCommand::Tail(tail) => tail.run(output).await,
@@ -117,7 +119,7 @@ impl FeedTailArgs {
         if shards.is_empty() {
             return Err(CliError::new(
                 Exit::BadInput,
-                format!("there are the shards 0 to {}", shard_count.saturating_sub(1)),
+                format!("no such shard: valid shards are 0 to {}", shard_count.saturating_sub(1)),
             ));
         }
         let fetch = |shard: u16, after: Option<u64>, from: &str| {
@@ -135,7 +137,7 @@ impl FeedTailArgs {
             if page["missed"] == true {
                 let oldest = &page["oldest"];
                 output::warn(&format!(
-                    "shard {shard}: records before {oldest} are no longer kept, and were missed"
+                    "shard {shard}: records before {oldest} are no longer retained and were missed"
                 ));
             }
             for item in page["items"].as_array().map_or(&[][..], Vec::as_slice) {
@@ -151,7 +153,7 @@ impl FeedTailArgs {
             if remaining == 0 {
                 return Ok(());
             }
-            // Where nothing was there yet, the end may have been asked for: it is asked for by its number now.
+            // A shard without records returns no offset. Continue from the oldest record so that none is skipped.
             let next = page["next"].as_u64();
             let from = if next.is_none() { "oldest" } else { &self.from };
             requests.push(fetch(shard, next, from));

@@ -1,4 +1,4 @@
-//! `holdfast group …`: how far consumer groups have read the feeds.
+//! `holdfast group …`: manages consumer groups, their offsets and their lag.
 
 use clap::{Args, Subcommand};
 use reqwest::Method;
@@ -14,20 +14,21 @@ const PATH: &str = "/api/v1/groups";
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum GroupCommand {
-    /// List consumer groups, and how many records each has still to read
+    /// List consumer groups with their lag in records
     #[command(after_help = "Example:\n  holdfast group list --dir /tmp/hf")]
     List(ClusterTarget),
-    /// Show how far a group has come in each shard
+    /// Show a group's offset and lag for each shard
     #[command(after_help = "Example:\n  holdfast group show billing --dir /tmp/hf")]
     Show(ConsumerGroupArgs),
     /// Reset a group's offsets, or create a group; stop its Kafka consumers first
     #[command(
-        after_help = "Examples:\n  holdfast group reset billing --to oldest --dir /tmp/hf\n  holdfast group reset billing --to 2026-03-01T08:00:00Z --topic telemetry"
+        after_help = "Examples:\n  holdfast group reset billing --to oldest --dir /tmp/hf\n  holdfast group reset \
+             billing --to 2026-03-01T08:00:00Z --topic telemetry"
     )]
     Reset {
         #[command(flatten)]
         one: ConsumerGroupArgs,
-        /// oldest, end, or a time
+        /// New position: oldest, end, or a time
         #[arg(long, value_name = "WHERE", value_parser = value_parsers::trimmed)]
         to: String,
         /// Only this topic [default: those that the group has read]
@@ -41,7 +42,7 @@ pub enum GroupCommand {
 
 #[derive(Args, Clone, Debug)]
 pub struct ConsumerGroupArgs {
-    /// As its members call it
+    /// Consumer group name
     #[arg(value_name = "GROUP", value_parser = value_parsers::trimmed)]
     name: String,
     #[command(flatten)]
@@ -57,14 +58,14 @@ impl ConsumerGroupArgs {
 }
 
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn run(command: GroupCommand, output: OutputMode) -> Result<(), CliError> {
     let shown = match command {
         GroupCommand::List(target) => {
             let body = call(&target, Method::GET, PATH, vec![], None).await?.body;
             match output {
                 OutputMode::Json => output::json(&body),
-                OutputMode::Table => output::table(&["GROUP", "LAST HEARD", "BEHIND"], groups(&body)),
+                OutputMode::Table => output::table(&["GROUP", "LAST SEEN", "BEHIND"], groups(&body)),
             }
             return Ok(());
         }

@@ -1,7 +1,8 @@
-//! The command line: what `holdfast` can be told, and how each command ends.
+//! The `holdfast` command line: command definitions, dispatch and exit codes.
 //!
-//! Parses, calls, prints. What a node does is the program's, what a device does lies behind the HTTP API.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // people live in real time
+//! This crate parses arguments, calls the HTTP API and prints results. The node itself is implemented by the binary
+//! crate.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // the CLI uses the real clock
 
 mod alarm;
 mod aliases;
@@ -67,20 +68,26 @@ use output::{Format, OutputMode};
 pub use check::bad_config;
 pub use start::{DevArgs, NodeArgs, NodeEntryPoints};
 
-const EXAMPLES: &str = "Examples:\n  holdfast demo                                   three nodes, a kill -9, a verdict\n  holdfast dev                                    one node to play with\n  holdfast cluster up --nodes 3 --dir /tmp/hf     three nodes, as real processes\n  holdfast cluster status --dir /tmp/hf           what runs, and what to worry about\n  holdfast node --config node.toml                one production node\n\nExit codes: 0 success, 1 a verdict found a violation, 64 usage, 65 bad input, 69 unavailable,\n70 internal error, 74 disk, 75 harness failure.";
+const EXAMPLES: &str = "Examples:\n  holdfast demo                                   three nodes, a kill -9, a \
+     verdict\n  holdfast dev                                    a single development node\n  holdfast cluster up \
+     --nodes 3 --dir /tmp/hf     three nodes, as real processes\n  holdfast status --dir /tmp/hf                   \
+     node status and health issues\n  holdfast node --config node.toml                one production node\n\n\
+     Exit codes: 0 success, 1 a verdict found a violation, 64 usage, 65 bad input, 69 unavailable,\n\
+     70 internal error, 74 disk, 75 harness failure.";
 
 #[cfg(not(feature = "planted"))]
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 #[cfg(feature = "planted")]
 const VERSION: &str = concat!(
     env!("CARGO_PKG_VERSION"),
-    " with planted bugs: for drills only, never for data"
+    " with planted bugs: for drills only, never for real data"
 );
 
 #[derive(Parser, Debug)]
-#[command(name = "holdfast", version = VERSION, about = "An IoT device platform: every device a persistent actor, nothing acknowledged is lost", after_help = EXAMPLES, subcommand_required = true, arg_required_else_help = false)]
+#[command(name = "holdfast", version = VERSION, about = "An IoT device platform: every device a persistent actor, \
+     nothing acknowledged is lost", after_help = EXAMPLES, subcommand_required = true, arg_required_else_help = false)]
 struct Cli {
-    /// How results are printed
+    /// Output format
     #[arg(long, value_enum, global = true, default_value = "table")]
     output: Format,
     #[command(subcommand)]
@@ -89,7 +96,7 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum CliCommand {
-    /// Three local nodes, a fleet, a kill -9 in the middle, and a verdict
+    /// Run a demo: three local nodes, a simulated fleet, a kill -9, and a data loss check
     Demo(demo::DemoArgs),
     /// Measure speed, memory, failover and restart on this machine
     Bench(bench::BenchArgs),
@@ -99,16 +106,17 @@ enum CliCommand {
     Node(NodeArgs),
     /// Show the health of the cluster; the same as `cluster status`
     #[command(
-        after_help = "Examples:\n  holdfast status --dir /tmp/hf\n  holdfast status --url http://127.0.0.1:8080 --token \"$TOKEN\" --output json"
+        after_help = "Examples:\n  holdfast status --dir /tmp/hf\n  holdfast status --url http://127.0.0.1:8080 \
+             --token \"$TOKEN\" --output json"
     )]
     Status(cluster::StatusArgs),
     /// Run and operate a cluster
     #[command(
         subcommand,
-        after_help = "Example:\n  holdfast cluster up --nodes 3 --dir /tmp/hf --detach\n  holdfast cluster status --dir /tmp/hf"
+        after_help = "Example:\n  holdfast cluster up --nodes 3 --dir /tmp/hf --detach\n  holdfast status --dir /tmp/hf"
     )]
     Cluster(cluster::ClusterCommand),
-    /// Print a link that signs you in at the console, the web page of every node
+    /// Print a sign-in link for the web console, which every node serves
     Console(console::ConsoleArgs),
     /// Register, show and change devices
     #[command(
@@ -116,46 +124,47 @@ enum CliCommand {
         after_help = "Example:\n  holdfast device create lamp-1 --dir /tmp/hf\n  holdfast device twin lamp-1 --dir /tmp/hf"
     )]
     Device(device::DeviceCommand),
-    /// Change, call or update many devices, and see what became of it on each
+    /// Run jobs that change, call or update many devices, and track each device's result
     #[command(
         subcommand,
-        after_help = "Example:\n  holdfast job run --where \"tags.site = 'north'\" --desired '{\"interval\": 30}' --watch\n  holdfast job list"
+        after_help = "Example:\n  holdfast job run --where \"tags.site = 'north'\" --desired '{\"interval\": 30}' \
+             --watch\n  holdfast job list"
     )]
     Job(job::JobCommand),
-    /// Keep settings on all devices that match an expression
+    /// Maintain settings on all devices that match an expression
     #[command(
         subcommand,
         after_help = "Example:\n  holdfast configuration put north.toml\n  holdfast configuration explain pump-1"
     )]
     Configuration(configuration::ConfigurationCommand),
-    /// Read what all devices send and what happens to them, in order
+    /// Read the ordered feeds of device telemetry and changes
     #[command(subcommand, after_help = "Example:\n  holdfast feed tail --dir /tmp/hf")]
     Feed(feed::FeedCommand),
-    /// See and move how far consumer groups have read the feeds
+    /// Show consumer group lag and reset offsets
     #[command(subcommand, after_help = "Example:\n  holdfast group list --dir /tmp/hf")]
     Group(group::GroupCommand),
-    /// Send records of the feeds to webhooks, Kafka and MQTT brokers
+    /// Forward feed records to webhooks, Kafka and MQTT brokers
     #[command(
         subcommand,
         after_help = "Example:\n  holdfast route put hot.toml\n  holdfast route list --dir /tmp/hf"
     )]
     Route(route::RouteCommand),
-    /// Watch for something on all devices, and say what happens then
+    /// Manage rules that monitor devices, raise alarms and run actions
     #[command(
         subcommand,
         after_help = "Example:\n  holdfast rule test hot-pump.toml --from -7d\n  holdfast rule put hot-pump.toml"
     )]
     Rule(rule::RuleCommand),
-    /// Tables in which rules look values up
+    /// Manage lookup tables for rules
     #[command(subcommand, after_help = "Example:\n  holdfast table put limits limits.csv")]
     Table(table::TableCommand),
-    /// See alarms, and say that you have seen them
+    /// List, acknowledge, snooze and clear alarms
     #[command(
         subcommand,
         after_help = "Example:\n  holdfast alarm list\n  holdfast alarm ack hot-pump:pump-7 --note \"on my way\""
     )]
     Alarm(alarm::AlarmCommand),
-    /// Notices of alarms that did not arrive yet, or never will
+    /// Manage pending and dead-lettered alarm notifications
     #[command(
         subcommand,
         after_help = "Example:\n  holdfast delivery list --state dead\n  holdfast delivery replay 3:pump-7"
@@ -167,34 +176,37 @@ enum CliCommand {
         after_help = "Example:\n  holdfast destination list\n  holdfast destination test pager"
     )]
     Destination(destination::DestinationCommand),
-    /// Manage enrollment groups, by which devices register themselves
+    /// Manage enrollment groups for device self-registration
     #[command(
         subcommand,
         after_help = "Example:\n  holdfast enrollment create meters --dir /tmp/hf"
     )]
     Enrollment(enrollment::EnrollmentCommand),
-    /// Create and manage tenants, who share a cluster and cannot see each other's devices
+    /// Create and manage tenants, whose devices are isolated from each other
     #[command(
         subcommand,
-        after_help = "Example:\n  holdfast tenant create acme --host acme.example.com --dir /tmp/hf\n  holdfast tenant list --dir /tmp/hf"
+        after_help = "Example:\n  holdfast tenant create acme --host acme.example.com --dir /tmp/hf\n  holdfast \
+             tenant list --dir /tmp/hf"
     )]
     Tenant(tenant::TenantCommand),
     /// Create, list and revoke API tokens
     #[command(
         subcommand,
-        after_help = "Example:\n  holdfast token create --name dashboard --role auditor --dir /tmp/hf\n  holdfast token list --dir /tmp/hf"
+        after_help = "Example:\n  holdfast token create --name dashboard --role viewer --dir /tmp/hf\n  holdfast \
+             token list --dir /tmp/hf"
     )]
     Token(token::ApiTokenCommand),
-    /// Manage shared access policies for back ends of Azure's IoT Hub
+    /// Manage shared access policies for Azure IoT Hub applications
     #[command(
         subcommand,
         after_help = "Example:\n  holdfast policy create iothubowner --dir /tmp/hf\n  holdfast policy list --dir /tmp/hf"
     )]
     Policy(policy::PolicyCommand),
-    /// Store images of firmware, and hand them out
+    /// Store and distribute firmware images
     #[command(
         subcommand,
-        after_help = "Example:\n  holdfast artifact add pump-2.4.1.bin --dir /tmp/hf\n  holdfast artifact list --dir /tmp/hf"
+        after_help = "Example:\n  holdfast artifact create pump-2.4.1.bin --dir /tmp/hf\n  holdfast artifact list \
+             --dir /tmp/hf"
     )]
     Artifact(artifact::ArtifactCommand),
     /// Read and verify the audit log
@@ -203,10 +215,11 @@ enum CliCommand {
         after_help = "Example:\n  holdfast audit list --dir /tmp/hf\n  holdfast audit verify --dir /tmp/hf"
     )]
     Audit(audit::AuditCommand),
-    /// Make backups, list them, and check that they are whole
+    /// Create, list, verify and restore backups
     #[command(
         subcommand,
-        after_help = "Example:\n  holdfast backup create --dir /tmp/hf\n  holdfast backup verify --config /etc/holdfast/node.toml"
+        after_help = "Example:\n  holdfast backup create --dir /tmp/hf\n  holdfast backup verify --config \
+             /etc/holdfast/node.toml"
     )]
     Backup(backup::BackupCommand),
     /// Simulate device fleets and verify what the cluster stored
@@ -227,7 +240,8 @@ enum CliCommand {
     /// Run a small CA, issue and show certificates
     #[command(
         subcommand,
-        after_help = "Example:\n  holdfast cert init --dir ca --cluster plant-7\n  holdfast cert issue --dir ca --node 1 --name node1.example.com"
+        after_help = "Example:\n  holdfast cert init --dir ca --cluster plant-7\n  holdfast cert issue --dir ca \
+             --node 1 --name node1.example.com"
     )]
     Cert(cert::CertCommand),
     /// Read the logs of running nodes and change their log level
@@ -246,7 +260,7 @@ enum CliCommand {
     Man(pages::ManArgs),
 }
 
-/// Runs the program; the exit code says how it ended (see [`Exit`]).
+/// Runs the CLI and returns its exit code (see [`Exit`]).
 pub fn run(arguments: impl IntoIterator<Item = OsString>, program: NodeEntryPoints) -> ExitCode {
     let parsed = command().try_get_matches_from(arguments);
     let cli = match parsed.and_then(|matches| Cli::from_arg_matches(&matches)) {
@@ -262,22 +276,22 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, program: NodeEntryPoin
     }
 }
 
-/// All that can be said on the command line, with everything there is to say about it.
+/// Builds the full command tree, including the long help texts.
 fn command() -> clap::Command {
     static LINES: OnceLock<String> = OnceLock::new();
     let command = match node_base::version::commit() {
-        // The first line is what it always was: scripts read it.
+        // Scripts parse the first line, so it must not change.
         Some(commit) => Cli::command().version(&**LINES.get_or_init(|| format!("{VERSION}\ncommit {commit}"))),
         None => Cli::command(),
     };
     help_topics::apply(aliases::add_verb_aliases(manual::complete(command)))
 }
 
-/// Returns the exit code of a command that judges by itself, else success.
+/// Runs a command. Returns the exit code of commands that determine their own, otherwise success.
 fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
     let format = cli.output;
     let output = match &cli.command {
-        // These judge for themselves what can be printed as CSV.
+        // These commands decide per subcommand whether CSV output is supported.
         CliCommand::Job(_) | CliCommand::Device(_) => OutputMode::default(),
         _ => format.plain()?,
     };
@@ -323,14 +337,15 @@ fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
     Ok(Exit::Success as u8)
 }
 
-/// Runs an asynchronous command to its end on this thread.
+/// Runs an async command to completion on the current thread.
 fn block_on<T>(command: impl std::future::Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| CliError::new(Exit::Internal, "no runtime").because(error))?;
+    let runtime =
+        runtime.map_err(|error| CliError::new(Exit::Internal, "failed to start the async runtime").because(error))?;
     runtime.block_on(command)
 }
 
-/// `--help` and `--version` are answers, everything else clap says is a mistake.
+/// Prints a clap message. `--help` and `--version` exit with success, everything else with a usage error.
 fn usage(mut error: clap::Error) -> ExitCode {
     value_parsers::shorten(&mut error);
     let _ = error.print();

@@ -1,9 +1,8 @@
-//! A local cluster for one command (`demo`, `bench`): real processes in a directory that goes away.
+//! Temporary local cluster for one command (`demo`, `bench`): real node processes in a temporary directory.
 //!
-//! Works through the same commands and files that people use (`holdfast cluster up|start`,
-//! `cluster.json`, the HTTP API), so that it tests those as well. Dropping the cluster kills its
-//! processes, recognised by the configuration file they were started with, and removes the
-//! directory. All waits are bounded and end early when the user interrupts.
+//! It uses the public commands and files (`holdfast cluster up|start`, `cluster.json`, the HTTP API), so it exercises
+//! those too. Dropping the cluster kills its processes, identified by their configuration file argument, and removes
+//! the directory. All waits have deadlines and end early on interruption.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -20,14 +19,14 @@ use tempfile::TempDir;
 
 const FIRST_PORT: u16 = 18830;
 const PORTS_PER_NODE: u16 = 10;
-/// Bases that are tried before giving up; one cluster of up to nine nodes fits between two.
+/// Number of base ports to try. A cluster of up to nine nodes fits between two bases.
 const BASES_TRIED: u16 = 50;
 const PORTS_BETWEEN_BASES: u16 = 100;
 /// `cluster up` and `cluster start` have shorter deadlines of their own.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(150);
 const POLL: Duration = Duration::from_millis(20);
 
-/// Why a command cannot say anything about the product.
+/// Failure of the harness itself, which implies nothing about the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum HarnessError {
     #[error("interrupted")]
@@ -42,18 +41,18 @@ impl HarnessError {
     }
 }
 
-/// Set when the user wants the command to end.
+/// Flag that is set when the user interrupts the command.
 #[derive(Clone, Default)]
 pub struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
-    /// Follows SIGINT and SIGTERM from now on. Must be called within a tokio runtime.
+    /// Installs handlers for SIGINT and SIGTERM. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// The signals cannot be followed.
+    /// Fails if a handler cannot be installed.
     pub fn install() -> Result<Self, HarnessError> {
         use tokio::signal::unix::{signal, SignalKind};
-        let watch = |kind| signal(kind).map_err(|e| HarnessError::new("signals cannot be followed", e));
+        let watch = |kind| signal(kind).map_err(|e| HarnessError::new("failed to install signal handlers", e));
         let (mut int, mut term) = (watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?);
         let interrupt = Self::default();
         let flag = interrupt.0.clone();
@@ -104,7 +103,7 @@ struct ShardLeaderEntry {
 pub struct LocalCluster {
     pub file: LocalClusterFile,
     dir: PathBuf,
-    /// `None`: the directory is kept.
+    /// `None` if the directory is kept.
     _temporary: Option<TempDir>,
     http: reqwest::Client,
     runtime: tokio::runtime::Runtime,
@@ -112,34 +111,39 @@ pub struct LocalCluster {
     interrupt: Interrupt,
 }
 
-/// What cluster to start.
+/// Options for the cluster to start.
 #[derive(Clone, Debug, Default)]
 pub struct LocalClusterOptions {
     pub nodes: u16,
-    /// `None`: as many as a local cluster has.
+    /// `None` selects the default of a local cluster.
     pub shards: Option<u16>,
-    /// Leave the directory behind.
+    /// Do not delete the directory.
     pub keep: bool,
-    /// Where to make the directory; `None`: where temporary files belong.
+    /// Parent directory; `None` selects the system's temporary directory.
     pub parent: Option<PathBuf>,
-    /// Variables for the nodes, on top of this program's own.
+    /// Additional environment variables for the nodes.
     pub env: Vec<(&'static str, String)>,
 }
 
 impl LocalCluster {
-    /// Starts the processes and waits until every shard has a leader.
+    /// Starts the nodes and waits until every shard has a leader.
     ///
     /// # Errors
-    /// No free ports, no directory, or the nodes did not start; nothing is left behind.
+    /// Fails, after cleaning up, if no ports are free, the directory cannot be created, or the nodes do not start.
     pub fn up(plan: LocalClusterOptions, interrupt: &Interrupt) -> Result<Self, HarnessError> {
-        // The nodes' command lines hold absolute paths, by which they are recognised in the end.
+        // Cleanup identifies the nodes by the absolute paths in their command lines.
         let parent = std::path::absolute(plan.parent.unwrap_or_else(std::env::temp_dir))
-            .map_err(|e| HarnessError::new("the directory for the cluster", e))?;
+            .map_err(|e| HarnessError::new("failed to resolve the cluster directory", e))?;
         let nodes = plan.nodes;
         let temporary = tempfile::Builder::new()
             .prefix("holdfast-")
             .tempdir_in(&parent)
-            .map_err(|e| HarnessError::new(format!("no temporary directory in {}", parent.display()), e))?;
+            .map_err(|e| {
+                HarnessError::new(
+                    format!("failed to create a temporary directory in {}", parent.display()),
+                    e,
+                )
+            })?;
         let (dir, temporary) = match plan.keep {
             true => (temporary.keep(), None),
             false => (temporary.path().to_owned(), Some(temporary)),
@@ -193,7 +197,7 @@ impl LocalCluster {
     }
 
     /// # Errors
-    /// The node does not run.
+    /// Fails if the node is not running.
     pub fn process(&self, id: u64) -> Result<ProcessHandle, HarnessError> {
         let node = self.node(id)?;
         let pid = node
@@ -203,39 +207,39 @@ impl LocalCluster {
     }
 
     /// # Errors
-    /// A node does not run.
+    /// Fails if a node is not running.
     pub fn processes(&self) -> Result<Vec<ProcessHandle>, HarnessError> {
         self.file.nodes.iter().map(|node| self.process(node.id)).collect()
     }
 
-    /// Starts node `id` again and returns when it serves.
+    /// Restarts node `id` and waits until it is ready.
     ///
     /// # Errors
-    /// It did not start in time.
+    /// Fails if it does not start in time.
     pub fn start(&mut self, id: u64) -> Result<(), HarnessError> {
         self.command(&["cluster", "start", &id.to_string()])?;
         self.reload()
     }
 
-    /// Starts every node that does not run, and returns when every shard has a leader.
+    /// Starts all stopped nodes and waits until every shard has a leader.
     ///
     /// # Errors
-    /// They did not start in time.
+    /// Fails if they do not start in time.
     pub fn start_all(&mut self) -> Result<(), HarnessError> {
         self.command(&["cluster", "up", "--detach"])?;
         self.reload()
     }
 
-    /// A closure that starts node `id`, for a thread of its own; [`Self::reload`] afterwards.
+    /// Returns a closure that starts node `id` from another thread. Call [`Self::reload`] afterwards.
     pub fn starter(&self, id: u64) -> impl FnOnce() -> Result<(), HarnessError> + Send + 'static {
         let (dir, env, interrupt) = (self.dir.clone(), self.env.clone(), self.interrupt.clone());
         move || command(&dir, &["cluster", "start", &id.to_string()], &env, &interrupt)
     }
 
-    /// The leader of each shard as a node that answers sees it; 0 where there is none.
+    /// The leader of each shard according to the first responding node; 0 if there is none.
     ///
     /// # Errors
-    /// No node answers.
+    /// Fails if no node responds.
     pub fn leaders(&self) -> Result<Vec<u64>, HarnessError> {
         let mut last = String::new();
         for node in self
@@ -257,13 +261,13 @@ impl LocalCluster {
                 Err(error) => last = error,
             }
         }
-        Err(HarnessError::new("no node tells who leads", last))
+        Err(HarnessError::new("failed to query shard leaders", last))
     }
 
-    /// The sum of all shards' terms: it grows with every election.
+    /// Sum of the terms of all shards, which increases with every election.
     ///
     /// # Errors
-    /// No node answers.
+    /// Fails if no node responds.
     pub fn terms(&self) -> Result<u64, HarnessError> {
         let mut last = String::new();
         for node in &self.file.nodes {
@@ -272,13 +276,13 @@ impl LocalCluster {
                 Err(error) => last = error,
             }
         }
-        Err(HarnessError::new("no node tells of its terms", last))
+        Err(HarnessError::new("failed to query shard terms", last))
     }
 
-    /// The node that leads most shards, and how many.
+    /// The node that leads the most shards, and their number.
     ///
     /// # Errors
-    /// As [`Self::leaders`], or nothing is led.
+    /// Same as [`Self::leaders`]; also fails if no shard has a leader.
     pub fn busiest_leader(&self) -> Result<(u64, usize), HarnessError> {
         let leaders = self.leaders()?;
         let count = |id: u64| leaders.iter().filter(|leader| **leader == id).count();
@@ -312,10 +316,10 @@ impl LocalCluster {
         (!values.is_empty()).then(|| values.iter().sum())
     }
 
-    /// Resident memory of all nodes together, in bytes.
+    /// Total resident memory of all nodes, in bytes.
     ///
     /// # Errors
-    /// A node does not run.
+    /// Fails if a node is not running.
     pub fn resident_bytes(&self) -> Result<u64, HarnessError> {
         Ok(self.processes()?.iter().filter_map(ProcessHandle::resident_bytes).sum())
     }
@@ -353,11 +357,11 @@ impl LocalCluster {
 
 impl Drop for LocalCluster {
     fn drop(&mut self) {
-        // Twice, for a process that was only just being started when the first look was taken.
+        // Scan twice to catch a process that was starting during the first scan.
         for _ in 0..2 {
             for process in with_argument_below(&self.dir, "node.toml") {
                 if let Err(error) = process.kill() {
-                    tracing::warn!(%error, "a node could not be ended");
+                    tracing::warn!(%error, "failed to kill a node");
                 }
             }
             std::thread::sleep(POLL);
@@ -365,7 +369,7 @@ impl Drop for LocalCluster {
     }
 }
 
-/// Runs this program with `arguments` on the cluster in `dir`.
+/// Runs this binary with `arguments` on the cluster in `dir`.
 fn command(
     dir: &Path,
     arguments: &[&str],
@@ -392,18 +396,18 @@ fn command(
     let mut child = child.map_err(|e| HarnessError::new(context(), e))?;
     let result = wait(&mut child, COMMAND_DEADLINE, interrupt);
     if result.is_err() {
-        // It is our child and not reaped, so its pid is still its own.
+        // The child has not been reaped, so its pid cannot have been reused.
         let _ = child.kill();
         let _ = child.wait();
     }
     match result? {
         Some(status) if status.success() => Ok(()),
         Some(status) => Err(HarnessError::new(context(), format!("{status}\n{}", tail(&log)))),
-        None => Err(HarnessError::new(context(), "did not end in time")),
+        None => Err(HarnessError::new(context(), "timed out")),
     }
 }
 
-/// Waits for a child; `None` after the deadline, when it is killed.
+/// Waits for a child. Kills it and returns `None` at the deadline.
 fn wait(
     child: &mut Child,
     deadline: Duration,
@@ -436,12 +440,12 @@ fn client() -> Result<reqwest::Client, HarnessError> {
         .timeout(Duration::from_secs(10))
         .no_proxy()
         .build();
-    built.map_err(|e| HarnessError::new("no HTTP client", e))
+    built.map_err(|e| HarnessError::new("failed to create the HTTP client", e))
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, HarnessError> {
     let built = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    built.map_err(|e| HarnessError::new("no runtime", e))
+    built.map_err(|e| HarnessError::new("failed to create the async runtime", e))
 }
 
 /// The first base port from which all ports of `nodes` nodes are free.
@@ -451,8 +455,8 @@ pub fn free_base_port(nodes: u16) -> Result<u16, HarnessError> {
         .ok_or_else(|| HarnessError::Failed(format!("no free ports between {FIRST_PORT} and 32000")))
 }
 
-/// Base ports from which all ports of `nodes` nodes are free now; by the time they are used somebody
-/// else may have them.
+/// Base ports for which all ports of `nodes` nodes are currently free. Another process may take them before they are
+/// used.
 pub fn free_base_ports(nodes: u16) -> impl Iterator<Item = u16> {
     let step = PORTS_BETWEEN_BASES.max(nodes * PORTS_PER_NODE);
     let bases = (0..BASES_TRIED).map(move |attempt| FIRST_PORT + attempt * step);
@@ -477,7 +481,7 @@ fn are_ports_free(base: u16, nodes: u16) -> bool {
     (0..nodes).all(|node| (0..7).all(|offset| free(base + node * PORTS_PER_NODE + offset)))
 }
 
-/// All series of one counter in a Prometheus page, whatever their labels.
+/// Values of all series of one counter in Prometheus text format, regardless of labels.
 fn counter_values(page: &str, name: &str) -> Vec<f64> {
     let value = |line: &str| {
         let rest = line.strip_prefix(name)?;
@@ -492,7 +496,7 @@ fn counter_values(page: &str, name: &str) -> Vec<f64> {
 mod tests {
     use super::*;
 
-    /// A name that is only the beginning of another one's does not count.
+    /// A metric whose name merely starts with the given name is not counted.
     #[test]
     fn counters_are_summed_over_labels() {
         let page = "# TYPE a_total counter\na_total{x=\"1 2\"} 3\na_total{x=\"2\"} 4.5\na_total_more 100\na_total 1\n";
@@ -504,7 +508,7 @@ mod tests {
         assert_ne!(scratch_base_port(100).unwrap(), scratch_base_port(200).unwrap());
     }
 
-    /// Taken ports are passed over.
+    /// Ports in use are skipped.
     #[test]
     fn base_port_is_free() {
         let base = free_base_port(3).unwrap();

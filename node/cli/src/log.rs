@@ -1,4 +1,4 @@
-//! `holdfast log …`: what running nodes write to their logs.
+//! `holdfast log …`: reads the logs of running nodes and changes their log filter.
 
 use clap::{Args, Subcommand};
 use reqwest::Method;
@@ -13,18 +13,27 @@ use super::output::{self, OutputMode};
 pub enum LogCommand {
     /// Show the log filter of running nodes, or change it without a restart
     ///
-    /// Without --filter it shows what is in force. With --filter it changes the filter at once;
-    /// with --for the configured filter returns by itself after that time, so that no node is left
-    /// writing debug lines. What is set here ends with the process.
+    /// Without --filter, shows the active filter. With --filter, changes it immediately. With --for, the configured
+    /// filter is restored automatically after that time, so that debug logging is not left on. Changes do not survive a
+    /// restart.
     #[command(
         after_help = "Example:\n  holdfast log level --dir /tmp/hf --filter 'info,cluster=debug' --for 10m",
-        after_long_help = "Examples:\n  holdfast log level --dir /tmp/hf                                          what is in force\n  holdfast log level --dir /tmp/hf --filter 'info,cluster=debug' --for 10m   all nodes, ten minutes\n  holdfast log level --dir /tmp/hf --node 2 --filter debug                   one node, until --reset\n  holdfast log level --dir /tmp/hf --reset                                   back to the configured one\n  holdfast log level --url http://127.0.0.1:8080 --token \"$TOKEN\"            the node at this address\n\nLevels: error, warn, info, debug, trace, off; also per module: node, cluster, actors, openraft.\n\nExit codes: 0 done on every node asked; 65 the filter is refused; 69 a node does not answer."
+        after_long_help = "Examples:\n  holdfast log level --dir /tmp/hf                                          \
+             show the active filter\n  holdfast log level --dir /tmp/hf --filter 'info,cluster=debug' --for 10m   all \
+             nodes, ten minutes\n  holdfast log level --dir /tmp/hf --node 2 --filter debug                   one \
+             node, until --reset\n  holdfast log level --dir /tmp/hf --reset                                   \
+             restore the configured filter\n  holdfast log level --url http://127.0.0.1:8080 --token \
+             \"$TOKEN\"            the node at this address\n\n\
+             Levels: error, warn, info, debug, trace, off; also per module: node, cluster, actors, openraft.\n\n\
+             Exit codes: 0 success on every selected node; 65 invalid filter; 69 a node is unreachable."
     )]
     Level(LevelArgs),
-    /// Print the last lines of a node's log, as the node itself remembers them (up to 1 MiB)
+    /// Print the most recent log lines from a node's in-memory buffer (up to 1 MiB)
     #[command(
-        after_help = "Example:\n  holdfast log lines --dir /tmp/hf --node 2",
-        after_long_help = "Examples:\n  holdfast log lines --dir /tmp/hf --node 2\n  holdfast log lines --url http://127.0.0.1:8080 --token \"$TOKEN\" --bytes 65536\n\nExit codes: 0 done; 69 no node answers."
+        after_help = "Example:\n  holdfast log tail --dir /tmp/hf --node 2",
+        after_long_help = "Examples:\n  holdfast log tail --dir /tmp/hf --node 2\n  holdfast log tail --url \
+             http://127.0.0.1:8080 --token \"$TOKEN\" --bytes 65536\n\n\
+             Exit codes: 0 success; 69 no node is reachable."
     )]
     #[command(alias = "lines")]
     Tail(LinesArgs),
@@ -32,13 +41,13 @@ pub enum LogCommand {
 
 #[derive(Args, Clone, Debug)]
 pub struct LevelArgs {
-    /// The filter to put in force, such as 'info,cluster=debug'
+    /// Filter to apply, such as 'info,cluster=debug'
     #[arg(long, value_name = "FILTER")]
     filter: Option<String>,
-    /// How long, such as 30s, 10m or 2h (1s to 1d); without it until --reset or a restart
+    /// How long to apply it, such as 30s, 10m or 2h (1s to 1d) [default: until --reset or a restart]
     #[arg(long = "for", value_name = "TIME", requires = "filter", value_parser = time)]
     lasts: Option<String>,
-    /// Put the configured filter in force again
+    /// Restore the configured filter
     #[arg(long, conflicts_with = "filter")]
     reset: bool,
     #[command(flatten)]
@@ -47,7 +56,7 @@ pub struct LevelArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct LinesArgs {
-    /// At most so many bytes, 1..=1048576
+    /// Maximum number of bytes, 1..=1048576
     #[arg(long, value_name = "BYTES", default_value_t = 65_536, value_parser = clap::value_parser!(u32).range(1..=1_048_576))]
     bytes: u32,
     #[command(flatten)]
@@ -59,7 +68,7 @@ fn time(text: &str) -> Result<String, String> {
 }
 
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn run(command: LogCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         LogCommand::Level(args) => level(args, output).await,
@@ -110,7 +119,7 @@ async fn lines(args: LinesArgs, output: OutputMode) -> Result<(), CliError> {
                 }
                 output::line(text.trim_end());
             }
-            // A text here, unlike elsewhere: programs rely on it.
+            // Unlike in other commands, `node` is a string here; scripts rely on that.
             Ok(text) => items.push(json!({ "node": node, "lines": lines_of(&text) })),
             Err(failure) => {
                 failed += 1;
@@ -126,7 +135,7 @@ async fn lines(args: LinesArgs, output: OutputMode) -> Result<(), CliError> {
         0 => Ok(()),
         failed => Err(CliError::new(
             Exit::Unavailable,
-            format!("{failed} nodes did not answer"),
+            format!("{failed} nodes did not respond"),
         )),
     }
 }

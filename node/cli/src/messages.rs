@@ -1,5 +1,4 @@
-//! `holdfast device send` and `holdfast device messages`: a device's message queue, over the HTTP
-//! API.
+//! `holdfast device send` and `holdfast device messages`: manage a device's message queue over the HTTP API.
 
 use std::path::PathBuf;
 
@@ -18,43 +17,43 @@ use super::output::{self, OutputMode};
 pub struct SendMessageArgs {
     #[command(flatten)]
     one: DeviceArgs,
-    /// The payload as text
+    /// Payload as text
     #[arg(long, value_name = "TEXT", conflicts_with = "file", required_unless_present = "file")]
     payload: Option<String>,
     /// Read the payload from a file instead
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Content type; by default application/json for what is JSON
+    /// Content type [default: application/json if the payload is JSON]
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
-    /// A property, passed on in MQTT 5; may be given several times
+    /// Message property, delivered with MQTT 5; may be repeated
     #[arg(long = "property", value_name = "NAME=VALUE", value_parser = property)]
     properties: Vec<(String, String)>,
-    /// Time until it expires undelivered, such as 30s or 2h
+    /// Time until the message expires if undelivered, such as 30s or 2h
     #[arg(long, value_name = "TIME", value_parser = ttl_secs)]
     ttl: Option<u32>,
-    /// Its id; the same one sent again is queued once
+    /// Message id; a message sent again with the same id is queued only once
     #[arg(long, value_name = "ID")]
     message_id: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum MessageQueueAction {
-    /// What waits or is on its way
+    /// List queued and in-flight messages
     List,
-    /// One message
+    /// Show one message
     #[value(alias = "get")]
     Show,
-    /// Dead letters, with their reasons
+    /// List dead letters with their reasons
     #[value(alias = "dead")]
     DeadLetters,
-    /// What became of messages
+    /// List the outcomes of completed messages
     Feedback,
-    /// Queue dead letters again
+    /// Requeue dead letters
     Replay,
-    /// Take messages out of the queue; they become dead letters
+    /// Remove messages from the queue; they become dead letters
     Purge,
-    /// Forget dead letters for good
+    /// Delete dead letters permanently
     Drop,
 }
 
@@ -63,19 +62,19 @@ pub struct MessageQueueArgs {
     /// Device id
     #[arg(value_name = "ID")]
     id: String,
-    /// What to do
+    /// Action to perform
     #[arg(value_enum, default_value = "list")]
     action: MessageQueueAction,
-    /// Which message: for get, replay, purge and drop
+    /// Message id, for show, replay, purge and drop
     #[arg(value_name = "MESSAGE_ID")]
     message_id: Option<String>,
-    /// Every message instead: for replay, purge and drop
+    /// Apply to all messages, for replay, purge and drop
     #[arg(long, conflicts_with = "message_id")]
     all: bool,
-    /// With replay: time until it expires again
+    /// With replay: new time until the message expires
     #[arg(long, value_name = "TIME", value_parser = ttl_secs)]
     ttl: Option<u32>,
-    /// At most so many, 1..=1000
+    /// Maximum number of results, 1..=1000
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
     /// Continue after an earlier page
@@ -85,7 +84,7 @@ pub struct MessageQueueArgs {
     target: super::device::ClusterTarget,
 }
 
-/// Refuses a file that no node accepts before it is in memory.
+/// Reads a payload file, rejecting an oversized one without loading all of it.
 fn read_payload(path: &std::path::Path) -> std::io::Result<Vec<u8>> {
     use std::io::Read as _;
     const BYTES_MAX: u64 = 2 << 20;
@@ -93,14 +92,14 @@ fn read_payload(path: &std::path::Path) -> std::io::Result<Vec<u8>> {
     std::fs::File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
     match bytes.len() as u64 > BYTES_MAX {
         true => Err(std::io::Error::other(
-            "it has more than 2 MiB, the largest limits.http_body_bytes_max",
+            "it exceeds 2 MiB, the maximum of limits.http_body_bytes_max",
         )),
         false => Ok(bytes),
     }
 }
 
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn send(send: SendMessageArgs, output: OutputMode) -> Result<(), CliError> {
     let bytes = match (&send.file, send.payload) {
         (Some(file), _) => read_payload(file).map_err(|error| {
@@ -111,7 +110,7 @@ pub async fn send(send: SendMessageArgs, output: OutputMode) -> Result<(), CliEr
     let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_ok();
     let content_type = send.content_type.or(is_json.then(|| JSON.to_owned()));
     let mut body = Map::new();
-    // As bytes, so that the device gets exactly what was given.
+    // Sent as bytes so that the device receives the payload unchanged.
     body.insert("payload_base64".into(), STANDARD.encode(bytes).into());
     body.extend(content_type.map(|text| ("content_type".to_owned(), text.into())));
     body.extend(send.ttl.map(|secs| ("ttl_secs".to_owned(), secs.into())));
@@ -124,7 +123,7 @@ pub async fn send(send: SendMessageArgs, output: OutputMode) -> Result<(), CliEr
     Ok(())
 }
 
-/// A name that came several times has an array.
+/// Groups property values into one array per name.
 fn group_properties(properties: Vec<(String, String)>) -> Value {
     let mut object = Map::new();
     for (name, value) in properties {
@@ -150,13 +149,13 @@ fn show_stored(output: OutputMode, response: &Value) {
     let (id, expires) = (text("id"), text("expires_at"));
     output::line(&match (text("state").as_str(), response.get("repeated").is_some()) {
         ("queued", false) => format!("message {id} is queued until {expires}"),
-        ("queued", true) => format!("message {id} was queued already, until {expires}"),
-        _ => format!("message {id} was queued before, and has ended: see `messages … feedback`"),
+        ("queued", true) => format!("message {id} was already queued, until {expires}"),
+        _ => format!("message {id} was queued earlier and has completed: see `messages … feedback`"),
     });
 }
 
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn queue(queue: MessageQueueArgs, output: OutputMode) -> Result<(), CliError> {
     match queue.action {
         MessageQueueAction::List => page(&queue, "", output).await,
@@ -186,8 +185,8 @@ fn path(queue: &MessageQueueArgs, list: &str, message_id: Option<&str>) -> Strin
 
 fn required_message_id(queue: &MessageQueueArgs) -> Result<&str, CliError> {
     queue.message_id.as_deref().ok_or_else(|| {
-        CliError::new(Exit::Usage, "no message is named")
-            .advise("write its id behind the action, or --all where every message is meant")
+        CliError::new(Exit::Usage, "no message id was specified")
+            .advise("pass the message id after the action, or --all for all messages")
     })
 }
 
@@ -219,7 +218,7 @@ async fn page(queue: &MessageQueueArgs, list: &str, output: OutputMode) -> Resul
         ),
     }
     if let Some(next) = page.get("next").filter(|next| !next.is_null()) {
-        output::line(&format!("there are more: go on with --cursor {next}"));
+        output::line(&format!("more results: continue with --cursor {next}"));
     }
     Ok(())
 }
@@ -234,7 +233,7 @@ async fn delete_messages(queue: &MessageQueueArgs, list: &str, output: OutputMod
     let count = |name: &str| response.body.get(name).and_then(Value::as_u64);
     match (output, count("purged"), count("dropped")) {
         (OutputMode::Json, ..) => output::json(&response.body),
-        (_, Some(purged), _) => output::line(&format!("{purged} purged; `replay` brings them back")),
+        (_, Some(purged), _) => output::line(&format!("{purged} purged; `replay` requeues them")),
         (_, _, dropped) => output::line(&format!("{} dropped", dropped.unwrap_or(0))),
     }
     Ok(())
@@ -246,7 +245,7 @@ async fn replay(queue: &MessageQueueArgs, id: &str) -> Result<Value, CliError> {
     Ok(call(&queue.target, Method::POST, &path, vec![], body).await?.body)
 }
 
-/// Those that were dead when it began, in the order in which they were queued.
+/// Replays the dead letters that exist at the start, in their original queue order.
 async fn replay_all(queue: &MessageQueueArgs, output: OutputMode) -> Result<(), CliError> {
     let list = format!("{}?limit=1000", path(queue, "/dead", None));
     let page = call(&queue.target, Method::GET, &list, vec![], None).await?.body;

@@ -1,4 +1,4 @@
-//! Asking each node for itself: of a local cluster all or one, by URL the one at that address.
+//! Sends a request to individual nodes: all or one of a local cluster, or the node at a URL.
 
 use clap::Args;
 use reqwest::Method;
@@ -10,7 +10,7 @@ use super::device::ClusterTarget;
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 
-/// Which nodes are asked.
+/// Selects the nodes to query.
 #[derive(Args, Clone, Debug)]
 pub struct NodeSelection {
     /// Only this node of the local cluster
@@ -20,11 +20,11 @@ pub struct NodeSelection {
     pub target: ClusterTarget,
 }
 
-/// The name and the answer of each node.
+/// Name and response of each node.
 pub type NodeResponses = Vec<(String, Result<Value, CliError>)>;
 
 /// # Errors
-/// The target is wrong; a node that does not answer is told of in its place.
+/// Fails if the target is invalid. Failures of individual nodes are returned in the list.
 pub async fn request_each<'a>(
     selection: &NodeSelection,
     method: &Method,
@@ -45,9 +45,9 @@ fn clients(selection: &NodeSelection) -> Result<Vec<(String, ApiClient)>, CliErr
     let target = &selection.target;
     if let Some(url) = &target.url {
         if selection.node.is_some() {
-            return Err(CliError::new(Exit::Usage, "--node names a node of a local cluster")
-                .because(format!("the node at {url} is asked, which --url or HOLDFAST_URL says"))
-                .advise("leave --node out, or name the cluster's directory with --dir"));
+            return Err(CliError::new(Exit::Usage, "--node applies only to a local cluster")
+                .because(format!("--url or HOLDFAST_URL selects the node at {url}"))
+                .advise("omit --node, or specify the cluster's directory with --dir"));
         }
         return Ok(vec![(url.clone(), super::device::client(target)?)]);
     }
@@ -63,10 +63,10 @@ fn clients(selection: &NodeSelection) -> Result<Vec<(String, ApiClient)>, CliErr
     chosen.into_iter().map(client).collect()
 }
 
-/// Shows one row per node; fails when one did not answer, after everything was shown.
+/// Prints one row per node, then fails if any node failed.
 ///
 /// # Errors
-/// The first failure, with its exit code.
+/// Returns the first failure with its exit code.
 pub fn report(
     responses: NodeResponses,
     output: OutputMode,
@@ -115,13 +115,13 @@ pub fn report(
         })
         .collect();
     Err(
-        CliError::new(first.exit, format!("{} nodes did not do it", failures.len()))
+        CliError::new(first.exit, format!("the request failed on {} nodes", failures.len()))
             .because(reasons.join("\n"))
             .advise(first.advice),
     )
 }
 
-/// A node's number, or its address.
+/// A node's id as a number, or its address as a string.
 pub fn name(node: &str) -> Value {
     node.parse::<u64>().map_or_else(|_| node.into(), Value::from)
 }

@@ -1,4 +1,4 @@
-//! Numbers that a program rounds when it reads JSON, this one too: they are shown, and refused, as text.
+//! Detects JSON numbers that would lose precision when parsed, so that they can be shown as strings or rejected.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -6,10 +6,10 @@ use std::ops::Range;
 use actors::device::is_exact;
 use node_base::json_numbers;
 
-/// Shorter ones are never rounded.
+/// Shorter numbers are never rounded.
 const INEXACT_CHARS_MIN: usize = 16;
 
-/// The JSON text with quotes around every number that would lose digits.
+/// Returns the JSON text with every number that would lose digits quoted.
 pub fn quote_inexact(json: &str) -> Cow<'_, str> {
     let mut quoted = String::new();
     let mut copied = 0;

@@ -1,5 +1,4 @@
-//! How results are shown: a table for people, JSON for programs. Progress goes to stderr, so that
-//! stdout holds the result and nothing else.
+//! Output of results as tables or JSON. Progress goes to stderr so that stdout contains only the result.
 
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
@@ -9,27 +8,27 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::failure::{CliError, Exit};
 
-/// What `--output` may say.
+/// Values of `--output`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
     #[default]
     Table,
     Json,
-    /// Lists of devices only
+    /// Only for device lists
     Csv,
 }
 
 impl Format {
-    /// For commands whose results are no table of equal rows.
+    /// Converts the format for commands that do not support CSV.
     ///
     /// # Errors
-    /// CSV is wanted.
+    /// Fails if CSV was requested.
     pub fn plain(self) -> Result<OutputMode, CliError> {
         match self {
             Self::Table => Ok(OutputMode::Table),
             Self::Json => Ok(OutputMode::Json),
             Self::Csv => Err(CliError::new(Exit::Usage, "this command does not print CSV")
-                .advise("write --output json; `holdfast device list` and `holdfast job devices` print CSV")),
+                .advise("use --output json; `holdfast device list` and `holdfast job devices` print CSV")),
         }
     }
 }
@@ -46,27 +45,27 @@ pub fn json(value: &serde_json::Value) {
     line(&format!("{value:#}"));
 }
 
-/// Prints one line to stdout. A reader that went away (`| head`) is no failure.
+/// Prints one line to stdout, ignoring a closed pipe (`| head`).
 pub fn line(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-/// Prints text as it is, to stdout.
+/// Prints text to stdout unchanged.
 pub fn text(text: &str) {
     let _ = write!(std::io::stdout(), "{text}");
 }
 
-/// Prints one line to stderr, beside the result.
+/// Prints one line to stderr.
 pub fn warn(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
-/// Width of a table that goes to no terminal; only what would be wider is wrapped.
+/// Maximum table width when the output is not a terminal.
 const WIDTH: u16 = 240;
-/// Characters of a cell; JSON has all of them.
+/// Maximum characters per cell. JSON output is not truncated.
 const CELL_CHARS_MAX: usize = 400;
 
-/// Prints rows below a header; as wide as the terminal.
+/// Prints a table that fits the terminal width.
 pub fn table(header: &[&str], rows: Vec<Vec<String>>) {
     line(&render_table(header, rows, None));
 }
@@ -100,7 +99,7 @@ fn escape_controls(cell: &mut String) {
     }
 }
 
-/// As [`table`], where cells may hold whole sentences: folded also where there is no terminal to tell a width.
+/// Like [`table`], for cells with long text: they are wrapped, not truncated, even without a terminal.
 pub fn wrapped_table(header: &[&str], rows: Vec<Vec<String>>) {
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
@@ -113,7 +112,7 @@ pub fn wrapped_table(header: &[&str], rows: Vec<Vec<String>>) {
     line(&table.to_string());
 }
 
-/// One line that says what is going on: redrawn on a terminal, else printed when it changes.
+/// Status line that is redrawn on a terminal and otherwise printed when it changes.
 pub struct ProgressLine {
     bar: Option<ProgressBar>,
     last: String,
@@ -148,7 +147,7 @@ impl ProgressLine {
         }
     }
 
-    /// Prints a line that stays.
+    /// Prints a line that stays on the screen.
     pub fn note(&self, text: &str) {
         match &self.bar {
             Some(bar) => bar.println(text),

@@ -1,5 +1,5 @@
-//! `holdfast completions` and `holdfast man`: made from the same description as the parser, so
-//! that they cannot disagree with it.
+//! `holdfast completions` and `holdfast man`. Both are generated from the parser's command definitions, so they always
+//! match it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,14 @@ use super::output::{self, OutputMode};
 #[derive(Args, Clone, Debug)]
 #[command(
     after_help = "Example:\n  holdfast completions bash > ~/.local/share/bash-completion/completions/holdfast",
-    after_long_help = "Examples:\n  holdfast completions bash > ~/.local/share/bash-completion/completions/holdfast\n  holdfast completions zsh > ~/.zfunc/_holdfast        (with `fpath+=~/.zfunc` before compinit)\n  holdfast completions fish > ~/.config/fish/completions/holdfast.fish\n\nExit codes: 0 written to standard output; 64 another shell."
+    after_long_help = "Examples:\n  holdfast completions bash > \
+         ~/.local/share/bash-completion/completions/holdfast\n  holdfast completions zsh > ~/.zfunc/_holdfast        \
+         (with `fpath+=~/.zfunc` before compinit)\n  holdfast completions fish > \
+         ~/.config/fish/completions/holdfast.fish\n\n\
+         Exit codes: 0 written to standard output; 64 unsupported shell."
 )]
 pub struct CompletionsArgs {
-    /// For which shell
+    /// Shell to generate completions for
     #[arg(value_enum)]
     shell: Shell,
 }
@@ -24,11 +28,13 @@ pub struct CompletionsArgs {
 #[derive(Args, Clone, Debug)]
 #[command(
     after_help = "Example:\n  holdfast man --dir /usr/local/share/man/man1",
-    after_long_help = "Examples:\n  holdfast man --dir ./man && man -l ./man/holdfast-cluster-up.1\n  holdfast man --dir /usr/local/share/man/man1     for everybody on this machine\n\nExit codes: 0 written; 74 the directory cannot be written."
+    after_long_help = "Examples:\n  holdfast man --dir ./man && man -l ./man/holdfast-cluster-up.1\n  holdfast man \
+         --dir /usr/local/share/man/man1     install for all users\n\n\
+         Exit codes: 0 written; 74 the directory cannot be written."
 )]
 pub struct ManArgs {
-    /// Directory for the pages, one per command: holdfast.1, holdfast-cluster-up.1, …; its last
-    /// part is made if it is missing
+    /// Output directory, one page per command: holdfast.1, holdfast-cluster-up.1, …; created if missing, but its parent
+    /// must exist
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
 }
@@ -40,7 +46,7 @@ pub fn completions(args: &CompletionsArgs, mut command: Command) {
 }
 
 /// # Errors
-/// The directory cannot be written (74).
+/// Fails if the directory cannot be written (74).
 pub fn man(args: &ManArgs, command: Command, output: OutputMode) -> Result<(), CliError> {
     super::cluster::create_private_dir(&args.dir)?;
     let mut command = command.disable_help_subcommand(true);
@@ -48,13 +54,13 @@ pub fn man(args: &ManArgs, command: Command, output: OutputMode) -> Result<(), C
     let mut pages = Vec::new();
     write_pages(&args.dir, command, "holdfast", &mut pages)?;
     match output {
-        OutputMode::Table => output::line(&format!("{} pages are in {}", pages.len(), args.dir.display())),
+        OutputMode::Table => output::line(&format!("{} pages written to {}", pages.len(), args.dir.display())),
         OutputMode::Json => output::json(&serde_json::json!({ "dir": args.dir, "pages": pages })),
     }
     Ok(())
 }
 
-/// A page for the command and one for each below it, named `holdfast-a-b.1`.
+/// Writes a page for the command and each subcommand, named `holdfast-a-b.1`.
 fn write_pages(dir: &Path, command: Command, name: &str, pages: &mut Vec<String>) -> Result<(), CliError> {
     for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
         let name = format!("{name}-{}", subcommand.get_name());
@@ -68,8 +74,9 @@ fn write_pages(dir: &Path, command: Command, name: &str, pages: &mut Vec<String>
         .manual("Holdfast");
     let mut text = Vec::new();
     let rendered = page.render(&mut text);
-    rendered.map_err(|e| CliError::new(Exit::Internal, format!("no page for {name}")).because(e))?;
-    // clap calls what follows the options "EXTRA"; readers of man pages look for notes.
+    rendered
+        .map_err(|e| CliError::new(Exit::Internal, format!("failed to render the man page for {name}")).because(e))?;
+    // clap names the section after the options "EXTRA"; the conventional name is "NOTES".
     let text = String::from_utf8_lossy(&text).replace(".SH EXTRA", ".SH NOTES");
     let file = format!("{name}.1");
     let path = dir.join(&file);

@@ -1,18 +1,18 @@
-//! A program with bugs planted in it says so, and runs no node before one of them is named.
+//! A binary built with planted bugs announces this and refuses to run a node until a bug is selected.
 
 use super::failure::{CliError, Exit};
 
-/// Takes the name from the environment.
+/// Selects the planted bug named in the environment.
 ///
 /// # Errors
-/// None is named, or one that does not exist (65).
+/// Fails if no bug or an unknown bug is named (65).
 pub fn choose() -> Result<(), CliError> {
     let named = std::env::var(actors::planted::ENV_VAR).ok();
     let chosen = actors::planted::choose(named.as_deref()).map_err(|reason| {
-        CliError::new(Exit::BadInput, "this program is not for use")
+        CliError::new(Exit::BadInput, "this binary is for testing only")
             .because(reason)
-            .advise("use the program that `make build` makes; this one only proves that drills find bugs")
+            .advise("use the binary built by `make build`; this one only verifies that drills detect bugs")
     })?;
-    eprintln!("holdfast: a program with planted bugs; planted now: {chosen}");
+    eprintln!("holdfast: test binary with planted bugs; active bug: {chosen}");
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! `holdfast policy …`: what back ends with an SDK of Azure's IoT Hub prove themselves with.
+//! `holdfast policy …`: manages the shared access policies with which applications using an Azure IoT Hub SDK
+//! authenticate.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -16,30 +17,30 @@ use super::output::{self, OutputMode};
 pub enum PolicyCommand {
     /// Create a shared access policy and print its connection string
     #[command(
-        after_help = "Examples:\n  holdfast policy create iothubowner --dir /tmp/hf\n  holdfast policy create dashboard --right ServiceConnect\n  holdfast policy create service --keys keys-of-the-old-hub.txt"
+        after_help = "Examples:\n  holdfast policy create iothubowner --dir /tmp/hf\n  holdfast policy create \
+             dashboard --right ServiceConnect\n  holdfast policy create service --keys keys-of-the-old-hub.txt"
     )]
     Create {
         #[command(flatten)]
         one: PolicyNameArgs,
-        /// What it permits; may be given several times [default: what Azure's policy of this name does]
+        /// Right to grant; may be repeated [default: the rights of Azure's policy of the same name]
         #[arg(long = "right", value_enum, value_name = "RIGHT")]
         rights: Vec<RightArg>,
-        /// Takes its two keys (base64, a line each) from this file instead of making new ones; -: from
-        /// standard input
+        /// Import the two keys (base64, one per line) from this file instead of generating them; - reads standard input
         #[arg(long, value_name = "FILE")]
         keys: Option<PathBuf>,
     },
     /// List policies, without their keys
     #[command(after_help = "Example:\n  holdfast policy list --dir /tmp/hf")]
     List(ClusterTarget),
-    /// Print the connection string of a policy; the audit log records it
+    /// Print the connection string of a policy; the access is audited
     #[command(
         after_help = "Examples:\n  holdfast policy show service --dir /tmp/hf\n  holdfast policy show service --event-hub"
     )]
     Show {
         #[command(flatten)]
         one: PolicyNameArgs,
-        /// The one for programs that read the hub's event hub
+        /// Print the Event Hubs-compatible connection string instead
         #[arg(long)]
         event_hub: bool,
     },
@@ -48,11 +49,11 @@ pub enum PolicyCommand {
     Rotate {
         #[command(flatten)]
         one: PolicyNameArgs,
-        /// The key that is replaced
+        /// Key to replace
         #[arg(value_enum, value_name = "WHICH")]
         which: DeviceKeySlot,
     },
-    /// Delete a policy; tokens signed with its keys are refused from then on
+    /// Delete a policy; tokens signed with its keys are rejected from then on
     #[command(after_help = "Example:\n  holdfast policy delete service --dir /tmp/hf")]
     Delete(PolicyNameArgs),
 }
@@ -60,14 +61,14 @@ pub enum PolicyCommand {
 #[derive(Clone, Copy, Debug, ValueEnum)]
 #[value(rename_all = "PascalCase")]
 pub enum RightArg {
-    /// Devices as they are registered, without their keys
+    /// Read device registrations, without their keys
     RegistryRead,
-    /// Devices and their keys: read, create, change, delete
+    /// Read, create, update and delete devices and their keys
     #[value(alias = "RegistryWrite")]
     RegistryReadWrite,
     /// Twins, methods and messages
     ServiceConnect,
-    /// Lets devices connect by a key of the policy in the place of their own
+    /// Allow devices to connect with a policy key instead of their own
     DeviceConnect,
 }
 
@@ -83,7 +84,7 @@ pub struct PolicyNameArgs {
 const PATH: &str = "/api/v1/policies";
 
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn run(command: PolicyCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         PolicyCommand::Create { one, rights, keys } => {
@@ -127,7 +128,10 @@ pub async fn run(command: PolicyCommand, output: OutputMode) -> Result<(), CliEr
             call(&one.target, Method::DELETE, &path(&one.name, ""), vec![], None).await?;
             match output {
                 OutputMode::Json => output::json(&json!({ "name": one.name, "deleted": true })),
-                OutputMode::Table => output::line(&format!("what policy {} signed is refused from now on", one.name)),
+                OutputMode::Table => output::line(&format!(
+                    "policy {} is deleted; tokens signed with it are now rejected",
+                    one.name
+                )),
             }
         }
     }
@@ -150,7 +154,7 @@ fn connection_string(which: DeviceKeySlot) -> &'static str {
     }
 }
 
-/// The connection string alone on its line, to be pasted or piped; what it is good for goes beside.
+/// Prints only the connection string to stdout, so that it can be piped. The rights go to stderr.
 fn print_connection_string(policy: &Value, (which, string): (DeviceKeySlot, &str), output: OutputMode) {
     if output == OutputMode::Json {
         return output::json(policy);
@@ -185,15 +189,15 @@ fn list(body: &Value) {
         [&[text(&item["name"]), rights], &rest[..]].concat()
     };
     output::table(
-        &["policy", "rights", "made by", "keys since"],
+        &["policy", "rights", "created by", "keys updated"],
         items.iter().map(row).collect(),
     );
 }
 
-/// Bytes of a file with two keys; what comes behind them is no key.
+/// Maximum number of bytes read from a key file.
 const KEYS_BYTES_MAX: u64 = 64 * 1024;
 
-/// Two keys, a line each.
+/// Reads two keys, one per line.
 fn read_keys(file: &Path) -> Result<[String; 2], CliError> {
     let mut bytes = Vec::new();
     let read = match file == Path::new("-") {
@@ -207,6 +211,6 @@ fn read_keys(file: &Path) -> Result<[String; 2], CliError> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     <[String; 2]>::try_from(lines.map(str::to_owned).collect::<Vec<_>>()).map_err(|lines| {
         CliError::new(Exit::BadInput, format!("{name} has {} lines", lines.len()))
-            .advise("write the primary key into the first line and the secondary key into the second, as base64")
+            .advise("put the primary key on the first line and the secondary key on the second, both in base64")
     })
 }

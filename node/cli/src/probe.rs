@@ -1,5 +1,4 @@
-//! `holdfast probe`: asks a node whether it lives or is ready, for health checks in containers that
-//! hold nothing but this program.
+//! `holdfast probe`: liveness and readiness check for containers that contain only this binary.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,19 +12,21 @@ use super::value_parsers;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum ProbeKind {
-    /// The process answers (/livez): restart it if it does not
+    /// The process is responding (/livez); restart it if this fails
     Live,
-    /// Devices may be sent here (/readyz): do not restart it if not
+    /// The node can accept devices (/readyz); do not restart it if this fails
     Ready,
 }
 
 #[derive(Args, Clone, Debug)]
 #[command(
     after_help = "Example:\n  holdfast probe ready --url http://127.0.0.1:8080",
-    after_long_help = "Examples:\n  holdfast probe live                                  the node at http://127.0.0.1:8080\n  holdfast probe ready --url http://127.0.0.1:18831 --timeout-ms 500\n\nFrom the same machine no token is needed.\n\nExit codes: 0 yes; 69 no, or no answer in time."
+    after_long_help = "Examples:\n  holdfast probe live                                  the node at \
+         http://127.0.0.1:8080\n  holdfast probe ready --url http://127.0.0.1:18831 --timeout-ms 500\n\n\
+         No token is needed from the same machine.\n\nExit codes: 0 the check passed; 69 it failed or timed out."
 )]
 pub struct ProbeArgs {
-    /// What is asked
+    /// Check to run
     #[arg(value_enum)]
     what: ProbeKind,
     /// Address of the node's HTTP API
@@ -37,19 +38,19 @@ pub struct ProbeArgs {
         default_value = "http://127.0.0.1:8080"
     )]
     url: String,
-    /// Operator token; needed from another machine only
+    /// Operator token; required only from another machine
     #[arg(long, env = "HOLDFAST_TOKEN", hide_env_values = true, value_name = "TOKEN", value_parser = value_parsers::token)]
     token: Option<String>,
-    /// PEM file with the root certificates for https:// addresses [default: this machine's]
+    /// PEM file with the root certificates for https:// addresses [default: the system's]
     #[arg(long, env = "HOLDFAST_CA", value_name = "FILE", value_parser = value_parsers::path())]
     ca: Option<PathBuf>,
-    /// How long the node may take to answer, in milliseconds, 10..=60000
+    /// Timeout in milliseconds, 10..=60000
     #[arg(long, value_name = "MS", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(10..=60_000))]
     timeout_ms: u64,
 }
 
 /// # Errors
-/// The node says no, or nothing (69).
+/// Fails if the check fails or the node does not respond (69).
 pub async fn run(args: ProbeArgs, output: OutputMode) -> Result<(), CliError> {
     let path = match args.what {
         ProbeKind::Live => "/livez",
@@ -68,7 +69,9 @@ pub async fn run(args: ProbeArgs, output: OutputMode) -> Result<(), CliError> {
             }
             Ok(())
         }
-        Err(reason) => Err(CliError::new(Exit::Unavailable, format!("{}{path} says no", args.url)).because(reason)),
+        Err(reason) => {
+            Err(CliError::new(Exit::Unavailable, format!("health check {}{path} failed", args.url)).because(reason))
+        }
     }
 }
 

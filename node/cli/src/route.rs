@@ -1,4 +1,4 @@
-//! `holdfast route …`: which records of the feeds are sent where.
+//! `holdfast route …`: manages routes, which forward feed records to destinations.
 
 use std::path::PathBuf;
 
@@ -26,24 +26,24 @@ pub struct RouteNameArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum RouteCommand {
-    /// Make a route, or replace it
-    #[command(
-        after_help = "Example:\n  holdfast route put hot.toml\n\nThe file:\n  name = \"hot\"\n  feed = \"telemetry\"\n  where = \"body.temperature > 80\"\n  to = \"pager\""
-    )]
+    /// Create or replace a route
+    #[command(after_help = "Example:\n  holdfast route put hot.toml\n\n\
+             The file:\n  name = \"hot\"\n  feed = \"telemetry\"\n  where = \"body.temperature > 80\"\n  to = \
+             \"pager\"")]
     Put {
         /// TOML or JSON file with name, feed, where, to, body and from; - reads standard input
         #[arg(value_name = "FILE", value_parser = value_parsers::path())]
         file: PathBuf,
-        /// Its name, instead of the one in the file
+        /// Route name; overrides the name in the file
         #[arg(long, value_name = "NAME", value_parser = value_parsers::trimmed)]
         name: Option<String>,
         #[command(flatten)]
         target: ClusterTarget,
     },
-    /// List routes, how far each is behind, and what went wrong
+    /// List routes with their lag and last error
     #[command(after_help = "Example:\n  holdfast route list --dir /tmp/hf")]
     List(ClusterTarget),
-    /// Show one route
+    /// Show a route
     #[command(after_help = "Example:\n  holdfast route show hot --output json")]
     Show(RouteNameArgs),
     /// List, replay and purge the records that a destination rejected
@@ -55,7 +55,7 @@ pub enum RouteCommand {
 }
 
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         RouteCommand::Put { file, name, target } => {
@@ -63,7 +63,7 @@ pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliErr
             let file_name = route.remove("name").and_then(|name| name.as_str().map(str::to_owned));
             let name = name.or(file_name).ok_or_else(|| {
                 CliError::new(Exit::BadInput, format!("{} has no name", file.display()))
-                    .advise("write name = \"hot\" into it, or --name hot")
+                    .advise("add name = \"hot\" to the file, or pass --name hot")
             })?;
             let body = Some((JSON, Value::Object(route)));
             let response = call(&target, Method::PUT, &path(&name), vec![], body).await?;
@@ -72,7 +72,7 @@ pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliErr
                 OutputMode::Table => {
                     let to = display_value(&response.body["to"]);
                     output::line(&format!(
-                        "route {name} sends to {to}; `holdfast route list` shows how far it has come"
+                        "route {name} sends to {to}; `holdfast route list` shows its progress"
                     ));
                 }
             }

@@ -1,4 +1,4 @@
-//! `holdfast rule …`: what devices are watched for.
+//! `holdfast rule …`: manages the rules that raise alarms for devices.
 
 use std::path::{Path, PathBuf};
 
@@ -25,15 +25,16 @@ pub struct RuleNameArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum RuleCommand {
-    /// Make a rule, or replace it
-    #[command(
-        after_help = "Example:\n  holdfast rule put hot-pump.toml\n\nThe file:\n  name = \"hot-pump\"\n  where = \"tags.kind = 'pump'\"\n  raise = \"body.t > 80\"\n  clear = \"body.t < 75\"\n  hold = \"10m\"\n  severity = \"critical\"\n  then = [{ webhook = \"pager\" }, { twin = { desired = { fan = \"on\" } } }]"
-    )]
+    /// Create or replace a rule
+    #[command(after_help = "Example:\n  holdfast rule put hot-pump.toml\n\n\
+             The file:\n  name = \"hot-pump\"\n  where = \"tags.kind = 'pump'\"\n  raise = \"body.t > 80\"\n  clear = \
+             \"body.t < 75\"\n  hold = \"10m\"\n  severity = \"critical\"\n  then = [{ webhook = \"pager\" }, \
+             { twin = { desired = { fan = \"on\" } } }]")]
     Put {
         /// TOML or JSON file; - reads standard input
         #[arg(value_name = "FILE", value_parser = value_parsers::path())]
         file: PathBuf,
-        /// Its name, instead of the one in the file or that of the file
+        /// Rule name [default: the name in the file, or the file's name]
         #[arg(long, value_name = "NAME", value_parser = value_parsers::trimmed)]
         name: Option<String>,
         #[command(flatten)]
@@ -42,38 +43,38 @@ pub enum RuleCommand {
     /// List rules
     #[command(after_help = "Example:\n  holdfast rule list --dir /tmp/hf")]
     List(ClusterTarget),
-    /// Show one rule
+    /// Show a rule
     #[command(after_help = "Example:\n  holdfast rule show hot-pump --output json")]
     Show(RuleNameArgs),
-    /// Try a rule over stored telemetry
+    /// Backtest a rule against stored telemetry
     #[command(after_help = "Example:\n  holdfast rule test hot-pump.toml --from -7d")]
     Test {
-        /// TOML or JSON file, or the name of a rule that there is; - reads standard input
+        /// TOML or JSON file, or the name of an existing rule; - reads standard input
         #[arg(value_name = "FILE", value_parser = value_parsers::path())]
         file: PathBuf,
-        /// Since when: a time such as 2026-03-01T08:00:00Z, or so long ago
+        /// Start time, absolute (2026-03-01T08:00:00Z) or relative (-7d)
         #[arg(long, value_name = "TIME", default_value = "-24h", allow_hyphen_values = true, value_parser = value_parsers::trimmed)]
         from: String,
-        /// Until when
+        /// End time
         #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = value_parsers::trimmed)]
         to: Option<String>,
         #[command(flatten)]
         target: ClusterTarget,
     },
-    /// Delete a rule; its alarms end
+    /// Delete a rule and clear its alarms
     #[command(after_help = "Example:\n  holdfast rule delete hot-pump")]
     Delete(RuleNameArgs),
 }
 
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn run(command: RuleCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         RuleCommand::Put { file, name, target } => {
             let (default_name, rule) = read(&file)?;
             let name = name.or(default_name).ok_or_else(|| {
                 CliError::new(Exit::BadInput, "the rule has no name")
-                    .advise("write name = \"hot-pump\" into it, or --name hot-pump")
+                    .advise("add name = \"hot-pump\" to the file, or pass --name hot-pump")
             })?;
             let body = Some((JSON, Value::Object(rule)));
             let response = call(&target, Method::PUT, &path(&name, ""), vec![], body).await?;
@@ -84,7 +85,7 @@ pub async fn run(command: RuleCommand, output: OutputMode) -> Result<(), CliErro
             match output {
                 OutputMode::Json => output::json(&response.body),
                 OutputMode::Table => output::line(&format!(
-                    "rule {name} watches from now on; `holdfast alarm list --rule {name}` shows what it finds"
+                    "rule {name} is saved; `holdfast alarm list --rule {name}` shows its alarms"
                 )),
             }
         }
@@ -135,14 +136,14 @@ pub async fn run(command: RuleCommand, output: OutputMode) -> Result<(), CliErro
             call(&one.target, Method::DELETE, &path(&one.name, ""), vec![], None).await?;
             match output {
                 OutputMode::Json => output::json(&json!({ "deleted": one.name })),
-                OutputMode::Table => output::line(&format!("rule {} is deleted, and its alarms end", one.name)),
+                OutputMode::Table => output::line(&format!("rule {} is deleted; its alarms will be cleared", one.name)),
             }
         }
     }
     Ok(())
 }
 
-/// The rule, and its name: the one that it says, or that of its file.
+/// Returns the rule's name and definition. The name defaults to the file stem.
 fn read(file: &Path) -> Result<(Option<String>, Map<String, Value>), CliError> {
     let mut rule = document::read(file, &document::rule())?;
     let declared_name = rule.remove("name").and_then(|name| name.as_str().map(str::to_owned));
@@ -224,11 +225,11 @@ fn print_backtest(response: &Value) {
         .map(display_value)
         .collect();
     if !unseen.is_empty() {
-        output::line(&format!("no message has {}: is it spelt so?", unseen.join(", ")));
+        output::line(&format!("no message has {}: check the spelling", unseen.join(", ")));
     }
     show_unevaluated(&response["unevaluated"]);
     if response["is_complete"] == false {
-        output::line("there was more than could be looked at in a minute; give a shorter time with --from");
+        output::line("the backtest did not finish within one minute; use --from to select a shorter range");
     }
 }
 

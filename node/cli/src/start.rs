@@ -1,5 +1,5 @@
-//! The commands that run a node. Here is what they can be told; a node itself has parts that no other
-//! command needs, so that the program brings them along.
+//! Arguments of the commands that run a node. The binary supplies the implementations, so that this crate does not
+//! depend on the server.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::failure::CliError;
 use super::output::OutputMode;
 
-/// What the program does at these commands. Each returns when the node has ended.
+/// Entry points for these commands. Each returns when the node has stopped.
 #[derive(Clone, Copy)]
 pub struct NodeEntryPoints {
     pub node: fn(&NodeArgs) -> Result<(), CliError>,
@@ -15,34 +15,35 @@ pub struct NodeEntryPoints {
 }
 
 #[derive(clap::Args, Debug)]
-#[command(
-    after_help = "Example:\n  holdfast node --config /etc/holdfast/node.toml\n\nEvery key is explained in deploy/config/node.toml and overridden by HOLDFAST_SECTION_KEY.\nSIGTERM stops gracefully within node.stop_deadline; a second one ends at once."
-)]
+#[command(after_help = "Example:\n  holdfast node --config /etc/holdfast/node.toml\n\n\
+         Every key is documented in deploy/config/node.toml and can be overridden by HOLDFAST_SECTION_KEY.\n\
+         SIGTERM shuts down gracefully within node.stop_deadline; a second SIGTERM exits immediately.")]
 pub struct NodeArgs {
-    /// The node's configuration file
+    /// Node configuration file
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Exit at once when standard input is closed; for the scratch node of a restore drill
+    /// Exit immediately when standard input is closed; for the scratch node of a restore drill
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,
 }
 
 #[derive(clap::Args, Debug)]
 #[command(
-    after_help = "Example:\n  holdfast dev\n  holdfast dev --data ./holdfast-dev --base-port 20000\n\nWithout --data everything is gone when it ends."
+    after_help = "Example:\n  holdfast dev\n  holdfast dev --data ./holdfast-dev --base-port 20000\n\n\
+         Without --data, all data is deleted on exit."
 )]
 pub struct DevArgs {
     /// Keep the data in this directory
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// MQTT on base port +0, HTTP on +1, peers on +2, WebSocket on +3; over TLS MQTT on +4, HTTPS on
-    /// +5, WebSocket on +6 [default: 18830]
+    /// Base port: MQTT on +0, HTTP on +1, peers on +2, WebSocket on +3; with TLS, MQTT on +4, HTTPS on +5, WebSocket on
+    /// +6 [default: 18830]
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1..=65_526))]
     pub base_port: Option<u16>,
-    /// Address for devices instead, such as 127.0.0.1:1883
+    /// Override the MQTT listen address, such as 127.0.0.1:1883
     #[arg(long, value_name = "ADDRESS")]
     pub mqtt: Option<SocketAddr>,
-    /// Address for operators instead, such as 127.0.0.1:8080
+    /// Override the HTTP listen address, such as 127.0.0.1:8080
     #[arg(long, value_name = "ADDRESS")]
     pub http: Option<SocketAddr>,
     /// Allow drills to inject faults (`holdfast chaos`)

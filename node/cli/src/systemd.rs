@@ -39,7 +39,7 @@ pub fn load_config(file: &Path) -> Result<NodeConfig, ConfigError> {
     Ok(config::load(file).ok().filter(has_data).unwrap_or(service_config))
 }
 
-/// Empty unless the unit is installed and names `config`.
+/// Empty unless the unit is installed and refers to `config`.
 fn unit_variables(unit_dirs: &[PathBuf], config: &Path) -> BTreeMap<String, String> {
     let text = unit_text(unit_dirs);
     let values = |key: &str| -> Vec<&str> {

@@ -1,4 +1,4 @@
-//! `holdfast tenant …`: whose devices there are.
+//! `holdfast tenant …`: manages tenants and their quotas.
 
 use clap::{Args, Subcommand};
 use reqwest::Method;
@@ -17,10 +17,10 @@ pub enum TenantCommand {
     Create {
         #[command(flatten)]
         one: TenantNameArgs,
-        /// Host name that devices of the tenant connect to; may be given several times
+        /// Host name that the tenant's devices connect to; may be repeated
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
-        /// Id scope with which devices of the tenant register themselves; needs a host
+        /// Id scope with which the tenant's devices register themselves; requires a host
         #[arg(long, value_name = "ID")]
         id_scope: Option<String>,
         #[command(flatten)]
@@ -29,12 +29,14 @@ pub enum TenantCommand {
     /// List tenants
     #[command(after_help = "Example:\n  holdfast tenant list --dir /tmp/hf")]
     List(ClusterTarget),
-    /// Show one tenant
+    /// Show a tenant
     #[command(after_help = "Example:\n  holdfast tenant show acme --output json")]
     Show(TenantNameArgs),
-    /// Change a tenant
+    /// Update a tenant
     #[command(
-        after_help = "Example:\n  holdfast tenant set acme --host acme.example.com --host acme.example.net\n  holdfast tenant set acme --max-devices 5000 --max-messages-per-sec 200\n  holdfast tenant set acme --disable"
+        after_help = "Example:\n  holdfast tenant update acme --host acme.example.com --host acme.example.net\n  \
+             holdfast tenant update acme --max-devices 5000 --max-messages-per-sec 200\n  holdfast tenant update acme \
+             --disable"
     )]
     #[command(alias = "set")]
     Update {
@@ -47,7 +49,7 @@ pub enum TenantCommand {
 
 #[derive(Args, Clone, Debug)]
 pub struct TenantNameArgs {
-    /// Tenant name: 1 to 32 of a-z, 0-9 and -, the first a letter
+    /// Tenant name: 1 to 32 characters from a-z, 0-9 and -, starting with a letter
     #[arg(value_name = "NAME")]
     name: String,
     #[command(flatten)]
@@ -56,7 +58,7 @@ pub struct TenantNameArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct TenantUpdateArgs {
-    /// Host name that devices of the tenant connect to; may be given several times, and replaces all former ones
+    /// Host name that the tenant's devices connect to; may be repeated, and replaces all previous host names
     #[arg(long = "host", value_name = "HOST", conflicts_with = "no_hosts")]
     hosts: Vec<String>,
     /// Remove all host names
@@ -68,17 +70,17 @@ pub struct TenantUpdateArgs {
     /// Remove the id scope: devices no longer register themselves
     #[arg(long)]
     no_id_scope: bool,
-    /// Its devices may connect, and its tokens count
+    /// Allow the tenant's devices to connect and accept its tokens
     #[arg(long, conflicts_with = "disable")]
     enable: bool,
-    /// Its devices are disconnected; they and its tokens are refused
+    /// Disconnect the tenant's devices and reject its devices and tokens
     #[arg(long)]
     disable: bool,
     #[command(flatten)]
     quota: TenantQuotaArgs,
 }
 
-/// What a tenant may use, on all nodes together.
+/// Cluster-wide quotas of a tenant.
 #[derive(Args, Clone, Debug)]
 pub struct TenantQuotaArgs {
     /// Maximum number of devices, or `none`
@@ -87,12 +89,12 @@ pub struct TenantQuotaArgs {
     /// Maximum number of connected devices, or `none`
     #[arg(long, value_name = "N", value_parser = parse_limit)]
     max_connections: Option<QuotaLimitArg>,
-    /// Maximum number of messages a second, each started 4 KiB counted as one, or `none`
+    /// Maximum messages per second, or `none`; a message counts once per 4 KiB, rounded up
     #[arg(long, value_name = "N", value_parser = parse_limit)]
     max_messages_per_sec: Option<QuotaLimitArg>,
 }
 
-/// `None`: as much as there is.
+/// `None` means unlimited.
 #[derive(Clone, Copy, Debug)]
 struct QuotaLimitArg(Option<u64>);
 
@@ -102,12 +104,12 @@ fn parse_limit(text: &str) -> Result<QuotaLimitArg, String> {
         text => text
             .parse()
             .map(|parse_limit| QuotaLimitArg(Some(parse_limit)))
-            .map_err(|_| "give a whole number, or none".to_owned()),
+            .map_err(|_| "must be a whole number, or none".to_owned()),
     }
 }
 
 impl TenantQuotaArgs {
-    /// What is given of it.
+    /// The specified quotas as a JSON patch.
     fn patch(&self) -> Map<String, Value> {
         let limits = [
             ("devices", self.max_devices),
@@ -121,8 +123,7 @@ impl TenantQuotaArgs {
 
 const PATH: &str = "/api/v1/tenants";
 
-/// Tenants are the cluster's: whose devices the environment means is nothing to them, least of all to
-/// the command that makes that tenant.
+/// Clears the tenant selection. Tenant commands are cluster-wide, and the selected tenant may not exist yet.
 fn without_tenant(target: &ClusterTarget) -> ClusterTarget {
     ClusterTarget {
         tenant: None,
@@ -136,7 +137,7 @@ async fn request(target: &ClusterTarget, method: Method, path: &str, body: Optio
 }
 
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn run(command: TenantCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         TenantCommand::Create {
@@ -165,8 +166,9 @@ pub async fn run(command: TenantCommand, output: OutputMode) -> Result<(), CliEr
         TenantCommand::Update { one, change } => {
             let patch = change.patch();
             if patch.as_object().is_none_or(Map::is_empty) {
-                return Err(CliError::new(Exit::Usage, "no change was given")
-                    .advise("say what, as in `holdfast tenant set acme --disable`; --help lists what there is"));
+                return Err(CliError::new(Exit::Usage, "no change was given").advise(
+                    "specify a change, as in `holdfast tenant update acme --disable`; --help lists all options",
+                ));
             }
             show_device(
                 output,
@@ -201,7 +203,7 @@ fn path(name: &str) -> String {
     format!("{PATH}/{}", escape(name))
 }
 
-/// What it uses, and of how much, where that is bounded.
+/// Formats the usage, with the quota if there is one.
 fn used(tenant: &Value, resource: &str) -> String {
     let (used, quota) = (&tenant["use"][resource], &tenant["quota"][resource]);
     if quota.is_null() {

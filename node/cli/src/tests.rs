@@ -1,5 +1,4 @@
-//! The command line as a whole, and its everyday calls against the real HTTP edge in front of a
-//! cluster in memory.
+//! Tests the command definitions, and common commands against the real HTTP server with an in-memory cluster.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use fake::{FakeBackend, InjectedCallFault};
 mod documented_commands;
 mod reference_pages;
 
-/// The cluster in memory that the HTTP edge is tested with.
+/// The in-memory cluster from the HTTP server's tests.
 #[allow(dead_code)] // not all of it is used here
 #[path = "../../http/src/tests/fake.rs"]
 mod fake;
@@ -28,7 +27,7 @@ fn the_command_line_is_consistent() {
     Cli::command().debug_assert();
 }
 
-/// Every command that does something shows an example in its help.
+/// Every leaf command has an example in its help.
 #[test]
 fn every_command_has_an_example() {
     fn visit(command: &clap::Command, path: &str) {
@@ -43,7 +42,7 @@ fn every_command_has_an_example() {
     visit(&Cli::command(), "");
 }
 
-/// Starts the edge; the address is where the CLI finds it.
+/// Starts the HTTP server and returns its address.
 fn start_server() -> (Arc<FakeBackend>, SocketAddr) {
     let token = OperatorToken::new(TOKEN).expect("fits a header");
     let config = HttpConfig::new("127.0.0.1:0".parse().expect("an address"), token);
@@ -65,7 +64,7 @@ async fn device(addr: SocketAddr, arguments: &[&str]) -> Result<(), CliError> {
 
 async fn get(addr: SocketAddr, path: &str) -> serde_json::Value {
     let client = ApiClient::new(vec![format!("http://{addr}")], TOKEN).expect("a client");
-    client.get(path).await.expect("an answer").body
+    client.get(path).await.expect("a response").body
 }
 
 #[actix_rt::test]
@@ -74,7 +73,7 @@ async fn a_device_is_created_changed_listed_and_deleted() {
     device(addr, &["create", "lamp:1"]).await.expect("created");
     let again = device(addr, &["create", "lamp:1"])
         .await
-        .expect_err("it is there already");
+        .expect_err("it already exists");
     assert_eq!(again.exit, Exit::BadInput, "{again}");
     device(addr, &["disable", "lamp:1"]).await.expect("disabled");
     let registration = get(addr, "/api/v1/devices/lamp%3A1").await;
@@ -139,7 +138,7 @@ async fn a_twin_is_patched_and_telemetry_read() {
 async fn unknown_outcome_is_distinct_from_failure() {
     let (fake, addr) = start_server();
     fake.inject_fault(InjectedCallFault::Error(actors::ports::CallError::Unknown));
-    let unknown = device(addr, &["create", "d"]).await.expect_err("no answer");
+    let unknown = device(addr, &["create", "d"]).await.expect_err("no response");
     assert_eq!(unknown.exit, Exit::Unavailable);
     assert!(
         unknown.message.contains("is unknown") && unknown.advice.contains("read it back"),
@@ -160,13 +159,13 @@ async fn unreachable_node_is_skipped() {
         .expect("a port");
     let bases = vec![format!("http://{closed}"), format!("http://{addr}/")];
     let client = ApiClient::new(bases, TOKEN).expect("a client");
-    client.get("/api/v1/cluster").await.expect("the second answers");
+    client.get("/api/v1/cluster").await.expect("the second node responds");
     let wrong = ApiClient::new(vec![format!("http://{addr}")], "another-token").expect("a client");
     let refused = wrong.get("/api/v1/cluster").await.map(|_| ()).expect_err("refused");
     assert!(refused.advice.contains("--token"), "{refused}");
 }
 
-/// What `cluster up`, `status` and `drain` read of the HTTP API is what the HTTP API says.
+/// The response types of `cluster up`, `status` and `drain` match the HTTP API.
 #[actix_rt::test]
 async fn cluster_response_parses() {
     let (_, addr) = start_server();
@@ -176,7 +175,7 @@ async fn cluster_response_parses() {
     assert_eq!(cluster::shards_with_leader(&view), usize::from(fake::SHARDS));
 }
 
-/// A node is silent about the variables of commands; one that is missing there would be taken for a mistake.
+/// A node must know the CLI's variables; otherwise it would report them as unknown.
 #[test]
 fn a_node_knows_every_variable_of_the_command_line() {
     fn visit(command: &clap::Command) {
@@ -190,7 +189,7 @@ fn a_node_knows_every_variable_of_the_command_line() {
     visit(&Cli::command());
 }
 
-/// As a file of variables, a clipboard or `$(cat FILE)` hands it over.
+/// Tokens arrive with such extra characters from env files, the clipboard or `$(cat FILE)`.
 #[actix_rt::test]
 async fn token_is_trimmed_before_use() {
     let (_, addr) = start_server();

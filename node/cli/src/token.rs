@@ -1,4 +1,4 @@
-//! `holdfast token …`: what people and programs prove themselves with.
+//! `holdfast token …`: manages the API tokens with which users and applications authenticate.
 
 use actors::wire::duration;
 use clap::{Args, Subcommand, ValueEnum};
@@ -13,9 +13,11 @@ use super::output::{self, OutputMode};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum ApiTokenCommand {
-    /// Create a token; it is shown once
+    /// Create a token; it is shown only once
     #[command(
-        after_help = "Example:\n  holdfast token create --name dashboard --role auditor --dir /tmp/hf\n  holdfast token create --name ci --role developer --scope devices:read --scope telemetry:write --ttl 7d\n  holdfast token create --name acme --role owner --tenant acme --dir /tmp/hf"
+        after_help = "Example:\n  holdfast token create --name dashboard --role viewer --dir /tmp/hf\n  holdfast \
+             token create --name ci --role developer --scope devices:read --scope telemetry:write --ttl 7d\n  \
+             holdfast token create --name acme --role owner --tenant acme --dir /tmp/hf"
     )]
     Create(CreateApiTokenArgs),
     /// List tokens, without their secrets
@@ -28,13 +30,13 @@ pub enum ApiTokenCommand {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum RoleArg {
-    /// Everything, tokens included
+    /// All permissions, including token management
     Owner,
-    /// Everything but handing out tokens
+    /// All permissions except issuing tokens
     Operator,
-    /// Devices and what is done with them
+    /// Manage and use devices
     Developer,
-    /// Sees everything, changes nothing
+    /// Read-only access to everything
     #[value(alias = "auditor")]
     Viewer,
 }
@@ -44,13 +46,13 @@ pub struct CreateApiTokenArgs {
     /// Name of the token, 1 to 64 characters
     #[arg(long, value_name = "TEXT")]
     name: String,
-    /// What it permits
+    /// Role that determines the token's permissions
     #[arg(long, value_enum)]
     role: RoleArg,
-    /// Limit the token to this permission of its role; may be given several times [default: all of them]
+    /// Limit the token to this permission of its role; may be repeated [default: all permissions of the role]
     #[arg(long = "scope", value_name = "PERMISSION")]
     scopes: Vec<String>,
-    /// How long it is valid, from 60s to 366d
+    /// Token lifetime, from 60s to 366d
     #[arg(long, value_name = "TIME", default_value = "90d")]
     ttl: String,
     #[command(flatten)]
@@ -65,7 +67,7 @@ pub struct ListApiTokensArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct RevokeArgs {
-    /// The token's id, as `list` shows it
+    /// Token id, as shown by `list`
     #[arg(value_name = "ID")]
     id: String,
     #[command(flatten)]
@@ -82,7 +84,7 @@ pub async fn run(command: ApiTokenCommand, output: OutputMode) -> Result<(), Cli
             let spec = RevocationSpec {
                 path: PATH,
                 list: "holdfast token list",
-                done: "is refused from now on",
+                done: "is revoked",
             };
             args.revoke(&spec, output).await
         }
@@ -91,9 +93,9 @@ pub async fn run(command: ApiTokenCommand, output: OutputMode) -> Result<(), Cli
 
 async fn create(args: &CreateApiTokenArgs, output: OutputMode) -> Result<(), CliError> {
     let lifetime = duration::parse(&args.ttl).map_err(|reason| {
-        CliError::new(Exit::Usage, format!("{:?} is no duration", args.ttl))
+        CliError::new(Exit::Usage, format!("{:?} is not a valid duration", args.ttl))
             .because(reason)
-            .advise("write --ttl 90d")
+            .advise("use, for example, --ttl 90d")
     })?;
     let role = args.role.to_possible_value().expect("no role is hidden");
     let body = json!({
@@ -142,29 +144,36 @@ async fn list(args: &ListApiTokensArgs, output: OutputMode) -> Result<(), CliErr
         [&columns[..], &[role, scopes], &times[..]].concat()
     };
     let head = [
-        "token", "name", "tenant", "role", "scopes", "made by", "expires", "state",
+        "token",
+        "name",
+        "tenant",
+        "role",
+        "scopes",
+        "created by",
+        "expires",
+        "state",
     ];
     output::table(&head, items.iter().map(row).collect());
     Ok(())
 }
 
-/// Tokens of one kind, as far as they are taken back alike.
+/// Endpoint and messages for revoking one kind of token.
 pub(super) struct RevocationSpec {
     pub(super) path: &'static str,
-    /// What shows the ids.
+    /// Command that lists the ids.
     pub(super) list: &'static str,
-    /// What becomes of the token.
+    /// End of the success message.
     pub(super) done: &'static str,
 }
 
 impl RevokeArgs {
     /// # Errors
-    /// What went wrong, with its exit code.
+    /// Returns the failure with its exit code.
     pub(super) async fn revoke(&self, spec: &RevocationSpec, output: OutputMode) -> Result<(), CliError> {
         let id = &self.id;
         let is_valid = !id.is_empty() && id.chars().all(|c| c.is_ascii_alphanumeric());
         if !is_valid {
-            return Err(CliError::new(Exit::Usage, format!("{id:?} is no token id"))
+            return Err(CliError::new(Exit::Usage, format!("{id:?} is not a valid token id"))
                 .advise(format!("`{}` shows the ids", spec.list)));
         }
         let path = format!("{}/{id}", spec.path);

@@ -1,4 +1,5 @@
-//! Arguments as shells, `.env` files and secrets managers hand them over: with a line end behind them, or more.
+//! Argument parsers that strip the line endings and other extra characters added by shells, `.env` files and secrets
+//! managers.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -9,19 +10,19 @@ use actors::wire::text::trim_token;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue};
 
-/// Longest piece of an argument that a message repeats, in characters.
+/// Maximum number of characters of an argument that an error message repeats.
 const SHOWN_CHARS_MAX: usize = 200;
 
 /// # Errors
-/// None: what cannot be sent is refused where it would be, without being shown.
+/// Never fails. An invalid token is rejected when the request is built, so that clap does not print it.
 pub fn token(text: &str) -> Result<String, Infallible> {
     Ok(trim_token(text).to_owned())
 }
 
-/// A name or an address.
+/// Trims a name or an address.
 ///
 /// # Errors
-/// None.
+/// Never fails.
 pub fn trimmed(text: &str) -> Result<String, Infallible> {
     Ok(text.trim().to_owned())
 }
@@ -35,7 +36,7 @@ pub fn path() -> impl TypedValueParser<Value = PathBuf> {
     })
 }
 
-/// Shortens the input that a message repeats, so that the reason is seen behind it.
+/// Truncates the input quoted in an error so that the reason stays visible.
 pub fn shorten(error: &mut clap::Error) {
     for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg] {
         let Some(ContextValue::String(text)) = error.get(kind) else {
@@ -70,7 +71,7 @@ mod tests {
         let command = clap::Command::new("x").arg(number);
         let mut error = command
             .try_get_matches_from(["x", &"7".repeat(100_000)])
-            .expect_err("no number");
+            .expect_err("not a number");
         shorten(&mut error);
         let message = error.to_string();
         assert!(message.len() < 1000 && message.contains("100000 bytes"), "{message}");

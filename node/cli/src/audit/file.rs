@@ -1,5 +1,5 @@
-//! An exported log: one JSON object a line. First what there is, then each chain: its ends, and
-//! its records in order.
+//! Audit log export format: one JSON object per line. A header with the totals comes first, then each chain's head
+//! followed by its records in order.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -14,9 +14,9 @@ use tempfile::NamedTempFile;
 use super::source::ChainConsumer;
 use crate::failure::{CliError, Exit};
 
-/// Of the form of the file.
+/// Version of the file format.
 const FORMAT_VERSION: u64 = 1;
-/// Longest line that is read: a record has what there was before and after, each at most a few megabytes.
+/// Maximum line length. A record contains the values before and after a change, each up to a few megabytes.
 const LINE_BYTES_MAX: u64 = 32 << 20;
 
 #[derive(Serialize, Deserialize)]
@@ -27,7 +27,7 @@ struct ExportHeader {
     records: usize,
 }
 
-/// What --save-heads writes.
+/// Contents of the file that --save-heads writes.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SavedHeads {
@@ -37,23 +37,25 @@ pub struct SavedHeads {
     pub last_restore_ms: Option<actors::time::Timestamp>,
 }
 
-/// A file that was not there before, and is there once it is whole; only its owner may read it.
+/// Writes an export to a new file, which appears only once it is complete and is readable only by its owner.
 pub struct AuditExportWriter {
     path: PathBuf,
     out: BufWriter<NamedTempFile>,
     chains: usize,
     records: usize,
-    /// Where the last chain begins, and how many records there were before it.
+    /// File offset of the current chain, and the number of records before it.
     chain_at: (u64, usize),
     last_chain: String,
 }
 
-/// Room for the first line, which says how much follows and is written last.
+/// Space reserved for the header line, which contains the totals and is written last.
 const HEADER_BYTES: usize = 96;
 
 impl AuditExportWriter {
+    /// Starts an export.
+    ///
     /// # Errors
-    /// `Disk`, also when there is such a file.
+    /// `Disk`, including when the file already exists.
     pub fn new(path: &Path) -> Result<Self, CliError> {
         let created = (|| {
             if path.exists() {
@@ -66,7 +68,7 @@ impl AuditExportWriter {
         })();
         Ok(Self {
             path: path.to_owned(),
-            out: created.map_err(|error| disk(path, "made", &error))?,
+            out: created.map_err(|error| disk(path, "created", &error))?,
             chains: 0,
             records: 0,
             chain_at: (0, 0),
@@ -74,10 +76,10 @@ impl AuditExportWriter {
         })
     }
 
-    /// Returns how many chains and records are in the file.
+    /// Completes the file and returns the number of chains and records.
     ///
     /// # Errors
-    /// `Disk`; there is no file then.
+    /// `Disk`; no file is left behind.
     pub fn finish(mut self) -> Result<(usize, usize), CliError> {
         let result = (|| {
             self.out.seek(SeekFrom::Start(0))?;
@@ -124,10 +126,10 @@ impl ChainConsumer for AuditExportWriter {
     }
 }
 
-/// Gives an exported log to `reader`, line by line.
+/// Streams an exported log to `reader`.
 ///
 /// # Errors
-/// `Disk`, or `BadInput` with the line of a file that has another form.
+/// `Disk`, or `BadInput` with the number of the malformed line.
 pub fn read(path: &Path, reader: &mut dyn ChainConsumer) -> Result<(), CliError> {
     let file = File::open(path).map_err(|error| disk(path, "read", &error))?;
     let mut file = BufReader::new(file);
@@ -142,44 +144,43 @@ pub fn read(path: &Path, reader: &mut dyn ChainConsumer) -> Result<(), CliError>
         }
         let bad = |reason: String| bad_line(path, number, reason);
         if bytes.len() as u64 > LINE_BYTES_MAX {
-            return Err(bad(format!("it has more than {LINE_BYTES_MAX} bytes")));
+            return Err(bad(format!("the line exceeds {LINE_BYTES_MAX} bytes")));
         }
         let line = text::decode(&bytes).map_err(|error| bad(error.to_string()))?;
         if header.is_none() {
             let first: ExportHeader = parse(&line).map_err(bad)?;
             if first.holdfast_audit != FORMAT_VERSION {
-                return Err(bad(format!(
-                    "form {} is not known to this program",
-                    first.holdfast_audit
-                )));
+                return Err(bad(format!("unsupported format version {}", first.holdfast_audit)));
             }
             header = Some(first);
         } else if let Ok(head) = parse::<ChainView>(&line) {
             if !known.insert(head.chain.clone()) {
-                return Err(bad(format!("chain {} begins a second time", head.chain)));
+                return Err(bad(format!("chain {} appears twice", head.chain)));
             }
             reader.start_chain(&head)?;
         } else {
             let item: ChainItem = parse(&line).map_err(bad)?;
             if !known.contains(&item.chain) {
-                return Err(bad(format!("chain {} has not begun", item.chain)));
+                return Err(bad(format!("record of chain {} precedes the chain's head", item.chain)));
             }
             reader.on_record(&item)?;
         }
     }
     let header = header.ok_or_else(|| bad_line(path, 1, "the file is empty".into()))?;
-    // A record that is missing is better named by what comes after it.
+    // Only chains are counted here; the chain check locates a missing record more precisely.
     if header.chains != known.len() {
         let found = format!(
-            "{} chains are in it, and its first line says {}",
+            "the file contains {} chains, but its header declares {}",
             known.len(),
             header.chains
         );
-        return Err(violation(format!("{} is not whole", path.display())).because(found));
+        return Err(violation(format!("{} is incomplete", path.display())).because(found));
     }
     Ok(())
 }
 
+/// Reads saved chain heads.
+///
 /// # Errors
 /// As [`read`].
 pub fn read_heads(path: &Path) -> Result<SavedHeads, CliError> {
@@ -187,7 +188,7 @@ pub fn read_heads(path: &Path) -> Result<SavedHeads, CliError> {
     parse(&text).map_err(|reason| bad_line(path, 1, reason))
 }
 
-/// Replaces the file at once.
+/// Replaces the heads file atomically.
 ///
 /// # Errors
 /// `Disk`.
@@ -203,7 +204,7 @@ pub fn write_heads(path: &Path, heads: &SavedHeads) -> Result<(), CliError> {
 
 pub fn violation(summary: String) -> CliError {
     CliError::new(Exit::Violation, summary)
-        .advise("keep it as it is, together with the nodes' directories, and find out who could write there")
+        .advise("preserve the log and the nodes' data directories unchanged, and investigate who had write access")
 }
 
 fn directory(file: &Path) -> &Path {
@@ -227,8 +228,8 @@ fn disk(path: &Path, action: &str, error: &std::io::Error) -> CliError {
 fn bad_line(path: &Path, line: usize, reason: String) -> CliError {
     CliError::new(
         Exit::BadInput,
-        format!("{}:{line} is no line of an audit log", path.display()),
+        format!("{}:{line} is not a valid audit log line", path.display()),
     )
     .because(reason)
-    .advise("give a file that `holdfast audit export` (or --save-heads) wrote")
+    .advise("pass a file written by `holdfast audit export` (or --save-heads)")
 }

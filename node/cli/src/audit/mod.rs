@@ -1,4 +1,4 @@
-//! `holdfast audit …`: who changed what, and whether the log of it is whole.
+//! `holdfast audit …`: lists, exports and verifies the audit log.
 
 mod file;
 mod newest;
@@ -18,52 +18,54 @@ use super::output::{self, OutputMode, ProgressLine};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum AuditCommand {
-    /// Show who changed what, and who was refused
+    /// List changes, sensitive reads and denied requests
     #[command(
-        after_help = "Example:\n  holdfast audit list --dir /tmp/hf\n  holdfast audit list --since 7d --device lamp-1\n  holdfast audit list --kind refused --who token:0a1b2c3d4e5f"
+        after_help = "Example:\n  holdfast audit list --dir /tmp/hf\n  holdfast audit list --since 7d --device \
+             lamp-1\n  holdfast audit list --kind refused --actor token:0a1b2c3d4e5f"
     )]
     List(AuditListArgs),
-    /// Export the whole log to a file
+    /// Export the entire log to a file
     #[command(after_help = "Example:\n  holdfast audit export audit.jsonl --dir /tmp/hf")]
     Export(AuditExportArgs),
-    /// Check that no record was edited, dropped or moved
+    /// Verify that no record was modified, removed or reordered
     #[command(
-        after_help = "Example:\n  holdfast audit verify --dir /tmp/hf --save-heads heads.json\n  holdfast audit verify --dir /tmp/hf --heads heads.json\n  holdfast audit verify --file audit.jsonl --heads heads.json"
+        after_help = "Example:\n  holdfast audit verify --dir /tmp/hf --save-heads heads.json\n  holdfast audit \
+             verify --dir /tmp/hf --heads heads.json\n  holdfast audit verify --file audit.jsonl --heads heads.json"
     )]
     Verify(AuditVerifyArgs),
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum AuditKindArg {
-    /// Something was changed
+    /// A change was made
     Changed,
-    /// A secret was shown, or a device was called
+    /// A secret was read, or a device method was called
     Read,
-    /// Somebody was not allowed to
+    /// A request was denied
     Refused,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct AuditListArgs {
-    /// How far back
+    /// Only records within this duration before now
     #[arg(long, value_name = "TIME", default_value = "1d")]
     since: String,
     /// Only this actor, such as config or token:0a1b2c3d4e5f
     #[arg(long = "actor", alias = "who", value_name = "ACTOR")]
     who: Option<String>,
-    /// Part of the operation, such as PATCH or /twin
+    /// Only operations that contain this text, such as PATCH or /twin
     #[arg(long = "operation", alias = "what", value_name = "TEXT")]
     what: Option<String>,
-    /// Only about this device
+    /// Only records about this device
     #[arg(long, value_name = "ID")]
     device: Option<String>,
-    /// Only about this, such as "node 2"
+    /// Only records about this object, such as "node 2"
     #[arg(long, value_name = "TEXT", conflicts_with = "device")]
     object: Option<String>,
     /// Only records of this kind
     #[arg(long, value_enum)]
     kind: Option<AuditKindArg>,
-    /// So many, the newest
+    /// Show the newest N records
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     last: u32,
     #[command(flatten)]
@@ -72,7 +74,7 @@ pub struct AuditListArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct AuditExportArgs {
-    /// The file, which must not be there yet
+    /// Output file; must not exist
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -81,10 +83,10 @@ pub struct AuditExportArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct AuditVerifyArgs {
-    /// Check an exported file instead of a cluster
+    /// Verify an exported file instead of a cluster
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Chain heads of an earlier check, as --save-heads wrote them
+    /// Compare with chain heads saved earlier by --save-heads
     #[arg(long, value_name = "FILE")]
     heads: Option<PathBuf>,
     /// Save the chain heads to this file, if the log is valid
@@ -143,7 +145,7 @@ fn row(item: &Value) -> Vec<String> {
     ]
 }
 
-/// As much as a table shows.
+/// Truncates a value for display in a table.
 fn truncate(text: &str) -> String {
     const CHARS_MAX: usize = 120;
     match text.char_indices().nth(CHARS_MAX) {
@@ -162,14 +164,14 @@ async fn export(args: &AuditExportArgs, output: OutputMode) -> Result<(), CliErr
     match output {
         OutputMode::Json => output::json(&json!({ "chains": chains, "records": records, "file": args.file })),
         OutputMode::Table => output::line(&format!(
-            "{records} records of {chains} chains are in {}",
+            "exported {records} records of {chains} chains to {}",
             args.file.display()
         )),
     }
     Ok(())
 }
 
-/// Every chain, as the leaders say.
+/// Reads every chain from its leader.
 async fn read(
     client: &ApiClient,
     reader: &mut dyn source::ChainConsumer,
@@ -224,9 +226,7 @@ async fn check(args: &AuditVerifyArgs, output: OutputMode) -> Result<(), CliErro
         }));
         return Ok(());
     }
-    output::line(&format!(
-        "{records} records of {chains} chains are as they were written"
-    ));
+    output::line(&format!("{records} records of {chains} chains are intact"));
     if let Some(point) = restored_to.filter(|_| !verifier.rolled_back.is_empty()) {
         output::line(&format!(
             "a restore to {point} discarded later records, so the saved heads of these chains cannot be compared: {}; \
@@ -235,15 +235,15 @@ async fn check(args: &AuditVerifyArgs, output: OutputMode) -> Result<(), CliErro
         ));
     }
     if !nodes.compared.is_empty() {
-        output::line(&format!("the replicas of nodes {} say the same", nodes.list()));
+        output::line(&format!("the replicas on nodes {} match", nodes.list()));
     }
     for node in &nodes.unreachable {
-        output::warn(&format!("node {node} does not answer: what it has was not compared"));
+        output::warn(&format!("node {node} is unreachable; its replicas were not compared"));
     }
     if has_no_saved_heads {
         output::warn(
-            "nothing was remembered: a log that was written anew from end to end would look like this one; keep its \
-             heads with --save-heads, elsewhere",
+            "no saved heads were given, so a completely rewritten log would not be detected; save the heads with \
+             --save-heads and store them outside the cluster",
         );
     }
     Ok(())

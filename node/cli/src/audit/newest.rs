@@ -1,5 +1,5 @@
-//! The newest records that fit a search. Pages come oldest first, so that the time in question is halved until
-//! what lies in its later half fits on a page: what is older than the records wanted is hardly read.
+//! Finds the newest audit records that match a search. The API returns pages oldest first, so the time range is
+//! bisected until its later half fits on one page. This avoids reading most older records.
 
 use actors::wire::duration;
 use clap::ValueEnum as _;
@@ -13,7 +13,7 @@ use crate::device::query;
 use crate::failure::{CliError, Exit};
 use actors::time::Timestamp;
 
-/// Milliseconds from `from` up to `to`, which is not in it; `None`: there is no end.
+/// A half-open time range in milliseconds; `to` is `None` if unbounded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SearchRange {
     from: u64,
@@ -21,7 +21,7 @@ struct SearchRange {
 }
 
 impl SearchRange {
-    /// The earlier and the later half, while there are some; `now` stands in for an end.
+    /// Splits the range into an earlier and a later half, if possible. `now` is used as the end of an unbounded range.
     fn halves(self, now: u64) -> Option<(Self, Self)> {
         let end = self.to.unwrap_or(now.max(self.from));
         let middle = self.from + (end - self.from) / 2;
@@ -43,17 +43,17 @@ struct AuditSearchPage {
     next: Option<String>,
 }
 
-/// At most `args.last` records, the oldest of them first.
+/// Returns at most `args.last` records, oldest first.
 pub async fn records(client: &ApiClient, args: &AuditListArgs) -> Result<Vec<Value>, CliError> {
     let ago = duration::parse(&args.since).map_err(|reason| {
-        CliError::new(Exit::Usage, format!("--since {} is no duration", args.since))
+        CliError::new(Exit::Usage, format!("--since {} is not a valid duration", args.since))
             .because(reason)
-            .advise("write --since 7d")
+            .advise("example: --since 7d")
     })?;
     let ago = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
     let now = now().0;
     let last = args.last as usize;
-    // Newest first, and turned round in the end.
+    // Collected newest first and reversed at the end.
     let mut found: Vec<Value> = Vec::new();
     let mut spans = vec![SearchRange {
         from: now.saturating_sub(ago),
@@ -67,7 +67,7 @@ pub async fn records(client: &ApiClient, args: &AuditListArgs) -> Result<Vec<Val
                 continue;
             }
         }
-        // Everything of one moment, however much there is.
+        // A range that cannot be split further is read in full.
         let mut items = std::mem::take(&mut page.items);
         while let Some(cursor) = page.next.take() {
             page = self::page(client, args, span, Some(cursor)).await?;
@@ -118,7 +118,7 @@ mod tests {
         assert_eq!(halves, Some((span(0, Some(5)), span(5, None))));
         assert_eq!(span(5, Some(7)).halves(10), Some((span(5, Some(6)), span(6, Some(7)))));
         assert_eq!(span(5, Some(6)).halves(10), None);
-        // Clocks of nodes may be ahead of ours.
+        // Node clocks may be ahead of the local clock.
         assert_eq!(span(10, None).halves(10), None);
         assert_eq!(span(12, None).halves(10), None);
     }

@@ -1,11 +1,11 @@
-//! Tells records that a restore discarded from tampering. A restore to an earlier point drops the end of every chain, so
-//! heads that were saved before it no longer match.
+//! Distinguishes records discarded by a restore from tampering. A restore to an earlier point drops the end of every
+//! chain, so heads saved before it no longer match.
 
 use actors::restore::RestoreState;
 use actors::time::Timestamp;
 use node_base::view::audit::ChainItem;
 
-/// The restores that the log records.
+/// The restores recorded in the audit log.
 #[derive(Default)]
 pub struct RestoreHistory {
     /// The start of the newest restore that the log had when the heads were saved.

@@ -1,4 +1,4 @@
-//! The chains of a running cluster, read page by page: a log may be larger than this machine's memory.
+//! Reads the audit chains of a running cluster page by page, because the log may not fit in memory.
 
 use std::collections::BTreeMap;
 
@@ -11,17 +11,19 @@ use super::PATH;
 use crate::api::ApiClient;
 use crate::failure::{CliError, Exit};
 
-/// Attempts at a chain whose oldest records go while it is read.
+/// Attempts to read a chain whose oldest records expire during the read.
 const ATTEMPTS: usize = 5;
 
-/// Who wants the records of chains.
+/// A consumer of audit chain records.
 pub trait ChainConsumer {
-    /// A chain begins, or the same one anew: what was taken of it counts no more.
+    /// Starts a chain. If the same chain starts again, its earlier records must be discarded.
     ///
     /// # Errors
-    /// As it likes; the reading ends.
+    /// Any error aborts the read.
     fn start_chain(&mut self, head: &ChainView) -> Result<(), CliError>;
 
+    /// Processes the next record.
+    ///
     /// # Errors
     /// As [`Self::start_chain`].
     fn on_record(&mut self, item: &ChainItem) -> Result<(), CliError>;
@@ -42,20 +44,20 @@ struct ChainPageResponse {
     items: Vec<ChainItem>,
 }
 
-/// Where the chains end, as the leaders say, or the replicas of a node.
+/// Returns the chain heads from the leaders, or from the replicas on `node`.
 ///
 /// # Errors
-/// Nobody answers, or nobody who may see it asks.
+/// No node responds, or the caller lacks permission.
 pub async fn heads(client: &ApiClient, node: Option<u64>) -> Result<Vec<ChainView>, CliError> {
     let node = node.map(|node| format!("?node={node}")).unwrap_or_default();
     let chains: ChainsResponse = get(client, &format!("{PATH}/chains{node}")).await?;
     Ok(chains.chains)
 }
 
-/// Gives a whole chain to `reader`, as its leader says, and returns the head that belongs to it.
+/// Streams a complete chain from its leader to `reader` and returns the matching head.
 ///
 /// # Errors
-/// As [`heads`], or the reader's.
+/// As [`heads`], or an error from the reader.
 pub async fn chain(
     client: &ApiClient,
     mut head: ChainView,
@@ -67,21 +69,20 @@ pub async fn chain(
         if current.first <= head.first {
             return Ok(head);
         }
-        // Older records have gone since; what there is now begins with another one.
+        // Older records expired during the read; restart from the new first record.
         head = current;
     }
     Err(
-        CliError::new(Exit::Unavailable, format!("chain {} cannot be read", head.chain))
-            .because("its oldest records go faster than they are read")
-            .advise("keep more of them: retention.audit_records"),
+        CliError::new(Exit::Unavailable, format!("failed to read chain {}", head.chain))
+            .because("its oldest records expire faster than they can be read")
+            .advise("increase retention.audit_records"),
     )
 }
 
-/// Gives the records that `head` speaks of to `each`, until one of them is gone. Returns the head as it
-/// was at the last look.
+/// Passes the records covered by `head` to `each`, stopping if any have expired. Returns the most recently seen head.
 ///
 /// # Errors
-/// As [`heads`], or those of `each`.
+/// As [`heads`], or an error from `each`.
 pub async fn records(
     client: &ApiClient,
     head: &ChainView,
@@ -113,7 +114,7 @@ pub async fn records(
     Ok(latest)
 }
 
-/// Ids of the nodes, and whether each answers.
+/// Returns the node ids and whether each node is up.
 ///
 /// # Errors
 /// As [`heads`].
@@ -127,5 +128,5 @@ pub async fn nodes(client: &ApiClient) -> Result<BTreeMap<u64, bool>, CliError> 
 async fn get<T: DeserializeOwned>(client: &ApiClient, path: &str) -> Result<T, CliError> {
     let body = client.get(path).await?.body;
     serde_json::from_value(body)
-        .map_err(|error| CliError::new(Exit::Internal, format!("unexpected answer to GET {path}")).because(error))
+        .map_err(|error| CliError::new(Exit::Internal, format!("unexpected response to GET {path}")).because(error))
 }

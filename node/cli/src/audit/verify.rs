@@ -1,4 +1,4 @@
-//! The judgement: chain by chain, then replica by replica.
+//! Audit log verification: checks each hash chain, then compares each replica with the leader.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::api::ApiClient;
 use crate::failure::{CliError, Exit};
 use crate::output::ProgressLine;
 
-/// Whose replicas were compared, and whose could not be.
+/// Nodes whose replicas were compared, and nodes that were unreachable.
 #[derive(Default)]
 pub struct ComparedNodes {
     pub compared: Vec<u64>,
@@ -29,11 +29,11 @@ impl ComparedNodes {
     }
 }
 
-/// Judges chains as they are read, and keeps of each no more than its ends.
+/// Verifies chains as they are streamed, retaining only their boundary hashes.
 #[derive(Default)]
 pub struct AuditVerifier {
     saved_heads: Vec<ChainView>,
-    /// Replicas that will be compared: the chains of each node.
+    /// Chain heads of the replicas to compare, by node.
     replicas: BTreeMap<u64, BTreeMap<String, ChainView>>,
     chains: Vec<ChainVerification>,
     pub restores: RestoreHistory,
@@ -43,18 +43,18 @@ pub struct AuditVerifier {
 
 struct ChainVerification {
     head: ChainView,
-    /// `None` once it has judged.
+    /// `None` once the check has finished.
     checker: Option<AuditChainVerifier>,
     /// The same check without the saved head, if there is one.
     unanchored: Option<AuditChainVerifier>,
-    /// The number of the saved head, and the time of the record that has it today.
+    /// Sequence number of the saved head, and the time of the record that now has that number.
     saved: (u64, Option<Timestamp>),
     records: usize,
-    /// Hashes of the records where replicas begin and end.
+    /// Hashes of the records at the boundaries of the replicas.
     hashes: BTreeMap<u64, String>,
 }
 
-/// Seqs of which a replica and the leader both have records, if there are any.
+/// The range of sequence numbers that both the replica and the leader have, if any.
 fn shared(head: &ChainView, replica: &ChainView) -> Option<(u64, u64)> {
     let (first, last) = (head.first.max(replica.first), head.last.min(replica.last));
     (first <= last).then_some((first, last))
@@ -113,7 +113,7 @@ impl ChainConsumer for AuditVerifier {
 }
 
 impl AuditVerifier {
-    /// `remembered` is where chains ended when they were last checked.
+    /// `saved_heads` are the chain heads from the previous verification.
     pub fn new(saved_heads: Vec<ChainView>, restores: RestoreHistory) -> Self {
         Self {
             saved_heads,
@@ -122,10 +122,10 @@ impl AuditVerifier {
         }
     }
 
-    /// Asks every node where its own chains end, before the leaders are asked.
+    /// Fetches the chain heads of every node. Must run before the leaders are read.
     ///
     /// # Errors
-    /// Nobody answers, or nobody who may see it asks.
+    /// No node responds, or the caller lacks permission.
     pub async fn fetch_replica_heads(&mut self, client: &ApiClient) -> Result<ComparedNodes, CliError> {
         let mut nodes = ComparedNodes::default();
         for (node, is_up) in source::nodes(client).await? {
@@ -141,10 +141,10 @@ impl AuditVerifier {
         Ok(nodes)
     }
 
-    /// Where the chains end, and how many records there were.
+    /// Finishes verification and returns the chain heads and the number of records.
     ///
     /// # Errors
-    /// `Violation`: what is wrong, by the first record of which that can be said.
+    /// `Violation`, naming the first invalid record.
     pub fn finish(&mut self) -> Result<(Vec<ChainView>, usize), CliError> {
         for known in &self.saved_heads {
             if known.last > 0 && !self.chains.iter().any(|chain| chain.head.chain == known.chain) {
@@ -152,8 +152,8 @@ impl AuditVerifier {
                     self.rolled_back.push(known.chain.clone());
                     continue;
                 }
-                let reason = format!("it had {} records when it was last checked", known.last);
-                return Err(violation(format!("chain {} is gone", known.chain)).because(reason));
+                let reason = format!("it had {} records at the last verification", known.last);
+                return Err(violation(format!("chain {} is missing", known.chain)).because(reason));
             }
         }
         for chain in &mut self.chains {
@@ -176,7 +176,7 @@ impl AuditVerifier {
         Ok((heads, self.chains.iter().map(|chain| chain.records).sum()))
     }
 
-    /// Reads what every node has itself, and holds it against what the leaders said.
+    /// Compares the replicas on every node with the leaders' chains.
     ///
     /// # Errors
     /// As [`Self::finish`].
@@ -193,7 +193,7 @@ impl AuditVerifier {
     }
 }
 
-/// A replica may be behind, and may have let older records go since; what both have must be alike.
+/// A replica may lag or may have expired older records; the overlapping range must match.
 async fn compare(
     client: &ApiClient,
     node: u64,
@@ -217,7 +217,7 @@ async fn compare(
         Ok(())
     };
     let current = source::records(client, &shared, Some(node), &mut take).await?;
-    // Its oldest records went, by age or number, while they were read; or its replica moved away.
+    // The oldest records expired during the read, or the replica was moved.
     if current.first > shared.first || current.last == 0 {
         return Ok(());
     }
@@ -227,7 +227,7 @@ async fn compare(
 }
 
 fn to_failure(fault: &ChainViolation, location: &str) -> CliError {
-    violation(format!("the audit log was tampered with or is damaged{location}")).because(fault)
+    violation(format!("the audit log was tampered with or is corrupt{location}")).because(fault)
 }
 
 fn parse_record(item: &ChainItem) -> Result<HashedAuditRecord, CliError> {
@@ -283,5 +283,5 @@ fn hash(text: &str) -> Result<AuditHash, CliError> {
 }
 
 fn invalid(field: &str, text: &str) -> CliError {
-    CliError::new(Exit::BadInput, format!("{text:?} is no {field} of an audit log"))
+    CliError::new(Exit::BadInput, format!("{text:?} is not a valid audit log {field}"))
 }

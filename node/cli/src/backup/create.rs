@@ -1,4 +1,5 @@
-//! `holdfast backup create`: every shard writes a new base; ends when the moment of the call can be restored.
+//! `holdfast backup create`: requests a full backup of every shard and waits until the time of the request is
+//! restorable.
 
 use std::time::{Duration, Instant};
 
@@ -19,13 +20,13 @@ use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Without any progress.
+/// Maximum time without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 const PATH: &str = "/api/v1/backups";
 
 #[derive(Args, Clone, Debug)]
 pub struct BackupCreateArgs {
-    /// Directory or s3://BUCKET/PREFIX to write to, once [default: the cluster's own depot]
+    /// Write a one-off backup to this directory or s3://BUCKET/PREFIX [default: the cluster's backup.url]
     #[arg(long, value_name = "LOCATION", aliases = ["depot", "from"])]
     to: Option<String>,
     #[command(flatten)]
@@ -34,7 +35,7 @@ pub struct BackupCreateArgs {
     target: ClusterTarget,
 }
 
-/// What a node says of the backup (`GET /api/v1/backups`), read leniently.
+/// Response of `GET /api/v1/backups`, parsed leniently.
 #[derive(Clone, Debug, Default, Deserialize)]
 struct BackupStatusResponse {
     depot: Option<String>,
@@ -68,9 +69,9 @@ pub async fn run(args: BackupCreateArgs, output: OutputMode) -> Result<(), CliEr
         return Ok(());
     }
     let Some(store) = view.depot else {
-        return Err(CliError::new(Exit::BadInput, "this cluster has no depot of its own")
-            .because("its nodes' configuration names no backup.depot")
-            .advise("name one there, or write --to DEPOT"));
+        return Err(CliError::new(Exit::BadInput, "this cluster has no backup location")
+            .because("backup.url is not set in the node configuration")
+            .advise("set backup.url, or pass --to LOCATION"));
     };
     let request = ApiRequest {
         path: PATH,
@@ -83,10 +84,10 @@ pub async fn run(args: BackupCreateArgs, output: OutputMode) -> Result<(), CliEr
     Ok(())
 }
 
-/// Only this command may create the directory that it names; the others read.
+/// Creates the backup directory. Only this command does so; the others only read.
 fn create_directory(location: &str) -> Result<(), CliError> {
     let current_dir =
-        std::env::current_dir().map_err(|error| CliError::disk("this directory cannot be read", &error))?;
+        std::env::current_dir().map_err(|error| CliError::disk("failed to determine the current directory", &error))?;
     if let Ok(location @ BackupLocation::Directory(_)) = BackupLocation::parse(location, &current_dir) {
         let settings = BlobStoreSettings {
             location: location.to_string(),
@@ -101,7 +102,8 @@ fn print_result(location: &str, name: &str, restorable: &str, output: OutputMode
     match output {
         OutputMode::Json => output::json(&json!({ "depot": location, "name": name, "restorable": restorable })),
         OutputMode::Table => output::line(&format!(
-            "{location} holds everything until {restorable}\nrestore it with `holdfast backup restore --from {location}`"
+            "{location} contains a backup of all data up to {restorable}\n\
+             restore it with `holdfast backup restore --from {location}`"
         )),
     }
 }
@@ -109,12 +111,12 @@ fn print_result(location: &str, name: &str, restorable: &str, output: OutputMode
 async fn fetch_status(client: &ApiClient) -> Result<BackupStatusResponse, CliError> {
     let body = client.get(PATH).await?.body;
     serde_json::from_value(body).map_err(|error| {
-        CliError::new(Exit::Unavailable, "the node speaks of its backup in another way").because(error)
+        CliError::new(Exit::Unavailable, "unexpected backup status response from the node").because(error)
     })
 }
 
-/// Returns the backup's name and the newest moment that can be restored, once that is after `since`: what was
-/// acknowledged within its last millisecond may be missing.
+/// Waits until the newest restore point is strictly after `since`, because writes acknowledged in its last millisecond
+/// may be missing. Returns the backup name and that restore point.
 async fn wait_until_restorable(client: &ApiClient, since: &str) -> Result<(String, String), CliError> {
     let mut progress = ProgressLine::new();
     let requested_at = rfc3339::parse(since).unwrap_or_default();
@@ -130,18 +132,18 @@ async fn wait_until_restorable(client: &ApiClient, since: &str) -> Result<(Strin
         }
         let failure = view.trouble.map(|failure| failure.error);
         progress.set_status(&match (&failure, is_done) {
-            (Some(error), _) => format!("waiting: {error}"),
-            (None, true) => "all shards are written; waiting for the log behind them".to_owned(),
+            (Some(error), _) => format!("backup failed and will be retried: {error}"),
+            (None, true) => "all shards are written; waiting for the incremental backup".to_owned(),
             (None, false) => format!("{} of {} shards are written", full_backups.done, full_backups.total),
         });
         if full_backups != last {
             (last, last_progress) = (full_backups, Instant::now());
         }
         if last_progress.elapsed() > STALL_TIMEOUT {
-            let summary = format!("nothing has been written for {} s", STALL_TIMEOUT.as_secs());
+            let summary = format!("the backup made no progress for {} s", STALL_TIMEOUT.as_secs());
             return Err(CliError::new(Exit::Unavailable, summary)
-                .because(failure.unwrap_or_else(|| "the nodes name no trouble".to_owned()))
-                .advise("the nodes go on by themselves; see `holdfast cluster status` and their logs"));
+                .because(failure.unwrap_or_else(|| "the nodes report no error".to_owned()))
+                .advise("the nodes keep retrying; check `holdfast status` and their logs"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -1,7 +1,7 @@
-//! Writes one device of a backup into the running cluster, through the API and therefore into the audit log.
+//! Restores one device from a backup into the running cluster. It uses the API, so every write is audited.
 //!
-//! A deleted device gets its registration and credentials again. An existing one keeps them: its keys may have been
-//! replaced for a reason. Standing configurations keep the settings that they manage today.
+//! A deleted device gets its registration and credentials back. An existing device keeps its current ones, because its
+//! keys may have been rotated deliberately. Settings that configurations currently manage are not changed.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::api::{check_status, ApiClient, ApiRequest, ApiResponse};
 use crate::device::{device_path, JSON};
 use crate::failure::{CliError, Exit};
 
-/// Pauses before a request is repeated that found the cluster busy or without a leader. All requests are idempotent.
+/// Backoff before retrying a request when the cluster is overloaded or has no leader. All requests are idempotent.
 const RETRY_DELAYS: [Duration; 3] = [
     Duration::from_millis(250),
     Duration::from_secs(1),
@@ -29,7 +29,7 @@ const RETRY_DELAYS: [Duration; 3] = [
 pub struct DeviceRestoreOutcome {
     /// The parts that were written.
     pub restored: Vec<&'static str>,
-    /// Paths of `desired` that differ from the backup because a standing configuration manages them.
+    /// Paths of `desired` that differ from the backup because a configuration manages them.
     pub managed_paths: Vec<String>,
     /// The first step that failed.
     pub failure: Option<CliError>,
@@ -44,8 +44,12 @@ impl DeviceRestoreOutcome {
     }
 
     pub fn managed_remark(&self) -> Option<String> {
-        (!self.managed_paths.is_empty())
-            .then(|| format!("standing configurations keep their values of {:?}", self.managed_paths))
+        (!self.managed_paths.is_empty()).then(|| {
+            format!(
+                "not restored because configurations manage them: {:?}",
+                self.managed_paths
+            )
+        })
     }
 
     fn record<T>(&mut self, part: &'static str, result: Result<T, CliError>) {
@@ -122,7 +126,7 @@ impl DeviceApi<'_> {
         Ok(true)
     }
 
-    /// Returns the paths that standing configurations keep.
+    /// Writes the desired properties and returns the paths that configurations prevented from being restored.
     async fn put_desired(&self, state: &DeviceState) -> Result<Vec<String>, CliError> {
         let mut explained = self.send(Method::GET, "/configurations", None).await?.body;
         let settings: Vec<ManagedSettingEntry> = serde_json::from_value(explained["settings"].take())
@@ -182,8 +186,8 @@ struct MergedDesired {
     managed_paths: Vec<String>,
 }
 
-/// The backup's `desired` without what configurations had set then, and with what they set today. An override that the
-/// backup has is restored, and a later one is removed.
+/// Returns the backup's `desired` with the values that configurations set at backup time replaced by those they set
+/// now. Overrides in the backup are restored and later ones are removed.
 fn merge(backup: Value, at_backup: &[ManagedPath], current: &[ManagedSettingEntry]) -> MergedDesired {
     let mut merged = MergedDesired {
         desired: backup.clone(),
@@ -213,7 +217,7 @@ fn merge(backup: Value, at_backup: &[ManagedPath], current: &[ManagedSettingEntr
     merged
 }
 
-/// Also removes the objects that this leaves empty.
+/// Removes a path, and any objects that become empty.
 fn remove(document: &mut Value, path: &[String]) {
     let (Some(object), Some((first, tail))) = (document.as_object_mut(), path.split_first()) else {
         return;
@@ -248,10 +252,10 @@ fn credentials_body(
     let plain = plain.map_err(|refusal| {
         CliError::new(
             Exit::BadInput,
-            "the device's keys cannot be read, and nothing was written",
+            "failed to decrypt the device's keys; nothing was written",
         )
         .because(refusal)
-        .advise("give the cluster's root key with --root-key-file FILE, or --config FILE of a node")
+        .advise("pass the cluster's root key with --root-key-file FILE, or a node's configuration with --config FILE")
     })?;
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let base64 = |bytes: &[u8]| base64::engine::general_purpose::STANDARD.encode(bytes);

@@ -1,6 +1,6 @@
-//! `holdfast backup restore --device`, `--devices` and `--where`: devices as they were, written into the running cluster.
+//! `holdfast backup restore --device`, `--devices` and `--where`: restores selected devices into the running cluster.
 //!
-//! Reads each shard of the backup once. A device that fails does not stop the others.
+//! Reads each shard of the backup once. A failure on one device does not stop the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -27,24 +27,24 @@ use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 use crate::value_parsers;
 
-/// Devices that are written at the same time.
+/// Number of devices written concurrently.
 const CONCURRENCY: usize = 8;
-/// Devices that are in memory at the same time.
+/// Number of devices held in memory at a time.
 const BATCH: usize = 256;
 
 #[derive(Args, Clone, Debug)]
 pub struct DeviceSelectionArgs {
-    /// Only this device: its registration, credentials, tags and desired properties, into the running cluster; may be
-    /// repeated
+    /// Restore only this device (registration, credentials, tags and desired properties) into the running cluster; may
+    /// be repeated
     #[arg(long, value_name = "ID", value_parser = value_parsers::trimmed, conflicts_with_all = ["nodes", "base_port"])]
     device: Vec<String>,
-    /// The devices in this file: one id a line, or CSV with a column `device`; - is standard input
+    /// Restore the devices in this file: one id per line, or CSV with a `device` column; - is standard input
     #[arg(long, value_name = "FILE", value_parser = value_parsers::path(), conflicts_with_all = ["nodes", "base_port"])]
     devices: Option<PathBuf>,
-    /// The devices that matched this expression at the restore point, such as "tags.site = 'north'"
+    /// Restore the devices that matched this expression at the restore point, such as "tags.site = 'north'"
     #[arg(long = "where", value_name = "EXPRESSION", conflicts_with_all = ["device", "devices", "nodes", "base_port"])]
     condition: Option<String>,
-    /// Restore the selected devices although the backup belongs to an unrelated cluster
+    /// Restore the selected devices even if the backup belongs to an unrelated cluster
     #[arg(long)]
     pub allow_unrelated_backup: bool,
 }
@@ -57,7 +57,7 @@ impl DeviceSelectionArgs {
     fn ids(&self) -> Result<BTreeSet<DeviceId>, CliError> {
         let listed = self.devices.as_deref().map(crate::job::ids::read).transpose()?;
         let parse = |id: &String| {
-            let message = format!("{id:?} cannot be a device id");
+            let message = format!("{id:?} is not a valid device id");
             DeviceId::parse(id).map_err(|error| CliError::new(Exit::Usage, message).because(error))
         };
         self.device.iter().chain(listed.iter().flatten()).map(parse).collect()
@@ -68,7 +68,7 @@ impl DeviceSelectionArgs {
             .condition
             .as_deref()
             .map(|text| Expr::parse(text, ExprDialect::Device));
-        let invalid = |error| CliError::new(Exit::BadInput, "--where is no valid expression").because(error);
+        let invalid = |error| CliError::new(Exit::BadInput, "--where is not a valid expression").because(error);
         parsed.transpose().map_err(invalid)
     }
 }
@@ -83,7 +83,7 @@ pub async fn run(
     let cluster = client(target)?;
     let tenant_name = tenant_name(&cluster, target.tenant.as_deref()).await?;
     let cluster = cluster.for_tenant(Some(tenant_name.clone()));
-    // An unreachable cluster or a wrong token is one error, not one for each device.
+    // Check access first, so that an unreachable cluster or an invalid token is reported once instead of per device.
     cluster.get("/api/v1/devices?limit=1").await?;
     let running = match selection.allow_unrelated_backup {
         true => None,
@@ -137,7 +137,7 @@ struct DeviceRestore<'a> {
     root_key_file: Option<&'a Path>,
     /// The root keys of `--config`.
     configured: Option<Arc<Keyring>>,
-    /// The result of looking for each set of root keys.
+    /// Cached result of the lookup for each set of root keys.
     keys: BTreeMap<BTreeSet<RootId>, Result<KeyProtection, CliError>>,
     results: BTreeMap<DeviceId, DeviceRestoreOutcome>,
     /// Shards in which `--where` could not be evaluated.
@@ -189,12 +189,13 @@ impl DeviceRestore<'_> {
                 key.device,
                 rfc3339::text(self.reader.at())
             );
-            return Err(CliError::new(Exit::BadInput, message).advise("choose another moment with --to"));
+            return Err(CliError::new(Exit::BadInput, message).advise("choose another restore point with --to"));
         }
         Ok(state)
     }
 
-    /// What unwraps the device's keys. A failure matters only if the device has to be registered again.
+    /// Returns the keyring that unwraps the device's keys. A failure matters only if the device must be registered
+    /// again.
     async fn keys_for(&mut self, state: &DeviceState) -> Result<KeyProtection, CliError> {
         let registration = state.registration.as_ref();
         let roots = wrapping_roots(registration.and_then(|registration| registration.credentials.as_deref()));
@@ -208,7 +209,7 @@ impl DeviceRestore<'_> {
                 text.map(|text| text.and_then(|text| Keyring::parse(&text).ok()).map(Arc::new))
             }
         };
-        // Once for each set of root keys, for as long as the command runs.
+        // Leaks once per set of root keys, until the command exits.
         let leaked = |keyring: Arc<Keyring>| KeyProtection::with_wrapper(&**Box::leak(Box::new(keyring)));
         let keys = keyring.map(|keyring| keyring.map(leaked).unwrap_or_default());
         self.keys.insert(roots, keys.clone());
@@ -248,16 +249,13 @@ impl DeviceRestore<'_> {
                     vec![id.to_string(), result.to_owned(), outcome.restored.join(", "), remark]
                 });
                 output::table(&["DEVICE", "RESULT", "WRITTEN", "REMARK"], rows.collect());
-                output::line(&format!("{} of {total} devices are restored to {at}", total - failed));
+                output::line(&format!("restored {} of {total} devices to {at}", total - failed));
             }
         }
         let repeat = "fix the cause and run the command again; repeating it is safe";
         match (self.unreadable_shards.first(), failures.first()) {
             (Some((shard, first)), _) => {
-                let message = format!(
-                    "{} shards of the backup could not be searched",
-                    self.unreadable_shards.len()
-                );
+                let message = format!("failed to search {} shards of the backup", self.unreadable_shards.len());
                 let reason = format!("shard {shard}: {}", summary(first));
                 Err(CliError::new(first.exit, message).because(reason).advise(repeat))
             }
@@ -287,7 +285,7 @@ fn report_single(id: &DeviceId, outcome: &DeviceRestoreOutcome, at: &str, output
         })),
         OutputMode::Table => {
             output::line(&format!(
-                "device {id} has {} of {at} again",
+                "device {id}: restored {} to {at}",
                 outcome.restored.join(", ")
             ));
             outcome.managed_remark().iter().for_each(|remark| output::line(remark));
@@ -303,7 +301,7 @@ fn summary(failure: &CliError) -> String {
     }
 }
 
-/// The root keys by which its keys are wrapped.
+/// The root keys that wrap the device's keys.
 fn wrapping_roots(credentials: Option<&DeviceCredentials>) -> BTreeSet<RootId> {
     let Some(DeviceCredentials::Keys { primary, secondary }) = credentials else {
         return BTreeSet::new();
@@ -321,7 +319,7 @@ async fn tenant_name(cluster: &ApiClient, named: Option<&str>) -> Result<String,
     Ok(session["tenant"].as_str().unwrap_or("default").to_owned())
 }
 
-/// The tenant's id in the backup. The running cluster may have given that id to another tenant.
+/// The tenant's id in the backup. The running cluster may have assigned that id to another tenant.
 async fn tenant_in_backup(reader: &ShardReader, name: &str) -> Result<TenantId, CliError> {
     let catalog = reader.read(ShardId::CATALOG).await.map_err(restore_failure)?;
     let found = catalog

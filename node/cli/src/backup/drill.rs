@@ -1,4 +1,4 @@
-//! `holdfast backup drill`: restores on trial into a scratch cluster on this machine, and leaves nothing but a report.
+//! `holdfast backup drill`: tests a restore in a temporary cluster on this machine and leaves only a report behind.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -23,21 +23,21 @@ use crate::local::scratch_base_port;
 use crate::output::{self, OutputMode, ProgressLine};
 use crate::value_parsers;
 
-/// Receipts that are looked up.
+/// Maximum number of receipts to check.
 const RECEIPTS_MAX: usize = 100;
 
 #[derive(Args, Clone, Debug)]
 pub struct BackupDrillArgs {
     #[command(flatten)]
     moment: RestoreSourceArgs,
-    /// Restore the newest moment, as without --to
+    /// Use the latest restore point (the default without --to)
     #[arg(long = "latest", alias = "newest", conflicts_with = "to")]
     newest: bool,
-    /// File with the root key of the cluster [default: where its nodes have it]
+    /// Root key file of the cluster [default: the file that its nodes use]
     #[arg(long, value_name = "FILE", value_parser = value_parsers::path())]
     root_key_file: Option<PathBuf>,
-    /// Where the scratch cluster is made: needs room for twice the data [default: beside the data of --config, or the directory for
-    /// temporary files]
+    /// Directory for the temporary cluster; needs space for twice the data [default: next to the data directory of
+    /// --config, or the system's temporary directory]
     #[arg(long, value_name = "DIR", value_parser = value_parsers::path())]
     scratch: Option<PathBuf>,
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub async fn run(args: BackupDrillArgs, output: OutputMode) -> Result<(), CliErr
         Err(failure) => {
             report.problems.push(format!("{}: {}", failure.message, failure.cause));
             if !record_on_node(&args, None, &report) {
-                output::warn("warning: the failure is not recorded, so `cluster status` does not show it");
+                output::warn("warning: the failure was not recorded, so `holdfast status` does not show it");
             }
             return Err(failure);
         }
@@ -85,11 +85,12 @@ pub async fn run(args: BackupDrillArgs, output: OutputMode) -> Result<(), CliErr
     print_report(&report, &compared, (&order.history.folder, recorded), output);
     match report.passed {
         true => Ok(()),
-        false => Err(CliError::new(Exit::Violation, "the backup did not pass").because(report.problems.join("; "))),
+        false => Err(CliError::new(Exit::Violation, "the restore drill failed").because(report.problems.join("; "))),
     }
 }
 
-/// Stores the report in the backup or else on the node, and returns whether that succeeded. The verdict stands either way.
+/// Stores the report in the backup, falling back to the node, and returns whether that succeeded. The verdict is
+/// unaffected.
 async fn record(args: &BackupDrillArgs, order: &BackupRestoreRequest, report: &DrillReport) -> bool {
     if let Err(error) = drills::write(&order.store, &order.history, report).await {
         if record_on_node(args, Some(&order.history.folder), report) {
@@ -97,7 +98,7 @@ async fn record(args: &BackupDrillArgs, order: &BackupRestoreRequest, report: &D
             return true;
         }
         output::warn(&format!(
-            "warning: failed to record the result, so `cluster status` does not show it: {error}"
+            "warning: failed to record the result, so `holdfast status` does not show it: {error}"
         ));
         return false;
     }
@@ -106,14 +107,14 @@ async fn record(args: &BackupDrillArgs, order: &BackupRestoreRequest, report: &D
     let owner = FileOwner::of(&reports).filter(|_| reports.is_absolute());
     if let Some(Err(error)) = owner.map(|owner| owner.assign_all(&reports)) {
         output::warn(&format!(
-            "warning: failed to give {} to the node's user: {error}",
+            "warning: failed to change the owner of {} to the node's user: {error}",
             reports.display()
         ));
     }
     true
 }
 
-/// Leaves the report for the node on this machine, if the drill was about its backup. Returns whether it did.
+/// Stores the report for the local node, if the drill tested its backup. Returns whether it was stored.
 fn record_on_node(args: &BackupDrillArgs, selected: Option<&str>, report: &DrillReport) -> bool {
     let own = args.moment.own_backup(&args.target);
     let Some((data_dir, backup)) = own.filter(|(_, own)| selected.is_none_or(|selected| selected == own.as_str()))
@@ -161,25 +162,26 @@ async fn run_drill(
     report.problems.extend(restored.warnings.iter().cloned());
     for compared in restored.compared.iter().filter(|compared| !compared.equal) {
         report.problems.push(format!(
-            "shard {} is not what it was at entry {}",
+            "shard {} has a digest mismatch at entry {}",
             compared.shard, compared.index
         ));
     }
     let (compared, receipts) = (restored.compared.clone(), restored.receipts.clone());
-    let port = scratch_base_port(std::process::id())
-        .map_err(|error| CliError::new(Exit::Unavailable, "the drill").because(error))?;
+    let port = scratch_base_port(std::process::id()).map_err(|error| {
+        CliError::new(Exit::Unavailable, "failed to find free ports for the scratch cluster").because(error)
+    })?;
     let now = clock::now();
     let created = tokio::task::spawn_blocking(move || restore_target.finish(restored, (1, port), (key, now)));
     let directory = created
         .await
-        .map_err(|error| CliError::new(Exit::Unavailable, "the drill").because(error))??;
+        .map_err(|error| CliError::new(Exit::Unavailable, "failed to create the scratch cluster").because(error))??;
     progress.set_status("starting the scratch cluster");
     let client = crate::cluster::client(&directory, &directory.file.nodes, None)?;
     let mut node = ScratchNode::spawn(&directory.file.nodes[0])?;
     let started = node.wait_ready(&client, directory.file.shards).await;
     if started.is_ok() {
         report.seconds_to_answer = start.elapsed().as_secs_f64();
-        progress.set_status("looking receipts up");
+        progress.set_status("checking receipts");
         check_receipts(&client, &receipts, report).await;
     }
     node.kill().await;
@@ -215,9 +217,9 @@ fn print_report(
             "digests": compared, "name": name, "recorded": recorded,
         })),
         OutputMode::Table if report.passed => output::line(&format!(
-            "passed: {} of rows of backup {name} as of {}, first answer after {:.0} s\n\
-             \x20 {} shards have the digest that they had, {replayed} of them after a replay of their log\n\
-             \x20 {} receipts are known",
+            "passed: {} of rows of backup {name} as of {}, first response after {:.0} s\n\
+             \x20 {} shards match their recorded digest, {replayed} of them after log replay\n\
+             \x20 {} receipts were found",
             mib(report.bytes),
             restore_point.unwrap_or_default(),
             report.seconds_to_answer,

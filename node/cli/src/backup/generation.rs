@@ -1,8 +1,8 @@
-//! Decides whether a restored node founds a new cluster or joins the one that the other machines have started.
+//! Decides whether a restored node bootstraps a new cluster or joins the one that the other machines have started.
 //!
-//! Node uuids derive from the restored state and from a salt: the names of the backups that the cluster id has. A
-//! restored cluster adds a backup when it starts, so a second restore gets other uuids. A machine that is restored
-//! late must leave that name out to arrive at the uuids that its peers expect.
+//! Node uuids are derived from the restored state and a salt: the names of the backups with this cluster id. A restored
+//! cluster adds a backup when it starts, so a second restore gets different uuids. A machine that is restored late must
+//! exclude that backup to derive the uuids that its peers expect.
 
 use std::time::Duration;
 
@@ -22,16 +22,18 @@ use crate::failure::{CliError, Exit};
 use crate::output;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A backup without progress for this many intervals belongs to no running cluster.
+/// A backup without progress for this many intervals is not being written by a running cluster.
 const ACTIVE_INTERVALS: u32 = 6;
 
 pub struct RestoreGeneration {
     pub salt: String,
-    /// The other machines are running already.
+    /// The other machines are already running.
     pub joins: bool,
 }
 
 impl RestoreGeneration {
+    /// Determines the salt and whether this node joins running peers.
+    ///
     /// # Errors
     /// The store cannot be read, or the other machines would reject the node (65, 69).
     pub async fn determine(
@@ -97,7 +99,7 @@ fn salt(backups: &[BackupHistory], without: Option<&BackupHistory>) -> String {
         .join(" ")
 }
 
-/// The backup of the cluster that was started from this very restore. Its name contains its first node's uuid.
+/// The backup of the cluster that was started from this same restore. Its name contains its first node's uuid.
 fn started_from<'a>(
     backups: &'a [BackupHistory],
     (cluster_id, first): (&str, NodeId),

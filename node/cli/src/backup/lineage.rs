@@ -18,15 +18,18 @@ struct ClusterLineage {
     ancestors: Vec<String>,
 }
 
+/// Checks that the backup is the cluster's own or related to it by a restore.
+///
 /// # Errors
-/// The backup is neither the cluster's own nor a related one (65), or the cluster's lineage cannot be read.
+/// The backup is unrelated (65), or the cluster's lineage cannot be read.
 pub async fn check(cluster: &ApiClient, order: &BackupRestoreRequest) -> Result<(), CliError> {
     let ClusterLineage { name, mut ancestors } = cluster_lineage(cluster).await?;
     let (own, backup) = (BackupHistory::named(&name), &order.history);
     if own == *backup {
         return Ok(());
     }
-    // Earlier versions recorded no ancestors; the store shows them. It may not hold the cluster's own backup.
+    // Earlier versions recorded no ancestors, so read them from the store, which may not contain the cluster's own
+    // backup.
     if ancestors.is_empty() {
         ancestors = Lineage::read(&order.store, &own).await.unwrap_or_default().ancestors;
     }
@@ -67,11 +70,12 @@ async fn cluster_lineage(cluster: &ApiClient) -> Result<ClusterLineage, CliError
     };
     let response = match cluster.get("/api/v1/backups/lineage").await {
         Ok(response) => response,
-        // Nodes of earlier versions name only the backup that they write.
+        // Nodes of earlier versions report only the name of their current backup.
         Err(failure) => {
             let fallback = cluster.get("/api/v1/backups").await;
             fallback.map_err(|_| unknown(failure.exit, failure.message))?
         }
     };
-    serde_json::from_value(response.body).map_err(|_| unknown(Exit::BadInput, "the node names no backup".to_owned()))
+    serde_json::from_value(response.body)
+        .map_err(|_| unknown(Exit::BadInput, "the node reported no backup name".to_owned()))
 }

@@ -1,4 +1,4 @@
-//! `holdfast backup list`: the clusters in a depot, and the moments to which each can return.
+//! `holdfast backup list`: lists the backups in a store and their restorable time ranges.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::output::{self, OutputMode, ProgressLine};
 
 #[derive(Args, Clone, Debug)]
 pub struct BackupListArgs {
-    /// Directory or s3://BUCKET/PREFIX [default: that of the configuration]
+    /// Backup location: a directory or s3://BUCKET/PREFIX [default: from the configuration]
     #[arg(long, value_name = "LOCATION", aliases = ["depot", "to"])]
     from: Option<String>,
     #[command(flatten)]
@@ -52,21 +52,23 @@ pub async fn run(args: BackupListArgs, output: OutputMode) -> Result<(), CliErro
             "depot": opened.store.location(),
             "backups": found.iter().map(|(name, survey)| document(name, survey, parents.get(name))).collect::<Vec<_>>(),
         })),
-        OutputMode::Table if found.is_empty() => output::line(&format!("{} holds no backup", opened.store.location())),
+        OutputMode::Table if found.is_empty() => {
+            output::line(&format!("{} contains no backup", opened.store.location()))
+        }
         OutputMode::Table => {
             output::table(
                 &["backup", "from", "to", "shards", "bases", "size"],
                 found.iter().flat_map(|(name, survey)| rows(name, survey)).collect(),
             );
             if found.iter().any(|(_, survey)| survey.windows().len() > 1) {
-                output::line("\nBetween the rows of one backup a part is missing: those moments cannot be restored.");
+                output::line("\nA backup with several rows has gaps: times between its rows cannot be restored.");
             }
             for (name, parent) in &parents {
                 output::line(&format!("{name} descends from {parent}"));
             }
             for (name, _) in found.iter().filter(|(_, survey)| is_corrupt(survey)) {
                 output::line(&format!(
-                    "{name}: objects are missing or damaged; `holdfast backup verify` names them"
+                    "{name}: objects are missing or corrupt; run `holdfast backup verify` to list them"
                 ));
             }
         }
@@ -100,7 +102,7 @@ fn document(name: &str, survey: &BackupInventory, parent: Option<&String>) -> Va
     })
 }
 
-/// One for each stretch of time without a gap.
+/// One row per contiguous restorable time range.
 fn rows(name: &str, survey: &BackupInventory) -> Vec<Vec<String>> {
     let row = |from: String, to: String| {
         let numbers = [

@@ -1,4 +1,4 @@
-//! `holdfast backup …`: backups are made, listed, and read to the last byte.
+//! `holdfast backup …`: creates, lists, verifies and restores backups.
 
 mod create;
 mod device_writer;
@@ -27,38 +27,48 @@ use super::output::OutputMode;
 
 #[derive(Subcommand, Debug)]
 pub enum BackupCommand {
-    /// Write a new copy of everything now
+    /// Create a full backup now
     #[command(
-        after_help = "Examples:\n  holdfast backup create --dir /tmp/hf                       to the cluster's own depot\n  holdfast backup create --dir /tmp/hf --to /mnt/backup      to another place, once"
+        after_help = "Examples:\n  holdfast backup create --dir /tmp/hf                       to the configured \
+             backup store\n  holdfast backup create --dir /tmp/hf --to /mnt/backup      one-off, to another \
+             location"
     )]
     Create(create::BackupCreateArgs),
-    /// Show which moments can be restored
+    /// List the available restore points
     #[command(
-        after_help = "Examples:\n  holdfast backup list --config /etc/holdfast/node.toml\n  holdfast backup list --from s3://fleet-backup/site-1 --endpoint https://store.example:9000"
+        after_help = "Examples:\n  holdfast backup list --config /etc/holdfast/node.toml\n  holdfast backup list \
+             --from s3://fleet-backup/site-1 --endpoint https://store.example:9000"
     )]
     List(list::BackupListArgs),
-    /// Read everything in a depot and name what is damaged or missing
+    /// Read all backup data and report corrupt or missing objects
     #[command(
-        after_help = "Examples:\n  holdfast backup verify --config /etc/holdfast/node.toml\n  holdfast backup verify --from /mnt/backup --root-key-file root.key"
+        after_help = "Examples:\n  holdfast backup verify --config /etc/holdfast/node.toml\n  holdfast backup verify \
+             --from /mnt/backup --root-key-file root.key"
     )]
     Verify(verify::BackupVerifyArgs),
-    /// Make a new cluster of a backup, or restore devices into the running one
+    /// Restore a backup to a new cluster, or restore devices in a running cluster
     #[command(
-        after_help = "Examples:\n  holdfast backup restore --from /mnt/backup --nodes 3 --dir /srv/fleet\n  holdfast backup restore --from /mnt/backup --to 2026-12-23T11:55:00Z --dir /srv/fleet\n  holdfast backup restore --config /etc/holdfast/node.toml --this-node --to 2026-12-23T11:55:00Z\n  holdfast backup restore --device lamp-1 --to 2026-12-23T11:55:00Z --dir /tmp/hf"
+        after_help = "Examples:\n  holdfast backup restore --from /mnt/backup --nodes 3 --dir /srv/fleet\n  holdfast \
+             backup restore --from /mnt/backup --to 2026-12-23T11:55:00Z --dir /srv/fleet\n  holdfast backup restore \
+             --config /etc/holdfast/node.toml --this-node --to 2026-12-23T11:55:00Z\n  holdfast backup restore \
+             --device lamp-1 --to 2026-12-23T11:55:00Z --dir /tmp/hf"
     )]
     Restore(restore::RestoreArgs),
-    /// Resume jobs, routes, notifications and the actions of rules after a restore
+    /// Resume jobs, routes, notifications and rule actions after a restore
     #[command(after_help = "Example:\n  holdfast backup resume --dir /srv/fleet")]
     Resume(super::device::ClusterTarget),
-    /// Restore on trial into a scratch cluster, compare, and delete it again
+    /// Test a restore in a temporary cluster, compare the result, and delete the cluster
     #[command(
-        after_help = "Examples:\n  holdfast backup drill --config /etc/holdfast/node.toml\n  holdfast backup drill --from /mnt/backup --to 2026-12-23T11:55:00Z"
+        after_help = "Examples:\n  holdfast backup drill --config /etc/holdfast/node.toml\n  holdfast backup drill \
+             --from /mnt/backup --to 2026-12-23T11:55:00Z"
     )]
     Drill(drill::BackupDrillArgs),
 }
 
+/// Runs a backup subcommand.
+///
 /// # Errors
-/// As [`CliError`] says.
+/// The command failed; the error carries the exit code.
 pub async fn run(command: BackupCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         BackupCommand::Create(args) => create::run(args, output).await,

@@ -1,4 +1,4 @@
-//! Gives files that root creates to the user of the node, who could not open them otherwise.
+//! Transfers files created by root to the node's user, who could not open them otherwise.
 
 use std::fs;
 use std::io;
@@ -24,18 +24,18 @@ impl FileOwner {
         })
     }
 
-    /// Changes `path` alone.
+    /// Changes the owner of `path` only.
     ///
     /// # Errors
-    /// The file system refuses.
+    /// `lchown` fails.
     pub fn assign(self, path: &Path) -> io::Result<()> {
         lchown(path, Some(self.uid), Some(self.gid))
     }
 
-    /// Changes `path`, if it exists, and everything below it. Follows no symbolic link.
+    /// Changes the owner of `path` recursively, if it exists. Does not follow symbolic links.
     ///
     /// # Errors
-    /// The file system refuses.
+    /// A file system operation fails.
     pub fn assign_all(self, path: &Path) -> io::Result<()> {
         let metadata = match fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

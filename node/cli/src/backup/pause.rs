@@ -1,4 +1,4 @@
-//! What an operator must know after a restore, and `holdfast backup resume`.
+//! The post-restore notice about re-enabled access and paused activity, and `holdfast backup resume`.
 
 use cluster::backup::{RevertedChange, RevertedKind};
 use node_backup::restore::AccessReport;
@@ -10,18 +10,18 @@ use crate::device::{call, ClusterTarget};
 use crate::failure::CliError;
 use crate::output::{self, OutputMode};
 
-/// Devices that the text lists; the JSON output has all.
+/// Maximum number of devices in the text output; the JSON output lists all.
 const DEVICES_LISTED_MAX: usize = 100;
 
-const PAUSED: &str = "jobs, routes, notifications and the actions of rules are paused until you run `holdfast backup \
-                      resume`; firmware images are in no backup, and `holdfast cluster status` names the missing ones";
+const PAUSED: &str = "jobs, routes, notifications and rule actions are paused until you run `holdfast backup resume`; \
+     backups do not include firmware images, and `holdfast status` lists the missing ones";
 
 pub async fn resume(target: &ClusterTarget, output: OutputMode) -> Result<(), CliError> {
     let response = call(target, Method::POST, "/api/v1/backups/resume", vec![], None).await?;
     match output {
         OutputMode::Json => output::json(&response.body),
         OutputMode::Table if response.body["was_paused"] == true => {
-            output::line("jobs, routes, notifications and the actions of rules are resumed");
+            output::line("jobs, routes, notifications and rule actions are resumed");
         }
         OutputMode::Table => output::line("the cluster is not paused; nothing changed"),
     }
@@ -39,13 +39,14 @@ pub fn post_restore_message(access: &AccessReport) -> String {
             "warning: {unknown} after that time work again, and listing them failed: {error}"
         )],
         AccessReport::Compared { until, reverted } if reverted.is_empty() => vec![format!(
-            "the restore re-enables no token and no device, as far as the backup knows (until {})",
+            "the restore re-enables no token and no device, according to the backup (up to {})",
             rfc3339::text(*until)
         )],
         AccessReport::Compared { until, reverted } => {
             let (devices, others): (Vec<_>, Vec<_>) = reverted.iter().partition(|one| one.kind == RevertedKind::Device);
             let mut lines = vec![format!(
-                "warning: the restore undoes these later changes (known until {}); repeat them after the start:",
+                "warning: the restore undoes these later changes (known until {}); reapply them after starting the \
+                 cluster:",
                 rfc3339::text(*until)
             )];
             let listed = others.iter().chain(devices.iter().take(DEVICES_LISTED_MAX));

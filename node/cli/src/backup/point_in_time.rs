@@ -1,4 +1,4 @@
-//! Parses the time of `--to` as people, databases and log files write it.
+//! Parses the time of `--to` in the formats commonly used by people, databases and log files.
 
 use actors::time::Timestamp;
 use actors::wire::duration;
@@ -9,12 +9,12 @@ const DAY_MS: u64 = 24 * 3_600 * 1_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PointInTime {
     pub at: Timestamp,
-    /// It was given as a distance from now, so it differs from one run to the next.
+    /// The time is relative to now, so it differs between runs.
     pub is_relative: bool,
 }
 
 impl PointInTime {
-    /// `None`: the text is no time, or has no time zone.
+    /// Returns `None` if the text is not a time or has no time zone.
     pub fn parse(text: &str, now: Timestamp) -> Option<Self> {
         let text = text.trim();
         if let Some(distance) = text.strip_prefix('-').or_else(|| text.strip_suffix(" ago")) {
@@ -47,7 +47,7 @@ fn absolute(text: &str, now: Timestamp) -> Option<Timestamp> {
     days.iter().filter_map(on).find(|at| *at <= now)
 }
 
-/// Time and zone in the form of RFC 3339.
+/// Normalizes a time and zone to RFC 3339.
 fn time_of_day(text: &str) -> Option<String> {
     let text = text.trim();
     let (clock, zone) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c))?);

@@ -1,5 +1,5 @@
-//! Writes a backup of a cluster that has no depot: the shards are read from their leaders over HTTP, and the keeper of
-//! a node writes them, here in the command.
+//! One-off backups to a location other than the cluster's own. The command reads each shard from its leader over HTTP
+//! and runs a node's backup writer in-process.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,26 +27,26 @@ use crate::output::ProgressLine;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Without any progress.
+/// Maximum time without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// Nothing in the depot is too old for this command.
+/// Effectively unlimited retention, so that this command deletes nothing from the store.
 const RETENTION: Duration = Duration::from_secs(3650 * 24 * 3600);
 const OBJECT: &str = "base.rows";
 
-/// The groups of a cluster, read from whichever node leads them.
+/// Reads the Raft groups of a cluster from their leaders.
 struct RemoteGroups {
     client: Arc<ApiClient>,
     origin_info: BackupExportInfo,
     fetched_at: Instant,
     runtime: Handle,
-    /// The node that answered last, by its place among the client's; others lead other shards.
+    /// Index of the node that responded last; it is tried first.
     last: Arc<AtomicUsize>,
 }
 
-/// All nodes of the cluster: each shard is read from its leader.
+/// Returns a client for all nodes, because each shard is read from its leader.
 ///
 /// # Errors
-/// No node answers.
+/// No node responds.
 pub async fn nodes(target: &ClusterTarget) -> Result<ApiClient, CliError> {
     let client = client(target)?;
     let (Some(url), Some(token)) = (&target.url, &target.token) else {
@@ -58,7 +58,7 @@ pub async fn nodes(target: &ClusterTarget) -> Result<ApiClient, CliError> {
         let http = node["http"].as_str()?;
         match parsed_url.as_ref().filter(|url| url.scheme() == "https") {
             None => Some(format!("http://{http}")),
-            // Others have the same listeners on their hosts.
+            // Assume that the other nodes use the same HTTPS port.
             Some(url) => {
                 let (host, _) = http.rsplit_once(':')?;
                 Some(format!("https://{host}:{}", url.port_or_known_default()?))
@@ -70,14 +70,15 @@ pub async fn nodes(target: &ClusterTarget) -> Result<ApiClient, CliError> {
     ApiClient::with_ca(all, token, target.ca.as_deref())
 }
 
-/// Returns the name of the backup and the newest moment in it, which is not before this call.
+/// Writes a backup and returns its name and latest restore point, which is not before this call.
 pub async fn write(client: ApiClient, store: BlobStore) -> Result<(String, Timestamp), CliError> {
     let origin_info = client.get("/api/v1/backups/origin").await?.body;
     let origin_info: BackupExportInfo = serde_json::from_value(origin_info).map_err(|error| {
-        CliError::new(Exit::Unavailable, "the node cannot be copied by this version").because(error)
+        CliError::new(Exit::Unavailable, "this version of the CLI cannot back up that node").because(error)
     })?;
     let (since, history) = (origin_info.now, BackupHistory::named(&origin_info.history));
-    let spool = tempfile::tempdir().map_err(|error| CliError::disk("no temporary directory can be made", &error))?;
+    let spool =
+        tempfile::tempdir().map_err(|error| CliError::disk("failed to create a temporary directory", &error))?;
     let remote = RemoteGroups {
         client: Arc::new(client),
         origin_info: origin_info.clone(),
@@ -91,9 +92,9 @@ pub async fn write(client: ApiClient, store: BlobStore) -> Result<(String, Times
         ..BackupWriterSettings::new(spool.path().to_owned())
     };
     let writer = BackupWriter::start(Arc::new(remote), store.clone(), settings);
-    let writer = Arc::new(writer.map_err(|error| CliError::disk("the backup cannot be begun", &error))?);
+    let writer = Arc::new(writer.map_err(|error| CliError::disk("failed to start the backup", &error))?);
     let written = wait_until_restorable(&writer, &store, &history, (since, origin_info.shards)).await;
-    // It asks this thread for the last entries.
+    // Stop on another thread: the writer needs this one to fetch the last entries.
     let _ = tokio::task::spawn_blocking(move || writer.stop()).await;
     let newest = written?;
     if let Some(file) = &origin_info.key_file {
@@ -114,7 +115,7 @@ async fn wait_until_restorable(
     let (mut last, mut last_progress) = ((0, 0), Instant::now());
     loop {
         let state = writer.state();
-        // What was acknowledged within its last millisecond may be missing.
+        // Strictly after: writes acknowledged in the restore point's last millisecond may be missing.
         if let Some(newest) = state.restorable.filter(|newest| *newest > since) {
             return Ok(newest);
         }
@@ -134,23 +135,23 @@ async fn wait_until_restorable(
         if last_progress.elapsed() > STALL_TIMEOUT {
             let reason = state.failure.map(|trouble| trouble.error);
             let reason = reason.unwrap_or_else(|| {
-                "a shard's leader does not answer; with --url every node must be reachable".to_owned()
+                "a shard leader is not responding; with --url every node must be reachable".to_owned()
             });
-            let summary = format!("nothing has been written for {} s", STALL_TIMEOUT.as_secs());
+            let summary = format!("the backup made no progress for {} s", STALL_TIMEOUT.as_secs());
             return Err(CliError::new(Exit::Unavailable, summary)
                 .because(reason)
-                .advise("run it again: what is written stays"));
+                .advise("run the command again; the data already written is retained"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 impl RemoteGroups {
-    /// Asks the nodes in turn, beginning with the one that answered last.
+    /// Tries the nodes in order, starting with the one that responded last.
     async fn open_any(client: Arc<ApiClient>, last: Arc<AtomicUsize>, path: String) -> io::Result<reqwest::Response> {
         let nodes = client.endpoints().len();
         let first = last.load(Ordering::Relaxed);
-        let mut reason = "there is no node".to_owned();
+        let mut reason = "no nodes are configured".to_owned();
         for node in (0..nodes).map(|step| (first + step) % nodes) {
             match client.open(node, &path, None).await {
                 Ok(response) => {
@@ -163,14 +164,14 @@ impl RemoteGroups {
         Err(io::Error::new(io::ErrorKind::NotConnected, reason))
     }
 
-    /// For the keeper's thread, which may not wait asynchronously.
+    /// Blocks on a future; used by the backup writer's thread, which is not async.
     fn block_on<T: Send + 'static>(
         &self,
         request: impl std::future::Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
         let (sender, response) = std::sync::mpsc::sync_channel(1);
         self.runtime.spawn(async move {
-            // Whoever asked waits.
+            // The caller is blocked on the receiver.
             let _ = sender.send(request.await);
         });
         response.recv().map_err(io::Error::other)
@@ -185,7 +186,7 @@ impl RemoteGroups {
 }
 
 impl BackupShardSource for RemoteGroups {
-    /// No node has this number.
+    /// An id that no real node has.
     fn node(&self) -> NodeId {
         0
     }
@@ -203,7 +204,7 @@ impl BackupShardSource for RemoteGroups {
         Some(BackupHistory::named(&self.origin_info.history))
     }
 
-    /// This command alone speaks for all shards.
+    /// This command backs up all shards by itself.
     fn nodes(&self) -> Vec<NodeId> {
         vec![self.node()]
     }
@@ -230,7 +231,7 @@ impl BackupShardSource for RemoteGroups {
         export::entries(shard, &response?)
     }
 
-    /// Copied to this machine first: what is broken off leaves nothing in the depot.
+    /// Downloads to a local file first, so that an interrupted transfer leaves nothing in the store.
     fn base(&self, shard: ShardId) -> io::Result<Box<dyn ShardRowSnapshot>> {
         let request = self.fetched_at(format!("/api/v1/backups/shards/{shard}/base"));
         let copied = self.block_on(async move { copy(request.await?).await })?;

@@ -1,4 +1,4 @@
-//! `holdfast backup restore`: a new cluster out of a backup, or one device back into a running one.
+//! `holdfast backup restore`: restores a backup to a new cluster or node, or restores devices in a running cluster.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -23,10 +23,10 @@ use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 use crate::value_parsers;
 
-const DEVELOPMENT_DEFAULTS: &str = "warning: this local cluster has development defaults, not the former \
-    configuration: security.mode = \"development\", devices register themselves, no backup is made, and the default \
-    retention deletes older telemetry. Edit node-*/node.toml before the first start, or restore production nodes with \
-    --this-node (docs/backup.md)";
+const DEVELOPMENT_DEFAULTS: &str = "warning: this local cluster uses development defaults, not the original \
+     configuration: security.mode = \"development\", devices register themselves, backups are disabled, and the \
+     default retention deletes older telemetry. Edit node-*/node.toml before the first start, or restore production \
+     nodes with --this-node (docs/backup.md)";
 
 #[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {
@@ -37,17 +37,17 @@ pub struct RestoreArgs {
     /// Number of nodes of the new cluster
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
     nodes: u16,
-    /// First port of the new cluster; node i uses base + 10(i-1) and the nine above
+    /// First port of the new cluster; node i uses the ten ports from base + 10(i-1)
     #[arg(long, value_name = "P", default_value_t = DEFAULT_BASE_PORT)]
     base_port: u16,
-    /// Into the data directory of the node that --config describes, instead of a new local cluster: run it on every
-    /// machine with the same --to, then start the nodes
+    /// Restore into the data directory of the node in --config instead of a new local cluster; run it on every machine
+    /// with the same --to, then start the nodes
     #[arg(long, conflicts_with_all = ["device", "devices", "condition", "nodes", "base_port", "root_key_file"])]
     this_node: bool,
-    /// File with the root key of the former cluster [default: where its nodes had it, if it is still there]
+    /// Root key file of the original cluster [default: the file that its nodes used, if it still exists]
     #[arg(long, value_name = "FILE", value_parser = value_parsers::path())]
     root_key_file: Option<PathBuf>,
-    /// Go on without: devices with keys need new ones
+    /// Restore without the root key; devices with keys will need new ones
     #[arg(long, conflicts_with = "root_key_file")]
     without_root_key: bool,
     #[command(flatten)]
@@ -66,9 +66,9 @@ pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> 
         );
     }
     if args.target.url.is_some() && std::env::var_os("HOLDFAST_URL").is_none() {
-        return Err(CliError::new(Exit::Usage, "--url names a running cluster")
-            .because("a restore makes a new one")
-            .advise("name its directory with --dir, or the --device that is to come back"));
+        return Err(CliError::new(Exit::Usage, "--url refers to a running cluster")
+            .because("a restore creates a new cluster")
+            .advise("pass its directory with --dir, or select a device to restore with --device"));
     }
     if args.this_node {
         return restore_this_node(&args, output).await;
@@ -78,7 +78,7 @@ pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> 
     let (request, node) = args.moment.resolve(&args.target, (args.nodes, false)).await?;
     let file = root_key_file(args.root_key_file.as_deref(), node.as_ref());
     if !args.without_root_key {
-        // Before anything is read for nothing.
+        // Fail before reading the backup if the root key is missing.
         root_key(&request.root().await.map_err(restore_failure)?, file, &request).await?;
     }
     let restore_target = RestoreTarget::prepare(dir)?;
@@ -118,7 +118,7 @@ async fn restore_this_node(args: &RestoreArgs, output: OutputMode) -> Result<(),
                 format!("this node does not have the root key {missing}"),
             )
             .because("keys in the backup are wrapped by it")
-            .advise("add it to the file that security.root_key_file names; or restore with --without-root-key")),
+            .advise("add it to the file in security.root_key_file, or restore with --without-root-key")),
             missing => Ok(missing.is_none()),
         }
     };
@@ -150,10 +150,10 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, CliError> + Send + 'static,
 ) -> Result<T, CliError> {
     let result = tokio::task::spawn_blocking(work).await;
-    result.map_err(|error| CliError::new(Exit::Internal, "the restore ended early").because(error))?
+    result.map_err(|error| CliError::new(Exit::Internal, "the restore task failed").because(error))?
 }
 
-/// What was restored, for the last line.
+/// Summary of a completed restore.
 struct RestoreSummary {
     at: Timestamp,
     devices: u64,

@@ -1,4 +1,4 @@
-//! Makes a new local cluster's directory out of a restored state.
+//! Creates the directory of a new local cluster from restored state, and locates the root keys that the backup needs.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,18 +22,20 @@ use crate::cluster::{ClusterDirectory, DirectoryLock, LocalClusterPlan};
 use crate::environment;
 use crate::failure::{CliError, Exit};
 
-/// A directory that is being filled. Until it is finished nothing starts in it.
+/// The directory of a restore in progress. No node can start in it until the restore finishes.
 pub struct RestoreTarget {
     dir: PathBuf,
     _lock: DirectoryLock,
 }
 
 impl RestoreTarget {
+    /// Locks and marks the directory, removing the files of an interrupted restore.
+    ///
     /// # Errors
-    /// There is something in the directory that is no unfinished restore.
+    /// The directory contains anything other than an interrupted restore.
     pub fn prepare(dir: &Path) -> Result<Self, CliError> {
-        let disk = |error: io::Error| CliError::disk(format!("cannot write into {}", dir.display()), &error);
-        // Before the lock, so that its file is not created in a directory that is refused.
+        let disk = |error: io::Error| CliError::disk(format!("failed to write to {}", dir.display()), &error);
+        // Check before locking, so that no lock file is created in a rejected directory.
         leftovers(dir)?;
         fs::create_dir_all(dir).map_err(disk)?;
         let lock = ClusterDirectory::lock(dir)?;
@@ -47,15 +49,15 @@ impl RestoreTarget {
         })
     }
 
-    /// Where the state may be restored to.
+    /// Working directory for the restored state.
     pub fn work_dir(&self) -> PathBuf {
         self.dir.join(RESTORE_IN_PROGRESS)
     }
 
-    /// Writes all files of the new cluster. `root_key` is the content of a file with root keys.
+    /// Writes all files of the new cluster. `root_key` is the content of a root key file.
     ///
     /// # Errors
-    /// The disk refuses, or the ports are too many.
+    /// A write fails, or the ports are out of range.
     pub fn finish(
         self,
         restored: RestoredBackupState,
@@ -79,7 +81,8 @@ impl RestoreTarget {
             let config = environment::load_generated(&node.config).map_err(bad_config)?;
             let id: NodeId = node.id;
             let member = config.cluster.members.iter().find(|member| member.id == id).cloned();
-            let member = member.ok_or_else(|| CliError::new(Exit::BadInput, "a node is not among the members"))?;
+            let member =
+                member.ok_or_else(|| CliError::new(Exit::BadInput, "a node is missing from cluster.members"))?;
             new.push(RestoredNode {
                 member,
                 data_dir: Some(config.node.data_dir),
@@ -93,7 +96,7 @@ impl RestoreTarget {
             salt: String::new(),
             has_root_key: root_key.is_some(),
         };
-        let disk = |error: io::Error| CliError::disk("the new nodes' data cannot be written".to_owned(), &error);
+        let disk = |error: io::Error| CliError::disk("failed to write the data of the new nodes".to_owned(), &error);
         new_cluster
             .create_data_dirs(restored.restoration, &restored.groups)
             .map_err(disk)?;
@@ -103,19 +106,19 @@ impl RestoreTarget {
     }
 }
 
-/// What an interrupted restore has written into `dir`, without its marker.
+/// Lists the files that an interrupted restore left in `dir`, excluding its marker.
 ///
 /// # Errors
-/// The directory holds anything else (65).
+/// The directory contains anything else (65).
 fn leftovers(dir: &Path) -> Result<Vec<PathBuf>, CliError> {
     let reject = |summary: String| {
         CliError::new(Exit::BadInput, summary)
             .because("a restore creates a new cluster, and never overwrites data")
-            .advise("name a new directory with --dir")
+            .advise("choose a new directory with --dir")
     };
     if !dir.join(RESTORE_IN_PROGRESS).exists() || dir.join(FILE).exists() {
         return match ClusterDirectory::find(dir)? {
-            Some(_) => Err(reject(format!("there is a cluster in {} already", dir.display()))),
+            Some(_) => Err(reject(format!("{} already contains a cluster", dir.display()))),
             None => Ok(Vec::new()),
         };
     }
@@ -165,11 +168,11 @@ pub fn root_key_file<'a>(named: Option<&'a Path>, node: Option<&'a NodeConfig>) 
     named.or_else(|| node?.security.root_key_file.as_deref())
 }
 
-/// The content of a file with all these root keys: the one that is named, or the one that a node of the former cluster
-/// had, if it is still there. `Ok(None)`: none is needed.
+/// Returns the content of a file that contains all of `roots`: the given file or, if it still exists, the key file of a
+/// node of the original cluster. Returns `Ok(None)` if no key is needed.
 ///
 /// # Errors
-/// None has them all.
+/// No file contains all the keys.
 pub async fn root_key(
     roots: &BTreeSet<RootId>,
     named: Option<&Path>,
@@ -197,7 +200,7 @@ pub async fn root_key(
     }
     let locations = key_files
         .iter()
-        .map(|key_files| format!("node {} had it in {}", key_files.node, key_files.file));
+        .map(|key_files| format!("node {} stored it in {}", key_files.node, key_files.file));
     Err(missing(roots, &locations.collect::<Vec<_>>().join(", ")))
 }
 

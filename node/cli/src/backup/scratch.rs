@@ -32,7 +32,7 @@ pub struct ScratchDir {
 }
 
 impl ScratchDir {
-    /// Creates one in `parent`, or else on the disk of the node's data, or else among the temporary files.
+    /// Creates a directory in `parent`, falling back to the node's data disk and then the system's temporary directory.
     ///
     /// # Errors
     /// The directory cannot be created (74).
@@ -50,7 +50,8 @@ impl ScratchDir {
         self.dir.path()
     }
 
-    /// Beside the data directory. Inside it only if it is a mount point, or the only writable place on its disk.
+    /// Creates it next to the data directory, or inside if that is a mount point or the only writable location on its
+    /// disk.
     fn near(data_dir: &Path) -> io::Result<Self> {
         let data_dir = data_dir.canonicalize()?;
         let device = |dir: &Path| fs::metadata(dir).map(|metadata| metadata.dev()).ok();
@@ -69,7 +70,7 @@ impl ScratchDir {
             .prefix(prefix)
             .permissions(private)
             .tempdir_in(parent)?;
-        // Locked before it has its name, so that no other command finds it unlocked.
+        // Lock before renaming, so that no other command sees the file unlocked.
         let unnamed = dir.path().join("lock.new");
         let lock = File::create(&unnamed)?;
         lock.lock()?;
@@ -90,15 +91,17 @@ fn remove_abandoned(parent: &Path, prefix: &str) {
     }
 }
 
-/// A child process that exits when this process does, however this process ends.
+/// A child process that exits when this process exits for any reason.
 pub struct ScratchNode {
     child: Child,
     entry: NodeEntry,
 }
 
 impl ScratchNode {
+    /// Starts the node.
+    ///
     /// # Errors
-    /// The program or the log cannot be opened (74).
+    /// The binary or the log file cannot be opened (74).
     pub fn spawn(entry: &NodeEntry) -> Result<Self, CliError> {
         let failed = |error: io::Error| CliError::disk("failed to start the scratch node", &error);
         let log = File::create(&entry.log).map_err(failed)?;
@@ -141,7 +144,7 @@ impl ScratchNode {
         Err(CliError::new(Exit::Unavailable, summary).because(log_tail(&self.entry.log)))
     }
 
-    /// Returns when the process is gone. Its data is of no further use, so it is not stopped gracefully.
+    /// Kills the process and waits for it. Its data is disposable, so no graceful shutdown is needed.
     pub async fn kill(mut self) {
         // It may have exited already.
         let _ = self.child.kill().await;

@@ -12,22 +12,24 @@ use super::store::store_failure;
 use crate::failure::{CliError, Exit};
 use crate::output;
 
-/// What the command line and the node's configuration say about the backup that is meant.
+/// Criteria for selecting a backup, from the command line and the node's configuration.
 pub struct BackupSelector<'a> {
     pub name: Option<&'a str>,
     pub to: Option<Timestamp>,
     pub node: Option<&'a NodeConfig>,
     /// The backup of the running cluster into which devices are restored.
     pub running: Option<&'a str>,
-    /// The location is the configuration's, so the node's own backup is expected there.
+    /// The location comes from the configuration, so the node's own backup is expected there.
     pub is_configured: bool,
-    /// Nothing is at stake in a drill: among a cluster's own backups it takes the one written last.
+    /// A drill is harmless, so among the cluster's own backups it picks the most recently written one.
     pub is_drill: bool,
 }
 
 impl BackupSelector<'_> {
+    /// Selects the backup.
+    ///
     /// # Errors
-    /// There is no such backup (65), or several fit (64).
+    /// No backup matches (65), or several do (64).
     pub async fn select(&self, store: &BlobStore) -> Result<BackupHistory, CliError> {
         let all = histories(store, None).await.map_err(store_failure)?;
         let named = |name: &str| all.iter().find(|history| history.folder == name).cloned();
@@ -65,7 +67,7 @@ impl BackupSelector<'_> {
         if candidates.len() > 1 && self.is_drill {
             return last_written(store, candidates).await;
         }
-        // A cluster that is initialized again for a restore has another id than its backup.
+        // A cluster that was re-initialized for a restore has a different id than its backup.
         if candidates.is_empty() && current.is_none() && is_one_cluster(&others) {
             candidates = self.covering(store, others).await?;
         } else if candidates.is_empty() && self.to.is_some() {
@@ -107,7 +109,7 @@ impl BackupSelector<'_> {
     }
 }
 
-/// The backups that are related to `current`. Without it: all of them if they are of one lineage, otherwise none.
+/// The backups related to `current`. Without `current`, all backups if they share one lineage, otherwise none.
 async fn related(store: &BlobStore, current: Option<&str>, backups: Vec<BackupHistory>) -> Vec<BackupHistory> {
     let Some(reference) = current.map(BackupHistory::named).or_else(|| backups.first().cloned()) else {
         return Vec::new();
@@ -151,5 +153,5 @@ fn not_found(description: &str, store: &BlobStore) -> CliError {
         Exit::BadInput,
         format!("there is no {description} in {}", store.location()),
     )
-    .advise("see `holdfast backup list`, or name another location with --from")
+    .advise("see `holdfast backup list`, or pass another location with --from")
 }

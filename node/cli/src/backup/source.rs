@@ -1,4 +1,4 @@
-//! What a restore is asked for: a depot, one of its histories, a time; and how it tells of its progress.
+//! The source of a restore (backup store, backup and restore point), and progress reporting for restores.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -25,20 +25,20 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Args, Clone, Debug)]
 pub struct RestoreSourceArgs {
-    /// Directory or s3://BUCKET/PREFIX with the backup [default: that of the configuration]
+    /// Backup location: a directory or s3://BUCKET/PREFIX [default: from the configuration]
     #[arg(long, value_name = "LOCATION", alias = "depot")]
     from: Option<String>,
-    /// The moment to return to, such as 2026-12-23T11:55:00Z, "2026-12-23 12:55 +0100", 11:55Z or -10m [default: the newest]
+    /// Restore point, such as 2026-12-23T11:55:00Z, "2026-12-23 12:55 +0100", 11:55Z or -10m [default: the latest]
     #[arg(long, value_name = "TIME", value_parser = to, allow_hyphen_values = true)]
     to: Vec<ToArgument>,
-    /// The backup's name in `backup list`, where the depot has several
+    /// Backup name from `backup list`, if the location contains several backups
     #[arg(long, value_name = "NAME", value_parser = value_parsers::trimmed)]
     name: Option<String>,
     #[command(flatten)]
     access: BackupStoreArgs,
 }
 
-/// The other commands take the depot by this name.
+/// Value of `--to`. A location is accepted because other backup commands use `--to` for it.
 #[derive(Clone, Debug)]
 enum ToArgument {
     Time(PointInTime),
@@ -50,15 +50,17 @@ fn to(text: &str) -> Result<ToArgument, String> {
     match PointInTime::parse(text, clock::now()) {
         Some(time) => Ok(ToArgument::Time(time)),
         None if text.contains("://") || text.starts_with(['/', '.']) => Ok(ToArgument::Location(text.to_owned())),
-        None => Err("is no time with its zone; write one like 2026-12-23T11:55:00Z, 11:55Z or -10m".to_owned()),
+        None => {
+            Err("not a time with a time zone; use a format such as 2026-12-23T11:55:00Z, 11:55Z or -10m".to_owned())
+        }
     }
 }
 
 impl RestoreSourceArgs {
-    /// What it means, and the root keys that a configuration brings.
+    /// Resolves the arguments to a restore request and the configuration's root keys.
     ///
     /// # Errors
-    /// The depot cannot be read, or it is not clear which backup is meant.
+    /// The store cannot be read, or the backup is ambiguous.
     pub async fn restore_request(
         &self,
         target: &ClusterTarget,
@@ -68,7 +70,7 @@ impl RestoreSourceArgs {
         Ok((request, node.and_then(|config| config.security.keyring)))
     }
 
-    /// As [`Self::restore_request`], with the whole configuration if there is one.
+    /// Like [`Self::restore_request`], but returns the full node configuration, if any.
     ///
     /// # Errors
     /// As [`Self::restore_request`].
@@ -80,7 +82,7 @@ impl RestoreSourceArgs {
         self.resolve_for(target, (nodes, check), None).await
     }
 
-    /// As [`Self::resolve`]; `running` names the backup of the cluster into which devices are restored.
+    /// Like [`Self::resolve`]; `running` names the backup of the cluster into which devices are restored.
     ///
     /// # Errors
     /// As [`Self::restore_request`].
@@ -99,7 +101,7 @@ impl RestoreSourceArgs {
             };
             if is_duplicate {
                 return Err(CliError::new(Exit::Usage, "--to is given twice")
-                    .advise("write --from DEPOT and --to TIME, each once"));
+                    .advise("pass --from LOCATION and --to TIME once each"));
             }
         }
         let opened = self.access.open(store_url, Some(&target.dir))?;
@@ -122,8 +124,8 @@ impl RestoreSourceArgs {
         Ok((request, opened.node))
     }
 
-    /// The data directory of the node on this machine and the name of its backup, if the command is about that backup.
-    /// Does not access the store.
+    /// The local node's data directory and backup name, if the command refers to that backup. Does not access the
+    /// store.
     pub fn own_backup(&self, target: &ClusterTarget) -> Option<(PathBuf, String)> {
         let location = self.to.iter().find_map(|to| match to {
             ToArgument::Location(location) => Some(location.as_str()),
@@ -141,7 +143,7 @@ impl RestoreSourceArgs {
         self.access.config.as_deref()
     }
 
-    /// Whether `--to` is a distance from now.
+    /// Whether `--to` is relative to now.
     pub fn is_relative(&self) -> bool {
         self.to
             .iter()
@@ -149,7 +151,7 @@ impl RestoreSourceArgs {
     }
 }
 
-/// Says how far the reading has come, until `work` is done.
+/// Awaits `work` while reporting the read progress.
 pub async fn with_progress<T>(
     work: impl Future<Output = Result<T, RestoreError>>,
     read: &Read,
@@ -168,12 +170,12 @@ pub async fn with_progress<T>(
 fn progress_text(read: &Read, elapsed: Duration) -> String {
     let (done, total) = read.bytes();
     if total == 0 {
-        return "looking at what the depot has".to_owned();
+        return "scanning the backup store".to_owned();
     }
     let part = done as f64 / total as f64;
     let left = elapsed.as_secs_f64() * (1.0 - part).max(0.0) / part.max(0.001);
     let left = match (part > 0.02, left.round()) {
-        (false, _) => "time left is not known yet".to_owned(),
+        (false, _) => "estimating the time left".to_owned(),
         (true, secs) if secs < 100.0 => format!("about {secs} s left"),
         (true, secs) => format!("about {} min left", (secs / 60.0).round()),
     };
@@ -189,9 +191,9 @@ pub fn restore_failure(error: RestoreError) -> CliError {
         RestoreError::Store(error) => store_failure(error),
         RestoreError::Unrestorable(reason) => CliError::new(Exit::BadInput, "nothing was restored")
             .because(reason)
-            .advise("choose a moment that `holdfast backup list` shows"),
+            .advise("choose a restore point that `holdfast backup list` shows"),
         erased @ RestoreError::Erased(_) => CliError::new(Exit::BadInput, "nothing was restored").because(erased),
-        RestoreError::Disk(error) => CliError::disk("the restore did not go on".to_owned(), &error)
-            .advise("run it again once that is mended: it begins anew"),
+        RestoreError::Disk(error) => CliError::disk("the restore failed".to_owned(), &error)
+            .advise("fix the cause and run the command again; the restore starts from the beginning"),
     }
 }

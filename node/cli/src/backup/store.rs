@@ -1,4 +1,4 @@
-//! Which depot a command means: the one that is typed, or that of a node's configuration.
+//! Resolves the backup store of a command from the command line or from a node's configuration.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,25 +14,25 @@ use crate::cluster::ClusterDirectory;
 use crate::failure::{CliError, Exit};
 use crate::{environment, systemd, value_parsers};
 
-/// How a depot is reached. Keys of a store are in the environment: `HOLDFAST_BACKUP_ACCESS_KEY_ID` and
+/// Options for accessing the backup store. Credentials come from the environment: `HOLDFAST_BACKUP_ACCESS_KEY_ID` and
 /// `HOLDFAST_BACKUP_SECRET_ACCESS_KEY`, or `AWS_…`.
 #[derive(Args, Clone, Debug, Default)]
 pub struct BackupStoreArgs {
-    /// Node configuration whose [backup] section names depot and keys
+    /// Node configuration whose [backup] section provides the location and credentials
     #[arg(long, value_name = "FILE", value_parser = value_parsers::path())]
     pub config: Option<PathBuf>,
-    /// Address of the S3-compatible store, such as https://store.example:9000 [default: Amazon's]
+    /// Endpoint of the S3-compatible store, such as https://store.example:9000 [default: Amazon S3]
     #[arg(long, value_name = "URL", value_parser = value_parsers::trimmed)]
     pub endpoint: Option<String>,
     /// Region of the store [default: us-east-1]
     #[arg(long, value_name = "NAME", value_parser = value_parsers::trimmed)]
     pub region: Option<String>,
-    /// PEM file with the root certificates for the store [default: this machine's]
+    /// PEM file with the root certificates for the store [default: the system's]
     #[arg(long, value_name = "FILE", value_parser = value_parsers::path())]
     pub store_ca: Option<PathBuf>,
 }
 
-/// An opened depot, and what a configuration says beside it.
+/// An opened backup store and the related node configuration.
 pub struct OpenedBackupStore {
     pub store: BlobStore,
     /// The root keys of the configuration, if there is one.
@@ -42,10 +42,10 @@ pub struct OpenedBackupStore {
 }
 
 impl BackupStoreArgs {
-    /// The depot `place`, or else that of `--config`, or of the local cluster in `dir`.
+    /// Opens the store at `location`, falling back to that of `--config` and then that of the local cluster in `dir`.
     ///
     /// # Errors
-    /// None is named, or what is named cannot be one (64, 65).
+    /// No location is given, or it is invalid (64, 65).
     pub fn open(&self, location: Option<&str>, dir: Option<&Path>) -> Result<OpenedBackupStore, CliError> {
         let configured = self.configured(dir.filter(|_| location.is_none()))?;
         let from_config = configured.as_ref().and_then(configured::store_settings);
@@ -54,12 +54,12 @@ impl BackupStoreArgs {
             (None, Some(settings)) => self.with_overrides(settings)?,
             (None, None) => {
                 let reason = match &configured {
-                    Some(config) => format!("{} has no backup.depot", config.file.display()),
-                    None => "there is neither a depot nor a configuration that names one".to_owned(),
+                    Some(config) => format!("{} has no backup.url", config.file.display()),
+                    None => "neither the command line nor a configuration specifies one".to_owned(),
                 };
-                return Err(CliError::new(Exit::Usage, "no depot is named")
+                return Err(CliError::new(Exit::Usage, "no backup location was given")
                     .because(reason)
-                    .advise("write --depot DIRECTORY or --depot s3://BUCKET/PREFIX, or --config FILE"));
+                    .advise("pass --from DIRECTORY, --from s3://BUCKET/PREFIX, or --config FILE"));
             }
         };
         self.reject_s3_options(&settings)?;
@@ -103,7 +103,7 @@ impl BackupStoreArgs {
         Ok(settings)
     }
 
-    /// They would have no effect on a directory.
+    /// Rejects S3 options for a directory, where they would have no effect.
     fn reject_s3_options(&self, settings: &BlobStoreSettings) -> Result<(), CliError> {
         let is_given = self.endpoint.is_some() || self.region.is_some() || self.store_ca.is_some();
         if !is_given || settings.location.starts_with("s3://") {
@@ -112,19 +112,20 @@ impl BackupStoreArgs {
         Err(
             CliError::new(Exit::Usage, "--endpoint, --region and --store-ca apply to a bucket")
                 .because(format!("{} is a directory", settings.location))
-                .advise("leave them out, or write --from s3://BUCKET/PREFIX"),
+                .advise("omit them, or pass --from s3://BUCKET/PREFIX"),
         )
     }
 
-    /// The keys are those of the configuration, if there is one, or else the environment's.
+    /// Settings for a location given on the command line. Credentials come from the configuration, if any, and
+    /// otherwise from the environment.
     fn explicit_settings(
         &self,
         location: &str,
         from_config: Option<BlobStoreSettings>,
     ) -> Result<BlobStoreSettings, CliError> {
-        let invalid = |reason| CliError::new(Exit::Usage, "the depot cannot be used").because(reason);
-        let current_dir =
-            std::env::current_dir().map_err(|error| CliError::disk("this directory cannot be read", &error))?;
+        let invalid = |reason| CliError::new(Exit::Usage, "the backup location is invalid").because(reason);
+        let current_dir = std::env::current_dir()
+            .map_err(|error| CliError::disk("failed to determine the current directory", &error))?;
         let location = BackupLocation::parse(location, &current_dir)
             .map_err(invalid)?
             .to_string();
@@ -153,28 +154,33 @@ impl BackupStoreArgs {
     }
 }
 
-/// What a depot said, as a command ends with it.
+/// Converts a store error into a command failure with advice.
 pub fn store_failure(error: BlobStoreError) -> CliError {
     let (exit, advice) = match &error {
         BlobStoreError::Settings(_) => (
             Exit::BadInput,
-            "see `holdfast backup verify --help` for how depots are named",
+            "see `holdfast backup verify --help` for the format of backup locations",
         ),
-        BlobStoreError::NoBucket => (Exit::BadInput, "make the bucket, or name another"),
+        BlobStoreError::NoBucket => (Exit::BadInput, "create the bucket, or use another one"),
         BlobStoreError::Credentials(_) => (
             Exit::BadInput,
-            "give the store's own keys in HOLDFAST_BACKUP_ACCESS_KEY_ID and HOLDFAST_BACKUP_SECRET_ACCESS_KEY",
+            "set the store's credentials in HOLDFAST_BACKUP_ACCESS_KEY_ID and HOLDFAST_BACKUP_SECRET_ACCESS_KEY",
         ),
-        BlobStoreError::Permission(_) => (Exit::BadInput, "let this key read, list, write and delete there"),
-        BlobStoreError::Unreachable(_) => (Exit::Unavailable, "check the address and whether the store runs"),
-        BlobStoreError::Full(_) => (Exit::Unavailable, "give it more room"),
-        BlobStoreError::Missing(_) | BlobStoreError::Damaged { .. } => (
-            Exit::Violation,
-            "see `holdfast backup verify`, which names everything that is wrong",
+        BlobStoreError::Permission(_) => (
+            Exit::BadInput,
+            "grant these credentials read, list, write and delete permissions",
         ),
+        BlobStoreError::Unreachable(_) => (Exit::Unavailable, "check the endpoint and that the store is running"),
+        BlobStoreError::Full(_) => (
+            Exit::Unavailable,
+            "free up space in the store, or increase its capacity",
+        ),
+        BlobStoreError::Missing(_) | BlobStoreError::Damaged { .. } => {
+            (Exit::Violation, "run `holdfast backup verify` to list all problems")
+        }
         BlobStoreError::Changed(_) | BlobStoreError::Failed(_) => (Exit::Unavailable, "try again"),
     };
-    CliError::new(exit, "the depot cannot be used")
+    CliError::new(exit, "failed to access the backup store")
         .because(error)
         .advise(advice)
 }

@@ -1,7 +1,7 @@
-//! Restores a node of a cluster whose machines are set up already: into the data directory of its configuration.
+//! `--this-node`: restores one node of an already provisioned cluster into its configured data directory.
 //!
-//! The same is done on every machine, for the same moment. Each comes to the same state by itself, and nodes that came
-//! to another one do not join.
+//! The command runs on every machine with the same restore point. Each node derives the same state independently; a
+//! node with a different state cannot join.
 
 use std::fs;
 use std::io;
@@ -22,7 +22,7 @@ use super::ownership::FileOwner;
 use super::restore_target::{clear_marker, remove};
 use crate::failure::{CliError, Exit};
 
-/// What a restore writes. It deletes them when it repeats an interrupted run.
+/// Entries that a restore writes. They are deleted when an interrupted restore is repeated.
 const RESTORED: [&str; 3] = ["identity", "log", "state"];
 const LOCKS: [&str; 2] = [lock::NAME, "lock"];
 
@@ -35,24 +35,28 @@ pub struct NodeRestore {
 }
 
 impl NodeRestore {
-    /// Locks and marks the data directory. `is_relative`: the time was given as a distance from now.
+    /// Locks and marks the data directory. `is_relative` is whether the restore point is relative to now.
     ///
     /// # Errors
-    /// The directory is in use or holds data, or the configuration names no founders.
+    /// The directory is in use or contains data, or the configuration lists no members.
     pub fn prepare(config: NodeConfig, request: &BackupRestoreRequest, is_relative: bool) -> Result<Self, CliError> {
         let dir = config.node.data_dir.clone();
-        let disk = |error: io::Error| CliError::disk(format!("cannot write into {}", dir.display()), &error);
+        let disk = |error: io::Error| CliError::disk(format!("failed to write to {}", dir.display()), &error);
         if config.cluster.members.is_empty() {
-            return Err(
-                CliError::new(Exit::BadInput, "this node joins others, and has nothing to restore")
-                    .because(format!("{} has no cluster.members", config.file.display()))
-                    .advise("restore the nodes that are listed there; then start this one with an empty directory"),
-            );
+            return Err(CliError::new(
+                Exit::BadInput,
+                "this node joins an existing cluster and has nothing to restore",
+            )
+            .because(format!("{} has no cluster.members", config.file.display()))
+            .advise("restore the initial members of the cluster, then start this node with an empty data directory"));
         }
         if config.cluster.members.len() > 1 && (request.to.is_none() || is_relative) {
-            return Err(CliError::new(Exit::Usage, "the moment is missing, or relative")
-                .because("all machines have to return to the same one")
-                .advise("write the same absolute --to TIME everywhere; `holdfast backup list` shows which there are"));
+            return Err(CliError::new(Exit::Usage, "the restore point is missing or relative")
+                .because("all machines must restore to the same point in time")
+                .advise(
+                    "pass the same absolute --to TIME on every machine; `holdfast backup list` shows the \
+                     restorable times",
+                ));
         }
         fs::DirBuilder::new()
             .recursive(true)
@@ -63,7 +67,7 @@ impl NodeRestore {
             LockError::Held { pid } => in_use(&dir, pid),
             LockError::Disk(error) => disk(error),
         })?;
-        // Again: a node may have run since the first check.
+        // Check again: a node may have run since the first check.
         ensure_no_data(&dir)?;
         let node = Self {
             owner: FileOwner::of(&dir),
@@ -86,8 +90,10 @@ impl NodeRestore {
         self.config.node.data_dir.join(RESTORE_IN_PROGRESS)
     }
 
+    /// Writes the node's data and returns its directory.
+    ///
     /// # Errors
-    /// The disk refuses, or the configuration does not fit the backup.
+    /// A write fails, or the configuration does not match the backup.
     pub fn finish(
         self,
         restored: RestoredBackupState,
@@ -98,8 +104,8 @@ impl NodeRestore {
         if section.shards != restored.shard_count {
             let summary = format!("the backup has {} shards", restored.shard_count);
             return Err(CliError::new(Exit::BadInput, summary)
-                .because(format!("{} says {}", self.config.file.display(), section.shards))
-                .advise(format!("write cluster.shards = {} on every node", restored.shard_count)));
+                .because(format!("{} specifies {}", self.config.file.display(), section.shards))
+                .advise(format!("set cluster.shards = {} on every node", restored.shard_count)));
         }
         let own = |id: u64| (self.config.node.id == Some(id)).then(|| dir.clone());
         let nodes = section.members.iter().map(|member| RestoredNode {
@@ -114,7 +120,7 @@ impl NodeRestore {
             salt: generation.salt,
             has_root_key,
         };
-        let disk = |error: io::Error| CliError::disk("the node's data cannot be written".to_owned(), &error);
+        let disk = |error: io::Error| CliError::disk("failed to write the node's data".to_owned(), &error);
         new_cluster
             .create_data_dirs(restored.restoration, &restored.groups)
             .map_err(disk)?;
@@ -134,15 +140,15 @@ impl NodeRestore {
 
 impl Drop for NodeRestore {
     fn drop(&mut self) {
-        // After a failure, so that the node's user can repeat the restore. The failure itself is reported.
+        // After a failure, this lets the node's user repeat the restore. The original failure is the one reported.
         let _ = self.assign_files();
     }
 }
 
-/// Changes nothing.
+/// Checks that the directory contains no data, without modifying it.
 ///
 /// # Errors
-/// The directory holds anything but the files of an interrupted restore (65).
+/// The directory contains anything but the files of an interrupted restore (65).
 fn ensure_no_data(dir: &Path) -> Result<(), CliError> {
     let disk = |error: io::Error| CliError::disk(format!("cannot read {}", dir.display()), &error);
     let entries = match fs::read_dir(dir) {
@@ -159,9 +165,9 @@ fn ensure_no_data(dir: &Path) -> Result<(), CliError> {
         let is_leftover = is_interrupted && RESTORED.contains(&name.as_str());
         if !is_harmless && !is_leftover {
             return Err(
-                CliError::new(Exit::BadInput, format!("{} holds data already", dir.display()))
-                    .because(format!("there is {}", entry.path().display()))
-                    .advise("a restore never overwrites data: start the node with it, or move all of it away first"),
+                CliError::new(Exit::BadInput, format!("{} already contains data", dir.display()))
+                    .because(format!("found {}", entry.path().display()))
+                    .advise("a restore never overwrites data: start the node with this data, or move it away first"),
             );
         }
     }
@@ -175,13 +181,14 @@ fn in_use(dir: &Path, pid: Option<u32>) -> CliError {
         .advise("to replace that data, stop the node and move the directory away first")
 }
 
-/// The configuration that `--config` names, as the service reads it.
+/// Loads the `--config` file as the service would.
 ///
 /// # Errors
-/// There is none, it is refused, or its data directory is in use or holds data.
+/// It is missing or invalid, or its data directory is in use or contains data.
 pub fn config(file: Option<&Path>) -> Result<NodeConfig, CliError> {
     let file = file.ok_or_else(|| {
-        CliError::new(Exit::Usage, "no node is named").advise("write --config FILE, the configuration of this node")
+        CliError::new(Exit::Usage, "no node configuration was given")
+            .advise("pass this node's configuration with --config FILE")
     })?;
     let config = crate::systemd::load_config(file).map_err(crate::check::bad_config)?;
     let dir = &config.node.data_dir;

@@ -1,5 +1,5 @@
-//! `holdfast backup verify`: everything in a depot is read; what is damaged, missing or useless without a key is
-//! named, and so is what no backup has.
+//! `holdfast backup verify`: reads all data in a backup store and reports corrupt or missing objects, missing root
+//! keys, and the data that backups never include.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,24 +18,24 @@ use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 use crate::value_parsers;
 
-/// What a person has to keep elsewhere, or does without after a restore.
+/// Data that backups do not include.
 const NOT_INCLUDED: &[&str] = &[
-    "the root key, without which no device's keys can be read",
+    "the root key, which is required to decrypt device keys",
     "configuration files of the nodes, their certificates and the cluster's CA",
-    "open connections: devices connect anew, to the sessions that they had",
-    "images of firmware: add them again with `holdfast artifact add`",
+    "open connections: devices reconnect and resume their sessions",
+    "firmware images: upload them again with `holdfast artifact create`",
     "logs and metrics",
 ];
 
 #[derive(Args, Clone, Debug)]
 pub struct BackupVerifyArgs {
-    /// Directory or s3://BUCKET/PREFIX [default: that of the configuration]
+    /// Backup location: a directory or s3://BUCKET/PREFIX [default: from the configuration]
     #[arg(long, value_name = "LOCATION", aliases = ["depot", "to"])]
     from: Option<String>,
-    /// Only this backup, by its name in `backup list`
+    /// Verify only this backup, as named in `backup list`
     #[arg(long, value_name = "NAME", value_parser = value_parsers::trimmed)]
     name: Option<String>,
-    /// The root key that a restored cluster would have [default: that of the configuration]
+    /// Root key file that a restored cluster would use [default: from the configuration]
     #[arg(long, value_name = "FILE", value_parser = value_parsers::path())]
     root_key_file: Option<PathBuf>,
     #[command(flatten)]
@@ -44,7 +44,7 @@ pub struct BackupVerifyArgs {
     target: ClusterTarget,
 }
 
-/// What is wrong with one backup, one a line.
+/// Verification result of one backup.
 struct BackupVerifyResult {
     name: String,
     checked: BackupVerification,
@@ -64,18 +64,18 @@ pub async fn run(args: BackupVerifyArgs, output: OutputMode) -> Result<(), CliEr
         .collect();
     if chosen.is_empty() {
         let summary = match &args.name {
-            Some(name) => format!("{} holds no backup {name}", opened.store.location()),
-            None => format!("{} holds no backup", opened.store.location()),
+            Some(name) => format!("{} contains no backup {name}", opened.store.location()),
+            None => format!("{} contains no backup", opened.store.location()),
         };
         return Err(
-            CliError::new(Exit::Violation, summary).advise("see `holdfast backup list`, and whether this is the depot")
+            CliError::new(Exit::Violation, summary).advise("check the location, and see `holdfast backup list`")
         );
     }
     let mut progress = ProgressLine::new();
     let mut verified = Vec::new();
     for history in chosen {
         let mut on_progress = |read: node_backup::inventory::BackupVerifyProgress| {
-            // In steps, for those who keep what is printed.
+            // Steps of 10 % limit the number of lines when the output is logged.
             let percent = read.bytes * 10 / read.bytes_total.max(1) * 10;
             progress.set_status(&format!("{}: {percent} % of {}", history.folder, mib(read.bytes_total)));
         };
@@ -108,24 +108,23 @@ pub async fn run(args: BackupVerifyArgs, output: OutputMode) -> Result<(), CliEr
     }
     Err(CliError::new(
         Exit::Violation,
-        format!("not everything is whole in {}", failing.join(", ")),
+        format!("verification failed for {}", failing.join(", ")),
     )
-    .because("each problem is named above")
-    .advise("make a new backup with `holdfast backup create`, and keep this one until that is done"))
+    .because("the problems are listed above")
+    .advise("create a new backup with `holdfast backup create`, and keep this one until that completes"))
 }
 
 fn problems(checked: &BackupVerification, keyring: Option<&Keyring>) -> Vec<String> {
     let mut problems: Vec<String> = checked.damaged.iter().map(ToString::to_string).collect();
     problems.extend(checked.holes.iter().map(|hole| {
         let (first, last) = (hole.first, hole.last);
-        format!("shard {}: entries {first} to {last} are in no object", hole.shard)
+        format!("shard {}: entries {first} to {last} are missing", hole.shard)
     }));
     let without = checked.without_base.iter();
-    problems
-        .extend(without.map(|shard| format!("shard {shard} has no intact full backup: nothing of it can be restored")));
+    problems.extend(without.map(|shard| format!("shard {shard} has no intact full backup and cannot be restored")));
     let newest = checked.windows.last().map(|window| window.to);
     match (newest, checked.reported) {
-        (None, _) => problems.push("no moment can be restored".to_owned()),
+        (None, _) => problems.push("there is no restore point".to_owned()),
         (Some(newest), Some(reported)) if newest < reported => problems.push(format!(
             "the backup was written until {}, but changes after {} cannot be restored",
             rfc3339::text(reported),
@@ -137,7 +136,8 @@ fn problems(checked: &BackupVerification, keyring: Option<&Keyring>) -> Vec<Stri
         let missing = checked.roots.iter().filter(|root| !keyring.has(**root));
         problems.extend(missing.map(|root| {
             format!(
-                "the root key {root} is missing here: devices whose keys it wraps could not connect after a restore of a moment at which it was in use"
+                "the root key {root} is missing: after a restore to a time when it was in use, devices whose keys it \
+                 wraps could not connect"
             )
         }));
     }
@@ -171,7 +171,7 @@ fn show(verified: &BackupVerifyResult, has_keyring: bool) {
     ));
     for window in &checked.windows {
         let (from, to) = (rfc3339::text(window.from), rfc3339::text(window.to));
-        output::line(&format!("  any moment from {from} to {to} can be restored"));
+        output::line(&format!("  any point in time from {from} to {to} can be restored"));
     }
     for problem in problems {
         output::line(&format!("  PROBLEM {problem}"));
@@ -181,11 +181,11 @@ fn show(verified: &BackupVerifyResult, has_keyring: bool) {
         (true, _) => {}
         (false, true) => output::line(&format!("  needs the root key {}", roots.join(" and "))),
         (false, false) => output::line(&format!(
-            "  needs the root key {}: check with --root-key-file whether you have it",
+            "  needs the root key {}: check your copy with --root-key-file",
             roots.join(" and ")
         )),
     }
-    output::line("  not in it, keep it elsewhere or do without:");
+    output::line("  not included in the backup:");
     NOT_INCLUDED
         .iter()
         .for_each(|item| output::line(&format!("    {item}")));
@@ -193,8 +193,8 @@ fn show(verified: &BackupVerifyResult, has_keyring: bool) {
 
 fn read_keyring(file: &std::path::Path) -> Result<Keyring, CliError> {
     let text = std::fs::read_to_string(file)
-        .map_err(|error| CliError::disk(format!("{} cannot be read", file.display()), &error))?;
+        .map_err(|error| CliError::disk(format!("failed to read {}", file.display()), &error))?;
     Keyring::parse(&text).map_err(|reason| {
-        CliError::new(Exit::BadInput, format!("{} holds no root key", file.display())).because(reason)
+        CliError::new(Exit::BadInput, format!("{} contains no valid root key", file.display())).because(reason)
     })
 }

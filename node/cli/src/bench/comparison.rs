@@ -1,9 +1,9 @@
-//! Our figures as ratios to Mosquitto's under the same load, and what they shall be.
+//! Compares results with Mosquitto's under the same load, as ratios with targets.
 
 use super::ingest::IngestSample;
 use super::report::BenchReport;
 
-/// The targets for a window: throughput at least, CPU per message over all nodes at most.
+/// Target ratios for one in-flight window: minimum throughput, and maximum CPU per message summed over all nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct RatioTargets {
     pub window: u16,
@@ -24,12 +24,12 @@ pub const TARGETS: [RatioTargets; 2] = [
     },
 ];
 
-/// Adds the ratios; none where there is no Mosquitto, whose samples are the second.
+/// Adds the ratios to the report. The second entry of `samples` is Mosquitto's; without it nothing is added.
 pub(super) fn compare(report: &mut BenchReport, name: &str, samples: &[Vec<IngestSample>], targets: RatioTargets) {
     let [ours, theirs] = samples else { return };
     let values =
         |samples: &[IngestSample], value: fn(&IngestSample) -> f64| -> Vec<f64> { samples.iter().map(value).collect() };
-    let named = |metric: &str| format!("{name}: {metric}, of Mosquitto's");
+    let named = |metric: &str| format!("{name}: {metric}, relative to Mosquitto");
     let (rate, cpu) = (|s: &IngestSample| s.rate, |s: &IngestSample| s.cpu_ms_per_1k);
     report
         .add_ratio(named("throughput"), &values(ours, rate), &values(theirs, rate))
@@ -69,8 +69,8 @@ mod tests {
             let row = &document["measures"][at];
             (row["name"].clone(), row["median"].clone(), row["target"].clone())
         };
-        let throughput = ("both: throughput, of Mosquitto's", 0.5, "at least 0.4: met");
-        let cpu = ("both: server CPU, of Mosquitto's", 5.0, "at most 1.7: not met");
+        let throughput = ("both: throughput, relative to Mosquitto", 0.5, "at least 0.4: met");
+        let cpu = ("both: server CPU, relative to Mosquitto", 5.0, "at most 1.7: not met");
         for (at, (name, median, target)) in [throughput, cpu].into_iter().enumerate() {
             assert_eq!(row(at), (json!(name), json!(median), json!(target)));
         }

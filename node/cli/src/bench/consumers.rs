@@ -1,7 +1,7 @@
-//! What it costs that a back end reads all telemetry, at half of what the cluster takes.
+//! Measures the cost of a consumer that reads all telemetry, at half of the cluster's capacity.
 //!
-//! Stretches with and without a consumer take turns. At last one begins at the oldest record, and has everything to read
-//! that was sent until then, while devices go on.
+//! Intervals with and without a consumer alternate. Finally, a consumer starts at the oldest record and catches up
+//! while the devices keep publishing.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 const WINDOW: u16 = 32;
 const DRAIN: Duration = Duration::from_secs(10);
-/// For a consumer to begin, and for its going to be forgotten.
+/// Settling time after a consumer starts or stops.
 const SETTLE: Duration = Duration::from_secs(1);
 const CATCH_UP_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -36,7 +36,7 @@ pub fn measure(
         threads: args.threads,
         ..FleetSpec::new(cluster.mqtt(), "bench", args.devices, load)
     };
-    log_progress("consumers: how much the cluster takes");
+    log_progress("consumers: measuring cluster capacity");
     let fleet = BenchFleet::start(&spec(1, BenchLoad::Closed { window: WINDOW }))?;
     fleet.wait_publishing(interrupt)?;
     interrupt.sleep(args.warm_up)?;
@@ -46,7 +46,7 @@ pub fn measure(
     let acked = fleet.finish(DRAIN)?.interval(from_us, to_us)?.acked;
     let per_second = acked as f64 * 1e6 / (to_us - from_us).max(1) as f64 / 2.0;
 
-    log_progress(&format!("consumers: {per_second:.0} messages a second"));
+    log_progress(&format!("consumers: {per_second:.0} messages per second"));
     let load = BenchLoad::Open {
         per_second,
         window: WINDOW,
@@ -97,43 +97,43 @@ pub fn measure(
     let name = format!("consumer of {per_second:.0} msg/s");
     report.add(
         MeasuredSystem::Holdfast,
-        format!("{name}: server CPU without"),
+        format!("{name}: server CPU without consumer"),
         "ms/1k msg",
         &baseline_cpu,
     );
     report.add(
         MeasuredSystem::Holdfast,
-        format!("{name}: server CPU with"),
+        format!("{name}: server CPU with consumer"),
         "ms/1k msg",
         &consumer_cpu,
     );
     report
         .add_ratio(
-            format!("{name}: server CPU, with to without"),
+            format!("{name}: server CPU, with / without"),
             &consumer_cpu,
             &baseline_cpu,
         )
         .at_most(CPU_RATIO_MAX);
-    report.add_ratio(format!("{name}: read, of what was sent"), &read, &sent);
+    report.add_ratio(format!("{name}: messages read / sent"), &read, &sent);
     report.add_ratio(
-        format!("{name}: ingest p99, with to without"),
+        format!("{name}: ingest p99, with / without"),
         &consumer_p99,
         &baseline_p99,
     );
 
     let rate = backlog as f64 / elapsed.as_secs_f64().max(f64::EPSILON);
-    let name = format!("consumer {backlog} messages behind");
+    let name = format!("consumer with a lag of {backlog} messages");
     report
         .add(
             MeasuredSystem::Holdfast,
-            format!("{name}: catches up, of ingest"),
+            format!("{name}: catch-up rate / ingest rate"),
             "times",
             &[rate / per_second],
         )
         .at_least(CATCH_UP_MIN);
     let p99 = recorded.interval(from_us, to_us)?.p50_p99_ms().1;
     report
-        .add_ratio(format!("{name}: ingest p99, with to without"), &[p99], &baseline_p99)
+        .add_ratio(format!("{name}: ingest p99, with / without"), &[p99], &baseline_p99)
         .at_most(P99_RATIO_MAX);
     Ok(())
 }

@@ -1,8 +1,7 @@
-//! How long each shard acknowledges nothing when the node that leads it is killed or stopped.
+//! Measures the write gap of each shard when its leader's node is killed or paused.
 //!
-//! The devices always wait for something (closed loop), so a shard's silence is the cluster's. A
-//! device whose own node went away reconnects elsewhere; that is part of what is measured. In the
-//! end everything acknowledged is read back.
+//! The load is closed-loop, so any gap in acknowledgements is caused by the cluster. Devices of the failed node
+//! reconnect elsewhere, which is part of the measurement. Finally, all acknowledged messages are read back.
 
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
@@ -19,11 +18,11 @@ use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 const DEVICES: u32 = 300;
 const READ_DEADLINE: Duration = Duration::from_secs(30);
-/// Load before a fault, so that every shard has acknowledged lately.
+/// Load time before a fault, so that every shard has a recent acknowledgement.
 const SETTLE: Duration = Duration::from_secs(2);
-/// How long the silence is watched; also how long a stopped node is stopped.
+/// Observation time after a fault; also the duration of a pause.
 const OBSERVATION_TIME: Duration = Duration::from_secs(5);
-/// How long a returned node may take to lead again.
+/// Time allowed for a recovered node to regain leaderships.
 const REBALANCE_DEADLINE: Duration = Duration::from_secs(15);
 const DRAIN: Duration = Duration::from_secs(20);
 
@@ -80,7 +79,7 @@ pub fn measure(
     verify_acknowledged(cluster, &recorded, report)
 }
 
-/// One fault, and when it was watched. Real µs since the fleet began.
+/// One fault and its observation interval, in wall-clock µs since the fleet started.
 struct ObservedFailover {
     kind: LeaderFault,
     victim: u64,
@@ -90,7 +89,7 @@ struct ObservedFailover {
 }
 
 impl WriteGaps {
-    /// `times`: when each shard acknowledged something, sorted.
+    /// `times` contains the sorted acknowledgement times of each shard.
     fn add(&mut self, fault: &ObservedFailover, times: &[Vec<u64>]) {
         for (shard, times) in times.iter().enumerate() {
             let Some(gap) = longest_gap_us(times, fault.from_us, fault.to_us) else {
@@ -104,8 +103,8 @@ impl WriteGaps {
     }
 }
 
-/// The longest time without an acknowledgement that ends, or still goes on, between two moments;
-/// it may have begun before. `None`: nothing was acknowledged before, so there is no device.
+/// The longest gap between acknowledgements that overlaps the interval; it may have started earlier. `None` if nothing
+/// was acknowledged before the interval, which means that the shard has no device.
 fn longest_gap_us(times: &[u64], from_us: u64, to_us: u64) -> Option<u64> {
     let first = times.partition_point(|at| *at < from_us);
     let mut last = times.get(first.checked_sub(1)?).copied()?;
@@ -150,9 +149,8 @@ fn inject_and_observe(
     })
 }
 
-/// Waits until the returned node leads again and every shard is led, so that the next fault meets a
-/// whole cluster. A node that leads nothing after the deadline is no reason to stop: the next victim
-/// is another one.
+/// Waits until the recovered node leads again and every shard has a leader, so that the next fault hits a healthy
+/// cluster. A timeout is not an error: the next fault targets another node.
 fn wait_leading(cluster: &LocalCluster, node: u64, interrupt: &Interrupt) -> Result<(), HarnessError> {
     let end = Instant::now() + REBALANCE_DEADLINE;
     while Instant::now() < end {
@@ -163,7 +161,7 @@ fn wait_leading(cluster: &LocalCluster, node: u64, interrupt: &Interrupt) -> Res
         }
     }
     log_progress(&format!(
-        "node {node} leads nothing {} s after its return",
+        "node {node} leads no shard {} s after recovery",
         REBALANCE_DEADLINE.as_secs()
     ));
     Ok(())
@@ -174,7 +172,7 @@ fn verify_acknowledged(
     recorded: &FleetRecording,
     report: &mut BenchReport,
 ) -> Result<(), HarnessError> {
-    log_progress("reading back what was acknowledged");
+    log_progress("reading back the acknowledged messages");
     let failed = |e: &dyn std::fmt::Display| HarnessError::new("reading back", e);
     let endpoints = Endpoints {
         http: cluster.http().into_iter().map(Into::into).collect(),
@@ -207,7 +205,7 @@ fn verify_acknowledged(
     for (fact, count) in &findings.counts {
         let example = findings.violations.iter().find(|violation| violation.fact == *fact);
         let example = example.map_or_else(String::new, |violation| format!(", e.g. {violation}"));
-        report.note(format!("failover: {fact} broken {count} times{example}"));
+        report.note(format!("failover: {fact} violated {count} times{example}"));
     }
     report.add_lost(findings.count(AuditInvariant::AckedSurvive));
     Ok(())
@@ -217,15 +215,15 @@ fn verify_acknowledged(
 mod tests {
     use super::*;
 
-    /// Rows: when the shard acknowledged, the watched stretch, its longest silence.
+    /// Rows: acknowledgement times, observed interval, longest gap.
     #[test]
     fn gap_starts_at_last_ack_before_fault() {
         let rows: [(&[u64], _, _, _); 5] = [
             (&[10, 20, 30, 40], 25, 45, Some(10)),
-            (&[10, 20, 90, 95], 25, 100, Some(70)), // began before the fault
-            (&[10, 20], 25, 100, Some(80)),         // still silent
-            (&[10, 20, 150], 25, 100, Some(80)),    // what comes later is not watched
-            (&[30, 40], 25, 100, None),             // nobody was there before
+            (&[10, 20, 90, 95], 25, 100, Some(70)), // started before the fault
+            (&[10, 20], 25, 100, Some(80)),         // still no acknowledgement
+            (&[10, 20, 150], 25, 100, Some(80)),    // later acknowledgements are ignored
+            (&[30, 40], 25, 100, None),             // no device before the fault
         ];
         for (times, from_us, to_us, expected) in rows {
             assert_eq!(longest_gap_us(times, from_us, to_us), expected, "{times:?}");

@@ -1,7 +1,7 @@
-//! A fleet of the simulator for a measurement: devices connect first, then publish until they are
-//! stopped, and what happened is counted from what they `recorded`.
+//! A simulated fleet for benchmarks. Devices connect first and then publish until they are stopped. Results are
+//! computed from the fleet's history (see `recorded`).
 //!
-//! The live counts are a fifth of a second behind; they only tell when something is over.
+//! The live counters lag by 200 ms and are used only to detect when a phase is complete.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -21,40 +21,39 @@ use super::log_progress;
 use super::recorded::{first_acknowledged_us, FleetRecording};
 use crate::local::{HarnessError, Interrupt};
 
-/// Connections opened a second, unless the fleet says otherwise.
+/// Default connection rate per second.
 const CONNECT_RATE: u32 = 1_000;
-/// Room for the connects of a busy machine before the devices publish.
+/// Extra time for connecting on a busy machine before the devices publish.
 const CONNECT_MARGIN: Duration = Duration::from_secs(2);
 const CONNECT_DEADLINE: Duration = Duration::from_secs(60);
-/// The scenario's end is never reached: the fleet is stopped by hand.
+/// Scenario duration. It is never reached, because the fleet is stopped explicitly.
 const SCENARIO_DURATION: &str = "12h";
 
 /// How the devices publish.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum BenchLoad {
-    /// Connected, publishing nothing.
+    /// Connected but not publishing.
     Idle,
-    /// Each device keeps `window` publishes outstanding: capacity, not latency.
+    /// Closed loop: each device keeps `window` publishes in flight. Measures capacity, not latency.
     Closed { window: u16 },
-    /// So many messages a second over the fleet, from intended times, whatever the answers do.
+    /// Open loop: the fleet sends `per_second` messages on a fixed schedule, regardless of responses.
     Open { per_second: f64, window: u16 },
-    /// As `Open`, but what has waited `stale_ms` for room in the window is dropped and counted. For
-    /// load beyond what a server takes.
+    /// Like `Open`, but messages that wait more than `stale_ms` for the window are dropped and counted. Used for
+    /// overload.
     Shed {
         per_second: f64,
         window: u16,
         stale_ms: u32,
     },
-    /// Each device hangs up about ten milliseconds after its CONNACK, without a farewell, and comes
-    /// again at once.
+    /// Each device drops its connection about 10 ms after CONNACK, without DISCONNECT, and reconnects immediately.
     Churn,
 }
 
-/// How a fleet speaks TLS.
+/// TLS settings of a fleet.
 #[derive(Clone, Debug)]
 pub struct FleetTlsSettings {
     pub roots: PathBuf,
-    /// Devices resume their sessions.
+    /// Whether devices resume TLS sessions.
     pub resume: bool,
 }
 
@@ -63,7 +62,7 @@ pub struct FleetSpec {
     pub endpoints: Vec<SocketAddr>,
     /// `None`: without TLS.
     pub secure: Option<FleetTlsSettings>,
-    /// Whether they belong to a Holdfast; any other broker gets telemetry only.
+    /// Whether the endpoints are Holdfast nodes; other brokers receive only telemetry.
     pub is_holdfast: bool,
     pub devices: u32,
     /// Device i is named `{prefix}-{i}`, from 1.
@@ -73,15 +72,15 @@ pub struct FleetSpec {
     pub payload_bytes: u32,
     pub threads: u32,
     pub message_ids: bool,
-    /// Each device reports to its twin again as soon as the last report was answered.
+    /// Each device sends the next twin report as soon as the previous one is acknowledged.
     pub reports: bool,
-    /// Devices answer method calls at once with what they brought.
+    /// Devices answer method calls immediately by echoing the payload.
     pub methods: bool,
     pub ack_timeout: Duration,
     pub connect_timeout: Duration,
-    /// Connections opened a second.
+    /// Connections opened per second.
     pub connect_rate: u32,
-    /// When the devices begin to publish; `None`: as soon as all had time to connect.
+    /// When the devices start publishing; `None` means after the time allowed for connecting.
     pub publish_at: Option<Instant>,
 }
 
@@ -107,7 +106,7 @@ impl FleetSpec {
         }
     }
 
-    /// How long connecting takes, with room.
+    /// Time allowed for connecting, including a margin.
     pub fn connect_time(&self) -> Duration {
         Duration::from_secs_f64(f64::from(self.devices) / f64::from(self.connect_rate)) + CONNECT_MARGIN
     }
@@ -140,11 +139,13 @@ impl FleetSpec {
             ),
         };
         let mut text = format!(
-            "name = \"bench\"\nseed = {}\n[target]\nkind = \"{kind}\"\nmqtt = [{}]\n{tls}[run]\nloop = \"{mode}\"\nthreads = {}\n\
-             connect_rate = {}\nconnect_timeout = \"{}ms\"\nack_timeout = \"{}ms\"\nbackoff = \"20ms\"\nbackoff_max = \"1s\"\n\
-             [[fleet]]\nname = \"{}\"\nprofile = \"bench\"\ncount = {}\nprotocols = {{ mqtt5 = 1, mqtt311 = 1 }}\nwindow = {window}\npayload_bytes = {}\nsession_expiry = \"1h\"\n{more}\
-             [[phase]]\nkind = \"drain\"\nname = \"connect\"\nduration = \"{}ms\"\n[[phase]]\nkind = \"steady\"\nduration = \"{SCENARIO_DURATION}\"\n\
-             [profile.bench]\ntitle = \"bench\"\nmessage_ids = {}\n",
+            "name = \"bench\"\nseed = {}\n[target]\nkind = \"{kind}\"\nmqtt = [{}]\n{tls}[run]\nloop = \"{mode}\"\n\
+             threads = {}\nconnect_rate = {}\nconnect_timeout = \"{}ms\"\nack_timeout = \"{}ms\"\nbackoff = \"20ms\"\n\
+             backoff_max = \"1s\"\n[[fleet]]\nname = \"{}\"\nprofile = \"bench\"\ncount = {}\n\
+             protocols = {{ mqtt5 = 1, mqtt311 = 1 }}\nwindow = {window}\npayload_bytes = {}\n\
+             session_expiry = \"1h\"\n{more}[[phase]]\nkind = \"drain\"\nname = \"connect\"\nduration = \"{}ms\"\n\
+             [[phase]]\nkind = \"steady\"\nduration = \"{SCENARIO_DURATION}\"\n[profile.bench]\ntitle = \"bench\"\n\
+             message_ids = {}\n",
             self.run,
             endpoints.join(", "),
             self.threads,
@@ -160,8 +161,9 @@ impl FleetSpec {
         if self.load == BenchLoad::Churn {
             text += "[profile.bench.misbehave]\nflapping = 1.0\nflap_every = \"10ms\"\n";
         } else if self.load != BenchLoad::Idle {
-            text += "[[profile.bench.stream]]\ninterval = \"1s\"\npayload = '{\"d\":\"${device}\",\"n\":${n},\"v\":${v:3},\"p\":\"${pad}\"}'\n\
-                     [profile.bench.var.v]\nkind = \"walk\"\nstart = 50\nspread = 25\nstep = 1\n";
+            text += "[[profile.bench.stream]]\ninterval = \"1s\"\n\
+                 payload = '{\"d\":\"${device}\",\"n\":${n},\"v\":${v:3},\"p\":\"${pad}\"}'\n[profile.bench.var.v]\n\
+                 kind = \"walk\"\nstart = 50\nspread = 25\nstep = 1\n";
         }
         if self.reports {
             text += "[profile.bench.twin]\nreport_interval = \"1ms\"\n";
@@ -173,7 +175,7 @@ impl FleetSpec {
     }
 }
 
-/// A running fleet. Dropping it ends the devices.
+/// A running fleet. Dropping it stops the devices.
 pub struct BenchFleet {
     worker: FleetWorker,
     clock: RunClock,
@@ -185,10 +187,10 @@ pub struct BenchFleet {
 }
 
 impl BenchFleet {
-    /// Starts the threads; devices connect.
+    /// Starts the worker threads, which connect the devices.
     ///
     /// # Errors
-    /// This machine cannot hold it, or a thread or directory cannot be made.
+    /// The machine lacks the resources, or a thread or directory cannot be created.
     pub fn start(spec: &FleetSpec) -> Result<Self, HarnessError> {
         let failed = |e: &dyn std::fmt::Display| HarnessError::new("the fleet", e);
         let hold = match spec.publish_at {
@@ -223,12 +225,12 @@ impl BenchFleet {
         })
     }
 
-    /// Real µs since the fleet began, as in its history.
+    /// Wall-clock µs since the fleet started, as used in its history.
     pub fn now_us(&self) -> u64 {
         self.clock.now_us()
     }
 
-    /// What was counted so far, a fifth of a second late.
+    /// The live counters, which lag by 200 ms.
     pub fn counts(&self) -> LoadCounters {
         let mut total = self.total.borrow_mut();
         self.worker.take(&mut total);
@@ -238,7 +240,7 @@ impl BenchFleet {
     /// Waits until every device is connected.
     ///
     /// # Errors
-    /// Not every one could in time, or the user interrupted.
+    /// The wait timed out, or the user interrupted.
     pub fn wait_connected(&self, interrupt: &Interrupt) -> Result<(), HarnessError> {
         let end = Instant::now() + self.time_until_publish() + CONNECT_DEADLINE;
         loop {
@@ -256,14 +258,14 @@ impl BenchFleet {
         }
     }
 
-    /// Waits until every device is connected and publishes.
+    /// Waits until every device is connected and publishing.
     ///
     /// # Errors
     /// As [`Self::wait_connected`].
     pub fn wait_publishing(&self, interrupt: &Interrupt) -> Result<(), HarnessError> {
         self.wait_connected(interrupt)?;
         if self.time_until_publish().is_zero() {
-            log_progress("connecting took longer than planned; what was due meanwhile is sent first");
+            log_progress("connecting took longer than planned; overdue messages are sent first");
         }
         interrupt.sleep(self.time_until_publish())
     }
@@ -272,10 +274,10 @@ impl BenchFleet {
         Duration::from_micros(self.publish_us.saturating_sub(self.now_us()))
     }
 
-    /// Stops publishing, waits up to `drain` for what is outstanding, and returns the record.
+    /// Stops publishing, waits up to `drain` for in-flight messages, and returns the history.
     ///
     /// # Errors
-    /// A thread of the fleet failed; the record would be incomplete, so there is none.
+    /// A worker thread failed, so the history would be incomplete.
     pub fn finish(self, drain: Duration) -> Result<FleetRecording, HarnessError> {
         let ended_us = self.now_us();
         self.worker.set_mode(DriveMode::Stop);
@@ -289,8 +291,8 @@ impl BenchFleet {
         Ok(FleetRecording::new(ended_us, plan, dir))
     }
 
-    /// When the last of `shards` shards first acknowledged something, if all have. Real µs since the
-    /// fleet began.
+    /// The time by which each of `shards` shards had acknowledged a message, if all have. Wall-clock µs since the fleet
+    /// started.
     ///
     /// # Errors
     /// The history cannot be read.

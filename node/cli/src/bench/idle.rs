@@ -1,4 +1,4 @@
-//! What a node costs while nothing happens, and a message that comes alone.
+//! Measures the resource use of an idle node and the cost of isolated messages.
 
 use std::time::{Duration, Instant};
 
@@ -8,19 +8,19 @@ use super::report::{BenchReport, MeasuredSystem};
 use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster, LocalClusterOptions};
 
-/// Shards of a local cluster and of one in production, and the percent of a core that an idle node shall need.
+/// Shard counts of a local and a production cluster, each with the CPU target of an idle node in percent of a core.
 const IDLE_PERCENT_MAX: [(u16, f64); 2] = [(16, 0.7), (64, 1.0)];
 const IDLE_MIB_MAX: f64 = 50.0;
-/// Until leaders are in their places, the first scrub is over, and the allocator has given back what those needed.
+/// Time for leaders to be placed, the first scrub to finish, and the allocator to release their memory.
 pub(super) const SETTLING: Duration = Duration::from_secs(15);
-/// The system tells CPU time in hundredths of a second, and an idle node needs few of them.
+/// Lengthens the idle measurement, because CPU time has a resolution of 10 ms and an idle node uses little.
 const IDLE_DURATION_FACTOR: u32 = 5;
 const LOW_RATE_PER_SECOND: f64 = 500.0;
 const LOW_RATE_CPU_MS_MAX: f64 = 0.4;
 
 pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -> Result<(), HarnessError> {
     for (shards, percent_max) in IDLE_PERCENT_MAX {
-        log_progress(&format!("quiet: {shards} shards"));
+        log_progress(&format!("idle: {shards} shards"));
         let plan = LocalClusterOptions {
             shards: Some(shards),
             ..args.plan()
@@ -40,7 +40,7 @@ pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt
     Ok(())
 }
 
-/// Of each node: percent of a core, and resident MiB.
+/// Returns each node's CPU use in percent of a core, and its resident MiB.
 fn idle(cluster: &LocalCluster, time: Duration, interrupt: &Interrupt) -> Result<(Vec<f64>, Vec<f64>), HarnessError> {
     let nodes = cluster.processes()?;
     let (before, start): (Vec<_>, _) = (nodes.iter().map(|node| node.cpu_time()).collect(), Instant::now());
@@ -51,7 +51,7 @@ fn idle(cluster: &LocalCluster, time: Duration, interrupt: &Interrupt) -> Result
         Some((100.0 * used.div_duration_f64(start.elapsed()), mib))
     });
     let usage: Option<_> = per_node.collect();
-    usage.ok_or_else(|| HarnessError::Failed("an idle node has ended".into()))
+    usage.ok_or_else(|| HarnessError::Failed("an idle node exited".into()))
 }
 
 fn measure_low_rate(

@@ -1,7 +1,7 @@
-//! QoS 1 publishes: how many, at what cost, and how long they take.
+//! Measures throughput, CPU cost and latency of QoS 1 publishes.
 //!
-//! Both servers run all the time and take turns (A, B, A, B), so that what the machine does
-//! meanwhile meets both. Closed-loop latency is queueing; service time is the open loop's.
+//! Both servers run throughout and are measured alternately (A, B, A, B), so that background load affects both equally.
+//! Closed-loop latency reflects queueing; open-loop latency reflects service time.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::local::{HarnessError, Interrupt, LocalCluster};
 const DRAIN: Duration = Duration::from_secs(10);
 const FSYNC_COUNTER: &str = "holdfast_log_fsyncs_total";
 const P99_AT_HALF: &str = "latency p99 from intended send";
-/// The target of that, at half of our own maximum.
+/// Target p99 latency at half of Holdfast's maximum throughput.
 const P99_MS_MAX: f64 = 25.0;
 
 pub(super) struct BenchServer<'a> {
@@ -30,7 +30,7 @@ pub(super) struct BenchServer<'a> {
 }
 
 impl<'a> BenchServer<'a> {
-    /// Without TLS.
+    /// The cluster's plain MQTT listeners.
     pub fn for_cluster(cluster: &'a LocalCluster) -> Result<Self, HarnessError> {
         Ok(Self {
             system: MeasuredSystem::Holdfast,
@@ -50,7 +50,7 @@ impl<'a> BenchServer<'a> {
     }
 }
 
-/// One measurement; NaN where there is nothing to tell.
+/// One measurement; NaN marks values that were not measured.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IngestSample {
     pub rate: f64,
@@ -61,7 +61,7 @@ pub(super) struct IngestSample {
     pub unanswered: f64,
 }
 
-/// A named figure of a sample.
+/// Name, unit and accessor of one metric of a sample.
 pub(super) type IngestMetric = (&'static str, &'static str, fn(&IngestSample) -> f64);
 
 pub(super) const CLOSED: [IngestMetric; 5] = [
@@ -110,17 +110,17 @@ pub fn measure(
     for targets in TARGETS {
         let window = targets.window;
         let max_name = format!("QoS 1, {} devices, window {window}", args.devices);
-        // Half of a maximum at window 16, whose packets travel together, is sent one by one: the
-        // generator alone may take a core then. The maximum at window 1 is one of single packets.
+        // At window 16, packets are batched. Half of that rate is sent packet by packet, which can cost the generator a
+        // full core. The maximum at window 1 consists of single packets.
         let half_name = format!("half of window {window}'s rate, open loop");
         let (mut max_samples, mut half_samples) = (vec![Vec::new(); servers.len()], vec![Vec::new(); servers.len()]);
-        // Each maximum is followed by its own half: a shared machine is twice as fast at times.
+        // Measure each half load right after its maximum, because a shared machine's speed can vary by a factor of two.
         for repetition in 1..=args.repetitions {
             let samples = runs.sample_each(&servers, &max_name, repetition, BenchLoad::Closed { window })?;
             let per_second = samples[0].rate / 2.0;
             append_samples(&mut max_samples, samples);
             if per_second < 1.0 {
-                report.note("nothing was acknowledged, so there is no half load");
+                report.note("nothing was acknowledged; skipping the half-load measurement");
                 continue;
             }
             let load = BenchLoad::Open { per_second, window: 32 };
@@ -167,7 +167,7 @@ pub(super) struct IngestRunner<'a> {
 }
 
 impl IngestRunner<'_> {
-    /// Samples per server, taken in turns.
+    /// Collects samples per server, alternating between the servers.
     pub fn repeat(
         &mut self,
         servers: &[BenchServer<'_>],
@@ -181,7 +181,7 @@ impl IngestRunner<'_> {
         Ok(samples)
     }
 
-    /// One sample of each server.
+    /// Takes one sample of each server.
     fn sample_each(
         &mut self,
         servers: &[BenchServer<'_>],
@@ -241,8 +241,7 @@ impl IngestRunner<'_> {
         })
     }
 
-    /// The measured time; the fsync counter is read outside the CPU's window because answering for
-    /// it costs CPU as well.
+    /// Runs the measurement interval. The fsync counter is read outside the CPU interval, because serving it costs CPU.
     fn window(&self, server: &BenchServer<'_>, fleet: &BenchFleet) -> Result<MeasuredWindow, HarnessError> {
         let (fsyncs, fsyncs_from_us) = (server.fsyncs(), fleet.now_us());
         let (from_us, cpu) = (fleet.now_us(), server.cpu_time());
@@ -260,7 +259,7 @@ impl IngestRunner<'_> {
     }
 }
 
-/// What was measured of the server meanwhile, and when. Real µs since the fleet began.
+/// Server counters and interval boundaries, in wall-clock µs since the fleet started.
 struct MeasuredWindow {
     from_us: u64,
     to_us: u64,
@@ -283,7 +282,7 @@ mod tests {
         args: BenchArgs,
     }
 
-    /// A measurement of a server that is not ours yields its rate, its CPU and its latencies.
+    /// Measuring a third-party broker yields its rate, CPU and latencies.
     #[test]
     fn measures_what_a_broker_acknowledges() {
         let line = TestCommandLine::parse_from([
@@ -316,9 +315,6 @@ mod tests {
         assert!(sample.rate > 0.0 && sample.cpu_ms_per_1k > 0.0, "{sample:?}");
         assert!(sample.p99_ms >= sample.p50_ms && sample.p50_ms > 0.0, "{sample:?}");
         assert_eq!(sample.unanswered, 0.0);
-        assert!(
-            sample.fsyncs_per_1k.is_nan(),
-            "nothing is claimed of what was not measured"
-        );
+        assert!(sample.fsyncs_per_1k.is_nan(), "unmeasured values must be NaN");
     }
 }

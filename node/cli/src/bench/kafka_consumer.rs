@@ -1,4 +1,4 @@
-//! A client of Kafka's protocol that reads all telemetry and counts it, as cheaply as a consumer can.
+//! Minimal Kafka consumer that reads and counts all telemetry with as little overhead as possible.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,27 +10,27 @@ use std::time::Duration;
 use crate::local::{HarnessError, LocalCluster};
 
 const TOPIC: &str = "telemetry";
-/// For any answer.
+/// Response timeout.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a node waits for something new.
+/// Maximum time that a fetch waits for new records.
 const WAIT_MS: i32 = 200;
 const FETCH_BYTES: i32 = 4 << 20;
 const PARTITION_BYTES: i32 = 1 << 20;
-/// Records that it may be behind and still be called at the end.
+/// Consumer lag below which the consumer counts as caught up.
 const CAUGHT_UP_LAG: u64 = 5_000;
 const SASL_HANDSHAKE: (i16, i16) = (17, 1);
 const SASL_AUTHENTICATE: (i16, i16) = (36, 0);
 const LIST_OFFSETS: (i16, i16) = (2, 1);
 const FETCH: (i16, i16) = (1, 4);
 
-/// Where it begins, as Kafka says it.
+/// Start offset, using Kafka's ListOffsets timestamp values.
 #[derive(Clone, Copy)]
 pub enum ConsumerStart {
     End = -1,
     Oldest = -2,
 }
 
-/// Reads on threads of its own, one for each node, until it is stopped.
+/// Consumes on one thread per node until it is stopped.
 pub struct BenchConsumer {
     progress: Arc<ConsumerProgress>,
     threads: Vec<JoinHandle<io::Result<()>>>,
@@ -40,13 +40,15 @@ pub struct BenchConsumer {
 struct ConsumerProgress {
     is_stopped: AtomicBool,
     records: AtomicU64,
-    /// Of each thread: how many records it has still to read.
+    /// Consumer lag of each thread, in records.
     lag: Vec<AtomicU64>,
 }
 
 impl BenchConsumer {
+    /// Starts consuming.
+    ///
     /// # Errors
-    /// The cluster does not say who leads what, or speaks no Kafka.
+    /// The shard leaders are unknown, or a node has no Kafka listener.
     pub fn start(cluster: &LocalCluster, start_at: ConsumerStart) -> Result<Self, HarnessError> {
         let leaders = cluster.leaders()?;
         let nodes = &cluster.file.nodes;
@@ -58,7 +60,7 @@ impl BenchConsumer {
         for (number, node) in nodes.iter().enumerate() {
             let at = node
                 .kafka
-                .ok_or_else(|| HarnessError::Failed("a node has no listener for Kafka".into()))?;
+                .ok_or_else(|| HarnessError::Failed("a node has no Kafka listener".into()))?;
             let led = (0..).zip(&leaders).filter(|(_, leader)| **leader == node.id);
             let partitions: Vec<i32> = led.map(|(partition, _)| partition).collect();
             let (progress, token) = (progress.clone(), cluster.file.token.clone());
@@ -73,7 +75,7 @@ impl BenchConsumer {
         self.progress.records.load(Ordering::Relaxed)
     }
 
-    /// Whether it has read nearly everything that there is.
+    /// Whether the consumer has nearly caught up.
     pub fn is_caught_up(&self) -> bool {
         self.progress
             .lag
@@ -81,14 +83,16 @@ impl BenchConsumer {
             .all(|lag| lag.load(Ordering::Relaxed) < CAUGHT_UP_LAG)
     }
 
+    /// Stops the threads.
+    ///
     /// # Errors
-    /// It could not read.
+    /// A thread failed to read.
     pub fn stop(self) -> Result<(), HarnessError> {
         self.progress.is_stopped.store(true, Ordering::Relaxed);
         for thread in self.threads {
             let read = thread
                 .join()
-                .unwrap_or_else(|_| Err(io::Error::other("its thread panicked")));
+                .unwrap_or_else(|_| Err(io::Error::other("the consumer thread panicked")));
             read.map_err(|error| HarnessError::new("a consumer", error))?;
         }
         Ok(())
@@ -113,7 +117,7 @@ fn read(
         bytes(out, format!("\0bench\0{token}").as_bytes())
     })?;
     if response.i16()? != 0 {
-        return Err(io::Error::other("the token is refused"));
+        return Err(io::Error::other("the token was rejected"));
     }
     let mut response = client.call(LIST_OFFSETS, |out| {
         i32(out, -1);
@@ -166,7 +170,7 @@ fn read(
     Ok(())
 }
 
-/// Records in batches, and the offset behind them.
+/// Counts the records in `batches` and returns the next offset.
 fn count_records(mut batches: &[u8]) -> (u64, Option<i64>) {
     let (mut records, mut next) = (0, None);
     let int = |batch: &[u8], at: usize| Some(i32::from_be_bytes(*batch.get(at..)?.first_chunk()?));
@@ -208,7 +212,7 @@ impl BenchKafkaClient {
         let length = i32::from_be_bytes(length);
         let mut response = vec![0; usize::try_from(length).map_err(io::Error::other)?];
         self.0.read_exact(&mut response)?;
-        // Behind the number of the request.
+        // Skip the correlation id.
         Ok(KafkaResponseReader { bytes: response, at: 4 })
     }
 }
@@ -244,7 +248,7 @@ impl KafkaResponseReader {
         self.take(length)
     }
 
-    /// Those of the one topic that was asked for.
+    /// Parses the partitions of the single requested topic.
     fn partitions<T>(&mut self, mut one: impl FnMut(&mut Self) -> io::Result<T>) -> io::Result<Vec<T>> {
         self.i32()?;
         let name = usize::try_from(self.i16()?).unwrap_or(0);
@@ -267,7 +271,7 @@ fn bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// One topic with these partitions.
+/// Encodes one topic with these partitions.
 fn put_topic<T>(out: &mut Vec<u8>, partitions: &[T], one: impl Fn(&mut Vec<u8>, &T)) {
     i32(out, 1);
     text(out, TOPIC);

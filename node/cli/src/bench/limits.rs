@@ -1,4 +1,4 @@
-//! What the machine itself can do: syncs of the disk, round trips over loopback.
+//! Measures the machine's own limits: disk syncs and loopback round trips.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -11,10 +11,10 @@ use super::BenchArgs;
 use crate::local::{HarnessError, Interrupt};
 
 const MEASUREMENT_TIME: Duration = Duration::from_secs(2);
-/// Also ends a measurement, so that a very fast machine does not write for ever.
+/// Caps the writes of a measurement on very fast machines.
 const SYNCS_MAX: u32 = 100_000;
 const BLOCK_BYTES: usize = 4096;
-/// The file is written over and over: growing it would measure the file system's metadata.
+/// The file is overwritten in place, because growing it would measure file system metadata updates.
 const FILE_BLOCKS: u64 = 1024;
 
 pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -> Result<(), HarnessError> {
@@ -22,7 +22,7 @@ pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt
     let failed = |e: std::io::Error| HarnessError::new("machine limits", e);
     if in_memory(&parent) {
         report.note(format!(
-            "{} is kept in memory: syncs there cost nothing; use --dir",
+            "{} is an in-memory file system, where syncs are free; use --dir",
             parent.display()
         ));
     }
@@ -65,7 +65,7 @@ fn sync_rate(file: &File) -> std::io::Result<f64> {
     Ok(f64::from(syncs) / started.elapsed().as_secs_f64())
 }
 
-/// A message of `bytes` there, up to four bytes back, one at a time.
+/// Rate of sequential round trips with a request of `bytes` and a response of up to four bytes.
 fn round_trips(bytes: usize) -> std::io::Result<f64> {
     let response_bytes = bytes.min(4);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -88,6 +88,7 @@ fn round_trips(bytes: usize) -> std::io::Result<f64> {
     }
     let rate = f64::from(trips) / started.elapsed().as_secs_f64();
     drop(client);
-    echo.join().map_err(|_| std::io::Error::other("the echo panicked"))?;
+    echo.join()
+        .map_err(|_| std::io::Error::other("the echo thread panicked"))?;
     Ok(rate)
 }

@@ -1,8 +1,8 @@
-//! Resident bytes per idle connection, and per registered device in memory and out of it.
+//! Measures resident memory per idle connection and per registered device, both active and passivated.
 //!
-//! Seen from outside: growth of the resident memory of all nodes, divided. That includes what the
-//! stores keep in memory for these devices, on every replica. Two clusters, alike but for the time
-//! after which an idle device leaves memory, tell what being active costs.
+//! The result is the growth of all nodes' resident memory divided by the count, so it includes what the stores cache
+//! for these devices on every replica. Two clusters that differ only in the passivation timeout give the cost of an
+//! active device.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -17,13 +17,13 @@ use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 /// Requests in flight while registering.
 const CONCURRENT_REQUESTS: usize = 128;
-/// Attempts per device; a 429 or 503 means that nothing was done.
+/// Attempts per device. Retrying is safe: a 429 or 503 means that nothing was applied.
 const ATTEMPTS_MAX: u32 = 20;
 const ACTIVE_GAUGE: &str = "holdfast_devices_active";
 const PASSIVATE_DEADLINE: Duration = Duration::from_secs(60);
 /// Connections and devices that warm up pools and buffers before the first reading.
 const WARM_UP_DEVICES: u32 = 100;
-/// The target of an idle connection: session, actor and buffers.
+/// Target for an idle connection, including session, actor and buffers.
 const CONNECTION_BYTES_MAX: f64 = 8_000.0;
 
 pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -> Result<(), HarnessError> {
@@ -61,7 +61,7 @@ pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt
     );
     report.add(
         MeasuredSystem::Holdfast,
-        "memory that being active costs",
+        "additional memory per active device",
         "bytes",
         &[active.bytes - passive.bytes],
     );
@@ -91,7 +91,7 @@ fn per_connection(args: &BenchArgs, cluster: &LocalCluster, interrupt: &Interrup
 
 struct PerDeviceMemory {
     bytes: f64,
-    /// How many are in memory at the reading; NaN when no node tells.
+    /// Number of active devices at the reading; NaN if no node reports it.
     active: f64,
     rate: f64,
 }
@@ -122,7 +122,7 @@ fn per_device(args: &BenchArgs, passivate_after: &str, interrupt: &Interrupt) ->
     })
 }
 
-/// Until nothing is active any more, or the deadline; returns what is left.
+/// Waits until no device is active or the deadline passes, and returns the number still active.
 fn wait_passive(cluster: &LocalCluster, interrupt: &Interrupt) -> Result<Option<f64>, HarnessError> {
     let end = Instant::now() + PASSIVATE_DEADLINE;
     loop {
@@ -134,10 +134,10 @@ fn wait_passive(cluster: &LocalCluster, interrupt: &Interrupt) -> Result<Option<
     }
 }
 
-/// Registers `{prefix}-1` to `{prefix}-{count}` over HTTP, at all nodes in turn.
+/// Registers `{prefix}-1` to `{prefix}-{count}` over HTTP, spread over all nodes.
 ///
 /// # Errors
-/// A device could not be registered after several attempts, or the user interrupted.
+/// A registration failed after several attempts, or the user interrupted.
 pub fn register(cluster: &LocalCluster, prefix: &str, count: u32, interrupt: &Interrupt) -> Result<(), HarnessError> {
     let prefix = prefix.to_owned();
     send_each(cluster, count, interrupt, move |client, node, number| {
@@ -146,10 +146,10 @@ pub fn register(cluster: &LocalCluster, prefix: &str, count: u32, interrupt: &In
     })
 }
 
-/// Sends the requests 1 to `count` at all nodes in turn, many at once.
+/// Sends requests 1 to `count` concurrently, spread over all nodes.
 ///
 /// # Errors
-/// One was refused several times, or the user interrupted.
+/// A request failed after several attempts, or the user interrupted.
 pub fn send_each(
     cluster: &LocalCluster,
     count: u32,

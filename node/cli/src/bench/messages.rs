@@ -1,5 +1,5 @@
-//! How long a message takes from an operator's request to its device, while the device is
-//! connected: over HTTP into one node, durable on a majority, over MQTT out of another.
+//! Measures the latency of a cloud-to-device message to a connected device: the HTTP request to one node, the quorum
+//! commit, and MQTT delivery from another node.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,15 +18,15 @@ use super::report::{BenchReport, MeasuredSystem};
 use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
-/// Devices, each with at most one message on its way.
+/// Number of devices, each with at most one message in flight.
 const DEVICES: usize = 16;
-/// Messages of each measurement.
+/// Messages per measurement.
 const MESSAGES: usize = 1_000;
 const DEADLINE: Duration = Duration::from_secs(10);
 
 type MqttFramed = Framed<TcpStream, Codec>;
 
-/// What one message took, in milliseconds from the request.
+/// Latencies of one message, in milliseconds since the request.
 struct MessageLatency {
     answered: f64,
     delivered: f64,
@@ -44,7 +44,7 @@ pub fn measure(
         let samples = cluster.runtime().block_on(run(args, cluster, concurrency))?;
         let named = |label| format!("message, {concurrency} at a time: request to {label}");
         for (label, latency) in [
-            ("answer", answered as fn(&MessageLatency) -> f64),
+            ("response", answered as fn(&MessageLatency) -> f64),
             ("device", delivered),
         ] {
             let mut times: Vec<f64> = samples.iter().map(latency).collect();
@@ -87,7 +87,7 @@ async fn run(
     let (mqtt, http) = (cluster.mqtt(), cluster.http());
     let workers = (0..concurrency).map(|worker| {
         let id = format!("messages-{concurrency}-{worker}");
-        // In by one node, out by the next.
+        // Send through one node and receive through another.
         let (gateway, http_node) = (mqtt[worker % mqtt.len()], http[(worker + 1) % http.len()]);
         let token = cluster.file.token.clone();
         let payload = "x".repeat(args.payload as usize);
@@ -118,12 +118,12 @@ async fn run_worker(
         let response = request.send().await.map_err(|e| failed(e.to_string()))?;
         let answered = started.elapsed();
         if response.status().as_u16() != 201 {
-            return Err(failed(format!("answered with {}", response.status())));
+            return Err(failed(format!("unexpected status {}", response.status())));
         }
         let arrived = device
             .arrival_of(&id)
             .await
-            .ok_or_else(|| failed("never arrived".into()))?;
+            .ok_or_else(|| failed("not delivered in time".into()))?;
         samples.push(MessageLatency {
             answered: answered.as_secs_f64() * 1e3,
             delivered: arrived.duration_since(started).as_secs_f64() * 1e3,
@@ -132,7 +132,7 @@ async fn run_worker(
     Ok(samples)
 }
 
-/// A connected device that notes when messages arrive, and acknowledges them.
+/// A connected device that records the arrival time of messages and acknowledges them.
 struct ReceivingDevice {
     arrivals: mpsc::UnboundedReceiver<(String, Instant)>,
     early: BTreeMap<String, Instant>,
@@ -185,7 +185,7 @@ impl ReceivingDevice {
     }
 }
 
-/// Ends with the connection, or when nobody listens any more.
+/// Runs until the connection closes or the receiver is dropped.
 async fn receive(mut link: MqttFramed, arrivals: mpsc::UnboundedSender<(String, Instant)>) {
     while let Some(Ok((packet, _))) = link.next().await {
         let Packet::Publish(publish) = packet else { continue };

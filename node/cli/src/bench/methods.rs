@@ -1,8 +1,7 @@
-//! Round trips of method calls: HTTP to any node, the look at the shard's leader, the device's
-//! connection, and back.
+//! Measures method call round trips: HTTP to any node, the lookup at the shard leader, the device connection, and back.
 //!
-//! The devices answer at once, so that what is measured is the way. One caller tells the latency,
-//! several together the throughput; both share the machine with three nodes and the devices.
+//! Devices respond immediately, so only the path is measured. One caller measures latency and several measure
+//! throughput; they share the machine with three nodes and the devices.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
@@ -20,13 +19,13 @@ const CALLERS: usize = 16;
 const PREFIX: &str = "method";
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// Whom the callers ask.
+/// Sends method calls to the cluster.
 #[derive(Clone)]
 struct MethodCaller {
     client: reqwest::Client,
     bases: Arc<Vec<String>>,
     token: String,
-    /// Counts calls, so that they go round devices and nodes.
+    /// Call counter, for round-robin over devices and nodes.
     next: Arc<AtomicU64>,
 }
 
@@ -51,7 +50,7 @@ pub fn measure(
     let runtime = cluster.runtime();
     for _ in 0..WARM_UP {
         interrupt.check()?;
-        // A device's subscription may still be on its way.
+        // The device may not have subscribed yet.
         let _ = runtime.block_on(target.call());
     }
     for (callers, label) in [(1, "one caller"), (CALLERS, "16 callers")] {
@@ -66,7 +65,7 @@ pub fn measure(
     fleet.finish(DRAIN).map(drop)
 }
 
-/// Calls one after another from each of `callers`, and returns the sorted times in milliseconds.
+/// Runs `callers` concurrent loops of sequential calls and returns the sorted latencies in milliseconds.
 async fn round(target: &MethodCaller, callers: usize, time: Duration) -> Result<Vec<f64>, HarnessError> {
     let end = Instant::now() + time;
     let caller = || async {
@@ -84,7 +83,7 @@ async fn round(target: &MethodCaller, callers: usize, time: Duration) -> Result<
     Ok(times)
 }
 
-/// Of sorted times; not a number when there are none.
+/// Percentile of sorted values; NaN if there are none.
 fn percentile(sorted: &[f64], quantile: f64) -> f64 {
     let rank = ((sorted.len() as f64 * quantile).ceil() as usize).max(1);
     sorted.get(rank - 1).copied().unwrap_or(f64::NAN)
@@ -112,7 +111,7 @@ impl MethodCaller {
         match response["payload"]["n"] == count {
             true => Ok(()),
             false => Err(HarnessError::Failed(format!(
-                "call {count} was answered with {response}"
+                "call {count} returned an unexpected response: {response}"
             ))),
         }
     }

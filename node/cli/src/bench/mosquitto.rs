@@ -1,4 +1,4 @@
-//! Debian's Mosquitto on a port of its own, for comparison. It keeps nothing and syncs nothing.
+//! Runs Debian's Mosquitto on a free port as a baseline, without persistence or fsync.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -15,7 +15,7 @@ const START_DEADLINE: Duration = Duration::from_secs(10);
 
 pub struct MosquittoBroker {
     pub address: SocketAddr,
-    /// Over TLS, where it was started with a certificate.
+    /// The TLS listener, if the broker was started with a certificate.
     pub secure: Option<SocketAddr>,
     pub process: ProcessHandle,
     child: Child,
@@ -27,13 +27,15 @@ impl MosquittoBroker {
         Path::new(BINARY).exists()
     }
 
+    /// Starts the broker.
+    ///
     /// # Errors
     /// It did not start listening in time.
     pub fn start(interrupt: &Interrupt) -> Result<Self, HarnessError> {
         Self::start_with(None, interrupt)
     }
 
-    /// With a second listener that shows the certificate of these two files, if they are given.
+    /// Starts the broker, with an additional TLS listener if certificate and key files are given.
     ///
     /// # Errors
     /// As [`Self::start`].
@@ -50,7 +52,8 @@ impl MosquittoBroker {
         drop((first, second));
         let config = dir.path().join("mosquitto.conf");
         let mut text = format!(
-            "listener {} 127.0.0.1\nallow_anonymous true\npersistence false\nmax_inflight_messages 1000\nlog_type error\n{}",
+            "listener {} 127.0.0.1\nallow_anonymous true\npersistence false\nmax_inflight_messages 1000\n\
+             log_type error\n{}",
             address.port(),
             user_line()
         );
@@ -91,7 +94,7 @@ impl MosquittoBroker {
     }
 }
 
-/// As root it would change to a user who cannot read the configuration's directory.
+/// When started as root, Mosquitto would switch to a user that cannot read the configuration directory.
 fn user_line() -> &'static str {
     if nix::unistd::geteuid().is_root() {
         "user root\n"
@@ -104,7 +107,7 @@ fn wait_listening(address: SocketAddr, interrupt: &Interrupt) -> Result<(), Harn
     let end = Instant::now() + START_DEADLINE;
     while TcpStream::connect(address).is_err() {
         if Instant::now() >= end {
-            return Err(HarnessError::Failed(format!("mosquitto does not listen on {address}")));
+            return Err(HarnessError::Failed(format!("mosquitto is not listening on {address}")));
         }
         interrupt.sleep(Duration::from_millis(20))?;
     }
@@ -113,7 +116,7 @@ fn wait_listening(address: SocketAddr, interrupt: &Interrupt) -> Result<(), Harn
 
 impl Drop for MosquittoBroker {
     fn drop(&mut self) {
-        // Its own child, not reaped: the pid is still its own.
+        // The child has not been reaped, so its pid cannot have been reused.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,15 +1,12 @@
-//! More load than the cluster takes: what is still carried out, at what latency, and what it costs.
+//! Measures goodput, latency and resource use under more load than the cluster can handle.
 //!
-//! The maximum is measured first, in the same run, and every figure is a ratio to it or stands
-//! beside it. The generator does not spare the server: it sends when a message is due, whatever
-//! the answers are. What finds no room in its window for 50 ms is *held back* (the server does not
-//! read: TCP back-pressure) and never sent, what is answered with a refusal is *refused*; offered is
-//! what was sent and what was held back.
+//! The maximum throughput is measured first in the same run and is the baseline for all results. The generator is
+//! open-loop. A message that waits 50 ms for its window is *held back* (TCP backpressure) and never sent; a message
+//! that gets an error is *refused*. Offered load is the sum of sent and held-back messages.
 //!
-//! The generator runs on the same processors, and a sender that does not wait costs three times as
-//! much per message as one that answers each acknowledgement with the next window. So the ratio of
-//! goodputs mixes what the nodes lose with what the generator takes from them. Two figures tell
-//! them apart: the processors that the nodes got, and goodput per processor second of theirs.
+//! The generator shares the CPUs with the nodes, and an open-loop sender costs three times as much per message as a
+//! closed-loop one. The goodput ratio therefore mixes the nodes' own degradation with CPU lost to the generator. Two
+//! metrics separate them: the cores that the nodes used, and goodput per CPU second of the nodes.
 
 use std::time::{Duration, Instant};
 
@@ -22,17 +19,18 @@ use super::report::{BenchReport, MeasuredSystem};
 use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
-/// Publishes one device may have unacknowledged; what the server allows.
+/// Unacknowledged publishes per device; equal to the server's limit.
 const WINDOW: u16 = 32;
-/// How long a device of the overload keeps what finds its window full, so that it sends several at
-/// once when there is room again, as real ones do. Far below what a turn in the queue takes.
+/// How long a device queues messages while its window is full, so that it sends bursts as real devices do. Far below
+/// the server's queueing time.
 const STALE_MS: u32 = 50;
-/// Devices that send one message a second throughout, to see what the others do to them.
+/// Low-rate devices (one message per second) that show the impact of the overload on other clients.
 const QUIET_DEVICES: u32 = 50;
-/// The load falls back to half of the maximum; a slice in which nothing is refused or late is calm.
+/// After the overload, the load drops to half of the maximum. The cluster has recovered once a slice of this length has
+/// no rejected or late messages.
 const SLICE: Duration = Duration::from_millis(500);
 const RECOVERY_DEADLINE: Duration = Duration::from_secs(30);
-/// The targets. Goodput is a share of the maximum.
+/// Targets. Goodput is a fraction of the maximum.
 const GOODPUT_MIN: f64 = 0.8;
 const RECOVERY_MS_MAX: f64 = 10_000.0;
 const DRAIN: Duration = Duration::from_secs(20);
@@ -50,7 +48,7 @@ struct OverloadSample {
     resident_mb: f64,
     elections: f64,
     recovery_ms: f64,
-    /// Processors that the nodes together kept busy.
+    /// CPU cores used by all nodes together.
     node_cores: f64,
 }
 
@@ -61,12 +59,12 @@ const METRICS: [OverloadMetric; 10] = [
     ("goodput", "msg/s", |s| s.goodput),
     ("refused", "msg/s", |s| s.refused),
     ("held back", "msg/s", |s| s.held_back),
-    ("latency p50 of what is admitted", "ms", |s| s.p50_ms),
-    ("latency p99 of what is admitted", "ms", |s| s.p99_ms),
-    ("latency p99 of quiet devices", "ms", |s| s.quiet_p99_ms),
-    ("resident, all nodes, highest", "MB", |s| s.resident_mb),
+    ("latency p50 of admitted messages", "ms", |s| s.p50_ms),
+    ("latency p99 of admitted messages", "ms", |s| s.p99_ms),
+    ("latency p99 of low-rate devices", "ms", |s| s.quiet_p99_ms),
+    ("peak resident memory, all nodes", "MB", |s| s.resident_mb),
     ("elections", "", |s| s.elections),
-    ("processors the nodes got", "cores", |s| s.node_cores),
+    ("CPU used by the nodes", "cores", |s| s.node_cores),
 ];
 
 pub fn measure(
@@ -89,7 +87,7 @@ pub fn measure(
             args.repetitions, max.goodput
         ));
         if max.goodput < 1.0 {
-            report.note("nothing was acknowledged, so there is no overload to measure");
+            report.note("nothing was acknowledged; skipping the overload measurement");
             return Ok(());
         }
         for (factor, samples) in [(2.0, &mut twice), (5.0, &mut fivefold)] {
@@ -104,19 +102,19 @@ pub fn measure(
     }
     for (name, samples) in [
         ("maximum, window 16", &baseline),
-        ("2 times that", &twice),
-        ("5 times that", &fivefold),
+        ("2 times the maximum", &twice),
+        ("5 times the maximum", &fivefold),
     ] {
         add(report, name, samples);
     }
     Ok(())
 }
 
-/// What is left of the maximum.
+/// Results relative to the maximum.
 #[derive(Clone, Copy, Debug)]
 struct RelativeGoodput {
     goodput: f64,
-    /// Per processor second that the nodes got.
+    /// Relative goodput per CPU second of the nodes.
     efficiency: f64,
 }
 
@@ -136,7 +134,7 @@ fn add(report: &mut BenchReport, name: &str, samples: &[(OverloadSample, Relativ
         report.add(MeasuredSystem::Holdfast, format!("{name}: {metric}"), unit, &values);
     }
     if !samples.iter().any(|(sample, _)| sample.recovery_ms > 0.0) {
-        return; // the maximum itself
+        return; // the baseline itself
     }
     let collect_ratios = |value: fn(&RelativeGoodput) -> f64| {
         samples
@@ -145,10 +143,13 @@ fn add(report: &mut BenchReport, name: &str, samples: &[(OverloadSample, Relativ
             .collect::<Vec<f64>>()
     };
     let relative = [
-        (collect_ratios(|relative| relative.goodput), "goodput, of the maximum"),
+        (
+            collect_ratios(|relative| relative.goodput),
+            "goodput, relative to the maximum",
+        ),
         (
             collect_ratios(|relative| relative.efficiency),
-            "goodput per CPU time of the nodes, of the maximum's",
+            "goodput per node CPU time, relative to the maximum",
         ),
     ];
     for (values, metric) in relative {
@@ -191,8 +192,8 @@ impl OverloadRunner<'_> {
         Ok(sample(&interval, &observed))
     }
 
-    /// Three fleets connect together: the load, devices that send little meanwhile, and the calm
-    /// that follows when the load ends.
+    /// Runs one overload. Three fleets connect together: the overload, the low-rate devices, and the recovery load that
+    /// follows.
     fn overload(&mut self, factor: f64, max: f64) -> Result<OverloadSample, HarnessError> {
         let devices = self.args.devices;
         let shed = |per_second: f64, window, stale_ms| BenchLoad::Shed {
@@ -251,7 +252,7 @@ impl OverloadRunner<'_> {
         })
     }
 
-    /// From the end of the overload to the end of the first calm slice.
+    /// Time from the end of the overload to the end of the first healthy slice.
     fn recovery_time(&self, recovery_fleet: &BenchFleet, ended: Instant) -> Result<Duration, HarnessError> {
         loop {
             let before = recovery_fleet.counts();
@@ -262,18 +263,18 @@ impl OverloadRunner<'_> {
                 return Ok(ended.elapsed());
             }
             if ended.elapsed() > RECOVERY_DEADLINE {
-                log_progress("the cluster has not recovered; its time is given as that of the wait");
+                log_progress("the cluster did not recover; reporting the timeout as the recovery time");
                 return Ok(RECOVERY_DEADLINE);
             }
         }
     }
 }
 
-/// The measured time in a fleet's µs, and what the nodes took meanwhile.
+/// The measurement interval in the fleet's µs, and the nodes' resource use during it.
 struct OverloadWindow {
     from_us: u64,
     to_us: u64,
-    /// The most that all nodes together held in memory.
+    /// Peak resident memory of all nodes together.
     resident: u64,
     node_cpu: Duration,
 }

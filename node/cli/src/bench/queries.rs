@@ -1,7 +1,7 @@
-//! Questions about many devices: how long an answer takes, and what it does to devices that publish meanwhile.
+//! Measures the latency of queries over many devices and their effect on concurrent ingest.
 //!
-//! One device in a thousand fits, by a tag. While others publish at an even rate, stretches with and without questions
-//! take turns, so that what the machine does meanwhile meets both.
+//! One device in a thousand matches a tag. While other devices publish at a constant rate, intervals with and without
+//! queries alternate, so that background load affects both equally.
 
 use std::time::{Duration, Instant};
 
@@ -13,16 +13,16 @@ use super::{log_progress, memory, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 const PREFIX: &str = "asked";
-/// One device in so many is looked for.
+/// One in this many devices matches the query.
 const ONE_IN: u32 = 1_000;
-/// Messages a second while questions are asked.
+/// Ingest rate during the queries, in messages per second.
 const RATE: f64 = 2_000.0;
 const WINDOW: u16 = 32;
-/// From the beginning of one question to that of the next.
+/// Interval between the starts of two queries.
 const QUERY_INTERVAL: Duration = Duration::from_secs(2);
 const DRAIN: Duration = Duration::from_secs(10);
 const DEADLINE: &str = "60000";
-/// The targets, with a million devices.
+/// Targets for one million devices.
 const QUERY_SECS_MAX: f64 = 2.0;
 const P99_RATIO_MAX: f64 = 1.3;
 
@@ -33,7 +33,7 @@ pub fn measure(
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
     let devices = args.question_devices;
-    log_progress(&format!("questions: registering {devices} devices"));
+    log_progress(&format!("queries: registering {devices} devices"));
     memory::register(cluster, PREFIX, devices, interrupt)?;
     memory::send_each(cluster, devices, interrupt, |client, node, number| {
         let url = format!("http://{node}/api/v1/devices/{PREFIX}-{number}/twin");
@@ -44,7 +44,7 @@ pub fn measure(
         found.push(find(cluster, devices, interrupt)?.as_secs_f64());
         counted.push(count(cluster, devices)?.as_secs_f64());
     }
-    let name = format!("questions, {devices} devices");
+    let name = format!("queries, {devices} devices");
     report
         .add(
             MeasuredSystem::Holdfast,
@@ -102,7 +102,7 @@ fn measure_under_load(
         without.push(recorded.interval(from_us, middle_us)?.p50_p99_ms().1);
         with.push(recorded.interval(middle_us, to_us)?.p50_p99_ms().1);
     }
-    let name = format!("questions beside {RATE:.0} msg/s");
+    let name = format!("queries during {RATE:.0} msg/s");
     report
         .add(
             MeasuredSystem::Holdfast,
@@ -113,23 +113,23 @@ fn measure_under_load(
         .at_most(QUERY_SECS_MAX);
     report.add(
         MeasuredSystem::Holdfast,
-        format!("{name}: ingest p99 without"),
+        format!("{name}: ingest p99 without queries"),
         "ms",
         &without,
     );
     report.add(
         MeasuredSystem::Holdfast,
-        format!("{name}: ingest p99 with"),
+        format!("{name}: ingest p99 with queries"),
         "ms",
         &with,
     );
     report
-        .add_ratio(format!("{name}: ingest p99, with to without"), &with, &without)
+        .add_ratio(format!("{name}: ingest p99, with / without"), &with, &without)
         .at_most(P99_RATIO_MAX);
     Ok(())
 }
 
-/// Some 300 bytes of tags, and as many of desired properties.
+/// About 300 bytes of tags and as many of desired properties.
 fn twin(number: u32) -> Value {
     json!({
         "tags": {
@@ -146,7 +146,7 @@ fn twin(number: u32) -> Value {
     })
 }
 
-/// Until the last page; every device must be there.
+/// Pages through all results and checks that every matching device was found.
 fn find(cluster: &LocalCluster, devices: u32, interrupt: &Interrupt) -> Result<Duration, HarnessError> {
     let started = Instant::now();
     let (mut found, mut cursor) = (0, String::new());
@@ -194,5 +194,5 @@ fn query(cluster: &LocalCluster, body: &Value) -> Result<Value, HarnessError> {
     cluster
         .runtime()
         .block_on(async { request.send().await?.error_for_status()?.json().await })
-        .map_err(|error| HarnessError::new("a question", error))
+        .map_err(|error| HarnessError::new("a query", error))
 }

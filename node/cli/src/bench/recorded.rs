@@ -1,5 +1,4 @@
-//! What a fleet saw, counted from its history: every figure over a stretch of time comes from the
-//! recorded times of each operation.
+//! Computes benchmark results for any time interval from the per-operation timestamps in a fleet's history.
 
 use std::path::{Path, PathBuf};
 
@@ -14,22 +13,22 @@ use tempfile::TempDir;
 
 use crate::local::HarnessError;
 
-/// What a fleet saw, in its directory; gone when this is dropped.
+/// The history of a finished fleet. Its directory is deleted on drop.
 pub struct FleetRecording {
-    /// When it was told to stop. Real µs since it began.
+    /// When the fleet was stopped, in wall-clock µs since it started.
     pub ended_us: u64,
     pub plan: LoadPlan,
     dir: TempDir,
 }
 
-/// Counts of a stretch of time.
+/// Counts for one time interval.
 pub struct IntervalStats {
     pub sent: u64,
     pub acked: u64,
     pub refused: u64,
-    /// Due in it and never sent.
+    /// Scheduled in the interval but never sent.
     pub dropped: u64,
-    /// Of what was acknowledged in it, from the intended time.
+    /// Latency of the messages acknowledged in the interval, measured from their intended send time.
     pub latency: LatencyPercentiles,
 }
 
@@ -52,7 +51,7 @@ impl FleetRecording {
         self.dir.path().to_owned()
     }
 
-    /// What happened from `from_us` up to `to_us`.
+    /// Statistics for the interval `from_us..to_us`.
     ///
     /// # Errors
     /// The history cannot be read.
@@ -117,7 +116,7 @@ impl FleetRecording {
         Ok((opened, resumed))
     }
 
-    /// Messages without an answer, and acknowledged ones, over the whole life of the fleet.
+    /// Numbers of messages with an unknown outcome and of acknowledged messages, over the fleet's lifetime.
     ///
     /// # Errors
     /// The history cannot be read.
@@ -132,7 +131,7 @@ impl FleetRecording {
         Ok((unknown, acked))
     }
 
-    /// When each shard acknowledged something, sorted. Real µs since the fleet began.
+    /// Sorted acknowledgement times of each shard, in wall-clock µs since the fleet started.
     ///
     /// # Errors
     /// The history cannot be read.
@@ -148,14 +147,14 @@ impl FleetRecording {
     }
 }
 
-/// When each shard first acknowledged something, in a history that may still be written.
+/// Time of each shard's first acknowledgement. The history may still be written.
 ///
 /// # Errors
-/// It cannot be read.
+/// The history cannot be read.
 pub fn first_acknowledged_us(dir: &Path, plan: &LoadPlan, shards: u16) -> Result<Vec<Option<u64>>, HarnessError> {
     let mut first: Vec<Option<u64>> = vec![None; usize::from(shards)];
     if history::parts(dir).is_err() {
-        return Ok(first); // nothing is written yet
+        return Ok(first); // no history yet
     }
     for_each_op(dir, |op| {
         if let (SimOpKind::Telemetry, SimOpOutcome::Ok) = (op.kind, op.outcome) {
@@ -177,6 +176,6 @@ fn for_each_op(dir: &Path, mut visit: impl FnMut(&HistoryOp)) -> Result<(), Harn
 
 fn shard_of(plan: &LoadPlan, subject: u32, shards: u16) -> usize {
     let (id, _) = plan.roster.subject_id(&plan.loaded, subject);
-    let id = DeviceId::parse(&id).expect("names of a checked scenario are device ids");
+    let id = DeviceId::parse(&id).expect("a validated scenario has valid device ids");
     usize::from(DeviceKey::new(TenantId::DEFAULT, id).shard(shards).0)
 }

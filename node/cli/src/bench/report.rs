@@ -1,4 +1,4 @@
-//! What was measured, and how it is shown: one table, or JSON.
+//! Benchmark results and their output as a table or JSON.
 
 use comfy_table::{Cell, CellAlignment, Table};
 use serde::Serialize;
@@ -14,7 +14,7 @@ pub enum MeasuredSystem {
     Mosquitto,
 }
 
-/// Several samples of one figure.
+/// Summary of the samples of one metric.
 #[derive(Clone, Debug, Serialize)]
 pub struct SampleSummary {
     pub median: f64,
@@ -24,7 +24,7 @@ pub struct SampleSummary {
 }
 
 impl SampleSummary {
-    /// `None` without a sample.
+    /// Returns `None` if there is no finite sample.
     pub fn of(samples: &[f64]) -> Option<SampleSummary> {
         let mut sorted: Vec<f64> = samples.iter().copied().filter(|value| value.is_finite()).collect();
         sorted.sort_by(f64::total_cmp);
@@ -51,12 +51,13 @@ struct BenchMetric {
     who: MeasuredSystem,
     #[serde(flatten)]
     spread: SampleSummary,
-    /// What the median shall be, and whether it is: `at least 0.4: met`.
+    /// The target for the median and whether it is met, such as `at least 0.4: met`.
     #[serde(skip_serializing_if = "Option::is_none")]
     target: Option<String>,
 }
 
-/// A figure that was just added; none when there was no sample. Its target is told, and fails nothing.
+/// Handle for setting the target of a metric that was just added; empty if it had no samples. Targets are informational
+/// only.
 pub struct AddedMetric<'a>(Option<&'a mut BenchMetric>);
 
 impl AddedMetric<'_> {
@@ -80,7 +81,7 @@ impl AddedMetric<'_> {
     }
 }
 
-/// Figures in the order in which they were measured.
+/// Metrics in the order in which they were measured.
 #[derive(Debug, Default, Serialize)]
 pub struct BenchReport {
     measures: Vec<BenchMetric>,
@@ -90,7 +91,7 @@ pub struct BenchReport {
 }
 
 impl BenchReport {
-    /// Adds a figure; nothing when there is no sample.
+    /// Adds a metric, unless it has no samples.
     pub fn add(
         &mut self,
         who: MeasuredSystem,
@@ -111,8 +112,8 @@ impl BenchReport {
         AddedMetric(self.measures.last_mut())
     }
 
-    /// Adds the ratio of two figures, each repetition for itself: a shared machine is twice as fast
-    /// at times.
+    /// Adds the ratio of two metrics, computed per repetition because a shared machine's speed can vary by a factor of
+    /// two.
     pub fn add_ratio(&mut self, name: impl Into<String>, numerator: &[f64], denominator: &[f64]) -> AddedMetric<'_> {
         let ratios: Vec<f64> = numerator
             .iter()
@@ -134,6 +135,8 @@ impl BenchReport {
         u8::from(self.acknowledged_lost > 0)
     }
 
+    /// Prints the report as JSON.
+    ///
     /// # Errors
     /// The report cannot be serialised.
     pub fn print_json(&self) -> Result<(), HarnessError> {
@@ -142,7 +145,7 @@ impl BenchReport {
         Ok(())
     }
 
-    /// One row per figure and unit; the values of each side next to one another, then the target.
+    /// Prints one row per metric and unit, with a column per system and the target.
     pub fn print_table(&self) {
         let mut rows: Vec<(&str, &str, [String; 3], &str)> = Vec::new();
         for measure in &self.measures {
@@ -179,7 +182,7 @@ impl BenchReport {
             table.add_row(cells);
         }
         println!("{table}");
-        println!("median [least–most] of the repetitions");
+        println!("median [min–max] of the repetitions");
         for note in &self.notes {
             println!("{note}");
         }
@@ -198,7 +201,7 @@ fn text(spread: &SampleSummary) -> String {
     }
 }
 
-/// Three digits that matter, or whole numbers with separators.
+/// Formats three significant digits, or an integer with separators.
 fn number(value: f64) -> String {
     match value.abs() {
         0.0 => "0".into(),
@@ -225,7 +228,7 @@ mod tests {
         assert!(SampleSummary::of(&[]).is_none());
     }
 
-    /// Rows: samples, the target, what stands beside the figure.
+    /// Rows: samples, target, expected target text.
     #[test]
     fn target_is_reported_with_the_median() {
         type TargetSetter = fn(AddedMetric<'_>);
@@ -252,8 +255,8 @@ mod tests {
         report
             .add(MeasuredSystem::Holdfast, "not measured", "ratio", &[f64::NAN])
             .at_least(1.0);
-        assert_eq!(report.measures.len(), 5, "nothing is claimed of what was not measured");
-        assert_eq!(report.exit_code(), 0, "a target that is not met fails nothing");
+        assert_eq!(report.measures.len(), 5, "a metric without samples is not reported");
+        assert_eq!(report.exit_code(), 0, "a missed target does not fail the run");
     }
 
     #[test]

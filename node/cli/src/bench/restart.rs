@@ -1,5 +1,5 @@
-//! How long a cluster takes to serve again after every node was killed at once, with devices
-//! registered and telemetry stored.
+//! Measures how long a cluster with registered devices and stored telemetry takes to serve again after all nodes are
+//! killed simultaneously.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +10,10 @@ use super::report::{BenchReport, MeasuredSystem};
 use super::{log_progress, memory, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
-/// Large messages fill a disk with little CPU. Unit: bytes.
+/// Payload size in bytes. Large messages fill the disk with little CPU.
 const FILL_PAYLOAD: u32 = 16 * 1024;
 const FILL_DEVICES: u32 = 200;
-/// The slowest filling that is waited for.
+/// Minimum fill rate, which determines the timeout.
 const FILL_BYTES_PER_SEC_MIN: u64 = 1_000_000;
 const FILL_SECS_MIN: u64 = 60;
 const WRITE_DEADLINE: Duration = Duration::from_secs(120);
@@ -29,7 +29,7 @@ pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt
     let stored = fill(&cluster, args.restart_bytes, interrupt)?;
     log_progress(&format!("restart: kill -9 of all nodes with {stored} messages stored"));
     for process in cluster.processes()? {
-        process.kill().map_err(|e| HarnessError::new("the kill", e))?;
+        process.kill().map_err(|e| HarnessError::new("killing the nodes", e))?;
     }
     let started = Instant::now();
     cluster.start_all()?;
@@ -42,7 +42,7 @@ pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt
     );
     report.add(
         MeasuredSystem::Holdfast,
-        format!("{label}: every shard led"),
+        format!("{label}: every shard has a leader"),
         "s",
         &[led],
     );
@@ -55,7 +55,7 @@ pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt
     Ok(())
 }
 
-/// Returns how many messages were acknowledged: so many bytes of them, and what was on its way.
+/// Stores at least `bytes` of telemetry and returns the number of acknowledged messages.
 fn fill(cluster: &LocalCluster, bytes: u64, interrupt: &Interrupt) -> Result<u64, HarnessError> {
     let total = bytes.div_ceil(u64::from(FILL_PAYLOAD));
     let fleet = BenchFleet::start(&spec(cluster, FILL_DEVICES, "fill", FILL_PAYLOAD))?;
@@ -86,10 +86,10 @@ fn fill(cluster: &LocalCluster, bytes: u64, interrupt: &Interrupt) -> Result<u64
 /// Seconds from `started` until every shard has acknowledged a write.
 fn first_writes(cluster: &LocalCluster, started: Instant, interrupt: &Interrupt) -> Result<f64, HarnessError> {
     let shards = cluster.file.shards;
-    // So many that no shard is without one. They do not wait for one another.
+    // Enough devices to cover every shard. They publish independently.
     let devices = u32::from(shards) * 16;
     let spec = FleetSpec {
-        // All at once, and they publish as they connect.
+        // All devices connect concurrently and publish immediately.
         connect_rate: 100_000,
         publish_at: Some(Instant::now()),
         ..spec(cluster, devices, "probe", 256)

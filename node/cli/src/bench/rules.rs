@@ -1,5 +1,5 @@
-//! What it costs that devices are watched: the same load without a rule, with a threshold that is never crossed, and with
-//! ten rules that are about other messages, in turns.
+//! Measures the cost of rule evaluation. The same load runs alternately with no rule, with a threshold that is never
+//! crossed, and with ten rules that match other messages.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 const WINDOW: u16 = 32;
 const DRAIN: Duration = Duration::from_secs(10);
-/// For every node to go by other rules.
+/// Time for a rule change to reach every node.
 const SETTLE: Duration = Duration::from_secs(1);
 const OTHERS: usize = 10;
 /// The targets.
@@ -32,7 +32,7 @@ pub fn measure(
         (format!("bench-{number}"), rule)
     });
     let sets: [Vec<(String, Value)>; 3] = [Vec::new(), vec![threshold], others.collect()];
-    log_progress("rules: as much as the cluster takes");
+    log_progress("rules: maximum load");
     let fleet = BenchFleet::start(&FleetSpec {
         payload_bytes: args.payload,
         threads: args.threads,
@@ -70,19 +70,23 @@ pub fn measure(
     let (none, threshold, others) = (none?, threshold?, others?);
     report.add(
         MeasuredSystem::Holdfast,
-        "rules: server CPU without any",
+        "rules: server CPU without rules",
         "ms/1k msg",
         &none,
     );
     report
-        .add_ratio("rules: server CPU with a threshold, to without", &threshold, &none)
+        .add_ratio(
+            "rules: server CPU with a threshold, relative to no rules",
+            &threshold,
+            &none,
+        )
         .at_most(THRESHOLD_MAX);
-    let name = format!("rules: server CPU with {OTHERS} about other messages, to without");
+    let name = format!("rules: server CPU with {OTHERS} non-matching rules, relative to no rules");
     report.add_ratio(name, &others, &none).at_most(OTHERS_MAX);
     Ok(())
 }
 
-/// Makes the rules, or takes them away.
+/// Creates or deletes the rules.
 fn set_rules(cluster: &LocalCluster, rules: &[(String, Value)], is_present: bool) -> Result<(), HarnessError> {
     for (name, rule) in rules {
         let url = format!("http://{}/api/v1/rules/{name}", cluster.http()[0]);
@@ -95,7 +99,7 @@ fn set_rules(cluster: &LocalCluster, rules: &[(String, Value)], is_present: bool
         let response = cluster
             .runtime()
             .block_on(async { request.send().await?.error_for_status() });
-        response.map_err(|error| HarnessError::new("a rule is not changed", error))?;
+        response.map_err(|error| HarnessError::new("failed to change a rule", error))?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! What many registered devices cost those that speak: the same load with few registered and with
-//! many, the time it takes to register them, and the time to serve again after a kill.
+//! Measures the effect of many registered devices: the cost of the same load with few and with many, the registration
+//! rate, and the restart time after a kill.
 
 use std::time::{Duration, Instant};
 
@@ -8,10 +8,10 @@ use super::report::{BenchReport, MeasuredSystem};
 use super::{log_progress, memory, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
-/// Registered in the cluster that is compared with.
+/// Registered devices in the baseline cluster.
 const FEW: u32 = 1_000;
 const DRAIN: Duration = Duration::from_secs(10);
-/// Publishes a device may have outstanding.
+/// In-flight publishes per device.
 const WINDOW: u16 = 32;
 /// The targets, with a million devices registered and 20,000 connected.
 const COST_RATIO_MAX: f64 = 1.2;
@@ -58,23 +58,25 @@ pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt
         &many,
     );
     report
-        .add_ratio("scale: cost per message, many to few", &many, &few)
+        .add_ratio("scale: cost per message, many / few devices", &many, &few)
         .at_most(COST_RATIO_MAX);
     log_progress("scale: kill -9 of all nodes");
     for process in cluster.processes()? {
-        process.kill().map_err(|e| HarnessError::new("the kill", e))?;
+        process.kill().map_err(|e| HarnessError::new("killing the nodes", e))?;
     }
     let started = Instant::now();
     cluster.start_all()?;
-    let name = format!("scale: restart with {} registered, every shard led", args.scale_devices);
+    let name = format!(
+        "scale: restart with {} registered, every shard has a leader",
+        args.scale_devices
+    );
     report
         .add(MeasuredSystem::Holdfast, name, "s", &[started.elapsed().as_secs_f64()])
         .at_most(RESTART_SECS_MAX);
     Ok(())
 }
 
-/// CPU milliseconds of all nodes per 1,000 messages, while `connected` devices together publish
-/// at the same rate.
+/// CPU milliseconds of all nodes per 1,000 messages, while `connected` devices publish at a fixed total rate.
 fn samples(
     args: &BenchArgs,
     cluster: &LocalCluster,

@@ -1,8 +1,8 @@
-//! What TLS costs: connections, with their sessions resumed and without, beside Mosquitto with the
-//! same certificate; and messages, beside the same messages without TLS.
+//! Measures the cost of TLS: connects with and without session resumption, compared with Mosquitto using the same
+//! certificate, and messages compared with plain TCP.
 //!
-//! Everything runs all the time and takes turns. A connection to a Holdfast is a commit on three
-//! nodes, one to Mosquitto is none: what TLS adds is the difference to the plain rows of each.
+//! All servers run throughout and are measured alternately. A connect to Holdfast includes a commit on three nodes and
+//! a connect to Mosquitto does not, so the TLS overhead is the difference from each server's plain rows.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::report::{BenchReport, MeasuredSystem};
 use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
-/// Devices that connect again and again. Few enough to be one burst at no listener's pace.
+/// Number of devices that reconnect continuously; small enough to fit into one burst of any listener's rate limit.
 const CHURN_DEVICES: u32 = 64;
 const DRAIN: Duration = Duration::from_secs(10);
 
@@ -32,7 +32,7 @@ impl HandshakeMode {
     fn name(self) -> &'static str {
         match self {
             Self::Plain => "plain",
-            Self::Full => "TLS, whole handshakes",
+            Self::Full => "TLS, full handshakes",
             Self::Resumed => "TLS, sessions resumed",
         }
     }
@@ -46,7 +46,7 @@ struct ConnectSample {
     resumed_fraction: f64,
 }
 
-/// A named figure of a sample.
+/// Name, unit and accessor of one metric of a sample.
 type ConnectMetric = (&'static str, &'static str, fn(&ConnectSample) -> f64);
 
 const METRICS: [ConnectMetric; 3] = [
@@ -183,7 +183,7 @@ fn report_connects(
                 .collect();
             report.add(
                 system,
-                format!("connects, {}: what TLS adds", mode.name()),
+                format!("connects, {}: TLS overhead", mode.name()),
                 "ms/connect",
                 &added,
             );
@@ -191,7 +191,7 @@ fn report_connects(
     }
 }
 
-/// Devices hang up and come again, for the measured time.
+/// Measures devices that disconnect and reconnect continuously.
 fn churn(args: &BenchArgs, server: &BenchServer<'_>, interrupt: &Interrupt) -> Result<ConnectSample, HarnessError> {
     let fleet = BenchFleet::start(&FleetSpec {
         is_holdfast: server.cluster.is_some(),
@@ -259,13 +259,13 @@ fn messages(
                 unit,
                 &secure,
             );
-            report.add_ratio(format!("{name}, TLS of plain: {metric}"), &secure, &plain);
+            report.add_ratio(format!("{name}, TLS / plain: {metric}"), &secure, &plain);
         }
     }
     Ok(())
 }
 
-/// Certificate and key of the first node; Mosquitto shows the same.
+/// Certificate and key of the first node; Mosquitto uses the same.
 fn certificate(cluster: &LocalCluster) -> Result<(PathBuf, PathBuf), HarnessError> {
     let node = cluster.file.nodes.first();
     let node = node.ok_or_else(|| HarnessError::Failed("the cluster has no nodes".into()))?;

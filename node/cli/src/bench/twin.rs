@@ -1,5 +1,5 @@
-//! Twin reports over MQTT: each device patches its reported properties, one patch at a time, and
-//! waits for the answer with the version. What a replicated put costs.
+//! Measures twin reports over MQTT, and thereby the cost of a replicated write. Each device patches its reported
+//! properties and waits for the new version before the next patch.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::{log_progress, BenchArgs};
 use crate::local::{HarnessError, Interrupt, LocalCluster};
 
 const DRAIN: Duration = Duration::from_secs(10);
-/// The target, over all nodes.
+/// Target, summed over all nodes.
 const CPU_MS_PER_1K_MAX: f64 = 60.0;
 
 pub fn measure(
@@ -46,7 +46,7 @@ pub fn measure(
     Ok(())
 }
 
-/// Patches a second, and CPU milliseconds of all nodes per 1,000 of them.
+/// Returns patches per second, and CPU milliseconds of all nodes per 1,000 patches.
 fn measure_once(
     args: &BenchArgs,
     cluster: &LocalCluster,
@@ -73,7 +73,7 @@ fn measure_once(
     let (to_us, used) = (fleet.now_us(), cpu().saturating_sub(cpu_before));
     let count = fleet.finish(DRAIN)?.reports(from_us, to_us)? as f64;
     if count < 1.0 {
-        return Err(HarnessError::Failed("no twin report was answered".into()));
+        return Err(HarnessError::Failed("no twin report was acknowledged".into()));
     }
     let seconds = (to_us - from_us) as f64 / 1e6;
     Ok((count / seconds, used.as_secs_f64() * 1_000_000.0 / count))

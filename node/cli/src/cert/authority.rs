@@ -1,7 +1,6 @@
-//! The directory of a small CA: the root that signs, and every root that is trusted.
+//! The on-disk directory of a small CA: the signing root and the bundle of trusted roots.
 //!
-//! Files are replaced atomically. During a rotation the bundle is written first: a root that signs
-//! is trusted already.
+//! Files are replaced atomically. A rotation writes the bundle first, so the signing root is always trusted.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -15,9 +14,9 @@ use rustls::pki_types::CertificateDer;
 
 use crate::failure::{CliError, Exit};
 
-/// The root that signs, and its key. Nobody but its owner may read it.
+/// The signing root and its key; readable only by its owner.
 const ROOT: &str = "root-key.pem";
-/// Every root that is trusted; for clients and nodes.
+/// All trusted roots, for clients and nodes.
 const BUNDLE: &str = "ca.pem";
 
 pub struct CaDirectory {
@@ -25,7 +24,7 @@ pub struct CaDirectory {
     root: RootCa,
 }
 
-/// Where a certificate and its key were written.
+/// Paths and details of an issued certificate.
 pub struct IssuedCertFiles {
     pub certificate: PathBuf,
     pub key: PathBuf,
@@ -33,18 +32,18 @@ pub struct IssuedCertFiles {
 }
 
 impl CaDirectory {
-    /// Makes a CA for the cluster of this name.
+    /// Creates a CA for the named cluster.
     ///
     /// # Errors
-    /// There is one already, or something else that is called like it (65); the disk refuses (74).
+    /// A CA file already exists (65), or a write fails (74).
     pub fn init(dir: &Path, cluster: &str, validity: Duration) -> Result<Self, CliError> {
         for name in [ROOT, BUNDLE] {
             let file = dir.join(name);
             if file.exists() {
-                let summary = format!("{} is there already", file.display());
+                let summary = format!("{} already exists", file.display());
                 return Err(CliError::new(Exit::BadInput, summary)
-                    .because("what it signed would be trusted no longer")
-                    .advise("name another --dir, or make a new root with `holdfast cert rotate`"));
+                    .because("overwriting it would invalidate the certificates that it signed")
+                    .advise("choose another --dir, or create a new root with `holdfast cert rotate`"));
             }
         }
         let root = RootCa::new(cluster, from_now(validity)).map_err(ca_failure)?;
@@ -57,8 +56,10 @@ impl CaDirectory {
         })
     }
 
+    /// Opens an existing CA.
+    ///
     /// # Errors
-    /// There is none (69), or its root is damaged or open to others (65).
+    /// There is none (69), or its root is corrupt or accessible to other users (65).
     pub fn open(dir: &Path) -> Result<Self, CliError> {
         let file = dir.join(ROOT);
         let pem = match fs::read_to_string(&file) {
@@ -66,21 +67,22 @@ impl CaDirectory {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let summary = format!("there is no CA in {}", dir.display());
                 return Err(CliError::new(Exit::Unavailable, summary)
-                    .because(format!("it holds no {ROOT}"))
-                    .advise("name its directory with --dir, or make one with `holdfast cert init`"));
+                    .because(format!("it contains no {ROOT}"))
+                    .advise("pass its directory with --dir, or create one with `holdfast cert init`"));
             }
             Err(error) => return Err(CliError::disk(format!("cannot read {}", file.display()), &error)),
         };
         check_private(&file, 0o077).map_err(|reason| {
-            CliError::new(Exit::BadInput, "the root is refused")
+            CliError::new(Exit::BadInput, "the root key file has unsafe permissions")
                 .because(reason)
                 .advise(format!(
-                    "`chmod 600 {}`; if somebody may have read it, `holdfast cert rotate` makes a new root",
+                    "run `chmod 600 {}`; if the key may have been exposed, create a new root with `holdfast cert \
+                     rotate`",
                     file.display()
                 ))
         })?;
         let root = RootCa::parse(&pem).map_err(|error| {
-            CliError::new(Exit::BadInput, format!("{} holds no root", file.display()))
+            CliError::new(Exit::BadInput, format!("{} contains no valid root", file.display()))
                 .because(error)
                 .advise("restore the file")
         })?;
@@ -90,10 +92,10 @@ impl CaDirectory {
         })
     }
 
-    /// Copies the CA into a new directory, and returns the copy.
+    /// Copies the CA into a new directory and returns the copy.
     ///
     /// # Errors
-    /// The disk refuses (74).
+    /// A read or write fails (74).
     pub fn copy_to(&self, dir: &Path) -> Result<Self, CliError> {
         crate::cluster::create_private_dir(dir)?;
         for (name, mode) in [(BUNDLE, 0o644), (ROOT, 0o600)] {
@@ -117,11 +119,10 @@ impl CaDirectory {
         &self.root
     }
 
-    /// Writes a new certificate to `stem.pem` and its key to `stem.key` in `out`, replacing
-    /// former ones.
+    /// Writes a new certificate to `stem.pem` and its key to `stem.key` in `out`, replacing existing files.
     ///
     /// # Errors
-    /// A name is refused (65), or the disk (74).
+    /// A name is invalid (65), or a write fails (74).
     pub fn issue(
         &self,
         subject: CertificateSubject<'_>,
@@ -144,24 +145,26 @@ impl CaDirectory {
         })
     }
 
-    /// The roots that are trusted, the one that signs first.
+    /// The trusted roots, with the signing root first.
     ///
     /// # Errors
-    /// The bundle is damaged (65).
+    /// The bundle is corrupt (65).
     pub fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, CliError> {
         certificates(&self.bundle())
             .map_err(|reason| CliError::new(Exit::BadInput, reason).advise("restore the bundle of trusted roots"))
     }
 
-    /// A new root signs from now on; the former one stays trusted, and its key is gone.
+    /// Switches to a new signing root. The old root stays trusted, but its key is deleted.
     ///
     /// # Errors
-    /// Two roots are trusted already (65); the disk refuses (74).
+    /// A rotation is already in progress (65), or a write fails (74).
     pub fn rotate(&mut self, validity: Duration) -> Result<(), CliError> {
         if self.trusted()?.len() > 1 {
-            return Err(CliError::new(Exit::BadInput, "a rotation is under way")
-                .because(format!("{} holds more than one root", self.bundle().display()))
-                .advise("issue every certificate anew and hand the bundle out, then `holdfast cert rotate --finish`"));
+            return Err(CliError::new(Exit::BadInput, "a rotation is already in progress")
+                .because(format!("{} contains more than one root", self.bundle().display()))
+                .advise(
+                    "reissue every certificate and distribute the bundle, then run `holdfast cert rotate --finish`",
+                ));
         }
         let new = RootCa::new(self.root.cluster(), from_now(validity)).map_err(ca_failure)?;
         let both = format!("{}{}", new.certificate_pem(), self.root.certificate_pem());
@@ -171,10 +174,10 @@ impl CaDirectory {
         Ok(())
     }
 
-    /// Only the root that signs is trusted from now on. Says how many were dropped.
+    /// Stops trusting all roots except the signing root. Returns the number dropped.
     ///
     /// # Errors
-    /// The disk refuses (74).
+    /// A write fails (74).
     pub fn finish_rotation(&mut self) -> Result<usize, CliError> {
         let before = self.trusted()?.len();
         write(&self.bundle(), self.root.certificate_pem(), 0o644)?;
@@ -193,27 +196,27 @@ fn ca_failure(error: CaError) -> CliError {
     let (exit, advice) = match &error {
         CaError::BadName(_) => (
             Exit::BadInput,
-            "write a DNS name such as node1.example.com, or give an address with --ip",
+            "use a DNS name such as node1.example.com, or pass an address with --ip",
         ),
         CaError::OutlivesRoot { .. } => (
             Exit::BadInput,
-            "give fewer --days, or make a new root with `holdfast cert rotate`",
+            "reduce --days, or create a new root with `holdfast cert rotate`",
         ),
         CaError::InvalidRoot(_) => (Exit::BadInput, "restore the root"),
         CaError::Crypto(_) => (Exit::Internal, ""),
     };
-    CliError::new(exit, "no certificate was made")
+    CliError::new(exit, "failed to create the certificate")
         .because(error)
         .advise(advice)
 }
 
-/// Writes beside, syncs, then renames.
+/// Writes a temporary file, syncs it, and renames it.
 fn write(file: &Path, text: &str, mode: u32) -> Result<(), CliError> {
     let mut new = file.as_os_str().to_owned();
     new.push(".new");
     let new = PathBuf::from(new);
     let write = || {
-        // One that is left over may have other permissions.
+        // A leftover temporary file may have different permissions.
         match fs::remove_file(&new) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}

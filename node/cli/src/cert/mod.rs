@@ -1,4 +1,4 @@
-//! `holdfast cert …`: a small CA for clusters that have none, and what certificates say.
+//! `holdfast cert …`: a small CA for clusters without one, and certificate inspection.
 
 mod authority;
 
@@ -21,29 +21,33 @@ use node_base::tls::{certificates, CertificateInfo};
 const DAY: Duration = Duration::from_secs(86_400);
 pub const ROOT_DAYS: u32 = 3_650;
 pub const NODE_DAYS: u32 = 365;
-/// Longest common name that X.509 has room for.
+/// X.509 limit on the length of a common name.
 const COMMON_NAME_MAX: usize = 64;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum CertCommand {
-    /// Create a CA: a root key, and the certificate that others trust
-    #[command(
-        after_help = "Example:\n  holdfast cert init --dir ca --cluster plant-7\n\nca/ca.pem is for everybody; ca/root-key.pem signs, and belongs to its owner only."
-    )]
+    /// Create a CA: a root key and its certificate
+    #[command(after_help = "Example:\n  holdfast cert init --dir ca --cluster plant-7\n\n\
+             ca/ca.pem is public; ca/root-key.pem is the signing key and must stay private.")]
     Init(CertInitArgs),
     /// Issue a certificate and its key for a node or a device
     #[command(
-        after_help = "Examples:\n  holdfast cert issue --dir ca --node 1 --name node1.example.com --ip 10.0.0.1\n  holdfast cert issue --dir ca --device lamp-1\n  holdfast cert issue --dir ca --device lamp-1 --tenant acme"
+        after_help = "Examples:\n  holdfast cert issue --dir ca --node 1 --name node1.example.com --ip 10.0.0.1\n  \
+             holdfast cert issue --dir ca --device lamp-1\n  holdfast cert issue --dir ca --device lamp-1 --tenant \
+             acme"
     )]
     Issue(CertIssueArgs),
     /// Show the certificates in a file: subject, names, thumbprints, days left
     #[command(
-        after_help = "Example:\n  holdfast cert show ca/node-1.pem\n  holdfast cert show --dir ca --output json | jq '.certificates[].sha256'"
+        after_help = "Example:\n  holdfast cert show ca/node-1.pem\n  holdfast cert show --dir ca --output json | jq \
+             '.certificates[].sha256'"
     )]
     Show(CertShowArgs),
-    /// Create a new root and trust both; later, stop trusting the old root
+    /// Rotate the root: trust the old and the new root, then drop the old one with --finish
     #[command(
-        after_help = "Example:\n  holdfast cert rotate --dir ca                 a new root signs, both are trusted\n  (hand out ca/ca.pem, issue every certificate anew, `holdfast cluster reload`)\n  holdfast cert rotate --dir ca --finish        the former root is trusted no longer"
+        after_help = "Example:\n  holdfast cert rotate --dir ca                 a new root signs, both are trusted\n  \
+             (distribute ca/ca.pem, reissue every certificate, `holdfast cluster reload`)\n  holdfast cert rotate \
+             --dir ca --finish        the old root is no longer trusted"
     )]
     Rotate(CertRotateArgs),
 }
@@ -57,10 +61,10 @@ pub struct CaArg {
 
 #[derive(Args, Clone, Debug)]
 pub struct CertInitArgs {
-    /// The cluster's name, as cluster.id says it; 1 to 64 letters, digits, - _ .
+    /// Cluster name, as in cluster.id: 1 to 64 letters, digits, - _ .
     #[arg(long, value_name = "NAME")]
     cluster: String,
-    /// Days the root is valid
+    /// Validity of the root in days
     #[arg(long, value_name = "N", default_value_t = ROOT_DAYS, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
     #[command(flatten)]
@@ -70,25 +74,25 @@ pub struct CertInitArgs {
 #[derive(Args, Clone, Debug)]
 #[group(id = "whom", required = true, multiple = false, args = ["node", "device"])]
 pub struct CertIssueArgs {
-    /// For the node of this number; needs a --name or an --ip
+    /// Issue for the node with this id; requires --name or --ip
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..=u64::from(u32::MAX)))]
     node: Option<u64>,
-    /// For the device of this id, at most 64 characters
+    /// Issue for the device with this id, at most 64 characters
     #[arg(long, value_name = "ID")]
     device: Option<String>,
-    /// … of this tenant; without it the device is of the default one
+    /// Tenant of the device [default: the default tenant]
     #[arg(long, value_name = "NAME", requires = "device", conflicts_with = "node")]
     tenant: Option<String>,
-    /// A DNS name by which clients dial the node; may be repeated
+    /// DNS name that clients use for the node; may be repeated
     #[arg(long, value_name = "DNS", conflicts_with = "device")]
     name: Vec<String>,
-    /// An address by which clients dial the node; may be repeated
+    /// IP address that clients use for the node; may be repeated
     #[arg(long, value_name = "IP", conflicts_with = "device")]
     ip: Vec<IpAddr>,
-    /// Days it is valid
+    /// Validity in days
     #[arg(long, value_name = "N", default_value_t = NODE_DAYS, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
-    /// Where certificate and key are written [default: the CA's directory]
+    /// Output directory for the certificate and key [default: the CA's directory]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     #[command(flatten)]
@@ -106,18 +110,20 @@ pub struct CertShowArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct CertRotateArgs {
-    /// Stop trusting every root but the one that signs
+    /// Stop trusting all roots except the signing root
     #[arg(long)]
     finish: bool,
-    /// Days the new root is valid
+    /// Validity of the new root in days
     #[arg(long, value_name = "N", default_value_t = ROOT_DAYS, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
     #[command(flatten)]
     ca: CaArg,
 }
 
+/// Runs a cert subcommand.
+///
 /// # Errors
-/// 64, 65, 69 or 74; see each command.
+/// Exit code 64, 65, 69 or 74; see each command.
 pub fn run(command: CertCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         CertCommand::Init(args) => init(&args, output),
@@ -131,12 +137,16 @@ fn init(args: &CertInitArgs, output: OutputMode) -> Result<(), CliError> {
     let name = &args.cluster;
     let is_name = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     if name.is_empty() || name.len() > 64 || !name.chars().all(is_name) {
-        return Err(CliError::new(Exit::Usage, format!("{name:?} is no name of a cluster"))
-            .advise("write what cluster.id says: 1 to 64 letters, digits, - _ ."));
+        return Err(
+            CliError::new(Exit::Usage, format!("{name:?} is not a valid cluster name"))
+                .advise("use the value of cluster.id: 1 to 64 letters, digits, - _ ."),
+        );
     }
     let authority = CaDirectory::init(&args.ca.dir, name, DAY * args.days)?;
     let text = format!(
-        "a CA for cluster {name}\n\x20 trust      {}   give it to clients and nodes\n\x20 root       {}   signs; keep it to yourself\nnext\n\x20 holdfast cert issue --dir {} --node 1 --name DNS --ip IP",
+        "created a CA for cluster {name}\n\x20 trust      {}   distribute to clients and nodes\n\
+         \x20 root       {}   signing key; keep it private\nnext\n\
+         \x20 holdfast cert issue --dir {} --node 1 --name DNS --ip IP",
         authority.bundle().display(),
         authority.root_file().display(),
         args.ca.dir.display(),
@@ -153,8 +163,9 @@ fn issue(args: &CertIssueArgs, output: OutputMode) -> Result<(), CliError> {
         (Some(id), _) => {
             if args.name.is_empty() && args.ip.is_empty() {
                 return Err(
-                    CliError::new(Exit::Usage, "a node's certificate needs a --name or an --ip")
-                        .because("clients compare what they dialled with what the certificate says"),
+                    CliError::new(Exit::Usage, "a node's certificate needs a --name or an --ip").because(
+                        "clients verify that the certificate contains the name or address that they connect to",
+                    ),
                 );
             }
             let subject = CertificateSubject::Node {
@@ -175,7 +186,7 @@ fn issue(args: &CertIssueArgs, output: OutputMode) -> Result<(), CliError> {
                 }
             }
         }
-        (None, None) => return Err(CliError::new(Exit::Usage, "name a --node or a --device")),
+        (None, None) => return Err(CliError::new(Exit::Usage, "specify --node or --device")),
     };
     let authority = CaDirectory::open(&args.ca.dir)?;
     if let Some(out) = &args.out {
@@ -200,12 +211,12 @@ fn issue(args: &CertIssueArgs, output: OutputMode) -> Result<(), CliError> {
 
 fn check_device_id(id: &str) -> Result<(), CliError> {
     let invalid = |reason: String| {
-        Err(CliError::new(Exit::Usage, format!("no certificate can be made for device {id:?}")).because(reason))
+        Err(CliError::new(Exit::Usage, format!("cannot issue a certificate for device {id:?}")).because(reason))
     };
     match DeviceId::parse(id) {
-        Err(error) => invalid(format!("it is no device id: {error}")),
+        Err(error) => invalid(format!("invalid device id: {error}")),
         Ok(_) if id.len() > COMMON_NAME_MAX => invalid(format!(
-            "it becomes the common name, which holds at most {COMMON_NAME_MAX} characters"
+            "the id becomes the common name, which is limited to {COMMON_NAME_MAX} characters"
         )),
         Ok(_) => Ok(()),
     }
@@ -215,8 +226,10 @@ fn check_tenant_name(name: &str) -> Result<(), CliError> {
     if tenants::is_valid_name(name) {
         return Ok(());
     }
-    Err(CliError::new(Exit::Usage, format!("{name:?} is no tenant's name"))
-        .because("it has 1 to 32 of the characters a-z, 0-9 and -, and begins with a letter"))
+    Err(
+        CliError::new(Exit::Usage, format!("{name:?} is not a valid tenant name"))
+            .because("it must have 1 to 32 of the characters a-z, 0-9 and -, and start with a letter"),
+    )
 }
 
 fn show(args: &CertShowArgs, output: OutputMode) -> Result<(), CliError> {
@@ -242,9 +255,12 @@ fn show(args: &CertShowArgs, output: OutputMode) -> Result<(), CliError> {
 
 fn read(file: &Path) -> Result<Vec<CertificateInfo>, CliError> {
     let invalid = |reason: String| {
-        CliError::new(Exit::BadInput, format!("{} is refused", file.display()))
-            .because(reason)
-            .advise("name a file with certificates in PEM form (-----BEGIN CERTIFICATE-----)")
+        CliError::new(
+            Exit::BadInput,
+            format!("failed to read certificates from {}", file.display()),
+        )
+        .because(reason)
+        .advise("pass a file with PEM certificates (-----BEGIN CERTIFICATE-----)")
     };
     let found = certificates(file).map_err(invalid)?;
     found
@@ -265,7 +281,8 @@ fn describe(facts: &CertificateInfo, now: SystemTime) -> String {
         false => facts.names.join(", "),
     };
     format!(
-        "subject    {}{}\n\x20 issuer   {}\n\x20 names    {names}\n\x20 serial   {}\n\x20 until    {} ({left})\n\x20 sha1     {}\n\x20 sha256   {}",
+        "subject    {}{}\n\x20 issuer   {}\n\x20 names    {names}\n\x20 serial   {}\n\x20 until    {} ({left})\n\
+         \x20 sha1     {}\n\x20 sha256   {}",
         facts.subject,
         if facts.is_ca { "   (a CA)" } else { "" },
         facts.issuer,
@@ -280,10 +297,12 @@ fn rotate(args: &CertRotateArgs, output: OutputMode) -> Result<(), CliError> {
     let mut authority = CaDirectory::open(&args.ca.dir)?;
     let text = if args.finish {
         let dropped = authority.finish_rotation()?;
-        format!("{dropped} former roots are trusted no longer; hand out the bundle, then `holdfast cluster reload`")
+        format!("{dropped} old roots are no longer trusted; distribute the bundle, then run `holdfast cluster reload`")
     } else {
         authority.rotate(DAY * args.days)?;
-        "a new root signs, both are trusted\nnext\n\x20 hand the bundle out, issue every certificate anew, `holdfast cluster reload`,\n\x20 then `holdfast cert rotate --finish`"
+        "a new root signs, both are trusted\nnext\n\
+         \x20 distribute the bundle, reissue every certificate, run `holdfast cluster reload`,\n\
+         \x20 then `holdfast cert rotate --finish`"
             .to_owned()
     };
     let trusted = authority.trusted()?.len();
@@ -295,7 +314,7 @@ fn rotate(args: &CertRotateArgs, output: OutputMode) -> Result<(), CliError> {
     Ok(())
 }
 
-/// The text for people, or the certificate's facts with `more` for programs.
+/// Prints `text`, or for JSON output the certificate's details extended by `extend`.
 fn print_result(output: OutputMode, text: &str, facts: &CertificateInfo, extend: impl FnOnce(&mut Value)) {
     match output {
         OutputMode::Table => output::line(text),

@@ -1,5 +1,5 @@
-//! The environment of a drill: a cluster and a warden. A cluster of the drill's own is the
-//! warden's from the first moment, so that it goes away whatever becomes of the drill.
+//! Sets up the environment of a drill: a cluster and a fault agent. A temporary cluster is owned by the fault agent
+//! from the start, so it is removed even if the drill crashes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,30 +23,32 @@ use crate::failure::{CliError, Exit};
 use crate::local::free_base_ports;
 use crate::output;
 
-/// What stays to the end of a drill ends with it in any case.
+/// TTL of resources that last for the entire drill; they are cleaned up when it ends.
 const DRILL_RESOURCE_TTL: Duration = Duration::from_secs(7 * 86_400);
-/// Leases are renewed, and this long after their warden's death they are gone.
+/// Time after a fault agent's death until its leases have expired.
 const LEASE_EXPIRY: Duration = Duration::from_secs(12);
-/// How often other ports are tried, when somebody else was faster.
+/// Number of port ranges to try if another process takes the ports first.
 const PORT_ATTEMPTS: u32 = 8;
 
 pub fn current_binary() -> Result<PathBuf, CliError> {
     Ok(node_base::program::current_binary())
 }
 
-/// A cluster that runs, as far as it is within reach.
+/// Resolves the running cluster that the arguments select, if any.
 ///
 /// # Errors
-/// There is none (69), the token is refused (65), or it would be told to everybody on the way (64).
+/// The cluster is unreachable (69), the token is rejected (65), or the token of an HTTPS URL would be sent in plain
+/// text (64).
 pub fn site(target: &DrillTargetArgs) -> Result<Option<TargetCluster>, CliError> {
     if let Some(dir) = &target.dir {
         crate::cluster::verify_cluster(dir)?;
         let site = TargetCluster::local(&current_binary()?, dir, Vec::new());
-        let site =
-            site.map_err(|error| CliError::new(Exit::Unavailable, "there is no cluster to drill").because(error))?;
+        let site = site.map_err(|error| {
+            CliError::new(Exit::Unavailable, "there is no cluster to run the drill on").because(error)
+        })?;
         if observe(&http(&site)?, &site.nodes).is_none() {
             return Err(
-                CliError::new(Exit::Unavailable, "no node of the cluster answers").advise(format!(
+                CliError::new(Exit::Unavailable, "no node of the cluster is reachable").advise(format!(
                     "start it: holdfast cluster up --dir {} --detach",
                     dir.display()
                 )),
@@ -56,12 +58,16 @@ pub fn site(target: &DrillTargetArgs) -> Result<Option<TargetCluster>, CliError>
     }
     let Some(url) = &target.url else { return Ok(None) };
     if is_https(url) {
-        return Err(CliError::new(Exit::Usage, format!("nothing is drilled over HTTPS, as at {url}"))
-            .because("each node is asked for itself, at the plain address that the others tell, and the token goes along")
-            .advise("name the http:// address of a node, where its network may see the token, or use --dir"));
+        return Err(
+            CliError::new(Exit::Usage, format!("drills do not support HTTPS: {url}"))
+                .because(
+                    "a drill contacts each node at its advertised plain HTTP address, which would expose the token",
+                )
+                .advise("use the http:// address of a node if the network is trusted, or use --dir"),
+        );
     }
     let token = target.token.clone().ok_or_else(|| {
-        CliError::new(Exit::Usage, "--url needs the operator's token").advise("give --token, or set HOLDFAST_TOKEN")
+        CliError::new(Exit::Usage, "--url requires an operator token").advise("pass --token, or set HOLDFAST_TOKEN")
     })?;
     let mut site = TargetCluster {
         program: current_binary()?,
@@ -87,8 +93,14 @@ pub fn site(target: &DrillTargetArgs) -> Result<Option<TargetCluster>, CliError>
         http(&site)?
             .get(url.trim_end_matches('/'), "/api/v1/cluster")
             .map_err(|error| match error {
-                HttpError::Status(401 | 403, _) => CliError::new(Exit::BadInput, "the token is refused").because(error),
-                error => CliError::new(Exit::Unavailable, format!("{url} does not tell of a cluster")).because(error),
+                HttpError::Status(401 | 403, _) => {
+                    CliError::new(Exit::BadInput, "the token was rejected").because(error)
+                }
+                error => CliError::new(
+                    Exit::Unavailable,
+                    format!("failed to read the cluster status from {url}"),
+                )
+                .because(error),
             })?;
     site.cluster = info.cluster_id;
     site.nodes = info
@@ -106,7 +118,8 @@ pub fn site(target: &DrillTargetArgs) -> Result<Option<TargetCluster>, CliError>
 }
 
 pub fn http(site: &TargetCluster) -> Result<NodeHttpClient, CliError> {
-    NodeHttpClient::new(&site.token).map_err(|error| CliError::new(Exit::Internal, "no HTTP client").because(error))
+    NodeHttpClient::new(&site.token)
+        .map_err(|error| CliError::new(Exit::Internal, "failed to create the HTTP client").because(error))
 }
 
 pub fn start_agent(site: &TargetCluster, log: &Path, owner: &FaultOwner) -> Result<AgentHandle, CliError> {
@@ -114,10 +127,10 @@ pub fn start_agent(site: &TargetCluster, log: &Path, owner: &FaultOwner) -> Resu
     let started = AgentHandle::start(&current_binary()?, &["chaos", "warden"], site, &state_dir(), log, owner);
     started.map_err(|error| match error {
         AgentError::Busy(other) => conflict(owner, &other),
-        error => CliError::new(Exit::Harness, "no warden, so nothing is broken")
+        error => CliError::new(Exit::Harness, "failed to start the fault agent; no fault was injected")
             .because(error)
             .advise(format!(
-                "look at {} and whether {} can be written",
+                "check {} and that {} is writable",
                 log.display(),
                 state_dir().display()
             )),
@@ -125,15 +138,16 @@ pub fn start_agent(site: &TargetCluster, log: &Path, owner: &FaultOwner) -> Resu
 }
 
 fn conflict(owner: &FaultOwner, other: &str) -> CliError {
-    CliError::new(Exit::Harness, format!("{} is refused", owner.what))
+    CliError::new(Exit::Harness, format!("{} cannot start", owner.what))
         .because(other)
-        .advise("wait for its end: what two do at once can be told from neither")
+        .advise("wait for it to finish; the effects of concurrent drills are indistinguishable")
 }
 
-/// Whoever is at work there is also why the cluster may not be well.
+/// Checks that no other drill on this machine is using the cluster, since it could be the cause of an unhealthy
+/// cluster.
 ///
 /// # Errors
-/// Somebody is (75).
+/// Another drill is active (75).
 pub fn ensure_no_local_drill(site: &TargetCluster, owner: &FaultOwner) -> Result<(), CliError> {
     match cluster_conflict(&state_dir(), site, owner) {
         Some(other) => Err(conflict(owner, &other)),
@@ -141,17 +155,14 @@ pub fn ensure_no_local_drill(site: &TargetCluster, owner: &FaultOwner) -> Result
     }
 }
 
-/// What a warden that was killed has left on this cluster is undone before anything else is broken.
+/// Cleans up the faults that a killed fault agent left on this cluster, before any new fault is injected.
 pub fn heal_leftovers(site: &TargetCluster) -> Result<(), CliError> {
     let leftover = pending_cleanups(&state_dir()).unwrap_or_default();
     for leftover in leftover
         .iter()
         .filter(|leftover| leftover.agent.is_none() && leftover.site.is_same(site))
     {
-        output::warn(&format!(
-            "{} was killed; what it has left is undone first",
-            leftover.owner
-        ));
+        output::warn(&format!("{} was killed; cleaning up its faults first", leftover.owner));
         let healed = finish(&leftover.journal, true);
         let healed =
             healed.map_err(|error| CliError::disk(format!("cannot read {}", leftover.journal.display()), &error))?;
@@ -159,21 +170,21 @@ pub fn heal_leftovers(site: &TargetCluster) -> Result<(), CliError> {
             if let Some(reason) = healed.problem {
                 return Err(CliError::new(
                     Exit::Harness,
-                    format!("{} could not be undone, so nothing else is broken", healed.fault),
+                    format!("failed to clean up {}; no new fault was injected", healed.fault),
                 )
                 .because(reason)
-                .advise("fix what it names, then: holdfast chaos heal"));
+                .advise("fix the problem, then run `holdfast chaos heal`"));
             }
-            output::warn(&format!("{}: undone", healed.fault));
+            output::warn(&format!("{}: healed", healed.fault));
         }
     }
     Ok(())
 }
 
-/// A cluster that runs already, with a warden for it.
+/// Starts a fault agent for a running cluster.
 ///
 /// # Errors
-/// No warden can be had (75).
+/// The fault agent cannot be started (75).
 pub fn existing(site: TargetCluster, log: &Path, owner: &FaultOwner) -> Result<DrillEnvironment, CliError> {
     let marker = remote::marker(owner);
     let mut agent = start_agent(&site, log, owner)?;
@@ -187,11 +198,10 @@ pub fn existing(site: TargetCluster, log: &Path, owner: &FaultOwner) -> Result<D
     })
 }
 
-/// Nobody on another machine breaks anything on this cluster. What one that died has left in the nodes is
-/// waited for.
+/// Checks that no drill on another machine is using this cluster, waiting for the leases of a dead one to expire.
 ///
 /// # Errors
-/// Somebody does (75).
+/// Another drill is active (75).
 pub fn ensure_no_remote_drill(site: &TargetCluster, marker: &str, is_alone: bool) -> Result<(), CliError> {
     let end = Instant::now() + LEASE_EXPIRY;
     loop {
@@ -202,17 +212,15 @@ pub fn ensure_no_remote_drill(site: &TargetCluster, marker: &str, is_alone: bool
         if Instant::now() >= end {
             return Err(CliError::new(Exit::Harness, "another drill is active on this cluster")
                 .because(others.join("\n"))
-                .advise(
-                    "wait for its end, or take its leases from the nodes: holdfast chaos heal, with --dir or --url",
-                ));
+                .advise("wait for it to finish, or remove its leases with `holdfast chaos heal` and --dir or --url"));
         }
         std::thread::sleep(Duration::from_millis(500));
     }
 }
 
-/// For drills elsewhere. Of two that begin at the same moment neither goes on.
+/// Marks the cluster as in use, for drills on other machines. If two drills start simultaneously, both abort.
 fn mark_in_use(site: &TargetCluster, marker: &str, agent: &mut AgentHandle) -> Result<(), CliError> {
-    let agent_exited = |error| CliError::new(Exit::Harness, "the warden is gone").because(error);
+    let agent_exited = |error| CliError::new(Exit::Harness, "the fault agent exited").because(error);
     let orders = remote::marker_requests(site, marker);
     orders
         .iter()
@@ -223,16 +231,16 @@ fn mark_in_use(site: &TargetCluster, marker: &str, agent: &mut AgentHandle) -> R
     }
     match remote::other_users(site, marker, false).first() {
         None => Ok(()),
-        Some(other) => Err(CliError::new(Exit::Harness, "two drills began at the same moment")
+        Some(other) => Err(CliError::new(Exit::Harness, "two drills started simultaneously")
             .because(other)
             .advise("try again")),
     }
 }
 
-/// A cluster for this drill alone.
+/// Starts a temporary cluster for this drill.
 ///
 /// # Errors
-/// It cannot be started (75); nothing is left behind.
+/// The cluster cannot be started (75); nothing is left behind.
 pub fn temporary(
     spec: &DrillClusterSpec,
     (base_port, old_binary): (Option<u16>, Option<&Path>),
@@ -242,13 +250,13 @@ pub fn temporary(
     let harness = |summary: &str, reason: &dyn std::fmt::Display| {
         CliError::new(Exit::Harness, summary.to_owned()).because(reason)
     };
-    // From this process, because the warden and every node that it restarts inherit the environment.
+    // Unset them in this process, because the fault agent and every node that it restarts inherit the environment.
     for name in crate::environment::ignored_by_temporary_cluster() {
         std::env::remove_var(name);
     }
     let root = tempfile::Builder::new().prefix("holdfast-drill-").tempdir();
     let root = root
-        .map_err(|error| CliError::disk("no directory for the drill's cluster", &error))?
+        .map_err(|error| CliError::disk("failed to create the directory of the temporary cluster", &error))?
         .keep();
     let root = root.canonicalize().unwrap_or(root);
     let mut site = TargetCluster {
@@ -277,18 +285,22 @@ pub fn temporary(
         agent
             .inject(&order)
             .and_then(|()| agent.await_outcome(name))
-            .map_err(|error| harness("the warden is gone", &error))
+            .map_err(|error| harness("the fault agent exited", &error))
     };
     match hold_for_drill("own-cluster", FaultStep::Own { dir: root.clone() }, &mut agent)? {
         InjectionOutcome::Installed(_) => {}
         other => {
             let _ = std::fs::remove_dir(&root);
-            return Err(harness("nobody would remove the drill's own cluster", &other.detail()));
+            return Err(harness(
+                "failed to register the cleanup of the temporary cluster",
+                &other.detail(),
+            ));
         }
     }
     if let Some(mib) = spec.disk_mib {
         let path = root.join("disk");
-        std::fs::create_dir(&path).map_err(|error| CliError::disk("no directory for the small disk", &error))?;
+        std::fs::create_dir(&path)
+            .map_err(|error| CliError::disk("failed to create the directory for the small disk", &error))?;
         let mount = FaultStep::Mount {
             path: path.clone(),
             bytes: mib << 20,
@@ -298,18 +310,19 @@ pub fn temporary(
                 site.dir = Some(path.join("cluster"));
                 site.disk = Some(path);
             }
-            other => notes.push(format!("no small disk: {}", other.detail())),
+            other => notes.push(format!("the small disk is unavailable: {}", other.detail())),
         }
     }
     if spec.power {
         let path = root.join("power");
-        std::fs::create_dir(&path).map_err(|error| CliError::disk("no directory for the preloaded library", &error))?;
+        std::fs::create_dir(&path)
+            .map_err(|error| CliError::disk("failed to create the directory for the preloaded library", &error))?;
         match chaos::powercut::prepare(&path) {
             Ok(env) => {
                 chaos::preload::add(&mut site.env, env);
                 site.mirror = Some(path);
             }
-            Err(error) => notes.push(format!("no power cuts: {error}")),
+            Err(error) => notes.push(format!("power cuts are unavailable: {error}")),
         }
     }
     if let Some(offsets) = &spec.clocks {
@@ -318,12 +331,12 @@ pub fn temporary(
                 chaos::preload::add(&mut site.env, env);
                 site.clocks = Some(root.join("clock"));
             }
-            Err(error) => notes.push(format!("no wrong clocks: {error}")),
+            Err(error) => notes.push(format!("clock faults are unavailable: {error}")),
         }
     }
     if spec.backup {
         let path = root.join("depot");
-        std::fs::create_dir(&path).map_err(|error| CliError::disk("no directory for the backup", &error))?;
+        std::fs::create_dir(&path).map_err(|error| CliError::disk("failed to create the backup directory", &error))?;
         site.env
             .push(("HOLDFAST_BACKUP_DEPOT".into(), path.display().to_string()));
         site.depot = Some(path);
@@ -331,13 +344,13 @@ pub fn temporary(
     site.former = old_binary.map(Path::to_owned);
     start(&mut site, spec, base_port)?;
     if spec.backup {
-        // A cluster that is lost before its first backup is lost.
+        // A cluster cannot be restored before its first backup.
         site.command(&["backup", "create"])
-            .map_err(|error| harness("the drill's own cluster has no backup", &error))?;
+            .map_err(|error| harness("failed to back up the temporary cluster", &error))?;
     }
     agent
         .site(&site)
-        .map_err(|error| harness("the warden is gone", &error))?;
+        .map_err(|error| harness("the fault agent exited", &error))?;
     Ok(DrillEnvironment {
         site,
         agent,
@@ -346,7 +359,7 @@ pub fn temporary(
     })
 }
 
-/// Each node has a clock of its own, of which some are wrong from the first start on.
+/// Gives each node its own clock, with the given offsets applied from the first start.
 fn clocks(root: &Path, offsets: &BTreeMap<String, i64>) -> Result<Vec<(String, String)>, PreloadError> {
     let dir = root.join("clock");
     std::fs::create_dir(&dir)?;
@@ -358,7 +371,7 @@ fn clocks(root: &Path, offsets: &BTreeMap<String, i64>) -> Result<Vec<(String, S
     Ok(env)
 }
 
-/// A drill's own cluster lets itself be drilled.
+/// Environment of a temporary cluster, which always allows drills.
 fn env(spec: &DrillClusterSpec) -> Vec<(String, String)> {
     let mut env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
     env.extend(spec.env.iter().map(|(name, value)| (name.clone(), value.clone())));
@@ -366,7 +379,7 @@ fn env(spec: &DrillClusterSpec) -> Vec<(String, String)> {
 }
 
 fn start(site: &mut TargetCluster, spec: &DrillClusterSpec, base_port: Option<u16>) -> Result<(), CliError> {
-    let failed = |error| CliError::new(Exit::Harness, "the drill's own cluster does not start").because(error);
+    let failed = |error| CliError::new(Exit::Harness, "failed to start the temporary cluster").because(error);
     let dir = site.dir.clone().unwrap_or_default();
     let mut tries = 0;
     loop {
@@ -376,7 +389,7 @@ fn start(site: &mut TargetCluster, spec: &DrillClusterSpec, base_port: Option<u1
         };
         let Err(error) = up(site, spec, base) else { break };
         tries += 1;
-        // Another drill that begins at the same moment finds the same ports free.
+        // Drills that start simultaneously can pick the same free ports.
         let is_taken = error.to_string().contains("cannot listen on");
         if base_port.is_some() || !is_taken || tries >= PORT_ATTEMPTS {
             return Err(failed(error.to_string()));
@@ -406,8 +419,8 @@ fn up(site: &TargetCluster, spec: &DrillClusterSpec, base: u16) -> Result<String
     .command(&arguments)
 }
 
-/// The first free one; after a collision another one of the next few, by chance of our pid, so that
-/// two do not meet again and again.
+/// Returns the first free base port. After a collision, skips a pid-dependent number of them, so that two drills do not
+/// collide repeatedly.
 fn base_port_of(nodes: u16, tries: u32) -> Result<u16, CliError> {
     let skipped = match tries {
         0 => 0,
@@ -415,10 +428,10 @@ fn base_port_of(nodes: u16, tries: u32) -> Result<u16, CliError> {
     };
     let mut free_ports = free_base_ports(nodes);
     let found = free_ports.nth(skipped).or_else(|| free_base_ports(nodes).next());
-    found.ok_or_else(|| CliError::new(Exit::Harness, "no free ports for the drill's own cluster"))
+    found.ok_or_else(|| CliError::new(Exit::Harness, "no free ports for the temporary cluster"))
 }
 
-/// What of a cluster could be started is ended, and its directory is as if it had never been.
+/// Kills the nodes of a partially started cluster and deletes its directory.
 fn clear(dir: &Path) -> Result<(), String> {
     for process in chaos::process::with_argument_below(dir, "node.toml") {
         match process.kill() {
@@ -432,10 +445,10 @@ fn clear(dir: &Path) -> Result<(), String> {
     }
 }
 
-/// Ends the warden, and with it whatever was the drill's own.
+/// Stops the fault agent, which removes the drill's temporary resources.
 pub fn tear_down(environment: DrillEnvironment) {
     if let Err(error) = environment.agent.shutdown() {
-        output::warn(&format!("{error}; `holdfast chaos heal` finishes it"));
+        output::warn(&format!("{error}; run `holdfast chaos heal` to finish the cleanup"));
     }
 }
 
@@ -443,7 +456,7 @@ pub fn tear_down(environment: DrillEnvironment) {
 mod tests {
     use super::*;
 
-    /// The cluster would tell plain addresses, and the owner's token would go there.
+    /// The cluster advertises plain HTTP addresses, to which the token would be sent.
     #[test]
     fn a_token_for_https_is_not_sent_in_plain_text() {
         let target = DrillTargetArgs {

@@ -1,4 +1,5 @@
-//! The warden's process: a session of its own, so that no terminal ends it, and healing on SIGTERM.
+//! Entry point of the fault agent process. It runs in its own session, so closing the terminal does not kill it, and it
+//! heals all faults on SIGTERM.
 
 use std::io::BufReader;
 use std::path::PathBuf;
@@ -12,28 +13,30 @@ use crate::failure::{CliError, Exit};
 
 #[derive(Args, Clone, Debug)]
 pub struct FaultAgentArgs {
-    /// Do nothing until the warden of this journal is gone, then undo what it has left
+    /// Wait until the fault agent of this journal exits, then clean up its faults
     #[arg(long, hide = true, value_name = "JOURNAL")]
     after: Option<PathBuf>,
 }
 
 pub fn serve(args: &FaultAgentArgs) -> Result<u8, CliError> {
-    // It fails only for the leader of a group, which then has a terminal of its own anyway.
+    // Fails only for a process group leader, which has its own terminal anyway.
     let _ = nix::unistd::setsid();
     let terminated = Arc::new(AtomicBool::new(false));
     watch_signals(terminated.clone())?;
     if let Some(journal) = &args.after {
         let result = chaos::agent::stand_by(std::io::stdin().lock(), journal);
-        result.map_err(|error| CliError::new(Exit::Harness, "the journal cannot be finished").because(error))?;
+        result.map_err(|error| {
+            CliError::new(Exit::Harness, "failed to clean up the faults in the journal").because(error)
+        })?;
         return Ok(Exit::Success as u8);
     }
     let served = chaos::agent::serve(BufReader::new(std::io::stdin()), &terminated);
-    served.map_err(|error| CliError::new(Exit::Harness, "the warden cannot begin").because(error))?;
+    served.map_err(|error| CliError::new(Exit::Harness, "failed to start the fault agent").because(error))?;
     Ok(Exit::Success as u8)
 }
 
 fn watch_signals(terminated: Arc<AtomicBool>) -> Result<(), CliError> {
-    let failed = |error| CliError::new(Exit::Internal, "signals cannot be followed").because(error);
+    let failed = |error| CliError::new(Exit::Internal, "failed to install signal handlers").because(error);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

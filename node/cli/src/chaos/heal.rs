@@ -1,4 +1,4 @@
-//! `chaos heal`: finishes what wardens could not, and deletes leases on nodes that are named.
+//! `chaos heal`: completes the cleanup of fault agents and deletes the fault leases of the selected cluster.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -14,10 +14,10 @@ use super::{environment, DrillTargetArgs};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
-/// How long a living warden may take to undo everything.
+/// Time allowed for a running fault agent to clean up.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long a node may take to end its leases; they end by themselves soon.
+/// Timeout for deleting a node's leases; they also expire on their own.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args, Clone, Debug)]
@@ -29,7 +29,7 @@ pub struct HealArgs {
 pub fn heal(args: &HealArgs, output: OutputMode) -> Result<u8, CliError> {
     let (mut healed, mut problems) = (Vec::new(), Vec::new());
     let target_site = selected_site(&args.reach);
-    // Wardens of other clusters than the one that is named go on.
+    // If a cluster is selected, fault agents of other clusters keep running.
     let is_selected = |leftover: &PendingCleanup| target_site.as_ref().is_none_or(|site| site.is_same(&leftover.site));
     for leftover in journals()? {
         if let Some(agent) = leftover.agent.filter(|_| is_selected(&leftover)) {
@@ -39,13 +39,13 @@ pub fn heal(args: &HealArgs, output: OutputMode) -> Result<u8, CliError> {
             healed.extend(leftover.open.keys().cloned());
         }
     }
-    // What wardens have undone meanwhile is no longer in their journals.
+    // Reread the journals: faults that the agents have cleaned up are no longer in them.
     for leftover in journals()? {
         match leftover.agent {
             Some(_) if !is_selected(&leftover) => {}
-            // Two that undo the same things would undo what the other has just found.
+            // Do not clean up concurrently with a running agent; the two would interfere.
             Some(agent) => problems.extend(leftover.open.keys().map(|fault| {
-                let reason = format!("its warden (pid {}) has not ended; it is still undoing", agent.pid);
+                let reason = format!("its fault agent (pid {}) is still cleaning up", agent.pid);
                 (fault.clone(), reason)
             })),
             None => match finish(&leftover.journal, true) {
@@ -55,20 +55,22 @@ pub fn heal(args: &HealArgs, output: OutputMode) -> Result<u8, CliError> {
         }
     }
     healed.retain(|fault| !problems.iter().any(|(name, _)| name == fault));
-    // What was undone is told, also when the cluster cannot be asked.
+    // Print what was healed even if the cluster is unreachable.
     let lease_result = heal_leases(&args.reach, &mut healed, &mut problems);
     print_result(output, &healed, &problems);
     lease_result?;
     match problems.first() {
         None => Ok(Exit::Success as u8),
-        Some((fault, reason)) => Err(CliError::new(Exit::Harness, format!("{fault} could not be undone"))
+        Some((fault, reason)) => Err(CliError::new(Exit::Harness, format!("failed to heal {fault}"))
             .because(reason)
-            .advise("fix what it names, then run `holdfast chaos heal` again; journals are kept, and leases end by themselves within ten minutes")),
+            .advise(
+                "fix the problem, then run `holdfast chaos heal` again; journals are retained, and leases expire \
+                 within ten minutes",
+            )),
     }
 }
 
-/// The cluster that is named, whether it answers or not; one that cannot be told from others is like none
-/// of them.
+/// The selected cluster, reachable or not. A cluster that cannot be identified matches no journal.
 fn selected_site(reach: &DrillTargetArgs) -> Option<TargetCluster> {
     let site = match &reach.dir {
         Some(dir) => TargetCluster::local(Path::new("holdfast"), dir, Vec::new()).ok(),
@@ -118,11 +120,12 @@ fn print_result(output: OutputMode, healed: &[String], problems: &[(String, Stri
         OutputMode::Table if healed.is_empty() && problems.is_empty() => output::line("nothing was left behind"),
         OutputMode::Table => healed
             .iter()
-            .for_each(|fault| output::line(&format!("{fault}: undone"))),
+            .for_each(|fault| output::line(&format!("{fault}: healed"))),
     }
 }
 
-/// Whether there were any. A node that does not run, allows no drills or does not know leases has none.
+/// Deletes a node's leases and returns whether it had any. A node that is down, disallows drills or does not support
+/// leases has none.
 fn delete_leases(http: &NodeHttpClient, node: &str) -> Result<bool, String> {
     const LEASES: &str = "/api/v1/chaos/leases";
     let has_no_leases = |error: &HttpError| matches!(error, HttpError::Closed(_) | HttpError::Status(403 | 404, _));
@@ -143,10 +146,10 @@ fn journals() -> Result<Vec<PendingCleanup>, CliError> {
     pending_cleanups(&dir).map_err(|error| CliError::disk(format!("cannot read {}", dir.display()), &error))
 }
 
-/// Asks a warden to undo everything, and waits for its end.
+/// Signals a fault agent to clean up and waits for it to exit.
 fn stop_agent(agent: ProcessHandle) {
     output::warn(&format!(
-        "a drill is under way; its warden (pid {}) undoes everything and ends",
+        "a drill is running; stopping its fault agent (pid {}), which heals all faults",
         agent.pid
     ));
     let _ = agent.signal(Signal::SIGTERM);

@@ -1,5 +1,5 @@
-//! `chaos inject`: one fault by hand, which heals when its time is up, on Ctrl-C, and when this
-//! command dies.
+//! `chaos inject`: injects a single fault, which is healed when its duration ends, on Ctrl-C, or when this command
+//! dies.
 
 use std::time::{Duration, Instant};
 
@@ -18,16 +18,16 @@ use crate::sim::screen::Signals;
 
 #[derive(Args, Clone, Debug)]
 pub struct InjectArgs {
-    /// The fault, as in `holdfast chaos list`
+    /// Fault name, from `holdfast chaos list`
     #[arg(value_name = "FAULT")]
     fault: String,
-    /// Whom: busiest, idlest, random, all, minority, catalog, node:N, shard:N, zone:NAME
-    #[arg(long, default_value = "random", value_name = "WHO")]
+    /// Target: busiest, idlest, random, all, minority, catalog, node:N, shard:N, zone:NAME
+    #[arg(long, default_value = "random", value_name = "TARGET")]
     on: String,
-    /// How long (1s..1h)
+    /// Duration (1s..1h)
     #[arg(long = "for", default_value = "10s", value_name = "TIME", value_parser = duration)]
     length: Duration,
-    /// A parameter of the fault, such as percent=20; may be given several times
+    /// Fault parameter, such as percent=20; may be repeated
     #[arg(long = "with", value_name = "KEY=VALUE")]
     with: Vec<String>,
     #[command(flatten)]
@@ -41,21 +41,22 @@ pub fn inject(args: &InjectArgs, output: OutputMode) -> Result<u8, CliError> {
             .into_iter()
             .map(|(key, reason)| format!("{key}: {reason}"))
             .collect();
-        CliError::new(Exit::BadInput, "the fault is refused")
+        CliError::new(Exit::BadInput, "the fault is invalid")
             .because(reason.join("\n"))
             .advise("see `holdfast chaos list`")
     })?;
     let site = environment::site(&args.reach)?.ok_or_else(|| {
-        CliError::new(Exit::Usage, "no cluster is named").advise("give --dir of a local cluster, or --url and --token")
+        CliError::new(Exit::Usage, "no cluster was specified")
+            .advise("pass --dir for a local cluster, or --url and --token")
     })?;
     let view = observe_each(&environment::http(&site)?, &site.nodes)
-        .ok_or_else(|| CliError::new(Exit::Unavailable, "no node of the cluster answers"))?;
+        .ok_or_else(|| CliError::new(Exit::Unavailable, "no node of the cluster is reachable"))?;
     let targeted = resolve_targets(&planned, &view)
         .map_err(|reason| CliError::new(Exit::BadInput, "the fault has no target").because(reason))?;
     if planned.entry.family == "load" {
         return Err(CliError::new(Exit::Unavailable, format!("{} is skipped", planned.kind))
-            .because("devices do it, and only a drill has devices")
-            .advise("run a drill that has it: holdfast chaos run reconnect-storm --dir …"));
+            .because("load faults need simulated devices, which only a drill has")
+            .advise("run a drill that includes it: holdfast chaos run reconnect-storm --dir …"));
     }
     let signals = Signals::install()?;
     let log = std::env::temp_dir().join(format!("holdfast-warden-{}.log", std::process::id()));
@@ -67,14 +68,14 @@ pub fn inject(args: &InjectArgs, output: OutputMode) -> Result<u8, CliError> {
             format!(" ({})", health_issues.join("; "))
         };
         output::warn(&format!(
-            "no majority of some shard is left while this lasts{current_issues}"
+            "at least one shard has no quorum during this fault{current_issues}"
         ));
     }
     let owner = FaultOwner::current(format!("fault {}", planned.kind), false);
     let mut agent = environment::start_agent(&site, &log, &owner)?;
     environment::ensure_no_remote_drill(&site, &remote::marker(&owner), false)?;
     let agent_exited = |error| {
-        CliError::new(Exit::Harness, "the warden is gone")
+        CliError::new(Exit::Harness, "the fault agent exited")
             .because(error)
             .advise("holdfast chaos heal")
     };
@@ -88,7 +89,7 @@ pub fn inject(args: &InjectArgs, output: OutputMode) -> Result<u8, CliError> {
     let outcome = agent.await_outcome(&planned.id).map_err(agent_exited)?;
     if let InjectionOutcome::Installed(description) = &outcome {
         output::warn(&format!(
-            "{}: {description}; for {:?}, Ctrl-C heals it at once",
+            "{}: {description}; for {:?}, Ctrl-C heals it immediately",
             planned.kind, args.length
         ));
         let end = Instant::now() + args.length;
@@ -105,27 +106,27 @@ pub fn inject(args: &InjectArgs, output: OutputMode) -> Result<u8, CliError> {
     let _ = std::fs::remove_file(&log);
     print_result(&planned.id, &targeted.nodes, &outcome, healed.as_ref(), output);
     match (outcome, healed.and_then(|healed| healed.problem)) {
-        (_, Some(reason)) => Err(CliError::new(Exit::Harness, "the fault could not be undone")
+        (_, Some(reason)) => Err(CliError::new(Exit::Harness, "failed to heal the fault")
             .because(reason)
-            .advise("fix what it names, then: holdfast chaos heal")),
+            .advise("fix the problem, then run `holdfast chaos heal`")),
         (InjectionOutcome::Installed(_), None) => Ok(Exit::Success as u8),
         (InjectionOutcome::Skipped(reason), None) => {
             Err(CliError::new(Exit::Unavailable, "the fault was skipped").because(reason))
         }
         (InjectionOutcome::Indeterminate(reason), None) => {
-            Err(CliError::new(Exit::Harness, "whether the fault was there is not known").because(reason))
+            Err(CliError::new(Exit::Harness, "it is unknown whether the fault was injected").because(reason))
         }
     }
 }
 
-/// Somebody has killed it. What it has broken is undone from its journal.
+/// Handles a killed fault agent by cleaning up from its journal.
 fn heal_from_journal(id: &str, reason: &str, agent: &AgentHandle) -> Result<u8, CliError> {
-    output::warn(&format!("{reason}; what it has broken is undone from its journal"));
+    output::warn(&format!("{reason}; healing its faults from its journal"));
     match agent.finish(true).into_iter().next() {
-        None => Err(CliError::new(Exit::Harness, format!("{id} was healed before its time")).because(reason)),
-        Some((_, problem)) => Err(CliError::new(Exit::Harness, format!("{id} could not be undone"))
+        None => Err(CliError::new(Exit::Harness, format!("{id} was healed early")).because(reason)),
+        Some((_, problem)) => Err(CliError::new(Exit::Harness, format!("failed to heal {id}"))
             .because(problem)
-            .advise("fix what it names, then: holdfast chaos heal")),
+            .advise("fix the problem, then run `holdfast chaos heal`")),
     }
 }
 
@@ -133,7 +134,7 @@ fn print_result(id: &str, nodes: &[u64], outcome: &InjectionOutcome, healed: Opt
     let problem = healed.and_then(|healed| healed.problem.as_deref());
     let hits = healed.and_then(|healed| healed.hits);
     if hits == Some(0) {
-        output::warn(&format!("{id} never acted, so it has shown nothing"));
+        output::warn(&format!("{id} was never triggered, so it tested nothing"));
     }
     match output {
         OutputMode::Json => output::json(&json!({
@@ -147,12 +148,12 @@ fn print_result(id: &str, nodes: &[u64], outcome: &InjectionOutcome, healed: Opt
     }
 }
 
-/// `key=value` as TOML; what is no TOML value is a word.
+/// Parses `key=value` pairs as TOML; a value that is not valid TOML is taken as a string.
 fn parameters(pairs: &[String]) -> Result<toml::Table, CliError> {
     let mut table = toml::Table::new();
     for pair in pairs {
         let Some((key, value)) = pair.split_once('=') else {
-            return Err(CliError::new(Exit::Usage, format!("{pair:?} is no KEY=VALUE")));
+            return Err(CliError::new(Exit::Usage, format!("{pair:?} is not KEY=VALUE")));
         };
         let parsed = toml::from_str::<toml::Table>(&format!("v = {value}"))
             .ok()

@@ -1,4 +1,4 @@
-//! `chaos list`: the catalogue of faults, and the drills that ship.
+//! `chaos list`: lists the fault catalogue and the built-in drills.
 
 use chaos::catalogue::{self, FaultSpec, Mechanism, ParamType};
 use chaos::drill::model::DrillClusterSpec;
@@ -12,7 +12,7 @@ use crate::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
 pub struct ChaosListArgs {
-    /// `faults`, `drills`, or the name of a fault or a drill to see all of it [default: both lists]
+    /// `faults`, `drills`, or the name of a fault or drill to show in detail [default: both lists]
     #[arg(value_name = "WHAT")]
     what: Option<String>,
 }
@@ -43,11 +43,11 @@ fn print_lists(with_faults: bool, with_drills: bool, output: OutputMode) {
                 entry.does.to_owned(),
             ]
         });
-        output::table(&["fault", "by", "scope", "does"], rows.collect());
+        output::table(&["fault", "mechanism", "scope", "effect"], rows.collect());
     }
     if with_drills {
         let rows = drills().into_iter().map(|drill| vec![drill.name, drill.title]);
-        output::table(&["drill", "what happens"], rows.collect());
+        output::table(&["drill", "description"], rows.collect());
     }
 }
 
@@ -64,7 +64,7 @@ fn drills() -> Vec<ShippedDrill> {
     builtin::ALL.iter().filter_map(describe).collect()
 }
 
-/// Whether any local cluster will do, and has the same files, certificates and members afterwards.
+/// Whether the drill runs on any local cluster and leaves its files, certificates and members unchanged.
 fn runs_anywhere(drill: &Drill) -> bool {
     use Mechanism::{Fleet, Lease, Proxy, Signal};
     let is_any_cluster = drill.cluster
@@ -91,8 +91,8 @@ fn allowed_values(sort: ParamType) -> String {
         ParamType::Number(low, high) => format!("{low}..={high}"),
         ParamType::Share => "0..=1".into(),
         ParamType::Word(words) => words.join(" | "),
-        ParamType::Peer => "a node's id, or \"*\"".into(),
-        ParamType::End => "a node's id, \"*\" or \"clients\"".into(),
+        ParamType::Peer => "a node id, or \"*\"".into(),
+        ParamType::End => "a node id, \"*\" or \"clients\"".into(),
     }
 }
 
@@ -104,8 +104,8 @@ fn print_details(name: &str, output: OutputMode) -> Result<u8, CliError> {
     let Some(entry) = catalogue::find(name) else {
         let near = catalogue::nearest(name).unwrap_or("process.kill");
         return Err(
-            CliError::new(Exit::BadInput, format!("there is no fault and no drill {name:?}"))
-                .advise(format!("did you mean {near}? `holdfast chaos list` has all of them")),
+            CliError::new(Exit::BadInput, format!("there is no fault or drill named {name:?}"))
+                .advise(format!("did you mean {near}? `holdfast chaos list` shows all of them")),
         );
     };
     if output == OutputMode::Json {
@@ -114,7 +114,7 @@ fn print_details(name: &str, output: OutputMode) -> Result<u8, CliError> {
     }
     output::line(&format!("{}: {}", entry.id, entry.does));
     for (label, text) in [
-        ("by", entry.mechanism.name()),
+        ("mechanism", entry.mechanism.name()),
         ("scope", entry.scope.name()),
         ("needs", entry.needs),
         ("heals", entry.heals),
@@ -122,7 +122,7 @@ fn print_details(name: &str, output: OutputMode) -> Result<u8, CliError> {
         output::line(&format!("  {label}: {text}"));
     }
     let rows = entry.params.iter().map(|param| {
-        let default = param.default.unwrap_or("must be given");
+        let default = param.default.unwrap_or("required");
         vec![
             param.name.to_owned(),
             allowed_values(param.sort),
@@ -131,7 +131,7 @@ fn print_details(name: &str, output: OutputMode) -> Result<u8, CliError> {
         ]
     });
     if !entry.params.is_empty() {
-        output::table(&["parameter", "takes", "default", "what it is"], rows.collect());
+        output::table(&["parameter", "values", "default", "description"], rows.collect());
     }
     Ok(Exit::Success as u8)
 }

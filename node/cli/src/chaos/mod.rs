@@ -1,7 +1,7 @@
-//! `holdfast chaos`: failure drills from the first plan to the verdict.
+//! `holdfast chaos`: plans and runs failure drills and reports their verdicts.
 //!
-//! Parses, calls the crate of the same name, prints. What a fault does and how it is undone, what a
-//! drill says and what had to hold is there.
+//! This module parses arguments and prints results. Faults, their cleanup, the drill format and the invariants are
+//! implemented in the `chaos` crate.
 
 mod environment;
 mod fault_agent;
@@ -26,25 +26,30 @@ use super::value_parsers;
 pub enum ChaosCommand {
     /// Run a drill and print its verdict
     #[command(
-        after_help = "Examples:\n  holdfast chaos run leader-churn                  a cluster of its own, gone afterwards\n  holdfast chaos run my.toml --dry-run             the plan and the predicted impact\n  holdfast chaos run flapping-link --dir /tmp/hf   a local cluster that runs\n  holdfast chaos run bridge --url http://10.0.0.1:8080 --token \"$TOKEN\""
+        after_help = "Examples:\n  holdfast chaos run leader-churn                  on a temporary cluster\n  \
+             holdfast chaos run my.toml --dry-run             the plan and the predicted impact\n  holdfast chaos run \
+             flapping-link --dir /tmp/hf   on a running local cluster\n  holdfast chaos run bridge --url \
+             http://10.0.0.1:8080 --token \"$TOKEN\""
     )]
     Run(run::ChaosRunArgs),
     /// List faults and drills
     #[command(
-        after_help = "Examples:\n  holdfast chaos list\n  holdfast chaos list faults --output json\n  holdfast chaos list disk.eio"
+        after_help = "Examples:\n  holdfast chaos list\n  holdfast chaos list faults --output json\n  holdfast chaos \
+             list disk.eio"
     )]
     List(list::ChaosListArgs),
     /// Validate a drill
     #[command(after_help = "Example:\n  holdfast chaos check my.toml")]
     Check(plan::ChaosCheckArgs),
-    /// Write a drill to start from
+    /// Write a drill template
     #[command(
         after_help = "Examples:\n  holdfast chaos init my.toml\n  holdfast chaos init my.toml --drill kitchen-sink"
     )]
     Init(plan::ChaosInitArgs),
-    /// Inject one fault by hand, for a while
+    /// Inject a single fault for a limited time
     #[command(
-        after_help = "Examples:\n  holdfast chaos inject process.pause --on node:2 --for 10s --dir /tmp/hf\n  holdfast chaos inject link.latency --on busiest --with ms=200 --url http://10.0.0.1:8080"
+        after_help = "Examples:\n  holdfast chaos inject process.pause --on node:2 --for 10s --dir /tmp/hf\n  \
+             holdfast chaos inject link.latency --on busiest --with ms=200 --url http://10.0.0.1:8080"
     )]
     Inject(inject::InjectArgs),
     /// Show active faults and faults that were not healed
@@ -53,10 +58,10 @@ pub enum ChaosCommand {
     /// Heal all faults that drills have left behind
     #[command(after_help = "Examples:\n  holdfast chaos heal\n  holdfast chaos heal --dir /tmp/hf")]
     Heal(heal::HealArgs),
-    /// Write the report of a drill again and print its verdict
+    /// Regenerate the report of a drill and print its verdict
     #[command(after_help = "Example:\n  holdfast chaos report chaos-leader-churn-1")]
     Report(verdict::ChaosReportArgs),
-    /// Inject and heal the faults of a drill, which starts this by itself
+    /// Run the fault agent, which injects and heals a drill's faults (internal)
     #[command(
         hide = true,
         after_help = "Example:\n  (started by `holdfast chaos run` and `inject`)"
@@ -64,11 +69,10 @@ pub enum ChaosCommand {
     Warden(fault_agent::FaultAgentArgs),
 }
 
-/// Returns the exit code where the command judges by itself.
+/// Runs a chaos subcommand and returns its exit code.
 ///
 /// # Errors
-/// 65 for a drill that makes no sense, 69 when nothing answers, 74 for the disk, 75 when the bench
-/// broke.
+/// 65 for an invalid drill, 69 if no node responds, 74 for a disk error, 75 for a harness failure.
 pub fn run(command: ChaosCommand, output: OutputMode) -> Result<u8, CliError> {
     if !matches!(
         command,
@@ -89,16 +93,16 @@ pub fn run(command: ChaosCommand, output: OutputMode) -> Result<u8, CliError> {
     }
 }
 
-/// A cluster that runs.
+/// Selects a running cluster.
 #[derive(Args, Clone, Debug, Default)]
 pub struct DrillTargetArgs {
-    /// Directory of a local cluster: its processes and files are within reach
+    /// Directory of a local cluster; allows faults on its processes and files
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// HTTP API of any node of a cluster, http:// only: what its nodes allow is within reach, and no more
+    /// HTTP API of any node, http:// only; allows only the faults that the nodes permit
     #[arg(long, value_name = "URL", conflicts_with = "dir")]
     pub url: Option<String>,
-    /// The operator's token, for --url
+    /// Operator token, for --url
     #[arg(long, env = "HOLDFAST_TOKEN", hide_env_values = true, value_name = "TOKEN", value_parser = value_parsers::token)]
     pub token: Option<String>,
 }

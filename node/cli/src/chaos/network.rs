@@ -1,25 +1,25 @@
-//! A network namespace for one drill: what its kernel faults do concerns nobody else, and is gone
-//! with the last process in it, whatever became of everybody.
+//! Runs a drill in its own network namespace, so that its kernel-level faults affect no other process and disappear
+//! when the last process exits.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
 use crate::failure::{CliError, Exit};
 
-/// Set for a drill that is inside.
+/// Environment variable that is set inside the namespace.
 const NAMESPACE_ENV: &str = "HOLDFAST_DRILL_NETWORK";
 const LOOPBACK_UP: &str = "ip link set lo up && exec \"$0\" \"$@\"";
 
-/// Whether this drill has a network of its own.
+/// Whether this drill runs in its own network namespace.
 pub fn is_isolated() -> bool {
     std::env::var_os(NAMESPACE_ENV).is_some()
 }
 
-/// Begins this very command again in a namespace of its own: same process, same terminal. Returns
-/// only where that cannot be, and why; the drill goes on without then.
+/// Re-executes this command in a new network namespace, in the same process and terminal. Returns only if namespaces
+/// are unavailable, with the reason; the drill then continues without one.
 ///
 /// # Errors
-/// The namespace could be made, and the program not be started in it.
+/// Namespaces are available, but the exec failed.
 pub fn enter() -> Result<String, CliError> {
     let probe = Command::new("unshare")
         .args(["--net", "--", "sh", "-c", "ip link set lo up"])
@@ -30,9 +30,11 @@ pub fn enter() -> Result<String, CliError> {
         Ok(output) if output.status.success() => {}
         Ok(output) => {
             let reason = String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; ");
-            return Ok(format!("no network of its own, which takes root: {reason}"));
+            return Ok(format!(
+                "failed to create a network namespace, which requires root: {reason}"
+            ));
         }
-        Err(error) => return Ok(format!("no network of its own: unshare: {error}")),
+        Err(error) => return Ok(format!("failed to create a network namespace: unshare: {error}")),
     }
     let program = super::environment::current_binary()?;
     let error = Command::new("unshare")
@@ -41,5 +43,5 @@ pub fn enter() -> Result<String, CliError> {
         .args(std::env::args_os().skip(1))
         .env(NAMESPACE_ENV, "1")
         .exec();
-    Err(CliError::new(Exit::Harness, "the drill cannot begin in its network").because(error))
+    Err(CliError::new(Exit::Harness, "failed to start the drill in its network namespace").because(error))
 }

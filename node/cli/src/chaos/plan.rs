@@ -1,4 +1,4 @@
-//! `chaos check`, `init`, and the dry run: everything that breaks nothing.
+//! `chaos check`, `chaos init` and the dry run: the commands that inject no faults.
 
 use std::fs::File;
 use std::io::Write;
@@ -18,33 +18,35 @@ use crate::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
 pub struct ChaosCheckArgs {
-    /// The drill: a file, or the name of one that ships. Or the directory of a verdict or a
-    /// simulator's run, to judge its history anew without a cluster
+    /// A drill file or the name of a built-in drill; or the output directory of a drill or simulator run, to check its
+    /// history again without a cluster
     #[arg(value_name = "DRILL")]
     drill: PathBuf,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct ChaosInitArgs {
-    /// Where to write it; `-` is standard output
+    /// Output file; `-` is standard output
     #[arg(value_name = "FILE", default_value = "drill.toml")]
     file: PathBuf,
-    /// The drill that ships to copy
+    /// Built-in drill to copy
     #[arg(long, value_name = "NAME", default_value = "leader-churn")]
     drill: String,
 }
 
+/// Loads and validates a drill.
+///
 /// # Errors
-/// It makes no sense (65).
+/// The drill is unreadable or invalid (65).
 pub fn load(path: &Path) -> Result<LoadedDrill, CliError> {
     drill::load(path).map_err(|error| {
         let advice = match error {
-            drill::DrillLoadError::Unreadable { .. } => "name a file, or a drill of `holdfast chaos list`",
+            drill::DrillLoadError::Unreadable { .. } => "pass a file, or a drill from `holdfast chaos list`",
             drill::DrillLoadError::Invalid { .. } => {
-                "fix these lines; `holdfast chaos list` tells every fault and its parameters"
+                "fix these lines; `holdfast chaos list` describes every fault and its parameters"
             }
         };
-        CliError::new(Exit::BadInput, "the drill is refused")
+        CliError::new(Exit::BadInput, "the drill is invalid")
             .because(error)
             .advise(advice)
     })
@@ -62,7 +64,7 @@ pub fn check(args: &ChaosCheckArgs, output: OutputMode) -> Result<u8, CliError> 
             "drill": drill.name, "title": drill.title, "seed": drill.seed, "faults": planned.len(),
         })),
         OutputMode::Table => output::line(&format!(
-            "{} is sound: {:?}, {} faults with seed {}",
+            "{} is valid: {:?}, {} faults with seed {}",
             args.drill.display(),
             drill.title,
             planned.len(),
@@ -77,7 +79,7 @@ pub fn init(args: &ChaosInitArgs, output: OutputMode) -> Result<u8, CliError> {
         let known: Vec<&str> = builtin::ALL.iter().map(|(name, _)| *name).collect();
         return Err(
             CliError::new(Exit::BadInput, format!("there is no drill {:?}", args.drill))
-                .advise(format!("there are {}", known.join(", "))),
+                .advise(format!("available drills: {}", known.join(", "))),
         );
     };
     if args.file.as_os_str() == "-" {
@@ -88,20 +90,20 @@ pub fn init(args: &ChaosInitArgs, output: OutputMode) -> Result<u8, CliError> {
     let created = File::options().write(true).create_new(true).open(&args.file);
     let written = created.and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| match error.kind() {
-        std::io::ErrorKind::AlreadyExists => CliError::new(Exit::BadInput, format!("{path_text} exists already"))
+        std::io::ErrorKind::AlreadyExists => CliError::new(Exit::BadInput, format!("{path_text} already exists"))
             .advise("choose another name; nothing was overwritten"),
         _ => CliError::disk(format!("cannot write {path_text}"), &error),
     })?;
     match output {
         OutputMode::Json => output::json(&json!({ "file": args.file })),
         OutputMode::Table => output::line(&format!(
-            "{path_text} is written; look at it, then: holdfast chaos run {path_text} --dry-run"
+            "wrote {path_text}; review it, then run: holdfast chaos run {path_text} --dry-run"
         )),
     }
     Ok(Exit::Success as u8)
 }
 
-/// The plan and what it will do to a cluster like this one. Whoever leads by then may be another.
+/// Prints the plan and its predicted impact on a cluster like this one. Leaders may differ in a real run.
 pub fn dry_run(loaded: &LoadedDrill, seed: u64, view: &ObservedCluster, devices: u32, output: OutputMode) {
     let drill = &loaded.drill;
     let planned = plan(drill, seed);
@@ -150,7 +152,7 @@ pub fn dry_run(loaded: &LoadedDrill, seed: u64, view: &ObservedCluster, devices:
                 drill.phases.ramp, drill.phases.steady, drill.phases.faults, drill.phases.settle
             ));
             for issue in &health_issues {
-                output::line(&format!("as the cluster is now: {issue}"));
+                output::line(&format!("current health issue: {issue}"));
             }
             let yes = |is: bool| if is { "yes" } else { "no" };
             let rows = targeted.iter().map(|(planned, nodes, impact)| {
@@ -177,16 +179,21 @@ pub fn dry_run(loaded: &LoadedDrill, seed: u64, view: &ObservedCluster, devices:
             ];
             output::wrapped_table(&header, rows.collect());
             output::line(&format!(
-                "predicted at worst: {} of {} shards without a leader for a moment, {} of {devices} devices reconnect, a majority of every shard {}",
+                "predicted worst case: {} of {} shards briefly without a leader, {} of {devices} devices reconnect, a \
+                 majority of every shard {}",
                 worst.shards_leaderless,
                 view.shards.len(),
                 worst.devices_reconnect,
-                if worst.majority_survives { "survives" } else { "does not survive" }
+                if worst.majority_survives {
+                    "survives"
+                } else {
+                    "does not survive"
+                }
             ));
             if !drill.expect.text.is_empty() {
                 output::line(&format!("expected: {}", drill.expect.text));
             }
-            output::line("nothing was started, nothing was broken");
+            output::line("dry run: nothing was started and no fault was injected");
         }
     }
 }

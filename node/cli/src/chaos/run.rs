@@ -1,4 +1,4 @@
-//! `chaos run`: from a drill to a verdict.
+//! `chaos run`: runs a drill and prints its verdict.
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -20,37 +20,37 @@ use crate::output::{self, OutputMode};
 use crate::sim::screen::Signals;
 use crate::value_parsers;
 
-/// Holds the operator's token for the load, so that it stands in no file.
+/// Passes the operator token to the load generator, so that it is not written to a file.
 const TOKEN_ENV: &str = "HOLDFAST_DRILL_TOKEN";
-/// How long a cluster may take to be well: shards elect, nodes have only just started.
+/// Time allowed for the cluster to become healthy, for example after a recent start.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Args, Clone, Debug)]
 pub struct ChaosRunArgs {
-    /// The drill: a file, or the name of one that ships
+    /// A drill file, or the name of a built-in drill
     #[arg(value_name = "DRILL")]
     drill: PathBuf,
     #[command(flatten)]
     reach: DrillTargetArgs,
-    /// Print the plan and the predicted impact; start and break nothing
+    /// Print the plan and the predicted impact without starting anything
     #[arg(long)]
     dry_run: bool,
-    /// Seed of load and faults; instead of the drill's
+    /// Seed for the load and faults, overriding the drill's
     #[arg(long)]
     seed: Option<u64>,
-    /// Devices in all, shared by the fleets as the drill has them (1..100000)
+    /// Total number of devices, divided among the drill's fleets proportionally (1..100000)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     devices: Option<u32>,
-    /// Everything in little time: the phase of faults shrinks to 12 s
+    /// Shorten the drill: the fault phase lasts 12 s
     #[arg(long)]
     brief: bool,
-    /// Directory for the verdict; made, and must hold none yet. Default: chaos-NAME-N here
+    /// Output directory; created if missing, must not contain a verdict. Default: ./chaos-NAME-N
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// First port of the drill's own cluster; default: the first that are free from 18830
+    /// First port of the temporary cluster; default: the first free range from 18830
     #[arg(long, value_name = "P", conflicts_with_all = ["dir", "url"])]
     base_port: Option<u16>,
-    /// An older version of the program, with which the drill's own cluster begins, for `operator.upgrade`
+    /// Older binary that the temporary cluster starts with, for `operator.upgrade`
     #[arg(long = "old-binary", alias = "former", value_name = "FILE", value_parser = value_parsers::path(), conflicts_with_all = ["dir", "url"])]
     former: Option<PathBuf>,
 }
@@ -64,8 +64,10 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
         scale(&mut loaded.drill, devices);
     }
     if let Some(former) = args.former.as_ref().filter(|former| !former.is_file()) {
-        let summary = format!("there is no program {}", former.display());
-        return Err(CliError::new(Exit::BadInput, summary).advise("name the file of the former version with --former"));
+        let summary = format!("binary not found: {}", former.display());
+        return Err(
+            CliError::new(Exit::BadInput, summary).advise("pass the binary of the older version with --old-binary")
+        );
     }
     let seed = args.seed.unwrap_or(loaded.drill.seed);
     let site = environment::site(&args.reach)?;
@@ -107,10 +109,10 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
     Ok(result.verdict.exit_code())
 }
 
-/// What is away before anything is broken would be charged to the faults, or to the product.
+/// Waits for a healthy cluster, because an existing outage would be attributed to the faults or to the product.
 ///
 /// # Errors
-/// The cluster is not well (75).
+/// The cluster is unhealthy (75).
 fn wait_until_healthy(site: &TargetCluster, owner: &FaultOwner) -> Result<(), CliError> {
     let http = environment::http(site)?;
     let end = Instant::now() + HEALTHY_TIMEOUT;
@@ -120,18 +122,19 @@ fn wait_until_healthy(site: &TargetCluster, owner: &FaultOwner) -> Result<(), Cl
             return Ok(());
         }
         if Instant::now() >= end {
-            return Err(
-                CliError::new(Exit::Harness, "the cluster is not well, so there would be no verdict")
-                    .because(
-                        [
-                            view.health_issues(),
-                            remote::other_users(site, &remote::marker(owner), true),
-                        ]
-                        .concat()
-                        .join("\n"),
-                    )
-                    .advise("fix that first; `--dry-run` says what the drill would do to the cluster as it is"),
-            );
+            return Err(CliError::new(
+                Exit::Harness,
+                "the cluster is unhealthy, so the drill could not reach a verdict",
+            )
+            .because(
+                [
+                    view.health_issues(),
+                    remote::other_users(site, &remote::marker(owner), true),
+                ]
+                .concat()
+                .join("\n"),
+            )
+            .advise("fix the cluster first; `--dry-run` shows the predicted impact on its current state"));
         }
         std::thread::sleep(Duration::from_millis(200));
     }
@@ -147,11 +150,13 @@ fn drill(
 ) -> Result<chaos::run::DrillResult, CliError> {
     if loaded.drill.rule.as_ref().is_some_and(notifies_drill) {
         if args.reach.dir.is_some() || args.reach.url.is_some() {
-            let note = "notices are not judged: only a cluster of the drill's own is given a destination for them";
+            let note = "notifications are not checked: only a temporary cluster gets a destination for them";
             environment.notes.push(note.to_owned());
         } else {
             let receiver = WebhookReceiver::start_for(&environment.site);
-            let failed = |error| CliError::new(Exit::Harness, "nobody would take the drill's notices").because(error);
+            let failed = |error| {
+                CliError::new(Exit::Harness, "failed to start the drill's notification receiver").because(error)
+            };
             environment.receiver = Some(receiver.map_err(failed)?);
         }
     }
@@ -167,10 +172,10 @@ fn drill(
         token_env: TOKEN_ENV.into(),
     };
     chaos::run::run(&loaded.drill, &options, environment, screen)
-        .map_err(|error| CliError::new(Exit::Harness, "the drill could not begin").because(error))
+        .map_err(|error| CliError::new(Exit::Harness, "failed to start the drill").because(error))
 }
 
-/// The command that does the same again.
+/// The command line that repeats this run.
 fn rerun(args: &ChaosRunArgs, seed: u64) -> String {
     let mut words = vec![
         "holdfast chaos run".to_owned(),
@@ -190,7 +195,7 @@ fn devices(loaded: &LoadedDrill) -> u32 {
     fleets.map_or(0, |fleets| fleets.iter().map(count).sum::<i64>() as u32)
 }
 
-/// Makes the verdict's directory.
+/// Creates the output directory.
 fn out(args: &ChaosRunArgs, loaded: &LoadedDrill) -> Result<PathBuf, CliError> {
     let out = match &args.out {
         Some(out) => out.clone(),
@@ -202,15 +207,16 @@ fn out(args: &ChaosRunArgs, loaded: &LoadedDrill) -> Result<PathBuf, CliError> {
     };
     if out.join("result.json").exists() || out.join("run").exists() {
         return Err(
-            CliError::new(Exit::BadInput, format!("{} holds a verdict already", out.display()))
-                .advise("name another directory with --out; nothing was overwritten"),
+            CliError::new(Exit::BadInput, format!("{} already contains a verdict", out.display()))
+                .advise("choose another directory with --out; nothing was overwritten"),
         );
     }
-    std::fs::create_dir_all(&out).map_err(|error| CliError::disk(format!("cannot make {}", out.display()), &error))?;
+    std::fs::create_dir_all(&out)
+        .map_err(|error| CliError::disk(format!("failed to create {}", out.display()), &error))?;
     Ok(out)
 }
 
-/// A spinner on a terminal, a line now and then elsewhere.
+/// Shows drill progress as a spinner on a terminal and as plain lines otherwise.
 pub struct DrillProgressDisplay {
     signals: Signals,
     bar: Option<ProgressBar>,

@@ -1,5 +1,4 @@
-//! `chaos status`: who is at work on which cluster, what was left behind, and what was healed when nobody
-//! was there any more to be told.
+//! `chaos status`: shows active drills, leftover faults, and faults that were healed after their command exited.
 
 use chaos::agent::{pending_cleanups, records, state_dir, HealRecord, PendingCleanup};
 use serde_json::{json, Value};
@@ -7,7 +6,7 @@ use serde_json::{json, Value};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
-/// Of what was healed, the newest.
+/// Number of recently healed faults to show.
 const HEALED_SHOWN_MAX: usize = 20;
 
 fn journals() -> Vec<PendingCleanup> {
@@ -28,7 +27,7 @@ pub fn status(output: OutputMode) -> Result<u8, CliError> {
     }
     for other in &active {
         output::line(&format!(
-            "at work: {} on {}: {}",
+            "active: {} on {}: {}",
             other.owner,
             other.site.location(),
             faults(other)
@@ -36,7 +35,7 @@ pub fn status(output: OutputMode) -> Result<u8, CliError> {
     }
     left.iter().for_each(|left| output::line(&leftover_line(left)));
     if active.is_empty() && left.is_empty() {
-        output::line("nobody breaks anything, and nothing was left behind");
+        output::line("no drill is active, and nothing was left behind");
     }
     healed.iter().for_each(|record| output::line(&healed_line(record)));
     Ok(Exit::Success as u8)
@@ -46,7 +45,7 @@ fn faults(journal: &PendingCleanup) -> String {
     let open = journal.open.iter().filter(|(_, open)| !open.stays);
     let names: Vec<&str> = open.map(|(name, _)| name.as_str()).collect();
     match names.is_empty() {
-        true => "nothing is broken now".to_owned(),
+        true => "no active fault".to_owned(),
         false => names.join(", "),
     }
 }
@@ -62,7 +61,7 @@ fn journal(journal: &PendingCleanup) -> Value {
 fn leftover_line(left: &PendingCleanup) -> String {
     let names: Vec<&str> = left.open.keys().map(String::as_str).collect();
     format!(
-        "left behind by {} on {}: {}; undo it with `holdfast chaos heal`",
+        "left behind by {} on {}: {}; heal it with `holdfast chaos heal`",
         left.owner,
         left.site.location(),
         names.join(", ")
@@ -90,7 +89,7 @@ fn healed_line(record: &HealRecord) -> String {
     )
 }
 
-/// On standard error: what somebody should undo.
+/// Warns on standard error about leftover faults that need healing.
 pub fn warn_about_leftovers() {
     for left in journals()
         .iter()

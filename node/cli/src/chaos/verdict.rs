@@ -1,4 +1,4 @@
-//! `chaos report`, and how a verdict is printed. It is the last line, whatever was found.
+//! `chaos report`, and the printing of verdicts. The verdict is always the last line.
 
 use std::path::{Path, PathBuf};
 
@@ -11,12 +11,12 @@ use simulator::report::numbers::{grouped, millis};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
-/// Breaches printed of each invariant; the report has more.
+/// Violations printed per invariant; the report contains more.
 const VIOLATIONS_SHOWN_MAX: usize = 5;
 
 #[derive(Args, Clone, Debug)]
 pub struct ChaosReportArgs {
-    /// The directory of a drill, or a file in it
+    /// Output directory of a drill, or a file in it
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
@@ -27,20 +27,20 @@ pub fn report(args: &ChaosReportArgs, output: OutputMode) -> Result<u8, CliError
         false => &args.dir,
     };
     let result = chaos::report::regenerate(dir).map_err(|error| {
-        CliError::new(Exit::Disk, format!("{} holds no verdict", dir.display()))
+        CliError::new(Exit::Disk, format!("{} contains no verdict", dir.display()))
             .because(error)
-            .advise("name the directory that `holdfast chaos run` left")
+            .advise("pass the output directory of `holdfast chaos run`")
     })?;
     print(&result, dir, output);
     Ok(result.verdict.exit_code())
 }
 
-/// What a recorded history says by itself, with whatever an audit and the observers left beside it.
+/// Checks the invariants against a recorded history and any audit and observer data stored with it.
 pub fn check_history(dir: &Path, output: OutputMode) -> Result<u8, CliError> {
     let evidence = chaos::report::evidence(dir).map_err(|error| {
-        CliError::new(Exit::BadInput, format!("{} holds no history", dir.display()))
+        CliError::new(Exit::BadInput, format!("{} contains no history", dir.display()))
             .because(error)
-            .advise("name the directory that `holdfast chaos run` or `holdfast sim run` left")
+            .advise("pass the output directory of `holdfast chaos run` or `holdfast sim run`")
     })?;
     let results = chaos::check::check_all(&evidence, &[]);
     let is_broken = results.iter().any(|invariant| invariant.holds == InvariantStatus::No);
@@ -68,7 +68,7 @@ pub fn print(result: &DrillResult, dir: &Path, output: OutputMode) {
         .for_each(|note| output::line(&format!("note: {note}")));
     let impacts = &result.impacts;
     let score = impacts.score.map_or(String::new(), |score| {
-        format!(", {:.0} % predicted rightly", score * 100.0)
+        format!(", {:.0} % predicted correctly", score * 100.0)
     });
     output::line(&format!(
         "impact, predicted and measured: {} and {} shards without a leader, {} and {} devices reconnected{score}",
@@ -78,7 +78,7 @@ pub fn print(result: &DrillResult, dir: &Path, output: OutputMode) {
         impacts.measured.devices_reconnect
     ));
     output::line(&format!(
-        "{} acknowledged of {} sent; served again {} after the heal",
+        "{} acknowledged of {} sent; recovery time after healing: {}",
         grouped(result.acknowledged),
         grouped(result.sent),
         result
@@ -87,7 +87,7 @@ pub fn print(result: &DrillResult, dir: &Path, output: OutputMode) {
             .map_or("never".to_owned(), |us| millis(us as f64 / 1e3))
     ));
     output::line(&format!(
-        "seed {}, {}; again: {}",
+        "seed {}, {}; rerun: {}",
         result.seed, result.version, result.rerun
     ));
     output::line(&format!("report: {}", dir.join("report.html").display()));
@@ -99,11 +99,11 @@ fn table(results: &[InvariantResult]) {
         let word = match invariant.holds {
             InvariantStatus::Yes => "holds",
             InvariantStatus::No => "BROKEN",
-            InvariantStatus::NotJudged => "not judged",
+            InvariantStatus::NotJudged => "not checked",
         };
         vec![invariant.invariant.clone(), word.to_owned(), invariant.evidence.clone()]
     });
-    output::wrapped_table(&["invariant", "", "judged from"], rows.collect());
+    output::wrapped_table(&["invariant", "", "evidence"], rows.collect());
 }
 
 fn print_violations(invariant: &InvariantResult, dir: &Path) {
@@ -111,7 +111,7 @@ fn print_violations(invariant: &InvariantResult, dir: &Path) {
         let part =
             |name: &str, text: &Option<String>| text.as_ref().map_or(String::new(), |text| format!(", {name} {text}"));
         output::line(&format!(
-            "BROKEN {}: {}{}{}; look at {}",
+            "BROKEN {}: {}{}{}; see {}",
             invariant.invariant,
             violation.what,
             part("receipt", &violation.receipt),

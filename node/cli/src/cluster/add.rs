@@ -1,6 +1,5 @@
-//! `cluster add`: the next nodes of a local cluster, from their directories to their share of the
-//! replicas. Each step can be taken again: a node that was added and does not run is started by
-//! `cluster start` or `cluster up`, and joins then.
+//! `cluster add`: creates and starts new nodes of a local cluster, then rebalances replicas. Every step can be
+//! repeated: an added node that is not running joins when `cluster start` or `cluster up` starts it.
 
 use std::time::{Duration, Instant};
 
@@ -15,19 +14,19 @@ use crate::api::ApiClient;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
-/// How long a new node may take until the cluster counts it.
+/// Time allowed for a new node to become a member.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Args, Clone, Debug)]
 pub struct ClusterAddArgs {
-    /// How many nodes
+    /// Number of nodes to add
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: u16,
-    /// Failure domain of the new nodes [default: one of its own for each]
+    /// Failure domain of the new nodes [default: a separate zone for each]
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
-    /// Leave the replicas where they are
+    /// Do not move replicas to the new nodes
     #[arg(long)]
     no_rebalance: bool,
     #[command(flatten)]
@@ -82,14 +81,13 @@ fn print_result(directory: &ClusterDirectory, added: &[u64], (rebalanced, settle
         ));
     }
     output::line(&match (rebalanced, settled) {
-        (false, _) => "no replica was moved; `holdfast cluster rebalance` gives it its share".to_owned(),
+        (false, _) => "no replica was moved; run `holdfast cluster rebalance` to distribute them".to_owned(),
         (true, false) => CONTINUES_HINT.to_owned(),
-        (true, true) => format!("replicas are even; each shard has {}", directory.file.replication),
+        (true, true) => format!("replicas are balanced; each shard has {}", directory.file.replication),
     });
 }
 
-/// Makes one node, in place of another one if need be, starts it, and waits until the cluster counts
-/// it.
+/// Creates and starts one node, optionally as a replacement, and waits until it is a member.
 pub async fn add_one(
     directory: &mut ClusterDirectory,
     zone: Option<&str>,
@@ -112,11 +110,11 @@ pub async fn add_one(
         Err(failure) => {
             let listed = |view: super::view::ClusterResponse| view.nodes.iter().any(|known| known.id == node.id);
             if rebalance::fetch_view(&client).await.is_ok_and(|view| !listed(view)) {
-                // The cluster never heard of it: it is as if it had not been tried.
+                // The node never joined, so roll back the local changes.
                 process::kill_now(running);
                 directory.file = before;
                 directory.save()?;
-                // Its log is what the failure quotes; the rest would only be in the way.
+                // The error already quotes the log, and the directory would block a retry.
                 let _ = std::fs::remove_dir_all(&node.dir);
             }
             Err(failure)
@@ -144,14 +142,16 @@ async fn wait_joined(
             let summary = format!("node {} has not joined after {} s", node.id, JOIN_DEADLINE.as_secs());
             return Err(CliError::new(Exit::Unavailable, summary)
                 .because(process::log_tail(&node.log))
-                .advise("fix what its log names; see `holdfast cluster status`"));
+                .advise("fix the error in its log; see `holdfast status`"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
+/// Returns a client for all nodes of the cluster.
+///
 /// # Errors
-/// The token cannot be sent.
+/// The token is malformed.
 pub fn any_node(directory: &ClusterDirectory) -> Result<ApiClient, CliError> {
     listener_check::client(directory, &directory.reachable(None), None)
 }

@@ -1,4 +1,4 @@
-//! What `cluster status` says of the backup: how new it is, and when a restore was last tried.
+//! The backup section of `status`: the latest restore point, the last restore drill, and related health issues.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::device::{client, ClusterTarget};
 
-/// How long the depot may take to say it.
+/// Timeout for the backup status, which depends on the backup store.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(6);
-/// As the alert `HoldfastBackupOld` has it.
+/// Backup age in seconds that counts as a health issue; matches the alert `HoldfastBackupOld`.
 const AGE_THRESHOLD_SECS: f64 = 300.0;
 
-/// `GET /api/v1/backups`, read leniently.
+/// Response of `GET /api/v1/backups`, parsed leniently.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct BackupStatusSummary {
     pub depot: Option<String>,
@@ -60,7 +60,7 @@ impl RestoreDrillSummary {
     }
 }
 
-/// `None`: no node tells, or the token does not permit to ask.
+/// Fetches the backup status. Returns `None` if no node responds or the token lacks permission.
 pub async fn fetch_status(target: &ClusterTarget) -> Option<BackupStatusSummary> {
     let client = client(target).ok()?.with_deadline(STATUS_TIMEOUT);
     let response = client.get("/api/v1/backups").await.ok()?;
@@ -70,18 +70,18 @@ pub async fn fetch_status(target: &ClusterTarget) -> Option<BackupStatusSummary>
 impl BackupStatusSummary {
     pub fn line(&self) -> String {
         let Some(location) = &self.depot else {
-            return "backup: none is made".to_owned();
+            return "backup: not configured".to_owned();
         };
         let newest = match &self.restorable {
             Some(at) => format!("restorable until {at}"),
-            None => "nothing can be restored yet".to_owned(),
+            None => "no restore point yet".to_owned(),
         };
         let drill = match &self.last_passed {
             Some(drill) => format!(
-                "last tried with success {}, in {:.0} s",
+                "last successful drill {}, in {:.0} s",
                 drill.at, drill.seconds_to_answer
             ),
-            None => "never tried: `holdfast backup drill`".to_owned(),
+            None => "no successful drill: `holdfast backup drill`".to_owned(),
         };
         format!("backup: {newest} · {drill} · {location}")
     }
@@ -97,15 +97,15 @@ impl BackupStatusSummary {
             let newest = self.restorable.as_deref().unwrap_or("never");
             health_issues.push(HealthIssue {
                 serious: false,
-                what: format!("what was written since {newest} is in no backup"),
+                what: format!("data written since {newest} is not backed up"),
                 advice: match cause {
-                    Some(cause) => format!("{cause}; the nodes try again by themselves"),
-                    None => "see the logs of the nodes, and whether all of them reach the depot".to_owned(),
+                    Some(cause) => format!("{cause}; the nodes retry automatically"),
+                    None => "check the node logs, and that all nodes can reach the backup store".to_owned(),
                 },
                 ..HealthIssue::default()
             });
         }
-        // A store that fails is reported once.
+        // Report a store failure only once.
         let problems = self.problems.iter();
         let problems = problems.filter(|problem| problem.kind != "store" || self.trouble.is_none());
         health_issues.extend(problems.map(|problem| HealthIssue {
@@ -123,7 +123,10 @@ impl BackupStatusSummary {
             });
         }
         if self.drill_overdue {
-            let since = self.last_passed.as_ref().map_or("the backup began", |drill| &drill.at);
+            let since = self
+                .last_passed
+                .as_ref()
+                .map_or("the backup started", |drill| &drill.at);
             health_issues.push(HealthIssue {
                 serious: true,
                 what: format!("the restore drill is overdue: none has passed since {since}"),
@@ -140,23 +143,23 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> BackupStatusSummary {
-        serde_json::from_str(text).expect("as the API says it")
+        serde_json::from_str(text).expect("a valid API response")
     }
 
     #[test]
     fn old_backup_is_a_health_issue() {
         let fresh = r#"{"depot":"/b","restorable":"2026-12-23T12:00:00.000Z","age_seconds":11.0,"trouble":null}"#;
         let old = fresh.replace("11.0", "301.0");
-        let stuck = r#"{"depot":"/b","trouble":{"since":"x","error":"the depot is full"}}"#;
+        let stuck = r#"{"depot":"/b","trouble":{"since":"x","error":"the store is full"}}"#;
         for (text, count, part) in [
             (fresh, 0, ""),
-            (old.as_str(), 1, "since 2026-12-23T12:00:00.000Z is in no backup"),
+            (old.as_str(), 1, "since 2026-12-23T12:00:00.000Z is not backed up"),
             (stuck, 1, "since never"),
             (
                 r#"{"depot":"/b","restorable":"noon","age_seconds":11.0,"trouble":{"since":"x","error":"down"},
                     "problems":[{"kind":"store","message":"down","advice":""}]}"#,
                 1,
-                "since noon is in no backup",
+                "since noon is not backed up",
             ),
             (
                 r#"{"depot":"/b","problems":[{"kind":"stalled","message":"no node is writing","advice":""}]}"#,
@@ -174,7 +177,7 @@ mod tests {
                 "{health_issues:?}"
             );
         }
-        assert!(parse(stuck).health_issues()[0].advice.contains("the depot is full"));
+        assert!(parse(stuck).health_issues()[0].advice.contains("the store is full"));
     }
 
     #[test]
@@ -200,10 +203,10 @@ mod tests {
         let never = parse(r#"{"depot":"s3://fleet","restorable":"noon"}"#).line();
         assert_eq!(
             never,
-            "backup: restorable until noon · never tried: `holdfast backup drill` · s3://fleet"
+            "backup: restorable until noon · no successful drill: `holdfast backup drill` · s3://fleet"
         );
         let drilled =
             r#"{"depot":"/b","restorable":"noon","last_passed":{"at":"monday","passed":true,"seconds_to_answer":7.2}}"#;
-        assert!(parse(drilled).line().contains("last tried with success monday, in 7 s"));
+        assert!(parse(drilled).line().contains("last successful drill monday, in 7 s"));
     }
 }

@@ -1,7 +1,7 @@
-//! A directory with a local cluster: `cluster.json`, two secrets, a CA, and one directory per node.
+//! The directory of a local cluster: `cluster.json`, two secrets, a CA, and one directory per node.
 //!
-//! `cluster.json` is what tools outside rely on; fields are added, never changed. It is replaced
-//! atomically and readable by its owner only. Nothing here starts or signals a process.
+//! External tools rely on `cluster.json`, so fields may be added but never changed. It is replaced atomically and
+//! readable only by its owner. This module does not start or signal processes.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Write};
@@ -29,20 +29,20 @@ pub const PORTS_PER_NODE: u16 = 10;
 pub const DEFAULT_BASE_PORT: u16 = 18830;
 pub const NODES_MAX: u16 = 64;
 
-/// Begins the directories of nodes that `cluster invite` prepared.
+/// Prefix of the node directories that `cluster invite` creates.
 pub(super) const INVITED_PREFIX: &str = "invited-";
 const FILE_NEW: &str = ".cluster.json.new";
 const LOCK: &str = "cluster.lock";
-/// What wraps the keys of its devices.
+/// File with the root key that wraps device keys.
 const ROOT_KEY: &str = "root_key";
-/// Lets a founder begin the cluster; beside its configuration.
+/// Bootstrap file, next to a node's configuration; allows the node to bootstrap the cluster.
 const BOOTSTRAP_FILE: &str = "begin";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// What makes a node take fault leases.
+/// Environment variable that makes a node accept fault leases.
 pub const ALLOW_DRILLS: (&str, &str) = ("HOLDFAST_CHAOS_ALLOW_DRILLS", "true");
 
-/// What a new local cluster looks like.
+/// Parameters of a new local cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct LocalClusterPlan {
     pub nodes: u16,
@@ -50,22 +50,22 @@ pub struct LocalClusterPlan {
     pub shards: u16,
     /// As in [`LocalClusterFile::own_addresses`].
     pub own_addresses: bool,
-    /// How many zones the nodes are dealt to in turn; one each by default.
+    /// Number of zones, assigned round-robin; by default one per node.
     pub zones: Option<u16>,
 }
 
 /// An opened cluster directory.
 #[derive(Clone, Debug)]
 pub struct ClusterDirectory {
-    /// Absolute.
+    /// Absolute path.
     pub path: PathBuf,
     pub file: LocalClusterFile,
-    /// Where it lay when `cluster.json` was written, if elsewhere.
+    /// The directory's location when `cluster.json` was written, if it has since been moved or copied.
     pub previous_location: Option<PreviousLocation>,
-    /// What `cluster.json` has as the token, where the nodes' own file says another one: it holds until they
-    /// have read that.
+    /// The token in `cluster.json`, if the nodes' token file has a different one. It stays valid until the nodes
+    /// reload.
     pub previous_token: Option<String>,
-    /// What nodes are started with, if not with this program.
+    /// Binary to start nodes with, instead of the current one.
     pub binary: Option<PathBuf>,
 }
 
@@ -73,8 +73,10 @@ pub struct ClusterDirectory {
 pub struct DirectoryLock(#[allow(dead_code)] File);
 
 impl ClusterDirectory {
+    /// Opens an existing cluster directory.
+    ///
     /// # Errors
-    /// There is none (69), it cannot be read (74), or its file is damaged (65).
+    /// There is no cluster (69), or `cluster.json` is unreadable (74) or corrupt (65).
     pub fn open(path: &Path) -> Result<Self, CliError> {
         let path = absolute(path)?;
         match read_file(&path)? {
@@ -82,20 +84,22 @@ impl ClusterDirectory {
             None if is_production(&path) => Err(CliError::new(
                 Exit::Unavailable,
                 format!(
-                    "{} holds the files of a production cluster, not a local cluster",
+                    "{} contains the files of a production cluster, not a local cluster",
                     path.display()
                 ),
             )
-            .advise("name one of its nodes with --url, --ca and --token (docs/production.md)")),
+            .advise("connect to one of its nodes with --url, --ca and --token (docs/production.md)")),
             None => Err(
                 CliError::new(Exit::Unavailable, format!("there is no cluster in {}", path.display()))
-                    .because(format!("it holds no {FILE}"))
-                    .advise("name the directory with --dir or HOLDFAST_DIR, or make one with `holdfast cluster up`"),
+                    .because(format!("it contains no {FILE}"))
+                    .advise(
+                        "pass the directory with --dir or HOLDFAST_DIR, or create a cluster with `holdfast cluster up`",
+                    ),
             ),
         }
     }
 
-    /// As things are now, whatever `cluster.json` remembers.
+    /// Reconciles `cluster.json` with the directory's current location and the nodes' configuration files.
     fn reconcile(path: PathBuf, mut file: LocalClusterFile) -> Self {
         let previous_location = location::relocate(&path, &mut file);
         let (mut token, recorded_port) = (None, base_port(&file));
@@ -119,10 +123,10 @@ impl ClusterDirectory {
         }
     }
 
-    /// Before nodes are started. Copied along with the directory, their files may name data that was not.
+    /// Check before starting nodes: the configuration files of a copied cluster may point to data outside the copy.
     ///
     /// # Errors
-    /// Such a node would work on what belongs to the cluster that was copied (65).
+    /// A node would use the data of the original cluster (65).
     pub fn ensure_own_data(&self) -> Result<(), CliError> {
         let Some(former) = self.previous_location.as_ref().filter(|former| former.still_exists) else {
             return Ok(());
@@ -132,56 +136,59 @@ impl ClusterDirectory {
             let Some(data) = data.filter(|data| !data.starts_with(&self.path)) else {
                 continue;
             };
-            let summary = format!("node {} of this copy would work on the data of the original", node.id);
+            let summary = format!(
+                "node {} of this copy would use the data of the original cluster",
+                node.id
+            );
             return Err(CliError::new(Exit::BadInput, summary)
                 .because(format!(
-                    "{} names {}, and {} still holds the cluster that was copied",
+                    "{} points to {}, and {} still contains the original cluster",
                     node.config.display(),
                     data.display(),
                     former.path.display()
                 ))
-                .advise("copy that data into this directory as well, and name the copy as node.data_dir"));
+                .advise("copy that data into this directory as well, and set node.data_dir to the copy"));
         }
         Ok(())
     }
 
-    /// `None` when the directory is missing or empty, so that a cluster may be made there.
+    /// Like [`Self::open`], but returns `None` if the directory is missing or empty.
     ///
     /// # Errors
-    /// As [`Self::open`]; a directory that holds something else is refused (65).
+    /// As [`Self::open`], or the directory contains other files (65).
     pub fn find(path: &Path) -> Result<Option<Self>, CliError> {
         let path = absolute(path)?;
         if let Some(file) = read_file(&path)? {
             return Ok(Some(Self::reconcile(path, file)));
         }
         if path.join(RESTORE_IN_PROGRESS).exists() {
-            let summary = format!("{} holds an unfinished restore", path.display());
+            let summary = format!("{} contains an unfinished restore", path.display());
             return Err(CliError::new(Exit::BadInput, summary).advise("run `holdfast backup restore` again"));
         }
         let entries = match fs::read_dir(&path) {
             Ok(entries) => entries,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(CliError::disk(format!("cannot look into {}", path.display()), &error)),
+            Err(error) => return Err(CliError::disk(format!("failed to list {}", path.display()), &error)),
         };
         for entry in entries {
-            let entry = entry.map_err(|e| CliError::disk(format!("cannot look into {}", path.display()), &e))?;
+            let entry = entry.map_err(|e| CliError::disk(format!("failed to list {}", path.display()), &e))?;
             let name = entry.file_name();
             if name != LOCK && name != FILE_NEW && !is_volume_metadata(&name) {
                 return Err(
-                    CliError::new(Exit::BadInput, format!("{} is no cluster directory", path.display()))
-                        .because(format!("it holds {:?} but no {FILE}", name.to_string_lossy()))
-                        .advise("name an empty or a new directory with --dir"),
+                    CliError::new(Exit::BadInput, format!("{} is not a cluster directory", path.display()))
+                        .because(format!("it contains {:?} but no {FILE}", name.to_string_lossy()))
+                        .advise("choose an empty or new directory with --dir"),
                 );
             }
         }
         Ok(None)
     }
 
-    /// A new cluster, on paper: nothing is written until [`Self::save`], so that a plan whose
-    /// ports are taken leaves nothing behind.
+    /// Plans a new cluster in memory. Nothing is written until [`Self::save`], so a port conflict leaves no files
+    /// behind.
     ///
     /// # Errors
-    /// The path cannot be resolved, or the system gives no random bytes.
+    /// The path cannot be resolved, or random bytes are unavailable.
     pub fn plan_new(path: &Path, plan: LocalClusterPlan) -> Result<Self, CliError> {
         let path = absolute(path)?;
         Ok(Self {
@@ -206,10 +213,10 @@ impl ClusterDirectory {
         })
     }
 
-    /// Takes the lock, making the directory if need be.
+    /// Takes the lock, creating the directory if necessary.
     ///
     /// # Errors
-    /// Another command works on this cluster (69), or the disk refuses (74).
+    /// Another command holds the lock (69), or a disk operation fails (74).
     pub fn lock(path: &Path) -> Result<DirectoryLock, CliError> {
         let path = absolute(path)?;
         create_private_dir(&path)?;
@@ -220,39 +227,38 @@ impl ClusterDirectory {
             Ok(()) => Ok(DirectoryLock(opened)),
             Err(fs::TryLockError::WouldBlock) => Err(CliError::new(
                 Exit::Unavailable,
-                format!("{} is being worked on", path.display()),
+                format!("{} is locked", path.display()),
             )
             .because("another holdfast command holds its lock")
-            .advise("wait until that command has ended, then try again")),
+            .advise("wait until that command has finished, then try again")),
             Err(fs::TryLockError::Error(e)) => Err(CliError::disk(format!("cannot lock {}", file.display()), &e)),
         }
     }
 
-    /// Replaces `cluster.json` atomically; readable by its owner only.
+    /// Replaces `cluster.json` atomically; the file is readable only by its owner.
     ///
     /// # Errors
-    /// The disk refuses (74).
+    /// The write fails (74).
     pub fn save(&self) -> Result<(), CliError> {
         let mut file = self.file.clone();
         file.token = self.previous_token.clone().unwrap_or(file.token);
-        let text = serde_json::to_string_pretty(&file).expect("plain data becomes JSON");
+        let text = serde_json::to_string_pretty(&file).expect("plain data serializes to JSON");
         replace(&self.path.join(FILE), &self.path.join(FILE_NEW), text.as_bytes())
     }
 
-    /// Writes the secrets and every node's file that is not there yet. What is there stays, so
-    /// that an operator may edit it.
+    /// Writes any missing secrets and node files. Existing files are preserved, so operators can edit them.
     ///
     /// # Errors
-    /// The disk refuses (74), or a secret of an existing cluster is gone (65).
+    /// A write fails (74), or the secret of an existing cluster is missing (65).
     pub fn write_node_files(&self) -> Result<(), CliError> {
         let started_before = self.file.nodes.iter().any(|node| node.data_dir().exists());
         let secret = self.path.join("secret");
         if !secret.exists() {
             if started_before {
-                let summary = format!("{} is gone", secret.display());
+                let summary = format!("{} is missing", secret.display());
                 return Err(CliError::new(Exit::BadInput, summary)
-                    .because("the nodes of this cluster know each other by it")
-                    .advise("restore the file, or make a new cluster in another directory"));
+                    .because("the nodes of this cluster authenticate each other with it")
+                    .advise("restore the file, or create a new cluster in another directory"));
             }
             write_private(&secret, random_hex(32)?.as_bytes())?;
         }
@@ -261,7 +267,7 @@ impl ClusterDirectory {
             write_private(&token, self.file.token.as_bytes())?;
         }
         let root_key = self.path.join(ROOT_KEY);
-        // A cluster that was made without goes on without.
+        // A cluster that was created without a root key does not get one later.
         if !root_key.exists() && !started_before && !self.file.nodes.iter().any(|node| node.config.exists()) {
             write_private(&root_key, random_base64(32)?.as_bytes())?;
         }
@@ -277,30 +283,30 @@ impl ClusterDirectory {
         Ok(())
     }
 
-    /// Gives a new cluster a root key that there was before; its node files then name it.
+    /// Gives a new cluster an existing root key, which its node files then reference.
     ///
     /// # Errors
-    /// The disk refuses (74).
+    /// The write fails (74).
     pub fn write_root_key(&self, text: &str) -> Result<(), CliError> {
         create_private_dir(&self.path)?;
         write_private(&self.path.join(ROOT_KEY), text.as_bytes())
     }
 
-    /// Lets the founders begin the cluster once, and not again without their data. Their files, which are
-    /// written after this, say so.
+    /// Allows the initial members to bootstrap the cluster once, but not again after losing their data. Must be called
+    /// before their configuration files are written.
     ///
     /// # Errors
-    /// The disk refuses (74).
+    /// A write fails (74).
     pub fn allow_bootstrap_once(&self) -> Result<(), CliError> {
         for node in &self.file.nodes {
             create_private_dir(&node.dir)?;
-            let text = "Lets this node begin its cluster, once. The node removes it.\n";
+            let text = "Allows this node to bootstrap its cluster once. The node deletes this file afterwards.\n";
             write_private(&node.dir.join(BOOTSTRAP_FILE), text.as_bytes())?;
         }
         Ok(())
     }
 
-    /// The throw-away CA of this directory, made the first time.
+    /// The development CA of this directory, created on first use.
     pub(super) fn authority(&self) -> Result<CaDirectory, CliError> {
         let dir = self.path.join("ca");
         match dir.exists() {
@@ -309,8 +315,8 @@ impl ClusterDirectory {
         }
     }
 
-    /// Where nodes answer that were invited from here and run on this machine. The operator's token goes to no other one
-    /// in plain text.
+    /// HTTP addresses of the invited nodes on this machine. Other hosts are excluded, so that the operator token is not
+    /// sent to them in plain text.
     pub fn invited(&self) -> Vec<(u64, SocketAddr)> {
         let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
         let address = |entry: fs::DirEntry| -> Option<(u64, SocketAddr)> {
@@ -325,7 +331,7 @@ impl ClusterDirectory {
         invited
     }
 
-    /// Whom to ask, the nodes of `cluster.json` first; all but `leaving`.
+    /// The nodes to contact, except `leaving`: first those in `cluster.json`, then the invited ones.
     pub fn reachable(&self, leaving: Option<u64>) -> Vec<NodeEntry> {
         let template = self.file.nodes.first();
         let invited = self.invited().into_iter().filter_map(|(id, http)| {
@@ -350,14 +356,14 @@ impl ClusterDirectory {
         self.file.nodes.iter().find(|node| node.id == id).ok_or_else(|| {
             let known: Vec<String> = self.file.nodes.iter().map(|node| node.id.to_string()).collect();
             CliError::new(Exit::Usage, format!("there is no node {id} in {}", self.path.display()))
-                .advise(format!("name one of {}", known.join(", ")))
+                .advise(format!("choose one of {}", known.join(", ")))
         })
     }
 
-    /// Records which process runs a node (`None`: none does).
+    /// Records the process of a node; `None` if it is not running.
     ///
     /// # Errors
-    /// The disk refuses (74).
+    /// The write fails (74).
     pub fn record_process(&mut self, id: u64, process: Option<(u32, u64)>) -> Result<(), CliError> {
         for node in self.file.nodes.iter_mut().filter(|node| node.id == id) {
             node.pid = process.map(|(pid, _)| pid);
@@ -366,15 +372,15 @@ impl ClusterDirectory {
         self.save()
     }
 
-    /// Node 1 has it, whether it is still there or not.
+    /// The first port of node 1, even if that node was removed.
     pub fn base_port(&self) -> u16 {
         base_port(&self.file)
     }
 
-    /// A node that is to join, on paper.
+    /// Plans a joining node without writing anything.
     ///
     /// # Errors
-    /// There are no ports for it (65).
+    /// Its ports would be out of range (65).
     pub fn plan_joining_node(&self, id: u64, zone: Option<&str>) -> Result<NodeEntry, CliError> {
         let number = u16::try_from(id).ok().filter(|number| {
             let last = u32::from(self.base_port()) + u32::from(PORTS_PER_NODE) * u32::from(*number);
@@ -383,8 +389,14 @@ impl ClusterDirectory {
         let Some(number) = number else {
             return Err(
                 CliError::new(Exit::BadInput, format!("there are no ports for node {id}"))
-                    .because(format!("its ports begin at {} + 10 x {}", self.base_port(), id - 1))
-                    .advise("a local cluster cannot replace that many nodes; make a new one on another --base-port"),
+                    .because(format!(
+                        "its ports would start at {} + 10 x {}",
+                        self.base_port(),
+                        id - 1
+                    ))
+                    .advise(
+                        "a local cluster cannot replace that many nodes; create a new one with a lower --base-port",
+                    ),
             );
         };
         let mut new = entry(&self.path, self.base_port(), number, self.file.own_addresses);
@@ -473,7 +485,7 @@ fn is_a_copy(former: &Option<PreviousLocation>) -> bool {
     former.as_ref().is_some_and(|former| former.still_exists)
 }
 
-/// Whether it has one that does not expire soon.
+/// Whether the node has a certificate that does not expire soon.
 fn has_certificate(node: &NodeEntry) -> bool {
     let file = node.dir.join(format!("{}.pem", stem(node)));
     let found = certificates(&file).ok();
@@ -492,13 +504,13 @@ pub(super) fn issue_certificate(authority: &CaDirectory, node: &NodeEntry) -> Re
         .map(|_| ())
 }
 
-/// As `holdfast cert issue --node` calls its files, so that it can renew them.
+/// File stem that `holdfast cert issue --node` uses, so that the command can renew these files.
 pub(super) fn stem(node: &NodeEntry) -> String {
     format!("node-{}", node.id)
 }
 
 const DAY: Duration = Duration::from_secs(86_400);
-/// A certificate with fewer days left is made anew by the next `cluster up`.
+/// The next `cluster up` renews a certificate with fewer days left.
 const RENEW_DAYS: f64 = 30.0;
 
 fn listen_toml(node: &NodeEntry, peer_tls: bool) -> String {
@@ -517,7 +529,8 @@ fn listen_toml(node: &NodeEntry, peer_tls: bool) -> String {
     let amqps = amqps(node).map(|address| format!("amqps = \"{address}\"\n"));
     let amqps = amqps.unwrap_or_default();
     format!(
-        "{plain}{amqps}mqtts = \"{}\"\nhttps = \"{}\"\nwss = \"{}\"\n\n[tls]\ncert_file = \"{stem}.pem\"\nkey_file = \"{stem}.key\"\n{peers}",
+        "{plain}{amqps}mqtts = \"{}\"\nhttps = \"{}\"\nwss = \"{}\"\n\n[tls]\ncert_file = \"{stem}.pem\"\n\
+         key_file = \"{stem}.key\"\n{peers}",
         tls.mqtts,
         tls.https,
         tls.wss,
@@ -525,14 +538,14 @@ fn listen_toml(node: &NodeEntry, peer_tls: bool) -> String {
     )
 }
 
-/// Azure's SDKs speak no AMQP without TLS: that has the next port.
+/// The AMQP over TLS address, one port above plain AMQP. Azure's SDKs require TLS.
 pub(super) fn amqps(node: &NodeEntry) -> Option<SocketAddr> {
     let plain = node.amqp.filter(|_| node.tls.is_some());
     plain.map(|at| SocketAddr::new(at.ip(), at.port() + 1))
 }
 
-/// The nodes of a local cluster share one machine. More threads than cores cost CPU per message:
-/// each waits for the others, and batches get smaller.
+/// Worker threads per node. Local nodes share one machine, and more threads than cores increase contention, shrink
+/// batches and raise CPU per message.
 fn workers(nodes: usize) -> usize {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     (cores / nodes.max(1)).clamp(1, 256)
@@ -563,7 +576,7 @@ fn initial_member(path: &Path, plan: &LocalClusterPlan, number: u16) -> NodeEntr
 
 fn entry(path: &Path, base_port: u16, number: u16, own_addresses: bool) -> NodeEntry {
     let port = base_port + PORTS_PER_NODE * (number - 1);
-    // There are at most 254 of them, as there are of ports for one cluster long before.
+    // At most 254 addresses; a cluster reaches its other limits long before that.
     let host = match own_addresses {
         true => Ipv4Addr::new(127, 0, 1, (number % 255) as u8),
         false => Ipv4Addr::LOCALHOST,
@@ -595,8 +608,8 @@ fn entry(path: &Path, base_port: u16, number: u16, own_addresses: bool) -> NodeE
     }
 }
 
-/// Three, or the largest odd number of nodes there is below: an even number of replicas survives
-/// no more failures than one fewer.
+/// Replication factor: three, or one for fewer than three nodes. An even number of replicas tolerates no more failures
+/// than one fewer.
 pub fn replication(nodes: u16) -> u8 {
     if nodes >= 3 {
         3
@@ -619,13 +632,16 @@ fn read_file(path: &Path) -> Result<Option<LocalClusterFile>, CliError> {
     }
     .map_err(|e| CliError::disk(format!("cannot read {}", file.display()), &e))?;
     let corrupt = |reason: String| {
-        CliError::new(Exit::BadInput, format!("{} describes no cluster", file.display()))
-            .because(reason)
-            .advise("restore the file, or make a new cluster in another directory")
+        CliError::new(
+            Exit::BadInput,
+            format!("{} is not a valid cluster file", file.display()),
+        )
+        .because(reason)
+        .advise("restore the file, or create a new cluster in another directory")
     };
     let read: LocalClusterFile = serde_json::from_str(&text).map_err(|error| corrupt(error.to_string()))?;
     if read.nodes.is_empty() {
-        return Err(corrupt("it names no node".to_owned()));
+        return Err(corrupt("it lists no nodes".to_owned()));
     }
     Ok(Some(read))
 }
@@ -634,7 +650,7 @@ pub fn create_private_dir(path: &Path) -> Result<(), CliError> {
     match fs::DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
         Err(error) => Err(CliError::disk(
-            format!("cannot make the directory {}", path.display()),
+            format!("failed to create the directory {}", path.display()),
             &error,
         )),
         Ok(()) => Ok(()),
@@ -647,7 +663,7 @@ pub(super) fn write_private(file: &Path, bytes: &[u8]) -> Result<(), CliError> {
     replace(file, Path::new(&new), bytes)
 }
 
-/// Writes beside, syncs, then renames: a reader sees the old file or the new one.
+/// Writes a temporary file, syncs it and renames it, so that readers see either the old or the new file.
 fn replace(file: &Path, new: &Path, bytes: &[u8]) -> Result<(), CliError> {
     let write = || {
         let mut opened = fs::OpenOptions::new()

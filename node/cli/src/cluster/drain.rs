@@ -1,4 +1,4 @@
-//! `cluster drain` and `cluster undrain`: takes a node out of service without a failed request.
+//! `cluster drain` and `cluster undrain`: take a node out of service, and back, without failing requests.
 
 use std::time::{Duration, Instant};
 
@@ -14,13 +14,13 @@ use crate::device::{self, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
-/// How long the leaderships of a node may take to move.
+/// Time allowed for moving a node's leaderships.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Args, Clone, Debug)]
 pub struct DrainArgs {
-    /// The node's id, from 1
+    /// Node id, starting at 1
     #[arg(value_name = "ID")]
     pub id: u64,
     #[command(flatten)]
@@ -39,7 +39,7 @@ impl DrainArgs {
         }
     }
 
-    /// One client per node, so that each can be asked for its own view; by URL the one there.
+    /// One client per node, to query each node's own view; with --url only that node.
     fn clients(&self) -> Result<Vec<ApiClient>, CliError> {
         if self.target.url.is_some() {
             return Ok(vec![device::client(&self.target)?]);
@@ -60,7 +60,7 @@ pub(super) async fn is_draining(target: &ClusterTarget, id: u64) -> Result<bool,
     Ok(rows.iter().any(|row| row.id == id && row.state.starts_with("drain")))
 }
 
-/// Drains the node, and says so on the screen only while it takes long.
+/// Drains the node, printing only progress.
 ///
 /// # Errors
 /// As `cluster drain`.
@@ -68,6 +68,8 @@ pub(super) async fn drain_node(target: &ClusterTarget, id: u64) -> Result<(), Cl
     wait_drained(&DrainArgs::for_node(target, id)).await
 }
 
+/// Undrains the node without output.
+///
 /// # Errors
 /// As `cluster undrain`.
 pub(super) async fn undrain_node(target: &ClusterTarget, id: u64) -> Result<(), CliError> {
@@ -80,7 +82,7 @@ pub async fn drain(args: DrainArgs, output: OutputMode) -> Result<(), CliError> 
         output,
         args.id,
         "drained",
-        "leads nothing any more and takes no new connections",
+        "is drained: it leads no shards and accepts no new connections",
     );
     Ok(())
 }
@@ -97,7 +99,7 @@ async fn wait_drained(args: &DrainArgs) -> Result<(), CliError> {
         }
         progress.set_status(&match leads {
             Some(leads) => format!("draining node {}: it still leads {leads} shards", args.id),
-            None => "no node answers; trying again".to_owned(),
+            None => "no node is reachable; retrying".to_owned(),
         });
         if Instant::now() >= deadline {
             let summary = format!(
@@ -107,9 +109,7 @@ async fn wait_drained(args: &DrainArgs) -> Result<(), CliError> {
             );
             return Err(CliError::new(Exit::Unavailable, summary)
                 .because("no other replica is caught up enough to take over")
-                .advise(
-                    "the drain goes on; see `holdfast cluster status`, or take it back with `holdfast cluster undrain`",
-                ));
+                .advise("the drain continues; check `holdfast status`, or cancel it with `holdfast cluster undrain`"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -121,7 +121,7 @@ pub async fn undrain(args: DrainArgs, output: OutputMode) -> Result<(), CliError
         output,
         args.id,
         "up",
-        "takes connections again; leaderships come back by themselves",
+        "accepts connections again; leaderships return automatically",
     );
     Ok(())
 }
@@ -133,7 +133,7 @@ fn print_result(output: OutputMode, id: u64, state: &str, text: &str) {
     }
 }
 
-/// Either may be asked for again: it says how things shall be.
+/// Sends the request with retries; drain and undrain are idempotent.
 async fn send_with_retry(args: &DrainArgs, verb: &str) -> Result<(), CliError> {
     let until = Instant::now() + args.wait.unwrap_or_default();
     loop {
@@ -146,7 +146,7 @@ async fn send_with_retry(args: &DrainArgs, verb: &str) -> Result<(), CliError> {
     }
 }
 
-/// Any node will do.
+/// Sends the request to any node.
 async fn send_request(args: &DrainArgs, verb: &str) -> Result<(), CliError> {
     if args.target.url.is_none() {
         ClusterDirectory::open(&args.target.dir)?.node(args.id)?;
@@ -160,8 +160,8 @@ async fn send_request(args: &DrainArgs, verb: &str) -> Result<(), CliError> {
     client.send(Method::POST, request).await.map(|_| ())
 }
 
-/// How many groups the node leads, the catalog included; `None` when nobody answers. The most
-/// that any node says: one may not have heard of a new leader yet.
+/// Number of Raft groups that the node leads, including the catalog; `None` if no node responds. Takes the maximum over
+/// all nodes, because some may not know of a new leader yet.
 async fn leads(clients: &[ApiClient], id: u64) -> Option<usize> {
     let views = futures::future::join_all(clients.iter().map(view::fetch)).await;
     let count = |view: &view::ClusterResponse| {

@@ -1,4 +1,4 @@
-//! `cluster init`: the first node of a new cluster, on disk, and what its operator must know.
+//! `cluster init`: writes the files of a new cluster's first node and prints the next steps.
 
 use std::path::PathBuf;
 
@@ -15,20 +15,20 @@ const SHARDS_DEFAULT: u16 = 64;
 
 #[derive(Args, Clone, Debug)]
 pub struct ClusterInitArgs {
-    /// For machines of their own, with TLS and security.mode = "production": one directory per --node, to be
-    /// taken there
+    /// Create a production cluster with TLS and security.mode = "production": one directory per --node, to copy to that
+    /// machine
     #[arg(long, requires = "nodes")]
     production: bool,
-    /// Host name or IP address of a machine; give three or five of them
+    /// Host name or IP address of a machine; pass three or five
     #[arg(long = "node", value_name = "HOST", requires = "production")]
     nodes: Vec<String>,
-    /// Additional DNS name of every node for clients, such as a load balancer's; may be repeated
+    /// Additional DNS name for every node's certificate, such as a load balancer's; may be repeated
     #[arg(long = "name", value_name = "DNS", requires = "production")]
     names: Vec<String>,
     /// Reuse the CA in this directory, and its cluster id, so that existing clients trust the new nodes
     #[arg(long, value_name = "DIR", visible_alias = "ca-dir", requires = "production", value_parser = value_parsers::path())]
     ca: Option<PathBuf>,
-    /// Reuse the root key in this file, which a restore of the former cluster needs
+    /// Reuse the root key in this file; required to restore a backup of the original cluster
     #[arg(long, value_name = "FILE", requires = "production", value_parser = value_parsers::path())]
     root_key_file: Option<PathBuf>,
     /// Reuse the operator token in this file
@@ -41,7 +41,7 @@ pub struct ClusterInitArgs {
     /// --production 1883, 8080, 7400, 8883, 8443]
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1..=65_526))]
     base_port: Option<u16>,
-    /// Shards, fixed for ever: about four for each core that the cluster may ever have [default: 64]
+    /// Number of shards; cannot be changed later. Use about four per core of the largest expected cluster [default: 64]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     shards: Option<u16>,
     #[command(flatten)]
@@ -71,9 +71,9 @@ pub fn init(args: &ClusterInitArgs, output: OutputMode) -> Result<(), CliError> 
     if let Some(found) = ClusterDirectory::find(path)? {
         return Err(CliError::new(
             Exit::BadInput,
-            format!("there is a cluster in {} already", found.path.display()),
+            format!("{} already contains a cluster", found.path.display()),
         )
-        .advise("start it with `holdfast cluster up`, or name another --dir"));
+        .advise("start it with `holdfast cluster up`, or choose another --dir"));
     }
     let directory = ClusterDirectory::plan_new(
         path,
@@ -97,12 +97,11 @@ pub fn init(args: &ClusterInitArgs, output: OutputMode) -> Result<(), CliError> 
         return Ok(());
     }
     output::line(&format!(
-        "cluster {} is made; nothing runs yet\n\
-         \x20 start it    holdfast node --config {}\n\
+        "created cluster {}; no node is running yet\n\x20 start it    holdfast node --config {}\n\
          \x20 operators   http://{}   token {}\n\
-         \x20 shards      {}, for ever: choose another number now, with --shards and a new directory, or never\n\
-         \x20 next node   holdfast cluster invite --dir {}\n\
-         \x20             once this one runs: writes all that the next one needs\n\
+         \x20 shards      {}, cannot be changed later; for another number, rerun now with --shards and a new \
+         directory\n\x20 next node   holdfast cluster invite --dir {}\n\
+         \x20             once this node is running: writes the files for the next one\n\
          \x20 production  three machines and TLS: holdfast cluster init --production, docs/production.md",
         file.cluster_id,
         node.config.display(),

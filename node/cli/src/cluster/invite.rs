@@ -1,5 +1,5 @@
-//! `cluster invite`: all that one more node needs to join, in a directory that can be taken to its host. Nothing is
-//! started, and `cluster.json` stays as it is.
+//! `cluster invite`: writes a self-contained directory with which a new node can join from any host. Nothing is
+//! started, and `cluster.json` is unchanged.
 
 use std::fs;
 use std::path::Path;
@@ -22,9 +22,9 @@ use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 use crate::{environment, value_parsers};
 
-/// How long the node may take to join.
+/// Validity of the join token.
 pub(super) const TOKEN_TTL: Duration = Duration::from_secs(3_600);
-/// Files that are the same on every node: copied, so that nothing outside the directory is needed.
+/// Files shared by all nodes. They are copied so that the directory is self-contained.
 const SHARED_FILES: [(&str, &str); 6] = [
     ("cluster", "secret_file"),
     ("cluster", "join_ca_file"),
@@ -33,7 +33,7 @@ const SHARED_FILES: [(&str, &str); 6] = [
     ("security", "operator_token_file"),
     ("security", "root_key_file"),
 ];
-/// What holds for the node alone whose configuration is taken.
+/// Keys that are specific to the template node and are not copied.
 const NODE_SPECIFIC_KEYS: [(&str, &str); 4] = [
     ("cluster", "advertised_host"),
     ("cluster", "announce"),
@@ -43,10 +43,10 @@ const NODE_SPECIFIC_KEYS: [(&str, &str); 4] = [
 
 #[derive(Args, Clone, Debug)]
 pub struct InviteArgs {
-    /// Host name or IP address of the new machine, for a directory of `cluster init --production`
+    /// Host name or IP address of the new machine, for a directory created by `cluster init --production`
     #[arg(long = "node", value_name = "HOST")]
     host: Option<String>,
-    /// API token for such a cluster [default: the operator token in DIR]
+    /// API token for a production cluster [default: the operator token in DIR]
     #[arg(long, value_name = "TOKEN", requires = "host", value_parser = value_parsers::token)]
     token: Option<String>,
     #[command(flatten)]
@@ -57,12 +57,12 @@ pub async fn run(args: &InviteArgs, output: OutputMode) -> Result<(), CliError> 
     let dir = &args.dir.dir;
     match (is_production(dir), &args.host) {
         (true, Some(host)) => invite_production::invite(dir, host, args.token.as_deref(), output).await,
-        (true, None) => Err(CliError::new(Exit::Usage, "the new machine is not named")
-            .because(format!("{} holds the files of a production cluster", dir.display()))
+        (true, None) => Err(CliError::new(Exit::Usage, "no host was given for the new machine")
+            .because(format!("{} contains the files of a production cluster", dir.display()))
             .advise("add --node HOST (docs/grow.md)")),
         (false, Some(_)) => Err(CliError::new(Exit::Usage, "--node needs a production cluster")
             .because(format!("`cluster init --production` did not write {}", dir.display()))
-            .advise("name that directory with --dir, or leave --node out")),
+            .advise("pass that directory with --dir, or omit --node")),
         (false, None) => invite(dir, output).await,
     }
 }
@@ -70,12 +70,12 @@ pub async fn run(args: &InviteArgs, output: OutputMode) -> Result<(), CliError> 
 async fn invite(dir: &Path, output: OutputMode) -> Result<(), CliError> {
     let directory = ClusterDirectory::open(dir)?;
     let client = any_node(&directory)?;
-    // First: whoever can make one knows the next id as well.
+    // Create the token first: a node that can create it also knows the next node id.
     let token = token::create_token(&client, TOKEN_TTL).await?;
     let text = |key: &str| token[key].as_str().unwrap_or_default();
     let invited = invite_next(&directory, &client, text("token")).await;
     if invited.is_err() {
-        // Nobody was given it.
+        // Revoke the unused token.
         let _ = token::revoke(&client, text("id")).await;
     }
     print_result(&directory, &invited?, text("expires_at"), output);
@@ -85,7 +85,7 @@ async fn invite(dir: &Path, output: OutputMode) -> Result<(), CliError> {
 async fn invite_next(directory: &ClusterDirectory, client: &ApiClient, token: &str) -> Result<NodeEntry, CliError> {
     let view = rebalance::fetch_view(client).await?;
     if view.next_node == 0 {
-        let summary = "the cluster has only just begun";
+        let summary = "the cluster is still starting";
         return Err(CliError::new(Exit::Unavailable, summary).advise("try again in a moment"));
     }
     let node = plan_invited_node(directory, view.next_node)?;
@@ -94,18 +94,21 @@ async fn invite_next(directory: &ClusterDirectory, client: &ApiClient, token: &s
     Ok(node)
 }
 
-/// As the next node of this directory, beside those that `cluster up` starts.
+/// Plans the invited node, separately from the nodes that `cluster up` starts.
 ///
 /// # Errors
-/// It is invited already (65), or there are no ports for it.
+/// It is already invited (65), or its ports are out of range.
 fn plan_invited_node(directory: &ClusterDirectory, id: u64) -> Result<NodeEntry, CliError> {
     let dir = directory.path.join(format!("{INVITED_PREFIX}{id}"));
     let config = dir.join("node.toml");
     if config.exists() {
         let summary = format!("node {id} is invited and has not joined");
         return Err(CliError::new(Exit::BadInput, summary)
-            .because("until it has, the next node would be given the same id")
-            .advise(format!("start it first, or remove {} to invite it anew", dir.display())));
+            .because("until it joins, the next node would get the same id")
+            .advise(format!(
+                "start it first, or remove {} to invite it again",
+                dir.display()
+            )));
     }
     Ok(NodeEntry {
         config,
@@ -130,10 +133,9 @@ fn print_result(directory: &ClusterDirectory, node: &NodeEntry, until: &str, out
         }));
     }
     output::line(&format!(
-        "node {} may join until {until}; all that it needs is in {}\n\
-         \x20 start it    holdfast node --config {}\n\
-         \x20 elsewhere   docs/grow.md says what both nodes need to reach each other\n\
-         \x20 its share   holdfast cluster rebalance --dir {}",
+        "node {} may join until {until}; its files are in {}\n\x20 start it    holdfast node --config {}\n\
+         \x20 other host  see docs/grow.md for the network settings of both nodes\n\
+         \x20 rebalance   holdfast cluster rebalance --dir {}",
         node.id,
         node.dir.display(),
         node.config.display(),
@@ -141,10 +143,10 @@ fn print_result(directory: &ClusterDirectory, node: &NodeEntry, until: &str, out
     ));
 }
 
-/// Writes the node's configuration: that of `like`, but for what is its own.
+/// Writes the node's configuration, based on that of `template`.
 ///
 /// # Errors
-/// The file of `like` or one that it names cannot be read, or a node would refuse what comes of it.
+/// The template's file or a file that it references cannot be read, or the result is invalid.
 fn configure(template: &NodeEntry, node: &NodeEntry, join: &[SeedNode]) -> Result<(), CliError> {
     let text = config::read_text(&template.config).map_err(bad_config)?;
     let mut document = rejoin::to_join_config(&text, join, true)?;
@@ -170,7 +172,7 @@ fn configure(template: &NodeEntry, node: &NodeEntry, join: &[SeedNode]) -> Resul
     document["node"]["data_dir"] = value("data");
     write_private(&node.config, document.to_string().as_bytes())?;
     environment::load_local(&node.config, &[]).map(|_| ()).map_err(|error| {
-        // Nobody is invited with it; what is wrong came from the file of `like`.
+        // Do not leave an invalid invitation behind; the error comes from the template's file.
         let _ = fs::remove_file(&node.config);
         bad_config(error)
     })
@@ -180,7 +182,7 @@ fn string_value<'a>(document: &'a DocumentMut, section: &str, key: &str) -> Opti
     document.get(section)?.get(key)?.as_str()
 }
 
-/// Its addresses and its certificate.
+/// The node-specific settings: listen addresses and certificate files.
 fn node_settings(node: &NodeEntry) -> Vec<(&'static str, &'static str, String)> {
     let mut listen = vec![
         ("mqtt", node.mqtt),
@@ -209,7 +211,7 @@ mod tests {
     use super::*;
     use crate::cluster::LocalClusterPlan;
 
-    /// As `cluster init` makes it, but for what is changed in the first node's file.
+    /// Creates a cluster as `cluster init` does, with `changes` applied to the first node's file.
     fn init_cluster(temp: &Path, changes: &[(&str, &str)]) -> ClusterDirectory {
         let plan = LocalClusterPlan {
             nodes: 1,
@@ -218,8 +220,8 @@ mod tests {
             own_addresses: false,
             zones: None,
         };
-        let directory = ClusterDirectory::plan_new(&temp.join("c"), plan).expect("a design");
-        create_private_dir(&directory.path).expect("made");
+        let directory = ClusterDirectory::plan_new(&temp.join("c"), plan).expect("a valid plan");
+        create_private_dir(&directory.path).expect("created");
         directory.allow_bootstrap_once().expect("written");
         directory.write_node_files().expect("written");
         change(&directory.file.nodes[0].config, changes);
@@ -256,8 +258,8 @@ mod tests {
         assert_eq!((config.listen.mqtt, config.listen.peer), (node.mqtt, node.peer));
         assert_eq!(config.node.data_dir, elsewhere.join("data"));
         assert_eq!(config.cluster.join, ["127.0.0.1:20001".parse().expect("an address")]);
-        assert!(config.tls.peers.is_some(), "it can prove itself to the others");
-        assert!(config.security.keyring.is_some(), "it can read the keys of devices");
+        assert!(config.tls.peers.is_some(), "it can authenticate to its peers");
+        assert!(config.security.keyring.is_some(), "it can decrypt device keys");
     }
 
     #[test]
@@ -265,13 +267,13 @@ mod tests {
         let temp = tempfile::tempdir().expect("a directory");
         let directory = init_cluster(temp.path(), &[]);
         let node = invited(&directory);
-        let error = plan_invited_node(&directory, node.id).expect_err("it would lose its files");
+        let error = plan_invited_node(&directory, node.id).expect_err("its files would be overwritten");
         assert_eq!(error.exit, Exit::BadInput);
         fs::remove_dir_all(&node.dir).expect("removed");
         invited(&directory);
     }
 
-    /// What docs/grow.md says to change where the two are on different machines.
+    /// Applies the changes that docs/grow.md describes for nodes on different machines.
     #[test]
     fn documented_two_machine_setup_is_valid() {
         let temp = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,5 @@
-//! `cluster invite --node HOST`: writes the files of one more machine into a directory of `cluster init --production`.
+//! `cluster invite --node HOST`: writes the files of a new machine into a directory created by `cluster init
+//! --production`.
 //!
 //! An existing node's files are the template. The running cluster supplies the node id and the join token.
 
@@ -22,11 +23,11 @@ use crate::environment;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
-/// The founder whose files are copied.
+/// The initial member whose files are copied.
 struct NodeFilesTemplate {
     dir: PathBuf,
     config: NodeConfig,
-    /// The stem of its certificate's and its key's file.
+    /// File stem of its certificate and key.
     stem: String,
 }
 
@@ -85,8 +86,11 @@ impl NodeFilesTemplate {
         let entries = fs::read_dir(dir).map_err(|e| CliError::disk(format!("cannot read {}", dir.display()), &e))?;
         let mut dirs: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
         dirs.sort();
-        let mut failure = CliError::new(Exit::BadInput, format!("{} holds no founder's files", dir.display()))
-            .advise("copy /etc/holdfast of a founding node N into its subdirectory node-N");
+        let mut failure = CliError::new(
+            Exit::BadInput,
+            format!("{} contains no files of an initial member", dir.display()),
+        )
+        .advise("copy /etc/holdfast of an initial member N into the subdirectory node-N");
         for dir in dirs.into_iter().filter(|dir| dir.join("node.toml").is_file()) {
             match environment::load_generated(&dir.join("node.toml")) {
                 Ok(config) if config.cluster.members.is_empty() => {}
@@ -100,14 +104,14 @@ impl NodeFilesTemplate {
         Err(failure)
     }
 
-    /// The HTTPS addresses of the founders.
+    /// The HTTPS addresses of the initial members.
     fn seeds(&self) -> Result<Vec<SeedNode>, CliError> {
         let https = self.config.listen.https.ok_or_else(|| {
             CliError::new(
                 Exit::BadInput,
                 format!("{} has no listen.https", self.config.file.display()),
             )
-            .advise("add the machine by hand (docs/grow.md)")
+            .advise("add the machine manually (docs/grow.md)")
         })?;
         let seed = |host: String| SeedNode {
             address: NodeAddress::new(&host, https.port()),
@@ -157,7 +161,7 @@ impl NodeFilesTemplate {
         environment::load_generated(&file).map(|_| ()).map_err(bad_config)
     }
 
-    /// The DNS names in the template's certificate that are no node's own, such as a load balancer's.
+    /// The DNS names in the template's certificate that belong to no node, such as a load balancer's.
     fn shared_names(&self) -> Vec<String> {
         let chain = certificates(&self.dir.join(format!("{}.pem", self.stem))).unwrap_or_default();
         let facts = chain
@@ -172,7 +176,7 @@ impl NodeFilesTemplate {
     }
 }
 
-/// In a trial on one machine, each node listens on a loopback address of its own.
+/// In a single-machine test setup, each node listens on its own loopback address.
 fn move_listeners(document: &mut DocumentMut, host: &str) {
     let own = host.parse::<IpAddr>().ok().filter(IpAddr::is_loopback);
     let (Some(ip), Some(listen)) = (own, document.get_mut("listen").and_then(Item::as_table_like_mut)) else {

@@ -1,8 +1,7 @@
-//! Whether who listens at a node's address is that node. Another cluster may be there by now, or the one
-//! that this directory is a copy of: it has the same name and token, and would do what it is told.
+//! Verifies that the process listening at a node's address is that node. The address may now belong to another cluster,
+//! or to the original of a copied directory, which has the same id and token and would execute the request.
 //!
-//! Goes by the processes of this machine. Where they cannot be seen (another user's, another host's), the
-//! address is believed.
+//! The check inspects local processes. If they are not visible (another user or host), the address is trusted.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,10 +15,10 @@ use super::process;
 use crate::api::{ApiClient, NodeEndpoint};
 use crate::failure::{CliError, Exit};
 
-/// A client for these nodes of a directory, that asks each one only while it runs from there.
+/// Creates a client that contacts each of these nodes only while it runs from this directory.
 ///
 /// # Errors
-/// The token cannot be sent.
+/// Fails if the token is not a valid header value.
 pub fn client<'a>(
     directory: &ClusterDirectory,
     nodes: impl IntoIterator<Item = &'a NodeEntry>,
@@ -37,22 +36,23 @@ pub fn client<'a>(
     Ok(client.or_token(directory.previous_token.clone().filter(|_| token.is_none())))
 }
 
-/// Before `cluster.json` is given to somebody who goes by its paths and addresses: it is put right, and what
-/// listens there is this cluster.
+/// Checks that this cluster is the one listening and updates the paths in `cluster.json`. Call this before passing the
+/// file to a tool that relies on its paths and addresses.
 ///
 /// # Errors
-/// None of its nodes runs (69), or there is no cluster.
+/// Fails if no node is running (69) or the directory has no cluster.
 pub fn verify_cluster(dir: &Path) -> Result<(), CliError> {
     let directory = ClusterDirectory::open(dir)?;
     let refused = |node: &NodeEntry| mismatch_reason(node, directory.previous_location.is_some());
     let reasons: Option<Vec<String>> = directory.file.nodes.iter().map(refused).collect();
     if let Some(reasons) = reasons {
         let path = directory.path.display();
-        return Err(
-            CliError::new(Exit::Unavailable, format!("no node of the cluster in {path} runs"))
-                .because(reasons.join("\n"))
-                .advise(format!("start it: holdfast cluster up --dir {path} --detach")),
-        );
+        return Err(CliError::new(
+            Exit::Unavailable,
+            format!("no node of the cluster in {path} is running"),
+        )
+        .because(reasons.join("\n"))
+        .advise(format!("start it: holdfast cluster up --dir {path} --detach")));
     }
     if directory.previous_location.is_some() {
         let _lock = ClusterDirectory::lock(dir)?;
@@ -61,28 +61,29 @@ pub fn verify_cluster(dir: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Why the node's address must not be asked for it, if so.
+/// Returns the reason why the node's address must not be used, if any.
 fn mismatch_reason(node: &NodeEntry, is_moved: bool) -> Option<String> {
     let (id, data) = (node.id, node.data_dir());
     if let Some(running) = process::running(node) {
         let elsewhere = listens(running.pid, node.http, &data) == Some(false);
-        return elsewhere.then(|| format!("node {id} (pid {}) does not listen there", running.pid));
+        return elsewhere.then(|| format!("node {id} (pid {}) is not listening at this address", running.pid));
     }
     let stopped = match lock::is_free(&data) {
         Some(free) => free,
-        // It was never started from here.
+        // The node was never started from this directory.
         None => is_moved && node.config.exists(),
     };
-    stopped.then(|| format!("node {id} does not run: nobody works in {}", data.display()))
+    stopped.then(|| format!("node {id} is not running: no process is using {}", data.display()))
 }
 
-/// Whether that process listens there; `None`: it cannot be looked at, or is not who works in `data`.
+/// Whether the process listens at the address. Returns `None` if it cannot be inspected or does not have the lock file
+/// of `data` open.
 fn listens(pid: u32, address: SocketAddr, data: &Path) -> Option<bool> {
     let sockets = listening(pid, address.port())?;
     let lock = data.join(lock::NAME).canonicalize().ok()?;
     let (mut listens, mut holds_lock) = (false, false);
     for entry in fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten() {
-        // It may be closed by now.
+        // The descriptor may have been closed.
         let Ok(open) = fs::read_link(entry.path()) else {
             continue;
         };
@@ -95,7 +96,7 @@ fn listens(pid: u32, address: SocketAddr, data: &Path) -> Option<bool> {
     holds_lock.then_some(false)
 }
 
-/// The sockets that listen at a port, as they are called among a process's open files.
+/// Sockets listening on a port, named as in `/proc/PID/fd`.
 fn listening(pid: u32, port: u16) -> Option<BTreeSet<String>> {
     let table = |name: &str| fs::read_to_string(format!("/proc/{pid}/net/{name}"));
     let tables = [table("tcp").ok()?, table("tcp6").unwrap_or_default()];
@@ -103,7 +104,7 @@ fn listening(pid: u32, port: u16) -> Option<BTreeSet<String>> {
     Some(sockets.filter_map(|line| socket(line, port)).collect())
 }
 
-/// Of a line like `0: 0100007F:4965 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0 0 4711 …`.
+/// Parses a line like `0: 0100007F:4965 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0 0 4711 …`.
 fn socket(line: &str, port: u16) -> Option<String> {
     const LISTENS: &str = "0A";
     let mut fields = line.split_ascii_whitespace().skip(1);
@@ -130,14 +131,14 @@ mod tests {
         ClusterDirectory::plan_new(path, plan).expect("a plan")
     }
 
-    /// The original, or anybody else, answers at the address that a stopped cluster remembers.
+    /// The original cluster or another process may listen at the address of a stopped cluster.
     #[test]
     fn only_the_data_directory_owner_is_contacted() {
         let dir = tempfile::tempdir().expect("temp dir");
         let mut node = design(dir.path()).file.nodes.remove(0);
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         node.http = listener.local_addr().expect("bound");
-        assert_eq!(mismatch_reason(&node, false), None, "nothing is known of it");
+        assert_eq!(mismatch_reason(&node, false), None, "no evidence against the address");
         fs::create_dir_all(node.data_dir()).expect("made");
         fs::write(&node.config, "").expect("written");
         assert!(mismatch_reason(&node, true).is_some(), "a copy that was never started");
@@ -147,13 +148,13 @@ mod tests {
         elsewhere.http.set_port(9);
         assert!(
             mismatch_reason(&elsewhere, false).is_some(),
-            "its file names another port than it was started with"
+            "the configured port differs from the listening port"
         );
         drop(lock);
-        // A process that another test forks just now holds a copy of the lock until it has started.
+        // A process forked by a concurrent test holds a copy of the lock until it calls exec.
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);
         while mismatch_reason(&node, false).is_none() {
-            assert!(std::time::Instant::now() < deadline, "it has stopped");
+            assert!(std::time::Instant::now() < deadline, "the node has stopped");
             std::thread::yield_now();
         }
     }

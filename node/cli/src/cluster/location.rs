@@ -1,8 +1,7 @@
-//! What `cluster.json` remembers against what is so: the directory may have been moved or copied since, and
-//! its nodes' own files edited. A node goes by its file, so that one is right.
+//! Reconciles `cluster.json` with the actual state: the directory may have been moved or copied, and the node files
+//! edited. The node files take precedence, because the nodes read them.
 //!
-//! A copy is a cluster of its own. Nothing that is done with it may reach the processes or the data of the
-//! one that it was made from.
+//! A copy is a separate cluster. No command on it may affect the processes or data of the original.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,18 +11,17 @@ use toml_edit::Document;
 
 use super::directory::{LocalClusterFile, NodeEntry, TlsEntry};
 
-/// Where a directory lay when its `cluster.json` was written.
+/// The location of a cluster directory when its `cluster.json` was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreviousLocation {
     pub path: PathBuf,
-    /// There is still a cluster: this one is a copy.
+    /// A cluster still exists there, so this directory is a copy.
     pub still_exists: bool,
 }
 
-/// Puts the paths in `file` right. Returns where it lay before, if elsewhere.
+/// Rewrites the paths in `file` for the current location. Returns the previous location if it differs.
 ///
-/// A `cluster.json` without any of its nodes' directories beside it only tells of a cluster that lies
-/// somewhere else: it stays as it is.
+/// A `cluster.json` with no node directory next to it only refers to a cluster elsewhere and is left unchanged.
 pub fn relocate(path: &Path, file: &mut LocalClusterFile) -> Option<PreviousLocation> {
     let previous = file.nodes.iter().find_map(|node| node.dir.parent())?.to_owned();
     let same = |a: &Path, b: &Path| a == b || a.canonicalize().is_ok_and(|a| b.canonicalize().is_ok_and(|b| a == b));
@@ -36,7 +34,7 @@ pub fn relocate(path: &Path, file: &mut LocalClusterFile) -> Option<PreviousLoca
         for old in [&mut node.dir, &mut node.config, &mut node.log] {
             *old = relocated(old).unwrap_or_else(|| old.clone());
         }
-        // Of the processes there; one that works here holds a lock.
+        // These pids belong to the original. A node running here is found through its data lock.
         (node.pid, node.pid_started) = (None, None);
     }
     file.ca = file.ca.take().map(|old| relocated(&old).unwrap_or(old));
@@ -47,8 +45,8 @@ pub fn relocate(path: &Path, file: &mut LocalClusterFile) -> Option<PreviousLoca
     })
 }
 
-/// What a node's own file says, as far as commands go by it. Read for these keys alone: what else is wrong
-/// with a file is told by the node.
+/// The settings that commands need from a node's configuration file. Other keys are not validated; the node reports
+/// errors in them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct NodeFileSettings {
     pub data_dir: Option<PathBuf>,
@@ -78,7 +76,7 @@ impl NodeFileSettings {
         }
     }
 
-    /// Its addresses, in place of those that are remembered.
+    /// Overrides the addresses recorded in `cluster.json` with the configured ones.
     pub fn apply_addresses(&self, node: &mut NodeEntry) {
         let [mqtt, http, peer, ws, mqtts, https, wss, kafka, amqp] = self.listen;
         node.mqtt = mqtt.unwrap_or(node.mqtt);
@@ -95,7 +93,7 @@ impl NodeFileSettings {
     }
 }
 
-/// One that listens on all addresses of this machine is dialled at its own.
+/// Maps a wildcard listen address to loopback.
 fn connect_address(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -105,7 +103,7 @@ fn connect_address(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, address.port())
 }
 
-/// Without `.` and `..`, so that paths can be compared that need not exist.
+/// Removes `.` and `..` without accessing the file system, so that nonexistent paths can be compared.
 fn normalize(path: &Path) -> PathBuf {
     use std::path::Component;
     let mut clean = PathBuf::new();
@@ -133,7 +131,7 @@ mod tests {
             zones: None,
         };
         let directory = ClusterDirectory::plan_new(path, plan).expect("a plan");
-        fs::create_dir(path).expect("made");
+        fs::create_dir(path).expect("created");
         directory.save().expect("saved");
         directory.write_node_files().expect("written");
         directory
@@ -183,7 +181,7 @@ mod tests {
         );
     }
 
-    /// By a link it is the same directory, and a file alone tells of one that lies elsewhere.
+    /// A symlink is the same directory, and a lone `cluster.json` refers to a cluster elsewhere.
     #[test]
     fn symlink_or_lone_file_is_not_a_copy() {
         let dir = tempfile::tempdir().expect("temp dir");
@@ -193,7 +191,7 @@ mod tests {
         let link = dir.path().join("link");
         std::os::unix::fs::symlink(&original, &link).expect("linked");
         let alone = dir.path().join("alone");
-        fs::create_dir(&alone).expect("made");
+        fs::create_dir(&alone).expect("created");
         fs::copy(original.join("cluster.json"), alone.join("cluster.json")).expect("copied");
         for path in [&link, &alone] {
             let opened = ClusterDirectory::open(path).expect("a cluster");
@@ -217,7 +215,7 @@ mod tests {
         assert_eq!(opened.mqtt, node.mqtt);
     }
 
-    /// Or what is done with the copy would be done to the original.
+    /// Otherwise commands on the copy would affect the original.
     #[test]
     fn copy_cannot_use_external_data() {
         let dir = tempfile::tempdir().expect("temp dir");
@@ -226,7 +224,7 @@ mod tests {
         let text = fs::read_to_string(&node.config).expect("read");
         let named = format!("data_dir = \"{}\"", disk.display());
         fs::write(&node.config, text.replace("data_dir = \"data\"", &named)).expect("written");
-        fs::create_dir(&disk).expect("made");
+        fs::create_dir(&disk).expect("created");
         let _lock = node_base::lock::acquire(&disk).expect("free");
         copy(&original, &copied);
         let of = |path: &Path| ClusterDirectory::open(path).expect("a cluster");
@@ -235,13 +233,13 @@ mod tests {
         assert!(super::super::running(&opened.file.nodes[0]).is_none());
         let error = opened.ensure_own_data().expect_err("refused");
         assert!(error.to_string().contains(disk.to_str().expect("text")), "{error}");
-        // Moved, it takes its data along.
+        // After a move, the data belongs to the new location.
         fs::remove_dir_all(&original).expect("removed");
-        of(&copied).ensure_own_data().expect("its own");
+        of(&copied).ensure_own_data().expect("the data is no longer shared");
         assert!(super::super::running(&of(&copied).file.nodes[0]).is_some());
     }
 
-    /// The file is what the nodes read; what `cluster.json` remembers may have leaked.
+    /// The token file is authoritative; the token in `cluster.json` may have leaked.
     #[test]
     fn replaced_token_is_not_restored() {
         let dir = tempfile::tempdir().expect("temp dir");
@@ -251,7 +249,7 @@ mod tests {
         let mut opened = ClusterDirectory::open(&path).expect("a cluster");
         assert_eq!(opened.file.token, "a new one, and longer than that");
         assert_eq!(opened.previous_token.as_deref(), Some(&*leaked));
-        // Until the nodes have read theirs, others need the one that still holds.
+        // Until the nodes reload, clients still need the old token.
         opened.save().expect("saved");
         opened.write_node_files().expect("written");
         let is_recorded = || {

@@ -1,4 +1,5 @@
-//! `holdfast cluster …`: a local cluster of real processes, in one directory.
+//! `holdfast cluster …`: runs a local cluster of real processes in one directory, and operates local and remote
+//! clusters.
 
 mod add;
 mod backup;
@@ -47,7 +48,7 @@ use super::failure::CliError;
 use super::output::OutputMode;
 use super::value_parsers;
 
-/// Where a local cluster lives.
+/// Location of a local cluster.
 #[derive(Args, Clone, Debug)]
 pub struct DirArg {
     /// Directory of the local cluster
@@ -57,116 +58,157 @@ pub struct DirArg {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum ClusterCommand {
-    /// Start every node that does not run, making the cluster first if there is none
+    /// Start all stopped nodes, creating the cluster first if it does not exist
     #[command(
-        after_help = "Example:\n  holdfast cluster up --nodes 3 --dir /tmp/hf --detach\n  holdfast cluster status --dir /tmp/hf\n\nNode i listens on base port + 10(i-1): MQTT +0, HTTP +1, peers +2,\nWebSocket +3; over TLS MQTT +4, HTTPS +5, WebSocket +6;\nfor programs Kafka +7, AMQP +8, over TLS +9. Clients trust DIR/ca/ca.pem.\nWithout --detach the nodes stop with Ctrl-C."
+        after_help = "Example:\n  holdfast cluster up --nodes 3 --dir /tmp/hf --detach\n  holdfast status --dir \
+             /tmp/hf\n\nNode i listens on base port + 10(i-1): MQTT +0, HTTP +1, peers +2,\n\
+             WebSocket +3; over TLS MQTT +4, HTTPS +5, WebSocket +6;\n\
+             for applications Kafka +7, AMQP +8, over TLS +9. Clients trust DIR/ca/ca.pem.\n\
+             Without --detach, Ctrl-C stops the nodes."
     )]
     Up(up::UpArgs),
-    /// Start one node that does not run
+    /// Start one stopped node
     #[command(after_help = "Example:\n  holdfast cluster start 2 --dir /tmp/hf")]
     Start(NodeArg),
-    /// Stop one node gracefully and wait until it has ended
-    #[command(
-        after_help = "Example:\n  holdfast cluster stop 2 --dir /tmp/hf\n\nWarns if shards would lose their majority, and asks for confirmation on a terminal."
-    )]
+    /// Stop one node gracefully and wait until it exits
+    #[command(after_help = "Example:\n  holdfast cluster stop 2 --dir /tmp/hf\n\n\
+             Warns if shards would lose their quorum, and asks for confirmation on a terminal.")]
     Stop(stop::StopArgs),
     /// Stop every node
-    #[command(
-        after_help = "Example:\n  holdfast cluster down --dir /tmp/hf\n\nThe data stays; `holdfast cluster up` starts the same cluster again."
-    )]
+    #[command(after_help = "Example:\n  holdfast cluster down --dir /tmp/hf\n\n\
+             The data is retained; `holdfast cluster up` starts the same cluster again.")]
     Down(DownArgs),
-    /// Show nodes, shards, leaders, lag and problems
+    /// Show nodes, shards, leaders, lag and health issues
     #[command(
-        after_help = "Examples:\n  holdfast cluster status --dir /tmp/hf --output json\n  holdfast cluster status --url http://127.0.0.1:8080 --token \"$TOKEN\"\n\nEnds with 0 when all is well and with 69 when something does not serve."
+        after_help = "Examples:\n  holdfast cluster status --dir /tmp/hf --output json\n  holdfast cluster status \
+             --url http://127.0.0.1:8080 --token \"$TOKEN\"\n\n\
+             Exits with 0 if the cluster is healthy and with 69 if part of it is unavailable."
     )]
     Status(status_args::StatusArgs),
-    /// Move leaderships and connections of a node to the other nodes
+    /// Move a node's leaderships and connections to the other nodes
     #[command(
         after_help = "Example:\n  holdfast cluster drain 2 --dir /tmp/hf && holdfast cluster stop 2 --dir /tmp/hf",
-        after_long_help = "Examples:\n  holdfast cluster drain 2 --dir /tmp/hf && holdfast cluster stop 2 --dir /tmp/hf\n  holdfast cluster drain 2 --url http://127.0.0.1:8080 --token \"$TOKEN\"     asks any node\n\nReturns once the node leads nothing any more, at most after 60 s. A drain outlives a restart of\nthe node; end it with `undrain`.\n\nExit codes: 0 drained; 69 nobody answers, or no other replica can take over yet."
+        after_long_help = "Examples:\n  holdfast cluster drain 2 --dir /tmp/hf && holdfast cluster stop 2 --dir \
+             /tmp/hf\n  holdfast cluster drain 2 --url http://127.0.0.1:8080 --token \"$TOKEN\"     through any node\n\
+             \nReturns once the node leads no shard, or after 60 s. A drain persists across restarts of\n\
+             the node; end it with `undrain`.\n\n\
+             Exit codes: 0 drained; 69 no node is reachable, or no other replica can take over yet."
     )]
     Drain(drain::DrainArgs),
-    /// Let a drained node lead and take connections again
+    /// Let a drained node lead and accept connections again
     #[command(
         after_help = "Example:\n  holdfast cluster undrain 2 --dir /tmp/hf",
-        after_long_help = "Examples:\n  holdfast cluster undrain 2 --dir /tmp/hf\n  holdfast cluster undrain 2 --url http://127.0.0.1:8080 --token \"$TOKEN\" --wait 5m\n\nLeaderships come back by themselves. Repeating it changes nothing.\n\nExit codes: 0 no longer marked; 69 nobody answers, or the catalog has no leader."
+        after_long_help = "Examples:\n  holdfast cluster undrain 2 --dir /tmp/hf\n  holdfast cluster undrain 2 --url \
+             http://127.0.0.1:8080 --token \"$TOKEN\" --wait 5m\n\n\
+             Leaderships return automatically. The command is idempotent.\n\n\
+             Exit codes: 0 undrained; 69 no node is reachable, or the catalog has no leader."
     )]
     Undrain(drain::DrainArgs),
     /// Reload the configuration of running nodes, as SIGHUP does
     ///
-    /// A file with a mistake is refused as a whole and changes nothing. What can change while a
-    /// node runs is in force at once; what needs a restart is named. No connection is dropped.
+    /// An invalid file is rejected entirely and changes nothing. Reloadable keys take effect immediately; keys that
+    /// need a restart are listed. No connection is dropped.
     #[command(
         after_help = "Example:\n  holdfast cluster reload --dir /tmp/hf",
-        after_long_help = "Examples:\n  holdfast cluster reload --dir /tmp/hf\n  holdfast cluster reload --dir /tmp/hf --node 2\n  holdfast cluster reload --url http://127.0.0.1:8080 --token \"$TOKEN\"\n\n`holdfast config check FILE --show-effective` says which keys can be reloaded.\n\nExit codes: 0 taken; 65 a file is refused; 69 a node does not answer."
+        after_long_help = "Examples:\n  holdfast cluster reload --dir /tmp/hf\n  holdfast cluster reload --dir \
+             /tmp/hf --node 2\n  holdfast cluster reload --url http://127.0.0.1:8080 --token \"$TOKEN\"\n\n\
+             `holdfast config check FILE --show-effective` shows which keys can be reloaded.\n\n\
+             Exit codes: 0 reloaded; 65 a file is invalid; 69 a node is unreachable."
     )]
     Reload(crate::nodes::NodeSelection),
-    /// Read all stored data of one or every node, to find disk corruption
-    #[command(
-        after_help = "Example:\n  holdfast cluster scrub 2 --dir /tmp/hf\n\nRuns beside other work, and by itself every storage.scrub_interval. Damaged state is\nrebuilt automatically; a node with a damaged log is quarantined."
-    )]
+    /// Read all stored data of one or all nodes to detect disk corruption
+    #[command(after_help = "Example:\n  holdfast cluster scrub 2 --dir /tmp/hf\n\n\
+             Runs in the background, and automatically every storage.scrub_interval. Corrupt state is\n\
+             rebuilt automatically; a node with a corrupt log is quarantined.")]
     Scrub(scrub::ScrubArgs),
-    /// Upgrade or downgrade the program, one node at a time, without downtime
+    /// Perform a rolling upgrade or rollback without downtime
     ///
-    /// Each node is drained, stopped and started with this program, or with the one named; devices are
-    /// served by the others meanwhile. After an interruption, start or undrain the node that `status`
-    /// names, then run the command again.
+    /// Each node in turn is drained, stopped and started with this binary or the one given with --binary, while the
+    /// others serve the devices. After an interruption, start or undrain the node that `status` reports, then run the
+    /// command again.
     #[command(
         after_help = "Example:\n  ./holdfast-0.3 cluster upgrade --dir /tmp/hf",
-        after_long_help = "Examples:\n  ./holdfast-0.3 cluster upgrade --dir /tmp/hf\n  ./holdfast-0.3 cluster upgrade --dir /tmp/hf --program ./holdfast-0.2      back again\n  holdfast cluster upgrade --finish --url http://127.0.0.1:8080 --token \"$TOKEN\"\n\nThe former version can come back until a day after the last node was upgraded, or until --finish:\nuntil then the cluster writes nothing that it could not read. `holdfast cluster status` says so.\n\nExit codes: 0 done; 69 the cluster does not become well, or a node does not start; 74 the program cannot be read."
+        after_long_help = "Examples:\n  ./holdfast-0.3 cluster upgrade --dir /tmp/hf\n  ./holdfast-0.3 cluster \
+             upgrade --dir /tmp/hf --binary ./holdfast-0.2      roll back\n  holdfast cluster upgrade --finish --url \
+             http://127.0.0.1:8080 --token \"$TOKEN\"\n\n\
+             A rollback is possible until a day after the last node was upgraded, or until --finish: until then\n\
+             the cluster writes nothing that the previous version cannot read. `holdfast status` shows this.\n\n\
+             Exit codes: 0 done; 69 the cluster does not become healthy, or a node fails to start; 74 the binary \
+             cannot be read."
     )]
     Upgrade(upgrade::UpgradeArgs),
-    /// Make a new cluster of one node, ready to be started and joined
+    /// Create a new single-node cluster that other nodes can join
     #[command(
-        after_help = "Example:\n  holdfast cluster init --dir /var/lib/holdfast\n  holdfast node --config /var/lib/holdfast/node-1/node.toml\n  holdfast cluster invite --dir /var/lib/holdfast     once it runs: what the next node needs"
+        after_help = "Example:\n  holdfast cluster init --dir /var/lib/holdfast\n  holdfast node --config \
+             /var/lib/holdfast/node-1/node.toml\n  holdfast cluster invite --dir /var/lib/holdfast     once it runs: \
+             prepare the next node"
     )]
     Init(init::ClusterInitArgs),
-    /// Write a directory with which one more node joins, on this machine or another
+    /// Write the files that a new node needs to join, on this machine or another
     ///
-    /// It is configured as the first node in DIR/cluster.json is, with an id, addresses, a certificate
-    /// and a join token of its own, and brings the cluster's secrets along: give the directory to nobody
-    /// else. Nothing is started, and `cluster up` leaves the node to you. For one that this command line
-    /// looks after, `cluster add` does it all.
+    /// The node is configured like the first node in DIR/cluster.json, with its own id, addresses, certificate and join
+    /// token. The directory contains the cluster's secrets, so keep it private. Nothing is started, and `cluster up`
+    /// does not manage the node. To add a managed local node, use `cluster add`.
     #[command(
-        after_help = "Example:\n  holdfast cluster invite --dir /var/lib/holdfast\n  holdfast node --config /var/lib/holdfast/invited-2/node.toml\n  holdfast cluster invite --dir plant-7 --node node-4.example     after `cluster init --production`\n\nFor another machine see docs/grow.md first: a first node by `cluster init` can be reached\nfrom its own machine only."
+        after_help = "Example:\n  holdfast cluster invite --dir /var/lib/holdfast\n  holdfast node --config \
+             /var/lib/holdfast/invited-2/node.toml\n  holdfast cluster invite --dir plant-7 --node node-4.example     \
+             after `cluster init --production`\n\n\
+             For another machine, read docs/grow.md first: the node that `cluster init` creates is reachable\n\
+             only from its own machine."
     )]
     Invite(invite::InviteArgs),
-    /// Add nodes to a local cluster, and give them their share of the replicas
-    #[command(
-        after_help = "Example:\n  holdfast cluster add --nodes 2 --dir /tmp/hf\n\nIt goes on by itself when this command is interrupted; `holdfast cluster rebalance` shows how far it is.\nA cluster of one grows to three replicas with its third node."
-    )]
+    /// Add nodes to a local cluster and rebalance replicas onto them
+    #[command(after_help = "Example:\n  holdfast cluster add --nodes 2 --dir /tmp/hf\n\n\
+             Rebalancing continues if this command is interrupted; `holdfast cluster rebalance` shows its progress.\n\
+             A single-node cluster grows to three replicas when its third node joins.")]
     Add(add::ClusterAddArgs),
     /// Move all replicas off a node and remove the node permanently
     #[command(
-        after_help = "Example:\n  holdfast cluster remove 2 --dir /tmp/hf\n  holdfast cluster remove 3 --dead --dir /tmp/hf      it is gone: make its replicas anew\n\nRefused when fewer nodes would be left than a shard has replicas: add one first."
+        after_help = "Example:\n  holdfast cluster remove 2 --dir /tmp/hf\n  holdfast cluster remove 3 --dead --dir \
+             /tmp/hf      the node is lost: rebuild its replicas\n\n\
+             Fails if fewer nodes than the replication factor would remain; add a node first."
     )]
     Remove(remove::RemoveArgs),
-    /// Repair a damaged node: wait for its rebuild, or replace it by a node with a new id
+    /// Repair a corrupt node: wait for its rebuild, or replace it with a node with a new id
     #[command(
-        after_help = "Example:\n  holdfast cluster repair 2 --dir /tmp/hf\n\nA node that is quarantined is stopped, a new one takes its place, and its directory is set aside.\nThe cluster serves meanwhile. Ends when every replica is a full voter again.",
-        after_long_help = "Examples:\n  holdfast cluster repair 2 --dir /tmp/hf\n  holdfast cluster repair 2 --url http://127.0.0.1:8080 --token \"$TOKEN\"     asks any node but that one\n\nOf a local cluster, a node that is quarantined is stopped, a new one takes its place, and its\ndirectory is set aside. By address, nothing on a host is touched: where a node must join first,\nthe command to run on its host is printed, with a join token in it, and waited for; then the old\nid is removed, and its replicas are made anew from the others. Broken off, it can be run again.\nThe cluster serves meanwhile. Ends when every replica is a full voter again."
+        after_help = "Example:\n  holdfast cluster repair 2 --dir /tmp/hf\n\n\
+             A quarantined node is stopped and replaced, and its directory is moved aside.\n\
+             The cluster keeps serving. Returns when every replica is a voter again.",
+        after_long_help = "Examples:\n  holdfast cluster repair 2 --dir /tmp/hf\n  holdfast cluster repair 2 --url \
+             http://127.0.0.1:8080 --token \"$TOKEN\"     through any other node\n\n\
+             In a local cluster, a quarantined node is stopped and replaced, and its directory is moved aside.\n\
+             With --url, no host is modified: if a replacement must join first, the command prints what to run\n\
+             on its host, including a join token, and waits. The old id is then removed and its replicas are\n\
+             rebuilt from the others. If interrupted, the command can be run again.\n\
+             The cluster keeps serving. Returns when every replica is a voter again."
     )]
     Repair(repair::RepairArgs),
-    /// Prepare the host of a lost node to join again under a new id
+    /// Prepare the host of a lost node to rejoin under a new id
     ///
-    /// Sets the node's data aside, and rewrites its configuration: cluster.join instead of node.id
-    /// and the founders. Touches this host only, and starts nothing.
+    /// Moves the node's data aside and rewrites its configuration to use cluster.join instead of node.id and the
+    /// initial members. Changes only this host and starts nothing.
     #[command(
-        after_help = "Example:\n  holdfast cluster rejoin --config /etc/holdfast/node.toml --join 127.0.0.1:8080 --join-token hfj-…\n  systemctl start holdfast\n\n`holdfast cluster repair ID --url …` prints it as it must be run.",
-        after_long_help = "Examples:\n  holdfast cluster rejoin --config /etc/holdfast/node.toml --join 127.0.0.1:8080,127.0.0.2:8080 --join-token hfj-…\n  systemctl start holdfast\n\n`holdfast cluster repair ID --url …` prints it as it must be run. The data directory becomes\ndata.damaged-N, the former file node.toml.before-rejoin-N; delete both when nobody needs them.\n\nExit codes: 0 ready to be started; 64 nobody to join is named; 65 the file is refused; 69 the node runs; 74 the disk."
+        after_help = "Example:\n  holdfast cluster rejoin --config /etc/holdfast/node.toml --join 127.0.0.1:8080 \
+             --join-token hfj-…\n  systemctl start holdfast\n\n\
+             `holdfast cluster repair ID --url …` prints the exact command.",
+        after_long_help = "Examples:\n  holdfast cluster rejoin --config /etc/holdfast/node.toml --join \
+             127.0.0.1:8080,127.0.0.2:8080 --join-token hfj-…\n  systemctl start holdfast\n\n\
+             `holdfast cluster repair ID --url …` prints the exact command. The data directory is renamed to\n\
+             data.damaged-N and the old file to node.toml.before-rejoin-N; delete both when no longer needed.\n\n\
+             Exit codes: 0 ready to start; 64 no join address was given; 65 the file is invalid; 69 the node is \
+             running; 74 disk error."
     )]
     Rejoin(rejoin::RejoinArgs),
-    /// Encrypt all stored keys again with the current root key
-    #[command(
-        after_help = "Example:\n  holdfast cluster rewrap --dir /tmp/hf\n\nStep 3 of a root key's rotation (docs/security.md): once it has ended well, the former root key can\nbe taken out. Sessions go on. Broken off, it can be run again."
-    )]
+    /// Re-encrypt all stored keys with the current root key
+    #[command(after_help = "Example:\n  holdfast cluster rewrap --dir /tmp/hf\n\n\
+             Step 3 of a root key rotation (docs/security.md): once it succeeds, the old root key can be\n\
+             removed. Sessions are not affected. If interrupted, the command can be run again.")]
     Rewrap(rewrap::RewrapArgs),
     /// Distribute replicas and leaders evenly, and show the progress
-    #[command(
-        after_help = "Example:\n  holdfast cluster rebalance --dir /tmp/hf\n\nCtrl-C ends the display, not the rebalancing."
-    )]
+    #[command(after_help = "Example:\n  holdfast cluster rebalance --dir /tmp/hf\n\n\
+             Ctrl-C stops the progress display, not the rebalancing.")]
     Rebalance(rebalance::RebalanceArgs),
-    /// Tokens that let new nodes join
+    /// Manage join tokens for new nodes
     #[command(
         subcommand,
         after_help = "Example:\n  holdfast cluster token create --ttl 2h --url http://127.0.0.1:8080 --token \"$TOKEN\""
@@ -176,7 +218,7 @@ pub enum ClusterCommand {
 
 #[derive(Args, Clone, Debug)]
 pub struct NodeArg {
-    /// The node's id, from 1
+    /// Node id, starting at 1
     #[arg(value_name = "ID")]
     pub id: u64,
     #[command(flatten)]
@@ -189,8 +231,10 @@ pub struct DownArgs {
     pub dir: DirArg,
 }
 
+/// Runs a cluster subcommand.
+///
 /// # Errors
-/// What went wrong, with its exit code.
+/// The command failed; the error carries the exit code.
 pub async fn run(command: ClusterCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         ClusterCommand::Up(args) => up::up(args, output).await,

@@ -1,7 +1,7 @@
-//! Node processes of a local cluster: which run, starting one, signalling one.
+//! Finds, starts and signals the node processes of a local cluster.
 //!
-//! A process counts as a node when its pid and its start time are the recorded ones, or when it
-//! holds the lock of the node's data directory; a zombie does not run.
+//! A process is a node if its pid and start time match the recorded ones, or if it holds the lock of the node's data
+//! directory. A zombie does not count as running.
 
 use std::fs::{self, OpenOptions};
 use std::net::{SocketAddr, TcpListener};
@@ -20,15 +20,15 @@ use super::directory::{NodeEntry, ALLOW_DRILLS};
 use crate::failure::{CliError, Exit};
 use crate::{environment, output};
 
-/// How often a waiting command looks again.
+/// Polling interval of waiting commands.
 pub const POLL: Duration = Duration::from_millis(50);
-/// How long a killed process may take to end, and to give its ports back.
+/// Time allowed for a killed process to exit and release its ports.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often it is looked at meanwhile.
+/// Polling interval while a process exits.
 const EXIT_POLL: Duration = Duration::from_millis(2);
-/// Lines of a log that are shown when its node does not start.
+/// Number of log lines shown when a node fails to start.
 pub const LOG_TAIL_LINES: usize = 12;
-/// Bytes of a log that are read for them.
+/// Number of bytes read from the end of the log.
 const LOG_TAIL_BYTES: u64 = 16 * 1024;
 
 /// A process that runs a node.
@@ -39,7 +39,7 @@ pub struct RunningNodeProcess {
     pub started: u64,
 }
 
-/// The process that runs this node now, also when `cluster.json` does not know of it.
+/// Finds the node's current process, even if `cluster.json` does not record it.
 pub fn running(node: &NodeEntry) -> Option<RunningNodeProcess> {
     let recorded = node
         .pid
@@ -51,7 +51,8 @@ pub fn running(node: &NodeEntry) -> Option<RunningNodeProcess> {
         .filter(|found| !wait_if_exiting(*found))
 }
 
-/// Waits for one that was killed: whoever starts its node again must not take it for running.
+/// Waits for a killed process to exit, so that a restart does not mistake it for a running node. Returns whether it is
+/// gone.
 fn wait_if_exiting(process: RunningNodeProcess) -> bool {
     let process = ProcessHandle::from_parts(process.pid, process.started);
     let deadline = std::time::Instant::now() + EXIT_TIMEOUT;
@@ -61,12 +62,12 @@ fn wait_if_exiting(process: RunningNodeProcess) -> bool {
     !process.is_alive()
 }
 
-/// Whether this very process is still there.
+/// Whether this process, identified by pid and start time, is still alive.
 pub fn alive(process: RunningNodeProcess) -> bool {
     ProcessHandle::from_parts(process.pid, process.started).is_alive()
 }
 
-/// A living process, by pid.
+/// Looks up a live process by pid.
 pub fn find_by_pid(pid: u32) -> Option<RunningNodeProcess> {
     let process = ProcessHandle::from_pid(pid).ok().filter(ProcessHandle::is_alive)?;
     Some(RunningNodeProcess {
@@ -81,8 +82,10 @@ fn runs_config(pid: u32, config: &Path) -> bool {
         .is_ok_and(|line| line.split(|byte| *byte == 0).any(|word| word == expected))
 }
 
+/// Checks that the node's ports are free.
+///
 /// # Errors
-/// Says which port of which node is taken (69).
+/// A port is in use (69).
 pub fn check_ports(node: &NodeEntry) -> Result<(), CliError> {
     for (listener, address) in node.addresses() {
         if let Err(error) = TcpListener::bind(address) {
@@ -92,14 +95,14 @@ pub fn check_ports(node: &NodeEntry) -> Result<(), CliError> {
     Ok(())
 }
 
-/// As [`check_ports`], but has patience with a node that ran before: the kernel takes a moment to
-/// close the sockets of a process that was killed, after it stopped counting as running.
+/// Like [`check_ports`], but retries for a node that ran before: the kernel closes a killed process's sockets shortly
+/// after it exits.
 ///
 /// # Errors
 /// As [`check_ports`].
 pub async fn await_ports(node: &NodeEntry) -> Result<(), CliError> {
     let deadline = std::time::Instant::now() + EXIT_TIMEOUT;
-    // By its log: its data may have been taken away meanwhile.
+    // Check the log, because the data directory may have been removed.
     let ran_before = node.log.exists();
     loop {
         match check_ports(node) {
@@ -118,17 +121,18 @@ fn port_taken(id: u64, listener: &str, address: SocketAddr, error: &std::io::Err
     )
     .because(error)
     .advise(format!(
-        "stop what uses port {port} (`ss -ltnp sport = :{port}` names it), or choose other ports for a new \
-             cluster with --base-port",
+        "stop the process that uses port {port} (see `ss -ltnp sport = :{port}`), or choose other ports for a new \
+         cluster with --base-port",
         port = address.port()
     ))
 }
 
-/// Starts a node in a process group of its own, with this process's environment (except the variables that identify
-/// another node) and its output appended to the node's log. `program`: another one than this. `allow_drills`: it takes fault leases.
+/// Starts a node in its own process group, appending its output to the node's log. It inherits this process's
+/// environment, except for variables that identify another node. `binary` overrides the current executable;
+/// `allow_drills` enables fault leases.
 ///
 /// # Errors
-/// The program or the log cannot be opened (74).
+/// The binary or the log cannot be opened (74).
 pub fn spawn(
     node: &NodeEntry,
     binary: Option<&Path>,
@@ -160,16 +164,17 @@ pub fn spawn(
         Some(process) => Ok((child, process)),
         None => {
             let status = child.wait().map(|status| status.to_string()).unwrap_or_default();
-            Err(
-                CliError::new(Exit::Unavailable, format!("node {} ended at once ({status})", node.id))
-                    .because(log_tail(&node.log))
-                    .advise("fix what the log names, then try again"),
+            Err(CliError::new(
+                Exit::Unavailable,
+                format!("node {} exited immediately ({status})", node.id),
             )
+            .because(log_tail(&node.log))
+            .advise("fix the error in the log, then try again"))
         }
     }
 }
 
-/// Asks a process to stop gracefully, also one that is paused.
+/// Requests a graceful shutdown, resuming the process if it is paused.
 pub fn terminate(process: RunningNodeProcess) {
     signal(process, Signal::SIGTERM);
     signal(process, Signal::SIGCONT);
@@ -181,12 +186,12 @@ pub fn kill_now(process: RunningNodeProcess) {
 
 fn signal(process: RunningNodeProcess, signal: Signal) {
     if let (true, Ok(pid)) = (alive(process), i32::try_from(process.pid)) {
-        // It may have ended since: then there is nothing left to ask.
+        // The process may have exited in the meantime.
         let _ = kill(Pid::from_raw(pid), signal);
     }
 }
 
-/// Waits until the process is gone; `false` after `deadline`.
+/// Waits until the process exits; returns `false` after `deadline`.
 pub async fn wait_for_exit(process: RunningNodeProcess, deadline: Duration) -> bool {
     let gone = async {
         while alive(process) {
@@ -196,7 +201,7 @@ pub async fn wait_for_exit(process: RunningNodeProcess, deadline: Duration) -> b
     tokio::time::timeout(deadline, gone).await.is_ok()
 }
 
-/// The last lines of a log, for a person to read.
+/// The last lines of a log, for error messages.
 pub fn log_tail(log: &Path) -> String {
     use std::io::{Read, Seek, SeekFrom};
     let read = || -> std::io::Result<Vec<u8>> {

@@ -1,5 +1,5 @@
-//! `cluster init --production`: a cluster whose nodes have machines of their own. One directory for each, with all that it
-//! needs, to be taken there; and what stays with the operator.
+//! `cluster init --production`: generates a cluster with one host per node. Writes a self-contained directory to copy
+//! to each host, and the CA and token that stay with the operator.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -22,25 +22,25 @@ use crate::output::{self, OutputMode};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// What is asked for.
+/// Options for the cluster to generate.
 pub struct ProductionPlan<'a> {
     pub dir: &'a Path,
-    /// Where each machine is found by the others.
+    /// Address at which the other nodes reach each host.
     pub hosts: &'a [String],
-    /// More names by which clients dial every node.
+    /// Additional DNS names that clients use for every node.
     pub names: &'a [String],
     pub shards: u16,
-    /// `None`: the ports that clients expect.
+    /// `None` selects the standard ports.
     pub base_port: Option<u16>,
     pub saved: SavedFiles<'a>,
-    /// The nodes must not found an empty cluster.
+    /// Prevents the nodes from bootstrapping an empty cluster.
     pub for_restore: bool,
 }
 
 /// Files of a former cluster to use instead of new ones.
 #[derive(Clone, Copy, Default)]
 pub struct SavedFiles<'a> {
-    /// A directory.
+    /// The CA directory.
     pub ca: Option<&'a Path>,
     pub root_key: Option<&'a Path>,
     pub token: Option<&'a Path>,
@@ -88,7 +88,7 @@ struct GeneratedNode {
 }
 
 /// # Errors
-/// A host is none or there twice, the directory is in use (65), or the disk refuses (74).
+/// Fails if a host is invalid or duplicated, the directory is not empty (65), or a write fails (74).
 pub fn init(plan: &ProductionPlan<'_>, output: OutputMode) -> Result<(), CliError> {
     let generated = generate(plan)?;
     let dir = std::path::absolute(plan.dir).unwrap_or_else(|_| plan.dir.to_owned());
@@ -103,16 +103,19 @@ pub fn init(plan: &ProductionPlan<'_>, output: OutputMode) -> Result<(), CliErro
         }));
         return Ok(());
     }
-    output::line(&format!("cluster {} is made; nothing runs yet", generated.cluster));
+    output::line(&format!(
+        "cluster {} generated; no node is running yet",
+        generated.cluster
+    ));
     for node in &generated.nodes {
         output::line(&format!("  copy        {} to {}", node.dir.display(), node.host));
     }
     output::line(&format!(
-        "{restore}\x20 start it    holdfast node --config node.toml      there, in that directory\n\
-         \x20 look        holdfast cluster status --url https://{} --ca {dir}/ca/ca.pem --token \"$(cat {dir}/token)\"\n\
-         \x20 keep        {dir}/ca and {dir}/token: whoever has them rules the cluster; no node needs the first\n\
-         \x20 keep        node-1/root_key and node-1/node.toml too: a restore needs them, and no backup has them\n\
-         \x20 step by step, also for a trial on one machine: docs/production.md",
+        "{restore}\x20 start it    holdfast node --config node.toml      on each host, in that directory\n\
+         \x20 check       holdfast status --url https://{} --ca {dir}/ca/ca.pem --token \"$(cat {dir}/token)\"\n\
+         \x20 keep        {dir}/ca and {dir}/token secret: they grant full control of the cluster; nodes do not need \
+         the CA directory\n\x20 keep        node-1/root_key and node-1/node.toml too: a restore needs them, and \
+         backups do not include them\n\x20 step-by-step guide, including a trial on one machine: docs/production.md",
         generated.nodes[0].https,
         dir = dir.display(),
         restore = match plan.for_restore {
@@ -121,7 +124,7 @@ pub fn init(plan: &ProductionPlan<'_>, output: OutputMode) -> Result<(), CliErro
         },
     ));
     if generated.nodes.len() < 3 {
-        output::warn("with fewer than three nodes the failure of one stops the cluster");
+        output::warn("with fewer than three nodes, a single node failure stops the cluster");
     }
     Ok(())
 }
@@ -132,20 +135,20 @@ fn generate(plan: &ProductionPlan<'_>) -> Result<GeneratedCluster, CliError> {
     let root_key = plan.saved.root_key.map_or_else(|| random_base64(32), read_root_key)?;
     let token = plan.saved.token.map_or_else(|| random_hex(24), read_text)?;
     create_private_dir(plan.dir)?;
-    let mut entries = fs::read_dir(plan.dir).map_err(|e| CliError::disk("cannot look into the directory", &e))?;
+    let mut entries = fs::read_dir(plan.dir).map_err(|e| CliError::disk("cannot list the directory", &e))?;
     if entries.next().is_some() {
         return Err(
             CliError::new(Exit::BadInput, format!("{} is not empty", plan.dir.display()))
-                .advise("name a new directory with --dir"),
+                .advise("specify a new directory with --dir"),
         );
     }
     let authority = match saved_ca {
         Some(saved) => saved.copy_to(&plan.dir.join("ca"))?,
         None => CaDirectory::init(&plan.dir.join("ca"), &random_hex(12)?, DAY * ROOT_DAYS)?,
     };
-    // A node's certificate names the cluster of its CA.
+    // Node certificates carry the cluster id of their CA.
     let cluster = authority.root().cluster().to_owned();
-    let roots = fs::read(authority.bundle()).map_err(|e| CliError::disk("cannot read the new roots", &e))?;
+    let roots = fs::read(authority.bundle()).map_err(|e| CliError::disk("cannot read the new CA certificates", &e))?;
     write_private(&plan.dir.join("token"), token.as_bytes())?;
     let shared = [
         ("secret", random_hex(32)?.into_bytes()),
@@ -183,11 +186,12 @@ fn read_root_key(file: &Path) -> Result<String, CliError> {
     let contents = read_text(file)?;
     match Keyring::parse(&contents) {
         Ok(_) => Ok(contents),
-        Err(reason) => Err(
-            CliError::new(Exit::BadInput, format!("{} holds no root key", file.display()))
-                .because(reason)
-                .advise("name the former cluster's file node-1/root_key"),
-        ),
+        Err(reason) => Err(CliError::new(
+            Exit::BadInput,
+            format!("{} does not contain a root key", file.display()),
+        )
+        .because(reason)
+        .advise("specify the previous cluster's node-1/root_key file")),
     }
 }
 
@@ -196,14 +200,14 @@ pub(super) fn validate_hosts(hosts: &[String]) -> Result<(), CliError> {
         let is_address = host.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified());
         if !is_address && !is_host(host) {
             return Err(
-                CliError::new(Exit::Usage, format!("--node {} is no host", quoted(host)))
-                    .advise("write the name or the IP address by which the other machines find it, without a port"),
+                CliError::new(Exit::Usage, format!("--node {} is not a valid host", quoted(host)))
+                    .advise("specify the host name or IP address at which the other machines reach it, without a port"),
             );
         }
         if hosts[..at].iter().any(|other| other.eq_ignore_ascii_case(host)) {
-            return Err(CliError::new(Exit::Usage, format!("--node {host} is there twice"))
-                .because("each node has a machine of its own")
-                .advise("for a trial on one machine name 127.0.0.1, 127.0.0.2 and 127.0.0.3"));
+            return Err(CliError::new(Exit::Usage, format!("--node {host} is specified twice"))
+                .because("each node needs its own host")
+                .advise("for a trial on one machine, use 127.0.0.1, 127.0.0.2 and 127.0.0.3"));
         }
     }
     Ok(())
@@ -243,7 +247,7 @@ fn render_config(plan: &ProductionPlan<'_>, (id, host): (u64, &str), cluster: &s
         )
     };
     let members: Vec<String> = plan.hosts.iter().zip(1..).map(member).collect();
-    // Machines that are one have an address of their own each, and share every port.
+    // Nodes on one machine use the same ports, each on its own loopback address.
     let loopback = host.parse::<IpAddr>().ok().filter(IpAddr::is_loopback);
     let inside = loopback.unwrap_or(Ipv4Addr::LOCALHOST.into());
     let any = match host.parse::<IpAddr>() {
@@ -257,20 +261,15 @@ fn render_config(plan: &ProductionPlan<'_>, (id, host): (u64, &str), cluster: &s
     };
     let at = |ip: IpAddr, port: u16| std::net::SocketAddr::new(ip, port);
     format!(
-        "# Written by `holdfast cluster init --production`; edit what you like.\n\
-         # Every key is explained in deploy/config/node.toml. Paths begin at this file.\n\n\
-         [node]\nid = {id}\ndata_dir = \"data\"\nzone = \"zone-{id}\"      # nodes that fail together have the same one\n\n\
-         [cluster]\nid = \"{cluster}\"\nsecret_file = \"secret\"\nshards = {}          # fixed for ever\nreplication = {}\n{begin}\
-         members = [\n{}\n]\n\n\
-         [listen]\n\
-         mqtt = \"{}\"      # in plain text, for this machine alone\n\
-         http = \"{}\"\n\
-         peer = \"{}\"\n\
-         mqtts = \"{}\"\n\
-         https = \"{}\"\n\
-         remote = \"tls\"\n\n\
-         [tls]\ncert_file = \"node-{id}.pem\"\nkey_file = \"node-{id}.key\"\npeer_mode = \"require\"\npeer_ca_file = \"ca.pem\"\n\n\
-         [security]\nmode = \"production\"\noperator_token_file = \"token\"\nroot_key_file = \"root_key\"\n",
+        "# Generated by `holdfast cluster init --production`; edit as needed.\n\
+         # All keys are documented in deploy/config/node.toml. Paths are relative to this file.\n\n[node]\nid = {id}\n\
+         data_dir = \"data\"\nzone = \"zone-{id}\"      # nodes in the same failure domain share a zone\n\n[cluster]\n\
+         id = \"{cluster}\"\nsecret_file = \"secret\"\nshards = {}          # cannot be changed later\n\
+         replication = {}\n{begin}members = [\n{}\n]\n\n[listen]\n\
+         mqtt = \"{}\"      # plaintext, local connections only\nhttp = \"{}\"\npeer = \"{}\"\nmqtts = \"{}\"\n\
+         https = \"{}\"\nremote = \"tls\"\n\n[tls]\ncert_file = \"node-{id}.pem\"\nkey_file = \"node-{id}.key\"\n\
+         peer_mode = \"require\"\npeer_ca_file = \"ca.pem\"\n\n[security]\nmode = \"production\"\n\
+         operator_token_file = \"token\"\nroot_key_file = \"root_key\"\n",
         plan.shards,
         replication(plan.hosts.len() as u16),
         members.join("\n"),
@@ -334,7 +333,7 @@ mod tests {
         assert!(config.cluster.bootstrap_file.is_some_and(|file| !file.exists()));
     }
 
-    /// Whatever hosts are called, a node accepts what is written, alone in its directory.
+    /// Each generated directory is self-contained and valid for any form of host name.
     #[test]
     fn node_directories_are_self_contained() {
         let temp_dir = tempfile::tempdir().expect("a directory");
@@ -348,16 +347,16 @@ mod tests {
             let generated = generate(&plan(&dir, &hosts)).expect(name);
             assert_eq!(generated.nodes.len(), 3);
             let there = temp_dir.path().join(format!("{name}-there"));
-            fs::rename(dir.join("node-2"), &there).expect("taken away");
+            fs::rename(dir.join("node-2"), &there).expect("moved");
             fs::remove_dir_all(&dir).expect("removed");
-            let config = config::load(&there.join("node.toml")).expect("a file that a node accepts");
+            let config = config::load(&there.join("node.toml")).expect("a valid configuration");
             assert_eq!(
                 (config.node.id, config.security.mode),
                 (Some(2), SecurityMode::Production)
             );
             assert!(config.tls.peers.is_some() && config.tls.identity.is_some() && config.security.keyring.is_some());
             assert_eq!((config.cluster.members.len(), config.cluster.replication), (3, 3));
-            // Whoever runs the tests may have variables of his own.
+            // Ignore warnings caused by environment variables of the test run.
             let of_file = |warning: &&ConfigProblem| !matches!(warning.source, ValueSource::Variable(_));
             assert_eq!(config.warnings.iter().find(of_file), None);
         }

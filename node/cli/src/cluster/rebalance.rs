@@ -1,5 +1,5 @@
-//! `cluster rebalance`: has replicas spread evenly, and follows how far that is. The moving itself
-//! is the cluster's business; whoever watches may go.
+//! `cluster rebalance`: starts an even redistribution of replicas and shows its progress. The cluster moves the
+//! replicas, so interrupting the command does not stop it.
 
 use std::time::{Duration, Instant};
 
@@ -13,19 +13,18 @@ use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
-/// How often the cluster is asked how far it is.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long nobody may answer.
+/// Maximum time without a response from any node.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long nothing may move. A large shard takes its time to be copied.
+/// Maximum time without progress. Copying a large shard is slow.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Args, Clone, Debug)]
 pub struct RebalanceArgs {
-    /// Replicas each shard shall have from now on; as many as there are nodes for
+    /// New replication factor; limited by the number of nodes
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
     replication: Option<u8>,
-    /// Return at once; the move continues
+    /// Return immediately; the rebalance continues in the background
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -38,7 +37,7 @@ pub async fn rebalance(args: RebalanceArgs, output: OutputMode) -> Result<(), Cl
     if args.no_wait {
         return match output {
             OutputMode::Table => {
-                output::line(&format!("{} replicas are to be moved", started["replicas"]));
+                output::line(&format!("{} replicas will be moved", started["replicas"]));
                 Ok(())
             }
             OutputMode::Json => {
@@ -53,7 +52,7 @@ pub async fn rebalance(args: RebalanceArgs, output: OutputMode) -> Result<(), Cl
     if let (Some(requested), Some(now), OutputMode::Table) = (args.replication.map(u64::from), now, output) {
         if now < requested {
             output::line(&format!(
-                "{requested} were asked for: the cluster grows into them as nodes are added"
+                "requested replication factor {requested}: the cluster will reach it as nodes are added"
             ));
         }
     }
@@ -67,17 +66,18 @@ fn print_outcome(output: OutputMode, outcome: &RebalanceOutcome, started: &Value
             "replicas": moved, "replication": started["replication"], "settled": matches!(outcome, RebalanceOutcome::Settled(_)),
         })),
         (OutputMode::Table, RebalanceOutcome::Settled(view)) => output::line(&format!(
-            "{moved} replicas moved; every shard has {} replicas where they shall be",
+            "{moved} replicas moved; every shard has {} replicas on its target nodes",
             view.replication
         )),
         (OutputMode::Table, RebalanceOutcome::Interrupted) => output::line(CONTINUES_HINT),
     }
 }
 
-pub const CONTINUES_HINT: &str = "the moving goes on by itself; `holdfast cluster rebalance` shows how far it is";
+pub const CONTINUES_HINT: &str =
+    "the rebalance continues in the background; `holdfast cluster rebalance` shows its progress";
 
 /// # Errors
-/// Nobody answers, or it is refused.
+/// Fails if no node responds or the request is rejected.
 pub async fn start(client: &ApiClient, replication: Option<u8>) -> Result<Value, CliError> {
     let body = replication.map(|replication| ("application/json", json!({ "replication": replication })));
     let request = ApiRequest {
@@ -89,16 +89,16 @@ pub async fn start(client: &ApiClient, replication: Option<u8>) -> Result<Value,
 }
 
 pub enum RebalanceOutcome {
-    /// Every replica is where it shall be.
+    /// All replicas have reached their target nodes.
     Settled(Box<ClusterResponse>),
-    /// Whoever watched wants to go.
+    /// The user interrupted the command.
     Interrupted,
 }
 
-/// Shows how far the moving is until all is settled and `done` agrees.
+/// Shows progress until the rebalance is complete and `done` returns true.
 ///
 /// # Errors
-/// Nobody answers for a minute, or nothing moves for ten.
+/// Fails after one minute without a response or ten minutes without progress.
 pub async fn follow(client: &ApiClient, done: impl Fn(&ClusterResponse) -> bool) -> Result<RebalanceOutcome, CliError> {
     let mut progress = ProgressLine::new();
     let mut interrupted = std::pin::pin!(node_base::signals::stop_requested());
@@ -118,13 +118,13 @@ pub async fn follow(client: &ApiClient, done: impl Fn(&ClusterResponse) -> bool)
                 progress.set_status(&describe(&view));
             }
             Err(failure) if last_response.elapsed() > RESPONSE_TIMEOUT => return Err(failure),
-            Err(_) => progress.set_status("no node answers; trying again"),
+            Err(_) => progress.set_status("no node is responding; retrying"),
         }
         if last_progress.elapsed() > STALL_TIMEOUT {
-            let message = format!("nothing has moved for {} s", STALL_TIMEOUT.as_secs());
-            return Err(CliError::new(Exit::Unavailable, message).because(last).advise(
-                "see `holdfast cluster status` for nodes that are down; the moving goes on when they are back",
-            ));
+            let message = format!("the rebalance has made no progress for {} s", STALL_TIMEOUT.as_secs());
+            return Err(CliError::new(Exit::Unavailable, message)
+                .because(last)
+                .advise("check `holdfast status` for nodes that are down; the rebalance resumes when they recover"));
         }
         tokio::select! {
             () = &mut interrupted => return Ok(RebalanceOutcome::Interrupted),
@@ -134,42 +134,42 @@ pub async fn follow(client: &ApiClient, done: impl Fn(&ClusterResponse) -> bool)
 }
 
 /// # Errors
-/// Nobody answers.
+/// Fails if no node responds.
 pub async fn fetch_view(client: &ApiClient) -> Result<ClusterResponse, CliError> {
     let body = client.get("/api/v1/cluster").await?.body;
     serde_json::from_value(body)
-        .map_err(|error| CliError::new(Exit::Internal, "unexpected answer from the cluster").because(error))
+        .map_err(|error| CliError::new(Exit::Internal, "unexpected response from the cluster").because(error))
 }
 
-/// What changes when something moves.
+/// Summary of the moves, compared between polls to detect progress.
 fn progress_summary(view: &ClusterResponse) -> String {
     let done = view.rebalance.as_ref().map_or(0, |moving| moving.replicas_done);
     let states: Vec<String> = view.moves.iter().map(format_move).collect();
-    format!("{done} replicas are there; left: {}", states.join(", "))
+    format!("{done} replicas moved; remaining: {}", states.join(", "))
 }
 
 fn format_move(each: &ReplicaMoveResponse) -> String {
     let group = each
         .shard
         .map_or_else(|| "the catalog".to_owned(), |shard| format!("shard {shard}"));
-    format!("{group} {} (to {:?}, off {:?})", each.state, each.add, each.remove)
+    format!("{group} {} (add {:?}, remove {:?})", each.state, each.add, each.remove)
 }
 
 fn describe(view: &ClusterResponse) -> String {
     let copying = view.moves.iter().filter(|each| each.state == "copying").count();
     match &view.rebalance {
         Some(moving) if moving.replicas_total > 0 => {
-            // In steps of five seconds: every change is a line where there is no terminal.
+            // Round to five seconds: without a terminal, every change prints a line.
             let left = moving
                 .seconds_left
                 .map(|left| format!(", about {} s left", left.div_ceil(5) * 5));
             format!(
-                "moving: {} of {} replicas are there, {copying} being copied{}",
+                "moving: {} of {} replicas done, {copying} being copied{}",
                 moving.replicas_done,
                 moving.replicas_total,
                 left.unwrap_or_default()
             )
         }
-        _ => "moving: the last steps".to_owned(),
+        _ => "moving: finishing".to_owned(),
     }
 }

@@ -1,5 +1,5 @@
-//! `cluster rejoin`: makes a host ready to come back under a new id, when the node that ran there
-//! lost its data or its trust. Touches this host only; nothing is started and nobody is asked.
+//! `cluster rejoin`: prepares a host to rejoin under a new node id after its data was lost or corrupted. Only changes
+//! local files; it starts no process and sends no request.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -18,7 +18,7 @@ use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 use crate::systemd;
 
-/// What a node that joins is told by the cluster.
+/// Keys removed from the configuration because a joining node gets these settings from the cluster.
 const BOOTSTRAP_KEYS: [&str; 6] = [
     "members",
     "shards",
@@ -28,19 +28,19 @@ const BOOTSTRAP_KEYS: [&str; 6] = [
     "begin_file",
 ];
 pub(super) const TOKEN_FILE: &str = "join-token";
-/// Directories that are set aside before somebody should look at the disk.
+/// Maximum number of numbered copies of a file or directory.
 const COPIES_MAX: u32 = 1_000;
 
 #[derive(Args, Clone, Debug)]
 pub struct RejoinArgs {
-    /// The node's configuration file; it is changed, a copy of it is kept
+    /// Node configuration file; it is modified, and a copy of the original is kept
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// HTTP addresses of some nodes of the cluster, also https:// ones [default: the others in cluster.members]
+    /// HTTP or https:// addresses of some cluster nodes [default: the other nodes in cluster.members]
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     join: Vec<SeedNode>,
-    /// Join token, from `holdfast cluster repair` or `cluster token create` [default: the operator token that
-    /// the file names]
+    /// Join token from `holdfast cluster repair` or `cluster token create` [default: the operator token in the
+    /// configuration]
     #[arg(long, value_name = "TOKEN")]
     join_token: Option<String>,
 }
@@ -49,7 +49,7 @@ pub fn rejoin(args: &RejoinArgs, output: OutputMode) -> Result<(), CliError> {
     let before = systemd::load_config(&args.config).map_err(bad_config)?;
     let data_dir = before.node.data_dir.clone();
     if let Some(pid) = lock::holder(&data_dir) {
-        let message = format!("process {pid} works in {}; nothing was changed", data_dir.display());
+        let message = format!("process {pid} is using {}; nothing was changed", data_dir.display());
         return Err(CliError::new(Exit::Unavailable, message).advise("stop the node first: `systemctl stop holdfast`"));
     }
     let join = addresses(args, &before)?;
@@ -65,7 +65,7 @@ pub fn rejoin(args: &RejoinArgs, output: OutputMode) -> Result<(), CliError> {
     write_private(&args.config, text.as_bytes())?;
     ownership.apply_ownership(&args.config)?;
     if let Err(error) = systemd::load_config(&args.config) {
-        // As it was: the file says something that a joining node may not say.
+        // Restore the original: the file has a setting that is invalid for a joining node.
         let _ = fs::copy(&copy, &args.config);
         return Err(bad_config(error));
     }
@@ -73,8 +73,9 @@ pub fn rejoin(args: &RejoinArgs, output: OutputMode) -> Result<(), CliError> {
     print_result(args, aside.as_deref(), &copy, output);
     if before.tls.peers.is_some() {
         output::warn(
-            "the node's certificate names its old id: the first start prints the new id and exits with 65. Then run \
-             `holdfast cert issue --node ID …`, install the certificate and start the node again (docs/repair.md)",
+            "the node's certificate contains its old id: the first start prints the new id and exits with code 65. \
+             Then run `holdfast cert issue --node ID …`, install the certificate and start the node again \
+             (docs/repair.md)",
         );
     }
     Ok(())
@@ -86,11 +87,11 @@ fn print_result(args: &RejoinArgs, aside: Option<&Path>, copy: &Path, output: Ou
         return output::json(&json!({ "config": args.config, "former_config": copy, "data_set_aside": aside }));
     }
     if let Some(aside) = aside {
-        output::line(&format!("what the node had is in {}", aside.display()));
+        output::line(&format!("the node's previous data was moved to {}", aside.display()));
     }
     output::line(&format!(
-        "{config} joins under a new id; the former file is {}\nstart it: `systemctl start holdfast`, or `holdfast \
-         node --config {config}`",
+        "{config} now joins under a new id; the previous file is {}\n\
+         start the node: `systemctl start holdfast`, or `holdfast node --config {config}`",
         copy.display()
     ));
 }
@@ -112,24 +113,24 @@ fn addresses(args: &RejoinArgs, config: &config::NodeConfig) -> Result<Vec<SeedN
     join.retain(|seed| seed.address != own_address);
     if join.is_empty() {
         return Err(CliError::new(Exit::Usage, "no address of another node is known")
-            .because("the configuration names no other node")
-            .advise("write --join with the HTTP addresses of some nodes of the cluster"));
+            .because("the configuration lists no other node")
+            .advise("pass --join with the HTTP addresses of some cluster nodes"));
     }
     Ok(join)
 }
 
-/// The file with `join` instead of an id and the founders. All else, comments too, stays.
+/// Replaces the node id and the bootstrap keys with `join`. Preserves everything else, including comments.
 pub(super) fn to_join_config(text: &str, join: &[SeedNode], with_token: bool) -> Result<DocumentMut, CliError> {
     let mut document: DocumentMut = text
         .parse()
-        .map_err(|error| CliError::new(Exit::BadInput, "the configuration is no TOML").because(error))?;
+        .map_err(|error| CliError::new(Exit::BadInput, "the configuration is not valid TOML").because(error))?;
     if let Some(node) = document.get_mut("node").and_then(|node| node.as_table_like_mut()) {
         node.remove("id");
     }
     let Some(cluster) = document.get_mut("cluster").and_then(|node| node.as_table_like_mut()) else {
         return Err(
-            CliError::new(Exit::BadInput, "the configuration has no section [cluster]")
-                .advise("every key is explained in deploy/config/node.toml"),
+            CliError::new(Exit::BadInput, "the configuration has no [cluster] section")
+                .advise("all keys are documented in deploy/config/node.toml"),
         );
     };
     for key in BOOTSTRAP_KEYS {
@@ -143,7 +144,7 @@ pub(super) fn to_join_config(text: &str, join: &[SeedNode], with_token: bool) ->
     Ok(document)
 }
 
-/// Whose the configuration is: whoever runs this may be root, and the node is not.
+/// Owner and permissions of the configuration file. This command may run as root, while the node does not.
 struct FileOwnership(fs::Metadata);
 
 impl FileOwnership {
@@ -158,8 +159,8 @@ impl FileOwnership {
         apply_ownership(file, &self.0, self.0.permissions())
     }
 
-    /// A secret is for whoever may read the configuration, unless that is everybody: then it is for the owner of the
-    /// data alone, or of the directory in which the node will make its own.
+    /// Gives a secret the ownership and mode of the configuration, unless those are too permissive. In that case only
+    /// the owner of the data directory, or of its nearest existing ancestor, may read it.
     fn apply_to_secret(&self, secret: &Path, data_dir: &Path) -> Result<(), CliError> {
         if self.0.mode() & 0o037 == 0 {
             return self.apply_ownership(secret);
@@ -172,14 +173,19 @@ impl FileOwnership {
 
 fn apply_ownership(file: &Path, to: &fs::Metadata, permissions: fs::Permissions) -> Result<(), CliError> {
     let result = chown(file, Some(to.uid()), Some(to.gid())).and_then(|()| fs::set_permissions(file, permissions));
-    result.map_err(|e| CliError::disk(format!("cannot give {} to the user of the node", file.display()), &e))
+    result.map_err(|e| {
+        CliError::disk(
+            format!("cannot change the owner of {} to the node's user", file.display()),
+            &e,
+        )
+    })
 }
 
 fn sibling_path(file: &Path, name: &str) -> PathBuf {
     file.with_file_name(name)
 }
 
-/// The file as its operator wrote it. A former copy stays.
+/// Saves a copy of the file without overwriting earlier copies.
 fn save_copy(file: &Path) -> Result<PathBuf, CliError> {
     let copy = unused_path(file, "before-rejoin")?;
     fs::copy(file, &copy)
@@ -187,17 +193,12 @@ fn save_copy(file: &Path) -> Result<PathBuf, CliError> {
     Ok(copy)
 }
 
-/// `None`: there was nothing.
+/// Moves the data directory aside. Returns `None` if it is missing or empty.
 fn move_aside(data_dir: &Path) -> Result<Option<PathBuf>, CliError> {
     let has_entries = match fs::read_dir(data_dir) {
         Ok(mut entries) => entries.next().is_some(),
         Err(error) if error.kind() == ErrorKind::NotFound => false,
-        Err(error) => {
-            return Err(CliError::disk(
-                format!("cannot look into {}", data_dir.display()),
-                &error,
-            ))
-        }
+        Err(error) => return Err(CliError::disk(format!("cannot list {}", data_dir.display()), &error)),
     };
     if !has_entries {
         return Ok(None);
@@ -208,12 +209,12 @@ fn move_aside(data_dir: &Path) -> Result<Option<PathBuf>, CliError> {
             format!("cannot move {} to {}", data_dir.display(), aside.display()),
             &error,
         )
-        .advise("where it is a mount point, move what it holds elsewhere, then run this again: it must be empty")
+        .advise("if it is a mount point, move its contents elsewhere so that it is empty, then run this command again")
     })?;
     Ok(Some(aside))
 }
 
-/// `path.what-1`, or the next number that is free.
+/// Returns `path.suffix-N` with the lowest unused N.
 fn unused_path(path: &Path, suffix: &str) -> Result<PathBuf, CliError> {
     let named = |n: u32| {
         let mut name = path.as_os_str().to_owned();
@@ -273,11 +274,11 @@ operator_token = "a-token-of-some-length"
             join: Vec::new(),
             join_token: Some("hfj-1-2-0123456789abcdef".to_owned()),
         };
-        rejoin(&args, OutputMode::Json).expect("made ready");
-        // Others may read the configuration; a token that they may read is refused in production.
+        rejoin(&args, OutputMode::Json).expect("prepared");
+        // The configuration is world-readable, but production mode rejects a world-readable token.
         let is_secret = || check_private(&dir.path().join(TOKEN_FILE), 0o037);
-        is_secret().expect("its owner's alone");
-        let config = config::load(&file).expect("a file that a node accepts");
+        is_secret().expect("readable only by its owner");
+        let config = config::load(&file).expect("a valid configuration");
         assert_eq!(config.node.id, None);
         assert_eq!(config.cluster.join, ["127.0.0.1:8080".parse().expect("an address")]);
         assert_eq!(
@@ -291,8 +292,8 @@ operator_token = "a-token-of-some-length"
             INITIAL_MEMBER_CONFIG
         );
         assert!(dir.path().join("data.damaged-1/identity").exists());
-        // Again, before it was started: nothing more is lost.
-        rejoin(&args, OutputMode::Json).expect("made ready");
+        // A second run before the node starts loses nothing.
+        rejoin(&args, OutputMode::Json).expect("prepared");
         assert!(!dir.path().join("data.damaged-2").exists());
         is_secret().expect("also without data");
     }
@@ -310,13 +311,13 @@ operator_token = "a-token-of-some-length"
             join_token: None,
         };
         assert_eq!(
-            rejoin(&args, OutputMode::Json).expect_err("nobody to ask").exit,
+            rejoin(&args, OutputMode::Json).expect_err("no other node").exit,
             Exit::Usage
         );
         fs::create_dir(dir.path().join("data")).expect("made");
         let lock = lock::acquire(&dir.path().join("data")).expect("free");
         assert_eq!(
-            rejoin(&args, OutputMode::Json).expect_err("it runs").exit,
+            rejoin(&args, OutputMode::Json).expect_err("the node is running").exit,
             Exit::Unavailable
         );
         drop(lock);

@@ -1,5 +1,4 @@
-//! `cluster reload`: every running node reads its configuration again, as on SIGHUP, and says what
-//! came of it.
+//! `cluster reload`: makes every running node reload its configuration, as on SIGHUP, and prints the changes.
 
 use std::path::Path;
 
@@ -13,7 +12,7 @@ use crate::nodes::{self, NodeSelection};
 use crate::output::OutputMode;
 
 /// # Errors
-/// A node refused its file (65) or did not answer (69).
+/// Fails if a node rejects its configuration (65) or does not respond (69).
 pub async fn reload(reach: NodeSelection, output: OutputMode) -> Result<(), CliError> {
     let responses = nodes::request_each(&reach, &Method::POST, || ApiRequest {
         path: "/api/v1/node/reload",
@@ -30,7 +29,7 @@ pub async fn reload(reach: NodeSelection, output: OutputMode) -> Result<(), CliE
     })
 }
 
-/// Once all nodes take the token that their files name, `cluster.json` forgets the one before it.
+/// Removes the previous operator token from `cluster.json` once all nodes accept the new one.
 pub(super) async fn finish_token_rotation(dir: &Path) -> Result<(), CliError> {
     let mut directory = ClusterDirectory::open(dir)?;
     if directory.previous_token.take().is_none() {

@@ -1,5 +1,5 @@
-//! `cluster remove`: a node hands over what it has and leaves for ever; of a local cluster its
-//! process is stopped then.
+//! `cluster remove`: moves a node's replicas to other nodes and removes it permanently. In a local cluster, also stops
+//! its process.
 
 use clap::Args;
 use reqwest::Method;
@@ -15,13 +15,13 @@ use crate::output::{self, OutputMode, ProgressLine};
 
 #[derive(Args, Clone, Debug)]
 pub struct RemoveArgs {
-    /// The node's id
+    /// Node id
     #[arg(value_name = "ID")]
     id: u64,
-    /// The node is lost for good: rebuild its replicas from the others
+    /// The node is permanently lost: rebuild its replicas from the other nodes
     #[arg(long)]
     dead: bool,
-    /// Return at once; the move continues
+    /// Return immediately; the removal continues in the background
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -50,20 +50,22 @@ pub async fn remove(args: RemoveArgs, output: OutputMode) -> Result<(), CliError
     }
     match output {
         OutputMode::Json => output::json(&json!({ "node": args.id, "removed": removed })),
-        OutputMode::Table if removed => output::line(&format!("node {} has left the cluster for ever", args.id)),
+        OutputMode::Table if removed => {
+            output::line(&format!("node {} was permanently removed from the cluster", args.id))
+        }
         OutputMode::Table => output::line(&format!("node {} is leaving: {CONTINUES_HINT}", args.id)),
     }
     Ok(())
 }
 
-/// Whether the node stands in a local cluster's file. One that the cluster does not know any more has left
-/// since somebody asked for it and did not wait.
+/// Whether a local cluster's file lists the node. If the cluster no longer knows a listed node, an earlier removal
+/// completed without being awaited.
 fn is_listed(args: &RemoveArgs) -> bool {
     let listed = || ClusterDirectory::open(&args.target.dir).is_ok_and(|directory| directory.node(args.id).is_ok());
     args.target.url.is_none() && listed()
 }
 
-/// Whoever stays: a node that has left knows nothing new.
+/// Client for the remaining nodes, because a removed node has a stale view.
 fn remaining_nodes_client(args: &RemoveArgs) -> Result<ApiClient, CliError> {
     if args.target.url.is_some() {
         return client(&args.target);
@@ -71,13 +73,13 @@ fn remaining_nodes_client(args: &RemoveArgs) -> Result<ApiClient, CliError> {
     let directory = ClusterDirectory::open(&args.target.dir)?;
     let mut nodes = directory.reachable(Some(args.id));
     if nodes.is_empty() {
-        // The only one will say itself that it cannot go.
+        // The only node rejects its own removal with a suitable error.
         nodes = directory.reachable(None);
     }
     listener_check::client(&directory, &nodes, None)
 }
 
-/// Stops the node's process and forgets it. Its directory stays: whoever wants it gone deletes it.
+/// Stops the node's process and removes it from `cluster.json`. Its directory is not deleted.
 async fn stop_and_unlist(args: &RemoveArgs) -> Result<(), CliError> {
     let _lock = ClusterDirectory::lock(&args.target.dir)?;
     let mut directory = ClusterDirectory::open(&args.target.dir)?;
@@ -100,15 +102,15 @@ pub(super) mod tests {
     use super::super::directory::LocalClusterPlan;
     use super::*;
 
-    /// Says 404 to the first who asks, with this type of problem.
+    /// Starts a server that answers the first request with 404 and this problem type.
     pub fn not_found(kind: &str) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("bound");
         let body = json!({ "type": kind, "title": "not found" }).to_string();
         std::thread::spawn(move || {
-            let (mut socket, _) = listener.accept().expect("somebody asks");
+            let (mut socket, _) = listener.accept().expect("a connection");
             let mut request = Vec::new();
-            // It ends with the body, which is JSON.
+            // The request ends with its JSON body.
             while !request.ends_with(b"}") {
                 let mut byte = [0];
                 socket.read_exact(&mut byte).expect("a request");
@@ -120,7 +122,7 @@ pub(super) mod tests {
         address
     }
 
-    /// A local cluster of the nodes 1 and 2, of which nothing is written yet.
+    /// A local cluster with nodes 1 and 2, not yet written to disk.
     pub fn two_nodes(dir: &Path) -> ClusterDirectory {
         let plan = LocalClusterPlan {
             nodes: 2,
@@ -132,7 +134,7 @@ pub(super) mod tests {
         ClusterDirectory::plan_new(dir, plan).expect("a design")
     }
 
-    /// Node 2 was to be removed, and nobody waited for it.
+    /// Repeats the removal of node 2 after an earlier one that was not awaited.
     async fn remove_again(kind: &str) -> (Result<(), CliError>, Vec<u64>) {
         let dir = tempfile::tempdir().expect("temp dir");
         let mut directory = two_nodes(dir.path());
@@ -156,11 +158,11 @@ pub(super) mod tests {
         (removed, nodes.iter().map(|node| node.id).collect())
     }
 
-    /// Otherwise `cluster up` would start it again and again, and it would end each time.
+    /// Otherwise every `cluster up` would start the node, and it would exit each time.
     #[actix_rt::test]
     async fn already_removed_node_is_unlisted() {
         let (removed, nodes) = remove_again("urn:holdfast:problem:node-not-found").await;
-        removed.expect("it has left");
+        removed.expect("the node was removed");
         assert_eq!(nodes, [1]);
     }
 

@@ -1,5 +1,5 @@
-//! `cluster repair`: a node of a local cluster that cannot vouch for its data is replaced by one with
-//! a new id, from its empty directory to its share of the replicas. Each step can be taken again.
+//! `cluster repair`: replaces a corrupt node of a local cluster with an empty node that has a new id, and waits until
+//! it holds its replicas. Every step can be retried.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -19,20 +19,20 @@ use crate::device::ClusterTarget;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
-/// How long a node that was just started may take to say how it is.
+/// Time allowed for a newly started node to report its state.
 const STATE_DEADLINE: Duration = Duration::from_secs(30);
-/// How long the cluster may take until it lets the old node be removed.
+/// Time allowed for the cluster to accept the removal of the old node.
 const REMOVE_DEADLINE: Duration = Duration::from_secs(30);
-/// How long a node that repairs itself may take.
+/// Time allowed for a node to rebuild its state.
 const REBUILD_DEADLINE: Duration = Duration::from_secs(3_600);
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Args, Clone, Debug)]
 pub struct RepairArgs {
-    /// The node's id, from 1
+    /// Node id, starting at 1
     #[arg(value_name = "ID")]
     pub(super) id: u64,
-    /// Replace the node in any state, also when it does not run
+    /// Replace the node regardless of its state, even if it is not running
     #[arg(long)]
     pub(super) replace: bool,
     /// With --url: do not wait; print the remaining steps
@@ -42,10 +42,10 @@ pub struct RepairArgs {
     pub(super) target: ClusterTarget,
 }
 
-/// What the others say of the node.
+/// The node's condition as reported by the cluster.
 enum RepairDiagnosis {
     Healthy,
-    /// It repairs itself.
+    /// The node is rebuilding its state automatically.
     Rebuilding,
     Damaged(String),
 }
@@ -56,14 +56,14 @@ pub async fn repair(args: RepairArgs, output: OutputMode) -> Result<(), CliError
     }
     if args.no_wait {
         return Err(CliError::new(Exit::Usage, "--no-wait needs --url")
-            .because("nobody has to be waited for where everything is on this machine")
-            .advise("leave it out"));
+            .because("a local repair has no manual steps to wait for")
+            .advise("omit --no-wait"));
     }
     let directory = ClusterDirectory::open(&args.target.dir)?;
     let node = directory.node(args.id)?.clone();
     let mut progress = ProgressLine::new();
     let diagnosis = if args.replace {
-        RepairDiagnosis::Damaged("it is replaced by request".to_owned())
+        RepairDiagnosis::Damaged("replacement requested with --replace".to_owned())
     } else if let Some(reason) = restart_blocker(&directory, &node) {
         RepairDiagnosis::Damaged(reason.to_owned())
     } else {
@@ -71,10 +71,10 @@ pub async fn repair(args: RepairArgs, output: OutputMode) -> Result<(), CliError
         condition(&directory, &node, &mut progress).await?
     };
     match diagnosis {
-        RepairDiagnosis::Healthy => print_result(output, &node, None, "is whole; there is nothing to repair"),
+        RepairDiagnosis::Healthy => print_result(output, &node, None, "is healthy; there is nothing to repair"),
         RepairDiagnosis::Rebuilding => {
             wait_until_rebuilt(&directory, &node, &mut progress).await?;
-            print_result(output, &node, None, "was given its state by the others and is whole");
+            print_result(output, &node, None, "was rebuilt from the other nodes and is healthy");
         }
         RepairDiagnosis::Damaged(reason) => {
             progress.note(&format!("node {}: {reason}", node.id));
@@ -91,18 +91,19 @@ fn print_result(output: OutputMode, node: &NodeEntry, new: Option<u64>, text: &s
     }
 }
 
-/// Why a node that does not run would only end again, or be in the way of another.
+/// Returns the reason not to start a stopped node: it would exit again or conflict with its replacement.
 fn restart_blocker(directory: &ClusterDirectory, node: &NodeEntry) -> Option<&'static str> {
     if process::running(node).is_some() {
         return None;
     }
     if directory.file.nodes.iter().any(|other| other.replaces == Some(node.id)) {
-        return Some("another one was added in its place before");
+        return Some("a replacement was already added");
     }
-    has_lost_its_data(node).then_some("it has begun its cluster before, and its data is gone")
+    has_lost_its_data(node).then_some("it has already bootstrapped its cluster, and its data is gone")
 }
 
-/// Of a founder that may begin its cluster only once. Others are told by their peers that they have.
+/// Detects data loss on an initial member that has consumed its bootstrap file. Other nodes learn of the loss from
+/// their peers.
 fn has_lost_its_data(node: &NodeEntry) -> bool {
     let Ok(config) = crate::environment::load_local(&node.config, &[]) else {
         return false;
@@ -111,7 +112,7 @@ fn has_lost_its_data(node: &NodeEntry) -> bool {
     has_bootstrapped && matches!(DirIdentity::read(&config.node.data_dir), Ok(None))
 }
 
-/// A node that does not run cannot say how it is.
+/// Starts the node if necessary so that it can report its state.
 async fn ensure_started(args: &RepairArgs, node: &NodeEntry) -> Result<(), CliError> {
     if process::running(node).is_some() {
         return Ok(());
@@ -119,7 +120,7 @@ async fn ensure_started(args: &RepairArgs, node: &NodeEntry) -> Result<(), CliEr
     let started = up::start_quietly(&args.target.dir, node.id, None).await;
     started.map_err(|failure| {
         failure.advise(format!(
-            "fix what it names; to replace the node all the same: `holdfast cluster repair {} --replace --dir {}`",
+            "fix the reported problem, or replace the node anyway: `holdfast cluster repair {} --replace --dir {}`",
             node.id,
             args.target.dir.display()
         ))
@@ -132,7 +133,7 @@ async fn condition(
     progress: &mut ProgressLine,
 ) -> Result<RepairDiagnosis, CliError> {
     let deadline = Instant::now() + STATE_DEADLINE;
-    // A node that has just started may be refused by its peers only a moment later.
+    // Peers may reject a newly started node only after a short delay.
     let (mut healthy_polls, mut last) = (0, "down".to_owned());
     loop {
         if let Some(reported) = reported_state(directory, node).await {
@@ -146,18 +147,21 @@ async fn condition(
             last = reported.state;
         }
         if Instant::now() >= deadline {
-            let message = format!("node {} does not say how it is: {last}", node.id);
+            let message = format!(
+                "timed out waiting for the state of node {}; last state: {last}",
+                node.id
+            );
             return Err(CliError::new(Exit::Unavailable, message)
                 .because(process::log_tail(&node.log))
-                .advise("look at its log; `--replace` replaces it all the same"));
+                .advise("check its log, or pass `--replace` to replace it anyway"));
         }
-        progress.set_status(&format!("asking how node {} is: {last}", node.id));
+        progress.set_status(&format!("checking the state of node {}: {last}", node.id));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// What the node itself says, if that is that it must take no part: its peers may not even reach
-/// it. Else what they say of it.
+/// Returns the node's own report if it says `damaged`, since its peers may be unable to reach it. Otherwise returns the
+/// peers' report.
 async fn reported_state(directory: &ClusterDirectory, node: &NodeEntry) -> Option<ClusterNodeResponse> {
     if let Some(own) = view::fetch(&view::client(directory, node).ok()?).await {
         let own = own.nodes.into_iter().find(|reported| reported.id == node.id);
@@ -173,7 +177,7 @@ fn others(directory: &ClusterDirectory, id: u64) -> Result<ApiClient, CliError> 
     let mut others = directory.clone();
     others.file.nodes.retain(|node| node.id != id);
     if others.file.nodes.is_empty() {
-        let message = format!("node {id} is the only one: no other replica has its data");
+        let message = format!("node {id} is the only node: no other replica has its data");
         return Err(CliError::new(Exit::Disk, message).advise("restore its directory from a backup"));
     }
     any_node(&others)
@@ -189,12 +193,13 @@ async fn wait_until_rebuilt(
         match reported_state(directory, node).await {
             Some(reported) if reported.state == "up" => return Ok(()),
             Some(reported) => progress.set_status(&format!("node {} is {}", node.id, reported.state)),
-            None => progress.set_status("no other node answers; trying again"),
+            None => progress.set_status("no other node is responding; retrying"),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let message = format!("node {} is still being rebuilt", node.id);
-    Err(CliError::new(Exit::Unavailable, message).advise("it goes on by itself; see `holdfast cluster status`"))
+    Err(CliError::new(Exit::Unavailable, message)
+        .advise("the rebuild continues in the background; see `holdfast status`"))
 }
 
 async fn replace(
@@ -219,30 +224,33 @@ async fn replace(
     let settled = matches!(rebalance::follow(&client, gone).await?, RebalanceOutcome::Settled(_));
     let aside = unlist_node(&args.target.dir, node)?;
     let text = match settled {
-        true => format!("was replaced by node {new}; what it had is in {}", aside.display()),
+        true => format!(
+            "was replaced by node {new}; its previous data is in {}",
+            aside.display()
+        ),
         false => format!("is being replaced by node {new}: {CONTINUES_HINT}"),
     };
     print_result(output, node, Some(new), &text);
     Ok(())
 }
 
-/// The node that comes in its place: what an earlier try has added, or a new one.
+/// Returns the replacement node: the one added by an earlier attempt, or a new one.
 async fn ensure_replacement(path: &Path, node: &NodeEntry, progress: &mut ProgressLine) -> Result<u64, CliError> {
     let mut known = ClusterDirectory::open(path)?.file.nodes.into_iter();
     if let Some(existing) = known.find(|other| other.replaces == Some(node.id)) {
-        progress.set_status(&format!("node {} was added in its place before", existing.id));
+        progress.set_status(&format!("node {} was already added as the replacement", existing.id));
         if process::running(&existing).is_none() {
             up::start_quietly(path, existing.id, None).await?;
         }
         return Ok(existing.id);
     }
-    progress.set_status(&format!("adding a node in place of node {}", node.id));
+    progress.set_status(&format!("adding a node to replace node {}", node.id));
     let _lock = ClusterDirectory::lock(path)?;
     add_one(&mut ClusterDirectory::open(path)?, Some(&node.zone), Some(node.id)).await
 }
 
 /// # Errors
-/// The cluster keeps refusing, or nobody answers.
+/// Fails if the cluster keeps rejecting the removal or no node responds.
 pub(super) async fn remove_dead(client: &ApiClient, id: u64) -> Result<(), CliError> {
     let path = format!("/api/v1/cluster/nodes/{id}/remove");
     let request = ApiRequest {
@@ -253,20 +261,20 @@ pub(super) async fn remove_dead(client: &ApiClient, id: u64) -> Result<(), CliEr
     let deadline = Instant::now() + REMOVE_DEADLINE;
     loop {
         let response = client.send_unchecked(&Method::POST, request.clone()).await;
-        // An earlier try had it removed.
+        // An earlier attempt removed it.
         if response.as_ref().is_ok_and(|response| response.is("node-not-found")) {
             return Ok(());
         }
         match response.and_then(|response| check_status(response, &Method::POST, &path)) {
             Ok(_) => return Ok(()),
-            // A newcomer may not count as a member yet, or the old one be believed to run.
+            // The new node may not be a member yet, or the old one may still be considered up.
             Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
             Err(failure) => return Err(failure),
         }
     }
 }
 
-/// Strikes the node off `cluster.json` and sets its directory aside.
+/// Removes the node from `cluster.json` and moves its directory aside.
 fn unlist_node(path: &Path, node: &NodeEntry) -> Result<PathBuf, CliError> {
     let _lock = ClusterDirectory::lock(path)?;
     let mut directory = ClusterDirectory::open(path)?;
@@ -275,9 +283,9 @@ fn unlist_node(path: &Path, node: &NodeEntry) -> Result<PathBuf, CliError> {
     let aside = node.dir.with_extension("damaged");
     match std::fs::rename(&node.dir, &aside) {
         Ok(()) => Ok(aside),
-        // It stays where it is; its id is never used again.
+        // Leaving it in place is safe: node ids are never reused.
         Err(error) => {
-            tracing::debug!(%error, "not set aside");
+            tracing::debug!(%error, "failed to move the node directory aside");
             Ok(node.dir.clone())
         }
     }
@@ -293,7 +301,7 @@ mod tests {
     use super::super::remove::tests::{not_found, two_nodes};
     use super::*;
 
-    /// Started, it would end with 65 or be refused by its peers, and the repair with it.
+    /// If started, the node would exit with code 65 or be rejected by its peers, and the repair would fail.
     #[test]
     fn unrestartable_node_is_replaced_without_starting() {
         let dir = tempfile::tempdir().expect("temp dir");
@@ -301,8 +309,8 @@ mod tests {
         directory.allow_bootstrap_once().expect("written");
         directory.write_node_files().expect("written");
         let first = directory.file.nodes[0].clone();
-        assert_eq!(restart_blocker(&directory, &first), None, "it may begin the cluster");
-        fs::remove_file(first.dir.join("begin")).expect("it has begun");
+        assert_eq!(restart_blocker(&directory, &first), None, "the node may bootstrap");
+        fs::remove_file(first.dir.join("begin")).expect("bootstrap file removed");
         let reason = restart_blocker(&directory, &first).expect("it has no data");
         assert!(reason.contains("data is gone"), "{reason}");
         let wanted = ExpectedIdentity {
@@ -315,14 +323,14 @@ mod tests {
         DirIdentity::open_or_create(&first.data_dir(), &wanted).expect("its data is back");
         assert_eq!(restart_blocker(&directory, &first), None);
         directory.file.nodes[1].replaces = Some(1);
-        let reason = restart_blocker(&directory, &first).expect("an earlier try came far");
-        assert!(reason.contains("in its place"), "{reason}");
+        let reason = restart_blocker(&directory, &first).expect("a replacement exists");
+        assert!(reason.contains("already added"), "{reason}");
     }
 
     #[actix_rt::test]
     async fn removal_is_idempotent() {
         let url = format!("http://{}", not_found("urn:holdfast:problem:node-not-found"));
         let client = ApiClient::new(vec![url], "token").expect("a client");
-        remove_dead(&client, 2).await.expect("it has left");
+        remove_dead(&client, 2).await.expect("the node was removed");
     }
 }

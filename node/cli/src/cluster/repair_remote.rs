@@ -1,7 +1,7 @@
-//! `cluster repair --url`: repairs a node of a cluster that other hands keep running. What can be
-//! asked of the cluster is done; what must be done on a host is printed, and waited for.
+//! `cluster repair --url`: repairs a node of an externally managed cluster. Performs the API calls, prints the steps to
+//! run on the host, and waits for them.
 //!
-//! Remembers nothing: broken off, it looks again and goes on with what is left.
+//! The command keeps no state: after an interruption it inspects the cluster and resumes.
 
 use std::time::{Duration, Instant};
 
@@ -17,13 +17,12 @@ use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long somebody may take to start the replacement; its token lives as long.
+/// Time allowed for the operator to start the replacement. Also the lifetime of the join token.
 const JOIN_DEADLINE: Duration = Duration::from_secs(3_600);
 
-/// What is done about the node.
 enum RepairAction {
     Nothing,
-    /// It repairs itself.
+    /// Wait while the node rebuilds its state automatically.
     Watch,
     Replace {
         reason: String,
@@ -35,15 +34,15 @@ pub async fn repair(args: &RepairArgs, output: OutputMode) -> Result<(), CliErro
     let view = fetch_view(&client).await?;
     let mut progress = ProgressLine::new();
     match plan(args, &view)? {
-        RepairAction::Nothing => print_result(args.id, output, None, "is whole; there is nothing to repair"),
+        RepairAction::Nothing => print_result(args.id, output, None, "is healthy; there is nothing to repair"),
         RepairAction::Watch => {
             let is_up = |view: &ClusterResponse| view.nodes.iter().any(|node| node.id == args.id && node.state == "up");
             match wait_for(&client, &mut progress, JOIN_DEADLINE, is_up, |_| {
-                format!("node {} is given its state by the others", args.id)
+                format!("node {} is being rebuilt from the other nodes", args.id)
             })
             .await?
             {
-                true => print_result(args.id, output, None, "was given its state by the others and is whole"),
+                true => print_result(args.id, output, None, "was rebuilt from the other nodes and is healthy"),
                 false => return Err(incomplete_error(args)),
             }
         }
@@ -64,7 +63,7 @@ fn print_result(id: u64, output: OutputMode, new: Option<u64>, text: &str) {
 
 fn plan(args: &RepairArgs, view: &ClusterResponse) -> Result<RepairAction, CliError> {
     let id = args.id;
-    // It has no catalog, and knows nothing of the others.
+    // A corrupt node has no catalog and cannot report on the other nodes.
     let is_responder = |node: &&ClusterNodeResponse| view.answered_by == Some(node.id);
     if let Some(damaged) = view
         .nodes
@@ -72,40 +71,40 @@ fn plan(args: &RepairArgs, view: &ClusterResponse) -> Result<RepairAction, CliEr
         .find(is_responder)
         .filter(|node| node.state == "damaged")
     {
-        let message = format!("node {} answers at this address, and is damaged itself", damaged.id);
+        let message = format!("node {} at this address is itself damaged", damaged.id);
         return Err(CliError::new(Exit::Usage, message)
-            .advise("name the address of another node: a damaged one cannot speak for the cluster"));
+            .advise("use the address of another node: a damaged node cannot report the cluster's state"));
     }
     let Some(node) = view.nodes.iter().find(|node| node.id == id) else {
         let known: Vec<String> = view.nodes.iter().map(|node| node.id.to_string()).collect();
         return Err(
             CliError::new(Exit::BadInput, format!("there is no node {id} in this cluster"))
-                .because("it never was one, or it has left")
-                .advise(format!("name one of {}", known.join(", "))),
+                .because("it was never a member, or it was removed")
+                .advise(format!("specify one of {}", known.join(", "))),
         );
     };
     let state_error = |message: &str| {
         CliError::new(Exit::BadInput, format!("node {id} is {}; {message}", node.state))
-            .advise(format!("stop its process first, or `holdfast cluster remove {id}` it"))
+            .advise(format!("stop its process first, or run `holdfast cluster remove {id}`"))
     };
     match (node.state.as_str(), args.replace) {
         ("damaged", _) => Ok(RepairAction::Replace {
             reason: node.fault.clone().unwrap_or_else(|| "damaged".to_owned()),
         }),
         ("down", true) => Ok(RepairAction::Replace {
-            reason: "it does not answer, and is replaced by request".to_owned(),
+            reason: "unreachable; replacement requested with --replace".to_owned(),
         }),
         ("down", false) => Err(CliError::new(
             Exit::Unavailable,
-            format!("node {id} does not answer: nobody can say how it is"),
+            format!("node {id} is unreachable, so its state is unknown"),
         )
         .advise(format!(
-            "start it (`systemctl start holdfast` on its host) and ask again; when its host or disk is lost: `holdfast \
+            "start it (`systemctl start holdfast` on its host) and retry; if its host or disk is lost: `holdfast \
              cluster repair {id} --replace …`"
         ))),
         ("rebuilding", false) => Ok(RepairAction::Watch),
-        (_, true) => Err(state_error("only one that does not run is replaced")),
-        ("leaving" | "joining", false) => Err(state_error("it is not one to repair")),
+        (_, true) => Err(state_error("only a stopped node can be replaced")),
+        ("leaving" | "joining", false) => Err(state_error("it cannot be repaired in this state")),
         _ => Ok(RepairAction::Nothing),
     }
 }
@@ -129,10 +128,10 @@ async fn replace(
         let joined = |view: &ClusterResponse| !needs_replacement(id, view);
         let left = |left: Duration| {
             let minutes = left.as_secs().div_ceil(60);
-            format!("waiting for a node to join in place of node {id}; the token is good for {minutes} min")
+            format!("waiting for a node to join in place of node {id}; the token expires in {minutes} min")
         };
         let has_joined = wait_for(client, progress, JOIN_DEADLINE, joined, left).await?;
-        // Whoever has come needs it no more.
+        // The token is no longer needed.
         let _ = token::revoke(client, &instructions.token_id).await;
         if !has_joined {
             return Err(incomplete_error(args));
@@ -160,20 +159,20 @@ fn outcome_text(new: Option<u64>, settled: bool) -> String {
         (_, false) => format!("is being replaced: {CONTINUES_HINT}"),
         (Some(new), true) => format!("was replaced by node {new}; every replica is a full voter again"),
         (None, true) => {
-            "has left for ever; the others have its replicas. For as many nodes as before, let one join: `holdfast \
-             cluster token create`, then `holdfast cluster rejoin` on its host"
+            "was permanently removed; the other nodes hold its replicas. To restore the node count, run `holdfast \
+             cluster token create`, then `holdfast cluster rejoin` on the new node's host"
                 .to_owned()
         }
     }
 }
 
-/// Without it fewer nodes would be left than each shard has replicas.
+/// Whether removing the node would leave fewer nodes than the replication factor.
 fn needs_replacement(id: u64, view: &ClusterResponse) -> bool {
     let stays = |node: &&ClusterNodeResponse| node.id != id && !matches!(node.state.as_str(), "joining" | "leaving");
     view.nodes.iter().filter(stays).count() < usize::from(view.replication)
 }
 
-/// What lets a node in.
+/// Token and addresses that a new node needs to join.
 struct JoinInstructions {
     token_id: String,
     token: String,
@@ -196,11 +195,11 @@ impl JoinInstructions {
     fn text(&self, id: u64) -> String {
         let [rejoin, start] = self.commands();
         format!(
-            "a node must join in its place. On the host of node {id} stop its process (`systemctl stop holdfast`), \
-             then run there, with the path of its configuration:\n\n    {rejoin}\n    {start}\n\nWithout systemd: \
-             `holdfast node --config FILE`. Its data is set aside, not deleted. A new host needs a node.toml of its \
-             own first: docs/grow.md. The token admits nodes until {}. \
-             What is run again once that process is stopped wants --replace.\n",
+            "a replacement node must join. On the host of node {id}, stop its process (`systemctl stop holdfast`), \
+             then run these commands with the path of its configuration:\n\n    {rejoin}\n    {start}\n\n\
+             Without systemd: `holdfast node --config FILE`. Its data is moved aside, not deleted. A new host needs \
+             its own node.toml first: docs/grow.md. The token is valid until {}. If you rerun the repair after \
+             stopping that process, add --replace.\n",
             self.until
         )
     }
@@ -224,14 +223,14 @@ async fn create_join_instructions(
     })
 }
 
-/// The node at an https:// address, as `cluster.join` wants it. Where operators ask over HTTPS, nodes do as well:
-/// the cluster tells plain addresses only, and they may not be reached from elsewhere.
+/// Converts an https:// URL to a `cluster.join` address. If the operator uses HTTPS, nodes should too: the cluster only
+/// reports plaintext addresses, which may be unreachable from other hosts.
 fn https_join_address(url: &str) -> Option<String> {
     let url = reqwest::Url::parse(url).ok().filter(|url| url.scheme() == "https")?;
     Some(format!("https://{}:{}", url.host_str()?, url.port_or_known_default()?))
 }
 
-/// Everybody who can let a node in, but the one that is replaced.
+/// HTTP addresses of all nodes that can accept a join, except the node being replaced.
 fn plaintext_join_addresses(id: u64, view: &ClusterResponse) -> Vec<String> {
     let answers = |node: &&ClusterNodeResponse| node.id != id && matches!(node.state.as_str(), "up" | "draining");
     let answering = view.nodes.iter().filter(answers);
@@ -250,14 +249,14 @@ fn print_join_instructions(id: u64, instructions: &JoinInstructions, output: Out
 
 fn incomplete_error(args: &RepairArgs) -> CliError {
     CliError::new(Exit::Unavailable, format!("node {} is not repaired yet", args.id))
-        .because("nobody waits for it any more")
+        .because("the wait was interrupted or timed out")
         .advise(
-            "run it again, it goes on with what is left to do; with --replace once the old process is stopped, for then \
-             nobody can say any more how the node is",
+            "run the command again to resume; add --replace if the old process is stopped, because its state is then \
+             unknown",
         )
 }
 
-/// Until `done`; `false` when it was interrupted or takes too long.
+/// Waits until `done` returns true. Returns `false` on interruption or timeout.
 async fn wait_for(
     client: &ApiClient,
     progress: &mut ProgressLine,
@@ -271,7 +270,7 @@ async fn wait_for(
         match fetch_view(client).await {
             Ok(view) if done(&view) => return Ok(true),
             Ok(_) => progress.set_status(&status_text(end.saturating_duration_since(Instant::now()))),
-            Err(_) => progress.set_status("the node at this address does not answer; trying again"),
+            Err(_) => progress.set_status("the node at this address is not responding; retrying"),
         }
         if Instant::now() >= end {
             return Ok(false);
@@ -307,7 +306,7 @@ mod tests {
         }
     }
 
-    /// What is printed has to work on the other host.
+    /// The printed commands must work on the other host.
     #[test]
     fn join_address_follows_operator_url() {
         for (url, address) in [

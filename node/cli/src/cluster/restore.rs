@@ -1,4 +1,4 @@
-//! What `cluster status` reports after a restore: the pause, and missing firmware images.
+//! Warnings that `status` shows after a restore: the pause and missing firmware images.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::device::{client, ClusterTarget};
 
 const DEADLINE: Duration = Duration::from_secs(3);
 
-/// Empty also if no node answers, the nodes are of an older version, or the token lacks `backup:read`.
+/// Also returns an empty list if no node responds, the nodes run an older version, or the token lacks `backup:read`.
 pub async fn warnings(target: &ClusterTarget) -> Vec<HealthIssue> {
     let Ok(client) = client(target) else { return Vec::new() };
     let response = client.with_deadline(DEADLINE).get("/api/v1/backups/restore").await;

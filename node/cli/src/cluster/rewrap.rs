@@ -1,4 +1,4 @@
-//! `cluster rewrap`: after a rotation of the root key, every key of every tenant is wrapped by the new one.
+//! `cluster rewrap`: rewraps all keys of all tenants with the new root key after a rotation.
 
 use clap::Args;
 use node_base::{clock, rfc3339};
@@ -25,7 +25,7 @@ struct RewrapTotals {
 }
 
 /// # Errors
-/// What went wrong, with its exit code; `Violation` when there are keys that no root key opens.
+/// Fails if a request fails, or with `Violation` if some keys cannot be unwrapped by any root key.
 pub async fn rewrap(args: RewrapArgs, output: OutputMode) -> Result<(), CliError> {
     let tenants = match &args.target.tenant {
         Some(name) => vec![name.clone()],
@@ -50,7 +50,7 @@ pub async fn rewrap(args: RewrapArgs, output: OutputMode) -> Result<(), CliError
             "backup": backup,
         })),
         OutputMode::Table => output::line(&format!(
-            "{checked} devices, groups and policies have keys; those of {wrapped} were wrapped anew, by root key {root}{}",
+            "{checked} devices, groups and policies have keys; {wrapped} were rewrapped with root key {root}{}",
             backup.map(|note| format!("\n{note}")).unwrap_or_default()
         )),
     }
@@ -66,11 +66,11 @@ pub async fn rewrap(args: RewrapArgs, output: OutputMode) -> Result<(), CliError
         ),
     )
     .because(examples.join("\n"))
-    .advise("put that root key's line back into security.root_key_file of every node, or give these new keys"))
+    .advise("add that root key back to security.root_key_file on every node, or assign new keys to the listed entries"))
 }
 
-/// Requests a new full backup if keys have changed, and says how long the old root key is needed. `None`: the cluster
-/// makes no backups.
+/// Requests a new full backup if keys have changed, and returns a note on how long the old root key is needed. Returns
+/// `None` if backups are not configured.
 async fn renew_backup(target: &ClusterTarget, keys_changed: bool) -> Option<String> {
     const PATH: &str = "/api/v1/backups";
     const ADVICE: &str = "existing backups need the old root key: keep it";
@@ -80,7 +80,7 @@ async fn renew_backup(target: &ClusterTarget, keys_changed: bool) -> Option<Stri
     };
     response.body["depot"].as_str()?;
     let mut note = match response.body["keep_seconds"].as_u64() {
-        // The full backup before the oldest retained moment is up to a fifth of the period older.
+        // The full backup preceding the oldest restore point can be older by a fifth of the retention period.
         Some(retention) => {
             let until = clock::now().plus_millis(retention.saturating_mul(1200));
             format!("{ADVICE} until {}, when they have expired", rfc3339::text(until))
@@ -93,7 +93,7 @@ async fn renew_backup(target: &ClusterTarget, keys_changed: bool) -> Option<Stri
             ..ApiRequest::default()
         };
         note.push_str(match client.send(Method::POST, request).await {
-            Ok(_) => "\na new full backup was started; moments from now on need only the new root key",
+            Ok(_) => "\na new full backup was started; later restore points need only the new root key",
             Err(_) => "\nfailed to start a new full backup: run `holdfast backup create`",
         });
     }
@@ -130,11 +130,11 @@ async fn rewrap_tenant(
             .undecryptable
             .extend(lost.map(|name| format!("{tenant}: {}", name.as_str().unwrap_or("?"))));
         progress.set_status(&format!(
-            "tenant {tenant}: {} looked at, {} wrapped",
+            "tenant {tenant}: {} checked, {} rewrapped",
             totals.checked, totals.wrapped
         ));
         match response["next"].as_str() {
-            // Made of letters that a URL takes as they are.
+            // The cursor is URL-safe.
             Some(next) => cursor = format!("&cursor={next}"),
             None => return Ok(()),
         }

@@ -1,4 +1,4 @@
-//! `cluster scrub`: nodes read everything they have stored; what they find is told by `status`.
+//! `cluster scrub`: makes nodes read and verify all stored data. `status` reports any corruption found.
 
 use std::time::{Duration, Instant};
 
@@ -13,15 +13,15 @@ use crate::api::ApiRequest;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
-/// 16 MiB/s at most: for a terabyte ask `status` instead.
+/// Scrubbing reads at most 16 MiB/s; for a terabyte of data, poll `status` instead.
 const DEADLINE: Duration = Duration::from_secs(24 * 3_600);
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// A node that restarts is back by then.
+/// Long enough for a node to restart.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Args, Clone, Debug)]
 pub struct ScrubArgs {
-    /// The node's id, from 1 [default: every node]
+    /// Node id, starting at 1 [default: all nodes]
     #[arg(value_name = "ID")]
     pub id: Option<u64>,
     #[command(flatten)]
@@ -50,7 +50,7 @@ pub async fn scrub(args: ScrubArgs, output: OutputMode) -> Result<(), CliError> 
     drop(progress);
     match output {
         OutputMode::Table => done.iter().for_each(|(id, bytes)| {
-            output::line(&format!("node {id}: {} read, everything is whole", mib(*bytes)));
+            output::line(&format!("node {id}: {} read, no corruption found", mib(*bytes)));
         }),
         OutputMode::Json => output::json(&json!({
             "nodes": done.iter().map(|(id, bytes)| json!({"id": id, "bytes": bytes, "whole": true})).collect::<Vec<_>>(),
@@ -59,7 +59,7 @@ pub async fn scrub(args: ScrubArgs, output: OutputMode) -> Result<(), CliError> 
     Ok(())
 }
 
-/// Returns how many passes it had finished before.
+/// Starts a scrub and returns the number of passes completed before it.
 async fn start_scrub(directory: &ClusterDirectory, id: u64) -> Result<u64, CliError> {
     let path = format!("/api/v1/cluster/nodes/{id}/scrub");
     let request = ApiRequest {
@@ -79,13 +79,13 @@ async fn wait_for_pass(
     progress: &mut ProgressLine,
 ) -> Result<u64, CliError> {
     let client = view::client(directory, directory.node(id)?)?;
-    // Other hands may run it, out of sight: then its silence tells.
+    // An externally managed node has no known process; only a timeout reveals that it exited.
     let runs = process::running(directory.node(id)?).is_some();
     let mut silent_since = Instant::now();
     loop {
         let was_running = process::running(directory.node(id)?).is_some();
         let response = client.get("/api/v1/cluster").await.ok();
-        // Looked at before: it may have answered and ended since.
+        // The process was checked before the request, because it may exit right after responding.
         if response.is_none() && (runs && !was_running || silent_since.elapsed() > RESPONSE_TIMEOUT) {
             return Err(exited_error(directory, id));
         }
@@ -101,7 +101,7 @@ async fn wait_for_pass(
             return Ok(scrub_field("bytes"));
         }
         let state = node.and_then(|node| node["state"].as_str()).unwrap_or("up");
-        // A node that finds something restarts, and forgets that it was asked.
+        // A node that finds corruption restarts and loses the scrub request.
         let stopped = node.is_some_and(|node| node["scrub"]["running"] == false);
         if matches!(state, "damaged" | "rebuilding") || stopped {
             return Err(corruption_error(directory, id));
@@ -109,18 +109,15 @@ async fn wait_for_pass(
         if Instant::now() >= deadline {
             return Err(
                 CliError::new(Exit::Unavailable, format!("node {id} has not finished scrubbing"))
-                    .advise("it goes on; see `scrub` in `GET /api/v1/cluster`"),
+                    .advise("the scrub continues; see `scrub` in `GET /api/v1/cluster`"),
             );
         }
-        progress.set_status(&format!(
-            "node {id} reads what it has stored: {}",
-            mib(scrub_field("bytes"))
-        ));
+        progress.set_status(&format!("node {id} is scrubbing: {}", mib(scrub_field("bytes"))));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// A node that has nobody to be repaired by ends when it meets damage; its log says what it was.
+/// Error for a node that exited, as it does on corruption if no replica can repair it. The cause is taken from its log.
 fn exited_error(directory: &ClusterDirectory, id: u64) -> CliError {
     let log = directory.node(id).map(|node| process::log_tail(&node.log));
     let reason = log.ok().and_then(|log| {
@@ -128,21 +125,18 @@ fn exited_error(directory: &ClusterDirectory, id: u64) -> CliError {
         last.map(|(_, reason)| reason.trim().to_owned())
     });
     let dir = directory.path.display();
-    CliError::new(
-        Exit::Disk,
-        format!("node {id} has ended while it read what it has stored"),
-    )
-    .because(reason.unwrap_or_else(|| "it does not answer any more".to_owned()))
-    .advise(format!(
-        "see its log and `holdfast cluster status --dir {dir}`; what only this node had must be restored from a backup"
+    CliError::new(Exit::Disk, format!("node {id} exited during the scrub"))
+        .because(reason.unwrap_or_else(|| "it no longer responds".to_owned()))
+        .advise(format!(
+        "see its log and `holdfast status --dir {dir}`; data stored only on this node must be restored from a backup"
     ))
 }
 
 fn corruption_error(directory: &ClusterDirectory, id: u64) -> CliError {
-    CliError::new(Exit::Disk, format!("node {id} has found damage"))
-        .because("bytes that were durable cannot be read any more")
+    CliError::new(Exit::Disk, format!("node {id} found corrupt data"))
+        .because("previously persisted data is no longer readable")
         .advise(format!(
-            "see `holdfast cluster status --dir {}`: it says what is repaired by itself and what is to be done",
+            "`holdfast status --dir {}` shows what is repaired automatically and what needs action",
             directory.path.display()
         ))
 }

@@ -1,5 +1,4 @@
-//! `cluster status`: nodes, shards, and the worries of a person who is responsible for them, each
-//! with what to do.
+//! `cluster status`: prints nodes, shards and health issues, each issue with a suggested action.
 
 use node_base::health::{HealthIssue, NodeRow, ShardRow, LAG_THRESHOLD};
 use serde_json::json;
@@ -11,7 +10,7 @@ use super::view::ClusterResponse;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
-/// Shards of which each has its line, the catalog included.
+/// Maximum number of shards, including the catalog, that are listed in full.
 const SHARDS_LISTED: usize = 17;
 
 pub async fn status(args: &StatusArgs, output: OutputMode) -> Result<(), CliError> {
@@ -44,7 +43,7 @@ pub async fn status(args: &StatusArgs, output: OutputMode) -> Result<(), CliErro
     }
 }
 
-/// Replicas on their way, if there are any.
+/// Progress of replica moves, if there are any.
 fn moving(view: &ClusterResponse) -> Option<String> {
     if view.moves.is_empty() {
         return None;
@@ -55,12 +54,12 @@ fn moving(view: &ClusterResponse) -> Option<String> {
     let left = left.map(|left| format!(", about {left} s left")).unwrap_or_default();
     let groups = view.moves.len();
     Some(format!(
-        "moving: {done} of {total} replicas are there{left}; {groups} groups are not where they shall be"
+        "moving: {done} of {total} replicas done{left}; {groups} groups still to move"
     ))
 }
 
-/// All rows of a few shards; of many, those that are not well, and the catalog's. Also says how many are
-/// left out.
+/// Selects the rows to print: all shards of a small cluster, otherwise the unhealthy ones and the catalog. Also returns
+/// the number omitted.
 fn listed(shards: &[ShardRow]) -> (Vec<&ShardRow>, usize) {
     let is_healthy =
         |shard: &ShardRow| shard.leader.is_some() && shard.lag_max <= LAG_THRESHOLD && shard.faults.is_empty();
@@ -111,7 +110,7 @@ fn print_table(
     });
     output::table(&["shard", "leader", "term", "applied", "lag"], rows.collect());
     if omitted > 0 {
-        output::line(&format!("{omitted} more shards, all well; --output json lists them"));
+        output::line(&format!("{omitted} more shards, all healthy; --output json lists them"));
     }
     let led = shards
         .iter()
@@ -134,7 +133,7 @@ fn print_table(
         output::line(&backup.line());
     }
     if issues.is_empty() {
-        return output::line("nothing to worry about");
+        return output::line("no health issues");
     }
     for issue in issues {
         output::line(&format!(
@@ -304,7 +303,7 @@ mod tests {
         );
     }
 
-    /// Of many shards those that are well would hide the others.
+    /// In a large cluster, healthy shards would hide the unhealthy ones.
     #[test]
     fn large_clusters_list_only_unhealthy_shards() {
         let shard = |id: &str, leader| ShardRow {

@@ -1,6 +1,6 @@
-//! Which cluster `cluster status` looks at. Of a directory it has more to tell than of an address (processes, logs), so
-//! that one in the environment counts before an address there. Other commands ask at the address then, if it is a
-//! node's of that directory.
+//! Selects the cluster for `cluster status`. A directory gives more information than a URL (processes, logs), so it
+//! takes precedence if both come from the environment. Other commands use the URL in that case, provided it belongs to
+//! a node of that directory.
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
@@ -20,7 +20,7 @@ impl FromArgMatches for StatusArgs {
             target.url = None;
             target.is_ambiguous = false;
         }
-        // It may be another cluster's, and the directory has its own.
+        // The token may belong to another cluster; the directory has its own.
         if target.url.is_none() && in_environment("token") {
             target.token = None;
         }

@@ -1,4 +1,4 @@
-//! `cluster stop` and `cluster down`: graceful first, and honest about what did not end.
+//! `cluster stop` and `cluster down`: stop nodes gracefully and report processes that do not exit.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
@@ -16,14 +16,14 @@ use crate::output::{self, OutputMode, ProgressLine};
 
 /// Longer than a node's own deadline (`node.stop_deadline`, 10 s by default).
 const STOP_DEADLINE: Duration = Duration::from_secs(15);
-/// How long a killed process may take to disappear.
+/// Time allowed for a process to exit after SIGKILL.
 const KILL_DEADLINE: Duration = Duration::from_secs(5);
 
 #[derive(Args, Clone, Debug)]
 pub struct StopArgs {
     #[command(flatten)]
     node: NodeArg,
-    /// Do not ask for confirmation, even if shards lose their majority
+    /// Do not ask for confirmation, even if shards lose quorum
     #[arg(long)]
     force: bool,
 }
@@ -33,7 +33,7 @@ pub async fn stop(args: StopArgs, output: OutputMode) -> Result<(), CliError> {
     let mut directory = ClusterDirectory::open(&args.dir.dir)?;
     let node = directory.node(args.id)?.clone();
     let Some(running) = process::running(&node) else {
-        print_result(output, &format!("node {} does not run", node.id), &[]);
+        print_result(output, &format!("node {} is not running", node.id), &[]);
         return Ok(());
     };
     if !force {
@@ -48,7 +48,7 @@ pub async fn stop(args: StopArgs, output: OutputMode) -> Result<(), CliError> {
     process::terminate(running);
     if !process::wait_for_exit(running, STOP_DEADLINE).await {
         let message = format!(
-            "node {} (pid {}) still runs {} s after SIGTERM",
+            "node {} (pid {}) is still running {} s after SIGTERM",
             node.id,
             running.pid,
             STOP_DEADLINE.as_secs()
@@ -56,7 +56,7 @@ pub async fn stop(args: StopArgs, output: OutputMode) -> Result<(), CliError> {
         return Err(CliError::new(Exit::Unavailable, message)
             .because(process::log_tail(&node.log))
             .advise(format!(
-                "wait, or end it with `kill -9 {}`: nothing acknowledged is lost",
+                "wait, or kill it with `kill -9 {}`: no acknowledged data is lost",
                 running.pid
             )));
     }
@@ -67,7 +67,7 @@ pub async fn stop(args: StopArgs, output: OutputMode) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Shards that have a majority of living replicas, and would have none without this node.
+/// Counts the shards that have quorum and would lose it without this node.
 fn shards_losing_quorum(view: &ClusterResponse, node: u64) -> usize {
     let is_alive = |id: u64| {
         let known = view.nodes.iter().find(|known| known.id == id);
@@ -76,16 +76,16 @@ fn shards_losing_quorum(view: &ClusterResponse, node: u64) -> usize {
     let loses = |shard: &&ClusterShardResponse| {
         let alive = shard.voters.iter().filter(|id| is_alive(**id)).count();
         let without = alive - usize::from(shard.voters.contains(&node) && is_alive(node));
-        // One alone has nobody to lose it to.
+        // Shards with a single replica are not counted.
         shard.voters.len() > 1 && 2 * alive > shard.voters.len() && 2 * without <= shard.voters.len()
     };
     view.shards.iter().filter(loses).count()
 }
 
-/// Asks whoever sits at a terminal; a script is told, and goes on.
+/// Asks for confirmation on a terminal. Without a terminal, only prints a warning.
 ///
 /// # Errors
-/// The answer was no.
+/// Fails if the user declines.
 fn confirm(node: u64, lost: usize) -> Result<(), CliError> {
     if lost == 0 {
         return Ok(());
@@ -93,18 +93,19 @@ fn confirm(node: u64, lost: usize) -> Result<(), CliError> {
     let mut stderr = std::io::stderr();
     let _ = writeln!(
         stderr,
-        "warning: without node {node}, {lost} shards have no majority, and nobody serves their devices until it is back"
+        "warning: without node {node}, {lost} shards have no majority, and their devices are unavailable until it \
+         restarts"
     );
     if !(stderr.is_terminal() && std::io::stdin().is_terminal()) {
         return Ok(());
     }
-    let _ = write!(stderr, "stop it all the same? [y/N] ");
+    let _ = write!(stderr, "stop it anyway? [y/N] ");
     let mut answer = String::new();
     let _ = std::io::stdin().read_line(&mut answer);
     match answer.trim() {
         "y" | "Y" | "yes" => Ok(()),
         _ => Err(CliError::new(Exit::Usage, "nothing was stopped")
-            .advise("start the others first, or stop this one with --force")),
+            .advise("start the other nodes first, or stop this one with --force")),
     }
 }
 
@@ -114,7 +115,7 @@ pub async fn down(path: &Path, output: OutputMode) -> Result<(), CliError> {
     print_result(
         output,
         &format!(
-            "{} nodes stopped; the data stays in {}",
+            "{} nodes stopped; the data remains in {}",
             stopped.len(),
             directory.path.display()
         ),
@@ -130,10 +131,10 @@ fn print_result(output: OutputMode, text: &str, stopped: &[u64]) {
     }
 }
 
-/// Stops every node that runs, all at once; kills what does not end in time, with a warning.
+/// Stops all running nodes concurrently. Kills those that miss the deadline and prints a warning.
 ///
 /// # Errors
-/// A process survives even that (69), or the disk refuses (74).
+/// Fails if a process survives SIGKILL (69) or a write fails (74).
 pub async fn stop_all(directory: &mut ClusterDirectory, progress: &mut ProgressLine) -> Result<Vec<u64>, CliError> {
     let _lock = ClusterDirectory::lock(&directory.path)?;
     let mut running: Vec<(NodeEntry, RunningNodeProcess)> = Vec::new();
@@ -141,7 +142,7 @@ pub async fn stop_all(directory: &mut ClusterDirectory, progress: &mut ProgressL
         running.extend(process::running(node).map(|found| (node.clone(), found)));
     }
     progress.set_status(&format!("stopping {} nodes", running.len()));
-    // Polled together, so all are asked before any is waited for.
+    // Polled together, so every node gets the signal before any wait starts.
     let progress = &*progress;
     let stops = running
         .iter()
@@ -155,10 +156,10 @@ pub async fn stop_all(directory: &mut ClusterDirectory, progress: &mut ProgressL
     Ok(running.iter().map(|(node, _)| node.id).collect())
 }
 
-/// Stops one process; kills it, with a warning, when it does not end in time.
+/// Stops one process. Kills it and prints a warning if it misses the deadline.
 ///
 /// # Errors
-/// It survives even that (69).
+/// Fails if the process survives SIGKILL (69).
 pub async fn stop_process(
     node: &NodeEntry,
     process: RunningNodeProcess,
@@ -169,7 +170,7 @@ pub async fn stop_process(
         return Ok(());
     }
     progress.note(&format!(
-        "warning: node {} (pid {}) did not stop within {} s and is killed; see {}",
+        "warning: node {} (pid {}) did not stop within {} s and is being killed; see {}",
         node.id,
         process.pid,
         STOP_DEADLINE.as_secs(),
@@ -179,10 +180,10 @@ pub async fn stop_process(
     if process::wait_for_exit(process, KILL_DEADLINE).await {
         return Ok(());
     }
-    let message = format!("node {} (pid {}) survives SIGKILL", node.id, process.pid);
+    let message = format!("node {} (pid {}) did not exit after SIGKILL", node.id, process.pid);
     Err(CliError::new(Exit::Unavailable, message)
-        .because("the kernel does not let go of it; its disk may hang")
-        .advise("look at the disk, then try again"))
+        .because("the process is blocked in the kernel, possibly on disk I/O")
+        .advise("check the disk, then try again"))
 }
 
 #[cfg(test)]
@@ -197,9 +198,13 @@ mod tests {
             let nodes: Vec<_> = (1..=5).map(|id| json!({"id": id, "state": state(id)})).collect();
             serde_json::from_str(&format!("{{\"nodes\":{},{shards}}}", json!(nodes))).expect("a view")
         };
-        assert_eq!(shards_losing_quorum(&view(0), 2), 0, "the first is one too many");
+        assert_eq!(
+            shards_losing_quorum(&view(0), 2),
+            0,
+            "stopping the first node keeps quorum"
+        );
         assert_eq!(shards_losing_quorum(&view(1), 2), 1);
         assert_eq!(shards_losing_quorum(&view(2), 1), 1);
-        assert_eq!(shards_losing_quorum(&view(2), 2), 0, "it is gone already");
+        assert_eq!(shards_losing_quorum(&view(2), 2), 0, "the node is already down");
     }
 }

@@ -1,5 +1,5 @@
-//! What there is to know of a cluster: what stands in its directory, where it has one here, and what the nodes that
-//! answer say of all of them. Judges nothing.
+//! Collects the state of a cluster from its local directory, if there is one, and from the responses of its nodes.
+//! Health evaluation happens elsewhere.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,27 +15,27 @@ use crate::device::{client, ClusterTarget};
 use crate::failure::CliError;
 
 pub struct ClusterSurvey {
-    /// Nodes in `cluster.json`; none of a cluster that is known by an address.
+    /// Nodes in `cluster.json`; empty for a cluster addressed by URL.
     local: Vec<NodeEntry>,
-    /// Who answered, and what.
+    /// Node id and response of each node that responded.
     views: Vec<(u64, ClusterResponse)>,
     pub cluster_id: String,
     pub shards: usize,
     pub replication: u8,
-    /// How other commands are told which cluster is meant: `--dir DIR`, or `--url URL` with what that needs.
+    /// Arguments that select this cluster in suggested commands: `--dir DIR`, or `--url URL` with its credentials.
     pub target_args: String,
-    /// The same for nodes that do not stand in `cluster.json`: by address they can be asked for all the same.
+    /// The `--url` form of these arguments, for nodes that are not in `cluster.json`.
     url_args: String,
 }
 
-/// Whether it is the catalog, the id, the name.
+/// Sort key: whether it is the catalog, id, name.
 type ShardKey = (bool, u64, String);
 
 impl ClusterSurvey {
-    /// Asks every node of a local cluster, or the one at an address, which asks the others.
+    /// Queries every node of a local cluster, or the node at a URL, which queries the others.
     ///
     /// # Errors
-    /// There is no cluster in the directory, or nobody answers at the address.
+    /// Fails if the directory has no cluster or the URL does not respond.
     pub async fn collect(target: &ClusterTarget) -> Result<Self, CliError> {
         if let Some(url) = &target.url {
             let view = rebalance::fetch_view(&client(target)?).await?;
@@ -54,7 +54,7 @@ impl ClusterSurvey {
     fn by_address(url: &str, ca: Option<&Path>, view: ClusterResponse) -> Self {
         let roots = ca.filter(|_| is_https(url));
         let roots = roots.map(|file| format!(" --ca {}", file.display()));
-        // Not the token itself: others may see the screen.
+        // Do not print the token itself.
         let target_args = format!("--url {url} --token \"$HOLDFAST_TOKEN\"{}", roots.unwrap_or_default());
         Self {
             local: Vec::new(),
@@ -67,8 +67,8 @@ impl ClusterSurvey {
         }
     }
 
-    /// `views`: what each node of the directory answered, in the order of `cluster.json`; `others`: what those did that
-    /// were invited from there.
+    /// `views` are the responses of the directory's nodes in the order of `cluster.json`; `others` are those of invited
+    /// nodes.
     pub fn of(directory: ClusterDirectory, views: Vec<Option<ClusterResponse>>, others: Vec<ClusterResponse>) -> Self {
         let target_args = format!("--dir {}", directory.path.display());
         let token = directory.path.join("token");
@@ -81,7 +81,7 @@ impl ClusterSurvey {
         let answers = file.nodes.iter().zip(views);
         let reported = answers.filter_map(|(node, view)| Some((node.id, view?)));
         let others = others.into_iter().filter_map(|view| Some((view.answered_by?, view)));
-        // Somebody else's cluster may run at an address that was ours.
+        // Another cluster may now be using one of the addresses.
         let is_ours = |view: &ClusterResponse| view.cluster_id.is_empty() || view.cluster_id == file.cluster_id;
         let reported: Vec<(u64, ClusterResponse)> = reported.chain(others).filter(|(_, view)| is_ours(view)).collect();
         let replication = reported.iter().map(|(_, view)| view.replication).max();
@@ -108,13 +108,13 @@ impl ClusterSurvey {
         seen.issues()
     }
 
-    /// Whoever knows of most replicas on their way.
+    /// The view that reports the most replica moves.
     pub fn moving(&self) -> Option<&ClusterResponse> {
         let views = self.views.iter().map(|(_, view)| view);
         views.max_by_key(|view| (view.moves.len(), view.epoch))
     }
 
-    /// As the node with the newest map says.
+    /// Feature level according to the node with the newest shard map.
     pub fn level(&self) -> Option<&FeatureLevelResponse> {
         let levels = self
             .views
@@ -124,7 +124,7 @@ impl ClusterSurvey {
     }
 
     pub fn shard_rows(&self) -> Vec<ShardRow> {
-        // In the order of their ids, the catalog last; the name is what is shown.
+        // Sorted by id with the catalog last; the name is for display.
         let mut seen: BTreeMap<ShardKey, Vec<(u64, &ClusterShardResponse)>> = BTreeMap::new();
         for (node, view) in &self.views {
             for (shard, catalog) in view
@@ -147,10 +147,10 @@ impl ClusterSurvey {
             .collect()
     }
 
-    /// Those of `cluster.json`, whether they run or not, and those that the cluster knows besides.
+    /// Rows for all nodes in `cluster.json`, running or not, and for any other cluster members.
     pub fn node_rows(&self, shards: &[ShardRow]) -> Vec<NodeRow> {
         let mut rows: Vec<NodeRow> = self.local.iter().map(|node| self.local_row(node)).collect();
-        // A damaged node knows the founders only, also those that have left.
+        // A corrupt node knows only the initial members, including removed ones.
         let newest = self.views.iter().map(|(_, view)| view).max_by_key(|view| view.epoch);
         let known = newest.map(|view| view.nodes.clone()).unwrap_or_default();
         let unlisted = known
@@ -170,11 +170,11 @@ impl ClusterSurvey {
         let pid = process::running(node).map(|running| running.pid);
         let own = self.views.iter().find(|(id, _)| *id == node.id).map(|(_, view)| view);
         let of = |view: &ClusterResponse| view.nodes.iter().find(|reported| reported.id == node.id).cloned();
-        // What it says of itself counts; else what the others say.
+        // Prefer the node's own report over those of its peers.
         let seen = own
             .and_then(of)
             .or_else(|| self.views.iter().find_map(|(_, view)| of(view)));
-        // One that answers runs, wherever its data is now.
+        // A node that responds is running, even if its data directory has moved.
         let state = match (pid, own) {
             (None, None) => "stopped".to_owned(),
             (Some(_), None) => "silent".to_owned(),
@@ -202,7 +202,7 @@ impl ClusterSurvey {
 impl From<ClusterNodeResponse> for NodeRow {
     fn from(reported: ClusterNodeResponse) -> Self {
         let unfit = reported.unfit();
-        // Versions that say no level wrote it beside the version of others.
+        // Versions without a level field append the level to the version strings of other nodes.
         let (version, signed) = Level::split_version(&reported.version);
         let level = reported.level.or((!version.is_empty()).then_some(signed.0));
         Self {
@@ -226,14 +226,14 @@ impl From<ClusterNodeResponse> for NodeRow {
     }
 }
 
-/// Why a node ended by itself; see `serve`.
+/// The fatal log line of a node that exited on its own; see `serve`.
 fn last_words(log: &Path) -> Option<String> {
     let is_fatal = |line: &&str| line.contains(node_base::observe::logs::FATAL_MARK) || line.starts_with("error: ");
     process::log_tail(log).lines().rev().find(is_fatal).map(str::to_owned)
 }
 
 fn shard_row(id: String, reported: &[(u64, &ClusterShardResponse)]) -> ShardRow {
-    // A node that says of itself that it leads knows the lag; of two, the later term is right.
+    // Only the leader knows the lag. If two nodes claim to lead, the later term wins.
     let newest = reported
         .iter()
         .max_by_key(|(node, shard)| (shard.term, shard.leader == Some(*node), shard.leader.is_some()));
@@ -249,7 +249,7 @@ fn shard_row(id: String, reported: &[(u64, &ClusterShardResponse)]) -> ShardRow 
     }
 }
 
-/// Whose replica has which fault; every node repeats what it has heard: `node 2: rebuilding …`.
+/// Replica faults by node. Every node also relays the faults of others, as `node 2: rebuilding …`.
 fn faults(reported: &[(u64, &ClusterShardResponse)]) -> Vec<(u64, String)> {
     let mut faults = BTreeMap::new();
     for (node, shard) in reported {
@@ -277,7 +277,7 @@ mod tests {
             zones: None,
         };
         let directory = ClusterDirectory::plan_new(Path::new("/x"), plan).expect("a design");
-        // Node 2 is damaged: it lists the founders, also one that has left, and nobody who came later.
+        // Node 2 is corrupt: it lists the initial members, including a removed one, and no later ones.
         let views = [
             r#"{"epoch":7,"nodes":[{"id":1,"state":"up"},{"id":2,"state":"damaged"},{"id":4,"state":"draining"}]}"#,
             r#"{"nodes":[{"id":1,"state":"down"},{"id":2,"state":"damaged"},{"id":3,"state":"down"}]}"#,
@@ -313,7 +313,7 @@ mod tests {
         );
     }
 
-    /// The first node of a cluster that has grown by invitations stands alone in `cluster.json`.
+    /// In a cluster extended by invitations, `cluster.json` lists only the first node.
     #[test]
     fn invited_nodes_report_when_first_node_is_down() {
         let plan = LocalClusterPlan {

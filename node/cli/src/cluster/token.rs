@@ -1,4 +1,4 @@
-//! `cluster token`: what lets new nodes join, for a while.
+//! `cluster token`: manages the time-limited tokens that allow new nodes to join.
 
 use std::time::Duration;
 
@@ -15,9 +15,10 @@ use crate::token::{RevocationSpec, RevokeArgs};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum JoinTokenCommand {
-    /// Create a token; it is shown once
+    /// Create a join token; it is shown only once
     #[command(
-        after_help = "Example:\n  (umask 077; holdfast cluster token create --ttl 2h --dir /tmp/hf > join-token)\n\nStandard output is the token alone."
+        after_help = "Example:\n  (umask 077; holdfast cluster token create --ttl 2h --dir /tmp/hf > join-token)\n\n\
+             Only the token is written to standard output."
     )]
     Create(CreateJoinTokenArgs),
     /// List valid tokens, without their secrets
@@ -54,17 +55,17 @@ pub async fn run(command: JoinTokenCommand, output: OutputMode) -> Result<(), Cl
             let revocation = RevocationSpec {
                 path: PATH,
                 list: "holdfast cluster token list",
-                done: "admits nobody any more",
+                done: "is revoked",
             };
             args.revoke(&revocation, output).await
         }
     }
 }
 
-/// A new join token as the cluster tells of it: `id`, `token`, `expires_at`.
+/// Creates a join token and returns the response: `id`, `token`, `expires_at`.
 ///
 /// # Errors
-/// Nobody answers, or it is refused.
+/// Fails if no node responds or the request is rejected.
 pub(super) async fn create_token(client: &ApiClient, lifetime: Duration) -> Result<Value, CliError> {
     let request = ApiRequest {
         path: PATH,
@@ -75,7 +76,7 @@ pub(super) async fn create_token(client: &ApiClient, lifetime: Duration) -> Resu
 }
 
 /// # Errors
-/// Nobody answers, or there is no token of this id.
+/// Fails if no node responds or the token does not exist.
 pub(super) async fn revoke(client: &ApiClient, id: &str) -> Result<(), CliError> {
     let path = format!("{PATH}/{id}");
     let request = ApiRequest {
@@ -87,15 +88,15 @@ pub(super) async fn revoke(client: &ApiClient, id: &str) -> Result<(), CliError>
 
 async fn create(args: &CreateJoinTokenArgs, output: OutputMode) -> Result<(), CliError> {
     let lifetime = duration::parse(&args.ttl).map_err(|reason| {
-        CliError::new(Exit::Usage, format!("{:?} is no duration", args.ttl))
+        CliError::new(Exit::Usage, format!("{:?} is not a valid duration", args.ttl))
             .because(reason)
-            .advise("write --ttl 2h")
+            .advise("use, for example, --ttl 2h")
     })?;
     if !TTL_SECS.contains(&lifetime.as_secs()) {
         return Err(
-            CliError::new(Exit::Usage, format!("a join token cannot live for {}", args.ttl))
-                .because("it admits whoever has it")
-                .advise("write --ttl from 60s to 7d"),
+            CliError::new(Exit::Usage, format!("join token lifetime {} is out of range", args.ttl))
+                .because("anyone who has the token can add a node")
+                .advise("use a --ttl from 60s to 7d"),
         );
     }
     let created = create_token(&client(&args.target)?, lifetime).await?;
@@ -104,7 +105,7 @@ async fn create(args: &CreateJoinTokenArgs, output: OutputMode) -> Result<(), Cl
         OutputMode::Table => {
             output::line(created["token"].as_str().unwrap_or_default());
             let until = created["expires_at"].as_str().unwrap_or("?");
-            // Not beside the token, which may go into a file as it is.
+            // Goes to stderr so that stdout can be redirected to a token file.
             output::warn(&format!(
                 "valid until {until}; put it into cluster.join_token_file of the new node"
             ));

@@ -1,5 +1,5 @@
-//! `cluster up` and `cluster start`: makes what is missing, starts what does not run, waits until
-//! every shard has a leader. Restarts nothing by itself.
+//! `cluster up` and `cluster start`: create missing files, start stopped nodes, and wait until every shard has a
+//! leader. Nodes that exit are not restarted automatically.
 
 use std::future::Future;
 use std::path::Path;
@@ -16,13 +16,12 @@ use crate::console;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
-/// How long the nodes may take until every shard has a leader.
+/// Time allowed until every shard has a leader.
 const READY_DEADLINE: Duration = Duration::from_secs(60);
-/// How often they are asked meanwhile.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the foreground summary is renewed.
+/// Refresh interval of the foreground summary.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(1);
-/// What a node says that was removed and is started all the same.
+/// Text that a removed node logs when it is started.
 const REMOVED_MARKER: &str = "was removed from this cluster";
 const NODES_DEFAULT: u16 = 3;
 const SHARDS_DEFAULT: u16 = 16;
@@ -32,19 +31,19 @@ pub struct UpArgs {
     /// Number of nodes of a new cluster [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub nodes: Option<u16>,
-    /// First port of a new cluster; node i uses base + 10(i-1) and the nine above [default: 18830]
+    /// First port of a new cluster; node i uses ten ports starting at base + 10(i-1) [default: 18830]
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1..))]
     pub base_port: Option<u16>,
-    /// Shards of a new cluster, fixed for ever [default: 16]
+    /// Number of shards of a new cluster; cannot be changed later [default: 16]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub shards: Option<u16>,
-    /// Return once every shard has a leader; the nodes go on running
+    /// Return once every shard has a leader; the nodes keep running
     #[arg(long)]
     pub detach: bool,
     /// Allow drills to inject faults (`holdfast chaos`); applies to this cluster from now on
     #[arg(long)]
     pub allow_drills: bool,
-    /// Node i of a new cluster listens on 127.0.1.i, so that a firewall can tell the nodes apart
+    /// Make node i of a new cluster listen on 127.0.1.i, so that firewall rules can distinguish the nodes
     #[arg(long = "separate-addresses", alias = "own-addresses")]
     pub own_addresses: bool,
     /// Number of zones over which the nodes of a new cluster are distributed [default: one for each node]
@@ -76,7 +75,7 @@ pub async fn up(args: UpArgs, output: OutputMode) -> Result<(), CliError> {
     wait_for_killed_processes(&directory.file.nodes).await;
     let drills_newly_allowed = args.allow_drills && !directory.file.allow_drills;
     directory.file.allow_drills |= args.allow_drills;
-    // Listened for before anything runs: Ctrl-C reaches this command alone, and the nodes would go on.
+    // Install the handler before starting nodes: Ctrl-C reaches only this process and would leave them running.
     let mut interrupted = std::pin::pin!(stop_signal(args.detach));
     let mut started = tokio::select! {
         biased;
@@ -86,7 +85,7 @@ pub async fn up(args: UpArgs, output: OutputMode) -> Result<(), CliError> {
     drop(lock);
     let mut progress = ProgressLine::new();
     if drills_newly_allowed && started.len() < directory.file.nodes.len() {
-        progress.set_status("nodes that run already take no faults before they are started anew");
+        progress.set_status("running nodes accept fault injection only after a restart");
     }
     let ready = tokio::select! {
         biased;
@@ -109,7 +108,7 @@ pub async fn up(args: UpArgs, output: OutputMode) -> Result<(), CliError> {
     foreground(&mut directory, started, progress, interrupted).await
 }
 
-/// Comes back when the nodes are to stop with this command; those that are detached never are.
+/// Resolves on a stop signal. Never resolves for detached nodes.
 async fn stop_signal(detached: bool) {
     match detached {
         true => std::future::pending().await,
@@ -125,7 +124,7 @@ pub async fn start(args: NodeArg, output: OutputMode) -> Result<(), CliError> {
     if let Some(running) = process::running(&node) {
         print_node(
             output,
-            &format!("node {} runs already (pid {})", node.id, running.pid),
+            &format!("node {} is already running (pid {})", node.id, running.pid),
             &node,
         );
         return Ok(());
@@ -140,10 +139,10 @@ pub async fn start(args: NodeArg, output: OutputMode) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Starts one node that does not run, with this program or another one, and waits until it answers.
+/// Starts one stopped node, optionally with another binary, and waits until it responds.
 ///
 /// # Errors
-/// As `cluster start`.
+/// Same as `cluster start`.
 pub(super) async fn start_quietly(path: &Path, id: u64, program: Option<&Path>) -> Result<(), CliError> {
     let mut directory = ClusterDirectory::open(path)?;
     directory.binary = program.map(Path::to_owned);
@@ -154,13 +153,13 @@ pub(super) async fn start_quietly(path: &Path, id: u64, program: Option<&Path>) 
     wait_serving(&directory, &node, &mut started).await
 }
 
-/// What a node that was just started says of itself.
+/// State that a newly started node reports.
 enum StartupState {
     Ready,
     Drained,
     Rebuilding,
     Damaged(String),
-    /// It waits for something, most likely for other nodes.
+    /// The node is not ready, most likely because it is waiting for other nodes.
     NotReady(String),
 }
 
@@ -178,26 +177,29 @@ impl StartupState {
     fn text(&self, id: u64, dir: &Path) -> String {
         let dir = dir.display();
         match self {
-            Self::Ready => format!("node {id} serves"),
+            Self::Ready => format!("node {id} is ready"),
             Self::Drained => format!(
-                "node {id} runs and is drained: it takes no connections\n    → `holdfast cluster undrain {id} --dir {dir}`"
+                "node {id} is running but drained: it accepts no connections\n    → `holdfast cluster undrain {id} \
+                 --dir {dir}`"
             ),
             Self::Rebuilding => {
-                format!("node {id} runs and serves what it has; the rest of its state is sent to it by the others")
+                format!(
+                    "node {id} is running and serves the data it has; the rest is being rebuilt from the other nodes"
+                )
             }
             Self::Damaged(reason) => format!(
-                "node {id} runs, but takes no part: {reason}\n    → `holdfast cluster repair {id} --dir {dir}` replaces \
-                 it"
+                "node {id} is running but quarantined: {reason}\n    → `holdfast cluster repair {id} --dir {dir}` \
+                 replaces it"
             ),
-            Self::NotReady(reason) => format!(
-                "node {id} runs and does not serve yet: {reason}\n    → see `holdfast cluster status --dir {dir}`"
-            ),
+            Self::NotReady(reason) => {
+                format!("node {id} is running but not ready yet: {reason}\n    → see `holdfast status --dir {dir}`")
+            }
         }
     }
 }
 
-/// Waits a moment until it is clear how the node is: it may find out from its peers only, a moment
-/// after it began to answer, that it must not take part.
+/// Waits briefly for a definite state. A node may learn from its peers that it is quarantined only after it has begun
+/// to respond.
 async fn wait_for_startup_state(
     directory: &ClusterDirectory,
     node: &NodeEntry,
@@ -216,7 +218,7 @@ async fn wait_for_startup_state(
 
 async fn startup_state(directory: &ClusterDirectory, node: &NodeEntry) -> StartupState {
     let Ok(client) = view::client(directory, node) else {
-        return StartupState::NotReady("it cannot be asked".to_owned());
+        return StartupState::NotReady("failed to create a client for it".to_owned());
     };
     if let Some(view) = view::fetch(&client).await {
         let own = view.nodes.into_iter().find(|reported| reported.id == node.id);
@@ -237,8 +239,8 @@ async fn startup_state(directory: &ClusterDirectory, node: &NodeEntry) -> Startu
     }
 }
 
-/// A process that was just killed counts as running until the kernel has taken it down; taking it
-/// for alive would leave its node stopped.
+/// A killed process appears to be running until the kernel has cleaned it up. Without this wait its node would not be
+/// started.
 async fn wait_for_killed_processes(nodes: &[NodeEntry]) {
     if nodes.iter().any(|node| process::running(node).is_some()) {
         tokio::time::sleep(EXIT_GRACE).await;
@@ -246,7 +248,7 @@ async fn wait_for_killed_processes(nodes: &[NodeEntry]) {
 }
 
 const EXIT_GRACE: Duration = Duration::from_millis(400);
-/// How long a node that answers may take until it serves, before it is said that it does not.
+/// Time allowed for a responding node to become ready before it is reported as not ready.
 const STARTUP_STATE_DEADLINE: Duration = Duration::from_secs(8);
 
 fn print_node(output: OutputMode, text: &str, node: &NodeEntry) {
@@ -286,7 +288,8 @@ pub(super) fn plan(args: &UpArgs) -> Result<LocalClusterPlan, CliError> {
     Ok(plan)
 }
 
-/// Ports and shards are fixed when a cluster is made; nodes are added and removed by name.
+/// Rejects options that differ from the existing cluster. Ports and shards are fixed at creation; nodes are added and
+/// removed with separate commands.
 fn check_fixed_options(directory: &ClusterDirectory, args: &UpArgs) -> Result<(), CliError> {
     let file = &directory.file;
     let nodes = u16::try_from(file.nodes.len()).unwrap_or(u16::MAX);
@@ -300,16 +303,19 @@ fn check_fixed_options(directory: &ClusterDirectory, args: &UpArgs) -> Result<()
         if requested.is_some_and(|requested| requested != fixed) {
             let message = format!("the cluster in {} has {name} {fixed}", directory.path.display());
             return Err(CliError::new(Exit::BadInput, message)
-                .because("ports and shards are fixed when a cluster is made, nodes come and go by other commands")
+                .because(
+                    "ports and shards are fixed when a cluster is created; nodes are added and removed with \
+                     separate commands",
+                )
                 .advise(format!(
-                    "leave {name} out; `holdfast cluster add` and `remove` change the number of nodes"
+                    "omit {name}; `holdfast cluster add` and `remove` change the number of nodes"
                 )));
         }
     }
     Ok(())
 }
 
-/// Starts every node that does not run (or only `only`), after checking that all ports are free.
+/// Starts every stopped node (or just `only`) after checking that all ports are free.
 async fn start_missing(directory: &mut ClusterDirectory, only: Option<u64>) -> Result<Vec<StartedNode>, CliError> {
     let is_selected = |node: &NodeEntry| only.is_none_or(|id| id == node.id);
     directory.ensure_own_data()?;
@@ -326,7 +332,7 @@ async fn start_missing(directory: &mut ClusterDirectory, only: Option<u64>) -> R
         process::await_ports(node).await?;
     }
     if missing.len() == directory.file.nodes.len() {
-        // All of them read their token now.
+        // All nodes are starting and will read the current token.
         directory.previous_token = None;
     }
     directory.save()?;
@@ -340,7 +346,7 @@ async fn start_missing(directory: &mut ClusterDirectory, only: Option<u64>) -> R
     Ok(started)
 }
 
-/// Waits until every node answers and knows a leader of every shard.
+/// Waits until every node responds and knows the leader of every shard.
 async fn wait_ready(
     directory: &ClusterDirectory,
     started: &mut [StartedNode],
@@ -372,7 +378,7 @@ async fn wait_ready(
             return Ok(());
         }
         progress.set_status(&format!(
-            "starting: {responding} of {nodes} nodes answer, {led} of {shards} shards have a leader"
+            "starting: {responding} of {nodes} nodes responding, {led} of {shards} shards have a leader"
         ));
         if Instant::now() >= deadline {
             return Err(not_ready(directory, &unresponsive, led));
@@ -388,7 +394,7 @@ fn not_ready(directory: &ClusterDirectory, unresponsive: &[&NodeEntry], led: usi
     } else {
         let logs = unresponsive.iter().map(|node| {
             format!(
-                "node {} does not answer; its log ends with\n{}",
+                "node {} is not responding; its log ends with\n{}",
                 node.id,
                 process::log_tail(&node.log)
             )
@@ -399,7 +405,7 @@ fn not_ready(directory: &ClusterDirectory, unresponsive: &[&NodeEntry], led: usi
     CliError::new(Exit::Unavailable, message)
         .because(reason)
         .advise(format!(
-            "see `holdfast cluster status --dir {dir}`; `holdfast cluster down --dir {dir}` stops what runs"
+            "see `holdfast status --dir {dir}`; `holdfast cluster down --dir {dir}` stops the running nodes"
         ))
 }
 
@@ -420,7 +426,7 @@ pub(super) async fn wait_serving(
     Ok(())
 }
 
-/// A node that ended while it was started takes its exit code along, where that says more.
+/// Fails if a node exited during startup, passing on its exit code if that is more specific.
 pub(super) fn fail_if_exited(directory: &ClusterDirectory, started: &mut [StartedNode]) -> Result<(), CliError> {
     for node in started {
         let Ok(Some(status)) = node.child.try_wait() else {
@@ -435,17 +441,17 @@ pub(super) fn fail_if_exited(directory: &ClusterDirectory, started: &mut [Starte
         let tail = process::log_tail(log);
         let advice = match tail.contains(REMOVED_MARKER) {
             true => format!(
-                "strike it off: `holdfast cluster up --detach --dir {dir}` leaves the others running, and then \
-                 `holdfast cluster remove {} --dir {dir}` forgets it",
+                "remove it from the local cluster: `holdfast cluster up --detach --dir {dir}` leaves the other nodes \
+                 running; then run `holdfast cluster remove {} --dir {dir}`",
                 node.id
             ),
             false => format!(
-                "fix what the log names and run the same command again; `holdfast cluster down --dir {dir}` stops the \
-                 others"
+                "fix the error in the log and run the command again; `holdfast cluster down --dir {dir}` stops the \
+                 other nodes"
             ),
         };
         return Err(
-            CliError::new(exit, format!("node {} ended while it was started ({status})", node.id))
+            CliError::new(exit, format!("node {} exited during startup ({status})", node.id))
                 .because(format!("its log {} ends with\n{tail}", log.display()))
                 .advise(advice),
         );
@@ -456,7 +462,7 @@ pub(super) fn fail_if_exited(directory: &ClusterDirectory, started: &mut [Starte
 async fn report(directory: &ClusterDirectory, started: usize, output: OutputMode) {
     let file = &directory.file;
     if output == OutputMode::Json {
-        return output::json(&serde_json::to_value(file).expect("plain data becomes JSON"));
+        return output::json(&serde_json::to_value(file).expect("plain data serializes to JSON"));
     }
     output::line(&format!(
         "{} nodes serve {} shards ({} replicas each), {started} started now, in {}",
@@ -477,7 +483,7 @@ async fn report(directory: &ClusterDirectory, started: usize, output: OutputMode
     output::table(&["node", "pid", "mqtt", "http"], rows.collect());
     output::line("devices connect without credentials (development mode, loopback only)");
     if let Some(link) = console::local_link(directory).await {
-        output::line(&format!("console: {link} (signs you in, once)"));
+        output::line(&format!("console: {link} (single-use sign-in link)"));
     }
 }
 
@@ -500,20 +506,20 @@ async fn foreground(
             () = tokio::time::sleep(SUMMARY_INTERVAL) => {}
         }
     }
-    // Another command may have started or stopped nodes meanwhile.
+    // Another command may have started or stopped nodes in the meantime.
     *directory = ClusterDirectory::open(&directory.path)?;
     let stopped = stop::stop_all(directory, &mut progress).await;
     reap_exited(&directory.path, &mut started, &progress);
     stopped.map(|_| ())
 }
 
-/// Reaps nodes that ended, and says so; nobody starts them again.
+/// Reaps and reports nodes that exited. They are not restarted.
 fn reap_exited(path: &Path, started: &mut Vec<StartedNode>, progress: &ProgressLine) {
     started.retain_mut(|node| match node.child.try_wait() {
         Ok(Some(status)) => {
             let restart_command = format!("holdfast cluster start {} --dir {}", node.id, path.display());
             progress.note(&format!(
-                "node {} ended ({status}); start it again with `{restart_command}`",
+                "node {} exited ({status}); restart it with `{restart_command}`",
                 node.id
             ));
             false

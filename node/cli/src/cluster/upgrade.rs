@@ -1,4 +1,4 @@
-//! `cluster upgrade`: another version of the program, one node at a time, while the others serve.
+//! `cluster upgrade`: rolling upgrade of a local cluster, one node at a time.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -18,7 +18,7 @@ use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 use crate::value_parsers;
 
-/// How long the cluster may take to be well again before the next node is stopped.
+/// Time allowed for the cluster to become healthy before the next node is stopped.
 const HEALTHY_DEADLINE: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -26,13 +26,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub struct UpgradeArgs {
     #[command(flatten)]
     target: ClusterTarget,
-    /// Only this node [default: all that run]
+    /// Upgrade only this node [default: all running nodes]
     #[arg(long, value_name = "ID", conflicts_with = "finish")]
     node: Option<u64>,
-    /// The program that the nodes shall run, also an older one [default: this one]
+    /// Binary for the nodes to run; may be an older version [default: this binary]
     #[arg(long = "binary", alias = "program", value_name = "FILE", value_parser = value_parsers::path(), conflicts_with = "finish")]
     program: Option<PathBuf>,
-    /// Enable the new features of the version that all nodes run; a downgrade is impossible after that
+    /// Enable the new features of the version that all nodes run; rollback is impossible afterwards
     #[arg(long)]
     finish: bool,
 }
@@ -42,11 +42,9 @@ pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliErr
         return finish(&args.target, output).await;
     }
     if args.target.url.is_some() {
-        return Err(
-            CliError::new(Exit::Usage, "nodes are upgraded on the machines that they run on")
-                .because("by --url, only --finish can be asked for")
-                .advise("docs/upgrade says how it is done with systemd and on Kubernetes"),
-        );
+        return Err(CliError::new(Exit::Usage, "nodes must be upgraded on their own hosts")
+            .because("with --url, only --finish is supported")
+            .advise("see docs/upgrade.md for the procedure with systemd and on Kubernetes"));
     }
     let program = match &args.program {
         Some(program) => program.clone(),
@@ -67,7 +65,7 @@ pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliErr
         .filter(|node| args.node.is_none_or(|id| id == node.id));
     for node in selected_nodes {
         let Some(running) = process::running(node) else {
-            progress.note(&format!("node {} does not run and is left as it is", node.id));
+            progress.note(&format!("node {} is not running; skipped", node.id));
             continue;
         };
         let current_exe = fs::metadata(format!("/proc/{}/exe", running.pid));
@@ -87,7 +85,7 @@ pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliErr
         OutputMode::Json => output::json(&json!({ "upgraded": upgraded, "feature_level": survey.level() })),
         OutputMode::Table => {
             output::line(&match upgraded.len() {
-                0 => "every node that runs does so already".to_owned(),
+                0 => "all running nodes already use this binary".to_owned(),
                 1 => "1 node upgraded".to_owned(),
                 many => format!("{many} nodes upgraded"),
             });
@@ -102,7 +100,7 @@ pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliErr
     Ok(())
 }
 
-/// Drains the node, ends it, starts it with the other program, and lets it serve again.
+/// Drains and stops the node, starts it with the new binary, and undrains it.
 async fn restart_node(
     target: &ClusterTarget,
     node: &NodeEntry,
@@ -110,13 +108,13 @@ async fn restart_node(
     (program, progress): (&Path, &mut ProgressLine),
 ) -> Result<(), CliError> {
     progress.set_status(&format!("node {}: draining", node.id));
-    // One that is alone has nobody to take over.
+    // A single node has no peer to drain to.
     let is_alone = ClusterDirectory::open(&target.dir)?.file.nodes.len() == 1;
     let was_draining = drain::is_draining(target, node.id).await?;
     if !is_alone {
         drain::drain_node(target, node.id).await?;
     }
-    progress.set_status(&format!("node {}: starting anew", node.id));
+    progress.set_status(&format!("node {}: restarting", node.id));
     stop::stop_process(node, running, progress).await?;
     up::start_quietly(&target.dir, node.id, Some(program)).await?;
     if !is_alone && !was_draining {
@@ -125,7 +123,7 @@ async fn restart_node(
     Ok(())
 }
 
-/// Nothing serious is wrong, and nobody is far behind: one node less is harmless.
+/// Waits until there is no serious health issue and no high replication lag, so that one node can safely stop.
 async fn wait_until_healthy(target: &ClusterTarget, progress: &mut ProgressLine) -> Result<(), CliError> {
     let deadline = Instant::now() + HEALTHY_DEADLINE;
     loop {
@@ -138,19 +136,16 @@ async fn wait_until_healthy(target: &ClusterTarget, progress: &mut ProgressLine)
         let Some(issue) = issues.iter().find(|issue| issue.serious || lagging) else {
             return Ok(());
         };
-        progress.set_status(&format!("waiting until the cluster is well: {}", issue.what));
+        progress.set_status(&format!("waiting until the cluster is healthy: {}", issue.what));
         if Instant::now() >= deadline {
             let message = format!(
-                "the cluster is not well after {} s: {}",
+                "the cluster is not healthy after {} s: {}",
                 HEALTHY_DEADLINE.as_secs(),
                 issue.what
             );
             return Err(CliError::new(Exit::Unavailable, message)
-                .because("with one node less, devices could lose their service")
-                .advise(format!(
-                    "{}; then run the same command again: it goes on where it stopped",
-                    issue.advice
-                )));
+                .because("stopping a node now could make devices unavailable")
+                .advise(format!("{}; then run the same command again to resume", issue.advice)));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -164,8 +159,8 @@ async fn finish(target: &ClusterTarget, output: OutputMode) -> Result<(), CliErr
             Exit::Unavailable,
             format!("nodes {} run an older version", ids.join(", ")),
         )
-        .because("what is new would be unreadable to them")
-        .advise("upgrade them first, then finish"));
+        .because("they could not read data written with the new features")
+        .advise("upgrade them first, then run --finish again"));
     }
     let request = ApiRequest {
         path: "/api/v1/cluster/level",
@@ -176,14 +171,14 @@ async fn finish(target: &ClusterTarget, output: OutputMode) -> Result<(), CliErr
     if response.body["level"].as_u64() < supported {
         return Err(CliError::new(
             Exit::Unavailable,
-            "a node of an older version came back meanwhile, nothing was changed",
+            "a node with an older version has reconnected; nothing was changed",
         )
-        .advise("see `holdfast cluster status`, upgrade that node, then finish"));
+        .advise("see `holdfast status`, upgrade that node, then run --finish again"));
     }
     match output {
         OutputMode::Json => output::json(&response.body),
         OutputMode::Table => output::line(&format!(
-            "feature level {} is used from now on; the former version cannot come back",
+            "feature level {} is now active; rollback to the previous version is no longer possible",
             response.body["level"]
         )),
     }

@@ -1,5 +1,4 @@
-//! What the nodes of a local cluster say about it (`GET /api/v1/cluster`), read leniently: a
-//! newer node may say more.
+//! Client for `GET /api/v1/cluster`. Responses are parsed leniently because newer nodes may add fields.
 
 use std::time::Duration;
 
@@ -12,12 +11,12 @@ use super::listener_check;
 use crate::api::ApiClient;
 use crate::failure::CliError;
 
-/// How long one node is waited for when all are asked: a paused one takes the connection and never answers.
+/// Timeout per node when all are queried: a paused node accepts the connection but never responds.
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct ClusterResponse {
-    /// Every change of who belongs to the cluster raises it; 0 on a node that has no catalog.
+    /// Incremented on every membership change; 0 on a node that has no catalog.
     #[serde(default)]
     pub epoch: u64,
     #[serde(default)]
@@ -42,7 +41,7 @@ pub struct ClusterResponse {
     pub answered_by: Option<u64>,
 }
 
-/// What the nodes' versions have in common.
+/// Feature level in use and the level that all nodes support.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct FeatureLevelResponse {
     pub used: u16,
@@ -53,12 +52,13 @@ pub struct FeatureLevelResponse {
 }
 
 impl FeatureLevelResponse {
-    /// What all nodes speak, and is not used yet. `named`: how commands are told which cluster is meant.
+    /// Describes the rollback window while all nodes support a level that is not active yet. `named` holds the
+    /// arguments that select the cluster.
     pub fn rollback_note(&self, named: &str) -> Option<String> {
         (self.spoken > self.used).then(|| {
             format!(
-                "feature level {}: the former version can still come back; level {} is used a day after the last node \
-                 was upgraded, or at once with `holdfast cluster upgrade --finish {named}`",
+                "feature level {}: rollback to the previous version is still possible; level {} is activated one day \
+                 after the last node was upgraded, or immediately with `holdfast cluster upgrade --finish {named}`",
                 self.used, self.spoken
             )
         })
@@ -78,7 +78,7 @@ pub struct RebalanceResponse {
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct ReplicaMoveResponse {
-    /// `None`: the catalog.
+    /// `None` for the catalog.
     pub shard: Option<u64>,
     #[serde(default)]
     pub add: Vec<u64>,
@@ -86,7 +86,7 @@ pub struct ReplicaMoveResponse {
     pub remove: Vec<u64>,
     #[serde(default)]
     pub state: String,
-    /// As in [`ClusterShardResponse`], of the nodes to be added.
+    /// Lag of the nodes being added, in the format used by [`ClusterShardResponse`].
     #[serde(default)]
     pub lag: Value,
 }
@@ -100,7 +100,7 @@ pub struct ClusterNodeResponse {
     pub state: String,
     #[serde(default)]
     pub version: String,
-    /// The highest feature level that it speaks; older versions do not say.
+    /// Highest feature level that the node supports; absent in older versions.
     #[serde(default)]
     pub level: Option<u16>,
     #[serde(default)]
@@ -110,20 +110,20 @@ pub struct ClusterNodeResponse {
     pub http: String,
     #[serde(default)]
     pub peer: String,
-    /// Shards of which it has a replica, or is getting one.
+    /// Number of replicas that the node holds or is receiving.
     #[serde(default)]
     pub replicas: u32,
     #[serde(default)]
     pub fault: Option<String>,
     #[serde(default)]
     pub repaired: Option<String>,
-    /// What holds it back; see [`Self::unfit`].
+    /// Reasons why the node is unhealthy; see [`Self::unfit`].
     #[serde(default)]
     pub unfit: Vec<Value>,
 }
 
 impl ClusterNodeResponse {
-    /// As far as this program understands it.
+    /// The unhealthy reasons that this version can parse.
     pub fn unfit(&self) -> Vec<NodeHealthIssue> {
         let read = |unfit: &Value| serde_json::from_value(unfit.clone()).ok();
         self.unfit.iter().filter_map(read).collect()
@@ -149,7 +149,7 @@ pub struct ClusterShardResponse {
 }
 
 impl ClusterResponse {
-    /// Of the HTTP API of whoever answered.
+    /// HTTP address of the responding node.
     pub fn own_address(&self) -> Option<String> {
         let own = self.nodes.iter().find(|node| Some(node.id) == self.answered_by)?;
         Some(own.http.clone())
@@ -157,7 +157,7 @@ impl ClusterResponse {
 }
 
 impl ClusterShardResponse {
-    /// Entries each replica is behind, as far as this node knows.
+    /// Lag of each replica in log entries, as known to this node.
     pub fn lags(&self) -> Vec<(u64, u64)> {
         let pair = |node: Option<u64>, lag: Option<u64>| node.zip(lag);
         match &self.lag {
@@ -182,23 +182,24 @@ impl ClusterShardResponse {
 }
 
 /// # Errors
-/// The token cannot be sent.
+/// Fails if the token is not a valid header value.
 pub fn client(directory: &ClusterDirectory, node: &NodeEntry) -> Result<ApiClient, CliError> {
     listener_check::client(directory, [node], None)
 }
 
-/// Asks every node at once; `None` for one that does not answer. In the order of `cluster.json`.
+/// Queries all nodes concurrently. Results are in the order of `cluster.json`, with `None` for a node that does not
+/// respond.
 ///
 /// # Errors
-/// The token cannot be sent.
+/// Fails if the token is not a valid header value.
 pub async fn fetch_all(directory: &ClusterDirectory) -> Result<Vec<Option<ClusterResponse>>, CliError> {
     fetch_each(directory, &directory.file.nodes).await
 }
 
-/// As [`fetch_all`], of these nodes.
+/// Like [`fetch_all`], for the given nodes.
 ///
 /// # Errors
-/// The token cannot be sent.
+/// Fails if the token is not a valid header value.
 pub async fn fetch_each(
     directory: &ClusterDirectory,
     nodes: &[NodeEntry],
@@ -211,7 +212,7 @@ pub async fn fetch_each(
     Ok(futures::future::join_all(clients.iter().map(fetch)).await)
 }
 
-/// `None` when it does not answer.
+/// Returns `None` if the node does not respond.
 pub async fn fetch(client: &ApiClient) -> Option<ClusterResponse> {
     let response = client.get("/api/v1/cluster").await.ok()?;
     serde_json::from_value(response.body).ok()
@@ -225,7 +226,7 @@ pub fn all_have_leaders(view: &ClusterResponse, shards: usize) -> bool {
     shards_with_leader(view) == shards && view.catalog.as_ref().is_none_or(|catalog| catalog.leader.is_some())
 }
 
-/// One line for the foreground of `cluster up`.
+/// Status line for `cluster up` in the foreground.
 pub fn summary(views: &[Option<ClusterResponse>], directory: &ClusterDirectory) -> String {
     let responding = views.iter().flatten().count();
     let led = views.iter().flatten().map(shards_with_leader).max().unwrap_or(0);
@@ -244,7 +245,7 @@ pub fn summary(views: &[Option<ClusterResponse>], directory: &ClusterDirectory) 
         })
         .collect();
     format!(
-        "{responding} of {} nodes answer, {led} of {} shards led ({})",
+        "{responding} of {} nodes responding, {led} of {} shards have a leader ({})",
         views.len(),
         directory.file.shards,
         leads.join(", ")

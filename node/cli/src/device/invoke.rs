@@ -11,30 +11,32 @@ use crate::api::ApiRequest;
 use crate::failure::CliError;
 use crate::output::{self, OutputMode};
 
-/// How much longer than the call's own time its answer may be on the way.
+/// Time added to the call's timeout for the response to arrive.
 const GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Example:\n  holdfast device invoke lamp-1 blink --payload '{\"times\": 3}' --timeout 5s\n\nPrints what the device answered. Nothing is stored: a call that was sent and not answered may or may not\nhave been carried out (exit 69)."
+    after_help = "Example:\n  holdfast device invoke lamp-1 blink --payload '{\"times\": 3}' --timeout 5s\n\n\
+         Prints the device's response. Calls are not stored: a call that was sent but got no response may or may not\n\
+         have been executed (exit code 69)."
 )]
 pub struct InvokeArgs {
     #[command(flatten)]
     one: DeviceArgs,
-    /// Method
+    /// Method name
     #[arg(value_name = "NAME")]
     name: String,
     /// Payload of the call
     #[arg(long, value_name = "JSON", value_parser = any_json)]
     payload: Option<Value>,
-    /// How long to wait for the answer, 1ms to 300s
+    /// How long to wait for the response, 1ms to 300s
     #[arg(long, default_value = "30s", value_parser = timeout)]
     timeout: Duration,
 }
 
 impl InvokeArgs {
     /// # Errors
-    /// What went wrong, with its exit code.
+    /// Returns the failure with its exit code.
     pub async fn run(self, output: OutputMode) -> Result<(), CliError> {
         let timeout_ms = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
         let body = json!({ "payload": self.payload, "timeout_ms": timeout_ms });
@@ -58,16 +60,16 @@ impl InvokeArgs {
 }
 
 fn any_json(text: &str) -> Result<Value, String> {
-    serde_json::from_str(text).map_err(|error| format!("is no JSON: {error}; quote texts, such as '\"now\"'"))
+    serde_json::from_str(text).map_err(|error| format!("is not valid JSON: {error}; quote strings, such as '\"now\"'"))
 }
 
-/// With its unit, or plain seconds.
+/// Parses a duration with a unit, or plain seconds.
 fn timeout(text: &str) -> Result<Duration, String> {
     let time = text.parse().map(Duration::from_secs);
     let time = time.or_else(|_| actors::wire::duration::parse(text))?;
     match (Duration::from_millis(1)..=Duration::from_secs(300)).contains(&time) {
         true => Ok(time),
-        false => Err("allowed is 1ms to 300s".into()),
+        false => Err("must be 1ms to 300s".into()),
     }
 }
 

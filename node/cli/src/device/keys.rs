@@ -1,4 +1,4 @@
-//! `holdfast device keys` and `device token`: what a device proves who it is with.
+//! `holdfast device keys` and `device token`: manage device credentials.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -31,31 +31,34 @@ impl DeviceKeySlot {
 
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Example:\n  holdfast device keys lamp-1                    shows them\n  holdfast device keys lamp-1 --make             gives the device two new keys\n  holdfast device keys lamp-1 --rotate secondary\n  holdfast device keys lamp-1 --thumbprint \"$(openssl x509 -in lamp-1.pem -outform DER | sha256sum | cut -c-64)\""
+    after_help = "Example:\n  holdfast device keys lamp-1                    show the credentials\n  holdfast device \
+         keys lamp-1 --generate         generate two new keys\n  holdfast device keys lamp-1 --rotate secondary\n  \
+         holdfast device keys lamp-1 --thumbprint \"$(openssl x509 -in lamp-1.pem -outform DER | sha256sum | cut \
+         -c-64)\""
 )]
 pub struct DeviceKeysArgs {
     #[command(flatten)]
     one: DeviceArgs,
-    /// Replace all credentials of the device by two new keys
+    /// Replace all credentials of the device with two new keys
     #[arg(long = "generate", alias = "make", group = "change")]
     make: bool,
-    /// Replace one key; sessions that were opened with it end
+    /// Replace one key; sessions authenticated with it are closed
     #[arg(long, value_enum, value_name = "WHICH", group = "change")]
     rotate: Option<DeviceKeySlot>,
-    /// SHA-1 or SHA-256 of the certificate the device must have; give it twice for a second one
+    /// SHA-1 or SHA-256 thumbprint of the required certificate; repeat for a second certificate
     #[arg(long, value_name = "HEX", group = "change", num_args = 1)]
     thumbprint: Vec<String>,
     /// Require a certificate for the device id, issued by a CA that the nodes trust
     #[arg(long = "ca-signed", alias = "authority", group = "change")]
     authority: bool,
-    /// No credentials (development mode only; in production the device is refused)
+    /// Remove all credentials (development mode only; production mode rejects the device)
     #[arg(long, group = "change")]
     none: bool,
 }
 
 impl DeviceKeysArgs {
     /// # Errors
-    /// What went wrong, with its exit code.
+    /// Returns the failure with its exit code.
     pub async fn run(self, output: OutputMode) -> Result<(), CliError> {
         let path = device_path(&self.one.id, "/credentials");
         let target = &self.one.target;
@@ -80,8 +83,11 @@ impl DeviceKeysArgs {
                 Some(json!({ "type": "thumbprints", "primary_thumbprint": primary, "secondary_thumbprint": secondary }))
             }
             more => {
-                let message = format!("{} thumbprints were given, a device has two at most", more.len());
-                return Err(CliError::new(Exit::Usage, message).advise("give --thumbprint once or twice"));
+                let message = format!(
+                    "{} thumbprints were given, but a device can have at most two",
+                    more.len()
+                );
+                return Err(CliError::new(Exit::Usage, message).advise("pass --thumbprint once or twice"));
             }
         };
         let generated = self.make.then(|| json!({ "type": "keys" }));
@@ -93,25 +99,27 @@ impl DeviceKeysArgs {
 
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Example:\n  mosquitto_pub -V mqttv5 -i lamp-1 -u lamp-1 -P \"$(holdfast device token lamp-1)\" -t devices/lamp-1/telemetry -q 1 -m '{}'\n  holdfast device token lamp-1 --host hub.example.com --ttl 24h      for a client of Azure's IoT Hub"
+    after_help = "Example:\n  mosquitto_pub -V mqttv5 -i lamp-1 -u lamp-1 -P \"$(holdfast device token lamp-1)\" -t \
+         devices/lamp-1/telemetry -q 1 -m '{}'\n  holdfast device token lamp-1 --host hub.example.com --ttl 24h      \
+         for a client of Azure's IoT Hub"
 )]
 pub struct DeviceTokenArgs {
     #[command(flatten)]
     one: DeviceArgs,
-    /// How long it lasts, 1s to 365d
+    /// Token lifetime, 1s to 365d
     #[arg(long, default_value = "1h", value_parser = ttl)]
     ttl: Duration,
     /// The host name that an Azure client uses for the cluster
     #[arg(long, value_name = "NAME")]
     host: Option<String>,
-    /// The key that signs it
+    /// Key to sign the token with
     #[arg(long, value_enum, value_name = "WHICH", default_value = "primary")]
     key: DeviceKeySlot,
 }
 
 impl DeviceTokenArgs {
     /// # Errors
-    /// What went wrong, with its exit code.
+    /// Returns the failure with its exit code.
     pub async fn run(self, output: OutputMode) -> Result<(), CliError> {
         let path = device_path(&self.one.id, "/credentials");
         let response = call(&self.one.target, Method::GET, &path, vec![], None).await?;
@@ -120,8 +128,10 @@ impl DeviceTokenArgs {
         let key = key.and_then(|text| base64::engine::general_purpose::STANDARD.decode(text).ok());
         let Some(key) = key.map(SecretKey) else {
             return Err(
-                CliError::new(Exit::BadInput, format!("device {} has no keys", self.one.id))
-                    .advise(format!("give it some: holdfast device keys {} --make", self.one.id)),
+                CliError::new(Exit::BadInput, format!("device {} has no keys", self.one.id)).advise(format!(
+                    "generate keys: holdfast device keys {} --generate",
+                    self.one.id
+                )),
             );
         };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -167,7 +177,7 @@ mod tests {
     fn signed_token_round_trips() {
         let key = SecretKey(vec![7; 32]);
         for host in [None, Some("hub.test")] {
-            let token = sas::parse(&sign_token(&key, host, "a:b@c", 4_102_444_800)).expect("a lawful token");
+            let token = sas::parse(&sign_token(&key, host, "a:b@c", 4_102_444_800)).expect("a valid token");
             assert_eq!(
                 token.resource,
                 host.map_or(String::new(), |h| format!("{h}/")) + "devices/a:b@c"

@@ -1,4 +1,4 @@
-//! `holdfast device list`: which devices there are, with the fields that are wanted, or how many.
+//! `holdfast device list`: lists or counts devices, optionally filtered and with selected fields.
 
 use actors::expr::{ExprDialect, FieldPath, NameRoot};
 use clap::Args;
@@ -10,32 +10,32 @@ use crate::csv;
 use crate::failure::CliError;
 use crate::output::{self, Format};
 
-/// Columns of CSV where none are named.
+/// Default CSV columns.
 const CSV_FIELDS: &str = "id,status,connected,enrolled,gateway";
-/// Devices asked for at a time.
+/// Devices requested per page.
 const PAGE_ROWS: u32 = 1_000;
 
 #[derive(Args, Clone, Debug)]
 pub struct DeviceListArgs {
-    /// Which ones, as an expression: tags.site = 'north' AND version(reported.fw) < '2.4'
+    /// Filter expression, such as: tags.site = 'north' AND version(reported.fw) < '2.4'
     #[arg(long = "where", value_name = "EXPRESSION")]
     condition: Option<String>,
     /// Short filter, as in the HTTP API: connected=true and id=pump-*
     #[arg(long)]
     filter: Option<String>,
-    /// Fields to show instead, with commas between them: id,connected,tags.site
+    /// Comma-separated fields to show instead of the defaults: id,connected,tags.site
     #[arg(long, value_name = "NAMES")]
     select: Option<String>,
-    /// Only how many there are
+    /// Print only the number of matching devices
     #[arg(long, conflicts_with_all = ["select", "limit", "cursor"])]
     count: bool,
-    /// With --count: how many for each value of up to three names, such as tags.site,status
+    /// With --count: group by up to three fields, such as tags.site,status
     #[arg(long, value_name = "NAMES", requires = "count", value_delimiter = ',')]
     by: Vec<String>,
-    /// Wait until this write, by its receipt, is part of the answer
+    /// Wait until the write with this receipt is visible in the result
     #[arg(long, value_name = "RECEIPT")]
     after: Option<String>,
-    /// At most so many, 1..=1000 [default: 100; all of them as CSV]
+    /// Maximum number of devices, 1..=1000 [default: 100; unlimited for CSV]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: Option<u32>,
     /// Continue after an earlier page
@@ -47,7 +47,7 @@ pub struct DeviceListArgs {
 
 impl DeviceListArgs {
     /// # Errors
-    /// No node answers, or it refuses.
+    /// Fails if no node responds or the request is rejected.
     pub async fn run(self, format: Format) -> Result<(), CliError> {
         if self.count {
             return self.print_count(format).await;
@@ -89,7 +89,7 @@ impl DeviceListArgs {
         list(&self.target, "/api/v1/devices", &filters, range).await
     }
 
-    /// Page after page, as they come.
+    /// Prints each page as it arrives.
     async fn print_csv(&self) -> Result<(), CliError> {
         let select = self.select.as_deref().unwrap_or(CSV_FIELDS);
         let mut from = self.cursor.clone();
@@ -105,7 +105,7 @@ impl DeviceListArgs {
             match (&from, self.limit) {
                 (None, _) => return Ok(()),
                 (Some(next), Some(_)) => {
-                    output::warn(&format!("there are more: go on with --cursor {next}"));
+                    output::warn(&format!("more results: continue with --cursor {next}"));
                     return Ok(());
                 }
                 (Some(_), None) => {}
@@ -136,7 +136,6 @@ impl DeviceListArgs {
     }
 }
 
-/// Values below the names of their columns.
 #[derive(Debug, PartialEq)]
 struct DeviceTable {
     header: Vec<String>,
@@ -160,9 +159,9 @@ impl DeviceTable {
     }
 }
 
-/// A column for each field, the id's first unless it has another place.
+/// One column per selected field. The id comes first unless it is selected explicitly.
 fn selected(select: &str, page: &Value) -> DeviceTable {
-    // What cannot be read was refused.
+    // The server has already rejected an invalid selection.
     let mut names = FieldPath::parse_list(select, ExprDialect::Device).unwrap_or_default();
     if !names.iter().any(|name| name.root == NameRoot::Id) {
         let id = FieldPath {
@@ -184,7 +183,7 @@ fn selected(select: &str, page: &Value) -> DeviceTable {
     }
 }
 
-/// A row for each group, devices that have none last; or just how many there are.
+/// One row per group, followed by a row for the remaining devices; without groups, only the count.
 fn groups(by: &[String], response: &Value) -> DeviceTable {
     let Some(groups) = response["groups"].as_array() else {
         return DeviceTable {

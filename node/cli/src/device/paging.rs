@@ -1,5 +1,5 @@
-//! Lists whose pages may hold less than was asked for, or nothing: a node looks at a bounded number of rows for
-//! each, and what is looked for may lie behind them.
+//! Pagination for list endpoints. A node scans a limited number of rows per page, so a page can be short or empty
+//! although more matches follow.
 
 use reqwest::Method;
 use serde_json::Value;
@@ -7,18 +7,18 @@ use serde_json::Value;
 use super::{call, query, ClusterTarget};
 use crate::failure::CliError;
 
-/// Where a list begins, and how much of it is wanted.
+/// Start position and number of items to fetch.
 pub struct PageRange<'a> {
-    /// The parameter that says where to go on.
+    /// Name of the cursor query parameter.
     pub cursor: &'a str,
     pub from: Option<String>,
     pub limit: u32,
 }
 
-/// As many items as are wanted, or all there are, as one page.
+/// Fetches up to the requested number of items and merges them into one page.
 ///
 /// # Errors
-/// No node answers, or it refuses.
+/// Fails if no node responds or the request is rejected.
 pub async fn list(
     target: &ClusterTarget,
     path: &str,

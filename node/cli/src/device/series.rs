@@ -1,4 +1,4 @@
-//! `holdfast device series`: how high, how low and how much on average, over time.
+//! `holdfast device series`: aggregates numeric telemetry over time (average, minimum, maximum).
 
 use clap::{Args, ValueEnum};
 use reqwest::Method;
@@ -20,37 +20,38 @@ enum SeriesFillArg {
 
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Examples:\n  holdfast device series lamp-1 --value body.t\n  holdfast device series pump-1 pump-2 --value body.t,body.rpm --from -7d --step 1h --output csv"
+    after_help = "Examples:\n  holdfast device series lamp-1 --value body.t\n  holdfast device series pump-1 pump-2 \
+         --value body.t,body.rpm --from -7d --step 1h --output csv"
 )]
 pub struct SeriesArgs {
     /// Device ids, up to 50
     #[arg(value_name = "ID", required = true)]
     ids: Vec<String>,
-    /// Where the numbers stand in the messages, with commas between them
+    /// Comma-separated paths of the numeric fields in the messages
     #[arg(long, value_name = "NAMES", default_value = "body")]
     value: String,
-    /// From this time on: 2026-03-01T08:00:00Z, or so long ago: -7d
+    /// Start time, absolute (2026-03-01T08:00:00Z) or relative (-7d)
     #[arg(long, value_name = "TIME", default_value = "-24h", allow_hyphen_values = true)]
     from: String,
-    /// Before this time [default: now]
+    /// End time, exclusive [default: now]
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     to: Option<String>,
-    /// How long each stretch of time is, such as 5m
+    /// Width of each time bucket, such as 5m
     #[arg(long, value_name = "DURATION", conflicts_with = "points")]
     step: Option<String>,
-    /// At most so many points for each series, 1..=5000
+    /// Maximum number of points per series, 1..=5000
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=5000))]
     points: u32,
-    /// What stands where nothing was measured
+    /// How to fill buckets without data
     #[arg(long, value_enum, default_value = "none")]
     fill: SeriesFillArg,
     /// Only messages of this stream
     #[arg(long)]
     stream: Option<String>,
-    /// The time of each value: stored, device, or a field of the message such as body.ts [default: stored]
+    /// Timestamp source: stored, device, or a message field such as body.ts [default: stored]
     #[arg(long, value_name = "SOURCE")]
     time: Option<String>,
-    /// With --time: read only messages that were stored at most so long after --to [default: all]
+    /// With --time: read only messages stored at most this long after --to [default: all]
     #[arg(long = "max-lateness", alias = "late", value_name = "DURATION", requires = "time")]
     late: Option<String>,
     #[command(flatten)]
@@ -59,7 +60,7 @@ pub struct SeriesArgs {
 
 impl SeriesArgs {
     /// # Errors
-    /// No node answers, or it refuses.
+    /// Fails if no node responds or the request is rejected.
     pub async fn run(self, format: Format) -> Result<(), CliError> {
         let fill = match self.fill {
             SeriesFillArg::None => "none",
@@ -102,14 +103,14 @@ impl SeriesArgs {
                 output::warn(&format!("{device}: {hint}"));
             }
             if let Some(count @ 1..) = series["not_numbers"].as_u64() {
-                output::warn(&format!("{device}: {value} is no number in {count} messages"));
+                output::warn(&format!("{device}: {value} is not a number in {count} messages"));
             }
         }
         Ok(())
     }
 }
 
-/// With as many digits as somebody looks at.
+/// Formats a number with at most three decimals.
 fn format_rounded(value: &Value) -> String {
     match value.as_f64().filter(|_| !value.is_u64()) {
         Some(number) => format!("{number:.3}")

@@ -1,4 +1,4 @@
-//! Which cluster a command asks, and as whom. What is typed counts before what the environment says.
+//! Selects the cluster and credentials for a command. Command-line options take precedence over environment variables.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::cluster::ClusterDirectory;
 use crate::failure::{CliError, Exit};
 use crate::value_parsers;
 
-/// By its address where there is one, else by its directory.
+/// The cluster to use: by URL if one is set, otherwise by directory.
 #[derive(Clone, Debug)]
 pub struct ClusterTarget {
     pub dir: PathBuf,
@@ -20,26 +20,26 @@ pub struct ClusterTarget {
     pub token: Option<String>,
     pub ca: Option<PathBuf>,
     pub tenant: Option<String>,
-    /// The environment names the directory, too: it may be another cluster's.
+    /// The environment sets both the directory and the URL, which may refer to different clusters.
     pub is_ambiguous: bool,
 }
 
-/// As it is typed, or stands in the environment.
+/// Raw values from the command line or the environment.
 #[derive(Args)]
 struct RawTargetArgs {
     /// Directory of a local cluster; address and token come from its cluster.json
     #[arg(long, env = "HOLDFAST_DIR", default_value = "./holdfast-cluster", value_name = "DIR", value_parser = value_parsers::path())]
     dir: PathBuf,
-    /// Address of a node's HTTP API instead, such as http://127.0.0.1:8080
+    /// URL of a node's HTTP API, instead of --dir; for example http://127.0.0.1:8080
     #[arg(long, env = "HOLDFAST_URL", value_name = "URL", value_parser = value_parsers::trimmed)]
     url: Option<String>,
     /// API token, with --url
     #[arg(long, env = "HOLDFAST_TOKEN", hide_env_values = true, value_name = "TOKEN", value_parser = value_parsers::token)]
     token: Option<String>,
-    /// PEM file with the root certificates for https:// addresses [default: this machine's]
+    /// PEM file with the root certificates for https:// addresses [default: the system's]
     #[arg(long, env = "HOLDFAST_CA", value_name = "FILE", value_parser = value_parsers::path())]
     ca: Option<PathBuf>,
-    /// Tenant to act on, with a token of the cluster itself [default: the tenant `default`]
+    /// Tenant to act on when using a cluster-wide token [default: the tenant `default`]
     #[arg(long, env = "HOLDFAST_TENANT", value_name = "NAME", value_parser = value_parsers::trimmed)]
     tenant: Option<String>,
 }
@@ -53,20 +53,20 @@ impl FromArgMatches for ClusterTarget {
         let [dir, url, token, tenant] =
             ["dir", "url", "token", "tenant"].map(|name| matches.value_source(name) == Some(ValueSource::CommandLine));
         if dir && url {
-            let message = "--dir and --url both say which cluster is meant: give one of them\n";
+            let message = "--dir and --url cannot be used together: pass only one of them\n";
             return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
         }
         let in_environment = |name| matches.value_source(name) == Some(ValueSource::EnvVariable);
         let is_ambiguous = in_environment("dir") && in_environment("url");
         let raw = RawTargetArgs::from_arg_matches_mut(matches)?;
-        // Compose files hand over variables that nobody set as empty ones.
+        // Compose files pass unset variables as empty strings.
         let raw = RawTargetArgs {
             url: raw.url.filter(|text| url || !text.is_empty()),
             token: raw.token.filter(|text| token || !text.is_empty()),
             tenant: raw.tenant.filter(|text| tenant || !text.is_empty()),
             ..raw
         };
-        // The token beside an address in the environment is for that address.
+        // A token in the environment belongs to the URL in the environment, if there is one.
         let is_for_url = dir && !token && raw.url.is_some();
         Ok(Self {
             dir: raw.dir,
@@ -95,27 +95,26 @@ impl Args for ClusterTarget {
 }
 
 /// # Errors
-/// The address is none or has no token with it (64), its certificate cannot be judged (65), or there is no
-/// cluster in the directory.
+/// Fails if the URL is invalid or has no token (64), the CA certificates cannot be loaded (65), or the directory has no
+/// cluster.
 pub fn client(target: &ClusterTarget) -> Result<ApiClient, CliError> {
     if let Some(url) = &target.url {
         if reqwest::Url::parse(url).is_err() {
-            return Err(
-                CliError::new(Exit::Usage, format!("{url:?} is no URL")).advise("write --url http://127.0.0.1:8080")
-            );
+            return Err(CliError::new(Exit::Usage, format!("{url:?} is not a valid URL"))
+                .advise("use, for example, --url http://127.0.0.1:8080"));
         }
         if target.is_ambiguous && is_other_cluster(url, &target.dir) {
-            let message = "HOLDFAST_DIR and HOLDFAST_URL name two clusters";
+            let message = "HOLDFAST_DIR and HOLDFAST_URL refer to different clusters";
             return Err(CliError::new(Exit::Usage, message)
                 .because(format!(
                     "no node of the cluster in {} listens at {url}",
                     target.dir.display()
                 ))
-                .advise("say which one is meant, with --dir or --url, or unset one of the variables"));
+                .advise("select one with --dir or --url, or unset one of the variables"));
         }
         let Some(token) = &target.token else {
-            return Err(CliError::new(Exit::Usage, format!("no token is given for {url}"))
-                .advise("write --token, or set HOLDFAST_TOKEN"));
+            return Err(CliError::new(Exit::Usage, format!("no token was provided for {url}"))
+                .advise("pass --token, or set HOLDFAST_TOKEN"));
         };
         let client = ApiClient::with_ca(vec![url.clone()], token, target.ca.as_deref())?;
         return Ok(client.for_tenant(target.tenant.clone()));
@@ -125,7 +124,7 @@ pub fn client(target: &ClusterTarget) -> Result<ApiClient, CliError> {
     Ok(client.for_tenant(target.tenant.clone()))
 }
 
-/// Whether there is a cluster in the directory, and no node of it has that address.
+/// Whether the directory holds a cluster and none of its nodes has this address.
 fn is_other_cluster(url: &str, dir: &Path) -> bool {
     let Ok(directory) = ClusterDirectory::open(dir) else {
         return false;
@@ -149,7 +148,7 @@ mod tests {
     use super::*;
     use crate::cluster::LocalClusterPlan;
 
-    /// `status` would show the one, and the next command change the other.
+    /// Otherwise `status` would show one cluster and the next command would change the other.
     #[test]
     fn url_must_belong_to_the_directorys_cluster() {
         let dir = tempfile::tempdir().expect("temp dir");

@@ -1,4 +1,4 @@
-//! `holdfast device watch`: what happens to devices, as it happens.
+//! `holdfast device watch`: streams live device events.
 
 use std::time::Duration;
 
@@ -9,16 +9,20 @@ use super::{client, display_value, query, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
-/// Longest line of the feed that is read: an event with the largest body, in base64.
+/// Maximum line length: an event with the largest body, base64-encoded.
 const LINE_BYTES_MAX: usize = 4 << 20;
-/// Pause before connecting again.
+/// Delay before reconnecting.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Silence after which a feed is taken for dead; an idle one says so every 15 s.
+/// Read timeout. An idle stream sends a keep-alive every 15 s.
 const READ_TIMEOUT: Duration = Duration::from_secs(45);
 
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Examples:\n  holdfast device watch --dir /tmp/hf\n  holdfast device watch lamp-1 'pump-*' --kinds telemetry,twin --output json\n\nRuns until interrupted and connects again, to another node if need be, where it was. With --output json each\nline is one event. Lines of kind failover, gap and missed are about the feed itself: another node leads a shard,\nevents may be missing, events were left out because they were not read fast enough."
+    after_help = "Examples:\n  holdfast device watch --dir /tmp/hf\n  holdfast device watch lamp-1 'pump-*' --kinds \
+         telemetry,twin --output json\n\n\
+         Runs until interrupted. After a disconnect it resumes where it left off, on another node if necessary. With \
+         --output json\neach line is one event. Three kinds describe the stream itself: failover (a shard has a new \
+         leader), gap (events\nmay be missing) and missed (events were dropped because the client read too slowly)."
 )]
 pub struct DeviceWatchArgs {
     /// Device ids, or prefixes that end with * [default: all]
@@ -30,13 +34,13 @@ pub struct DeviceWatchArgs {
     /// Only telemetry of these streams
     #[arg(long, value_name = "STREAMS")]
     streams: Option<String>,
-    /// Only events like this, as an expression: body.temperature > 30
+    /// Only events that match this expression, such as: body.temperature > 30
     #[arg(long = "where", value_name = "EXPRESSION")]
     condition: Option<String>,
     /// Continue after the event with this id
     #[arg(long, value_name = "ID")]
     after: Option<String>,
-    /// End after so many events
+    /// Exit after this many events
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]
@@ -45,7 +49,7 @@ pub struct DeviceWatchArgs {
 
 impl DeviceWatchArgs {
     /// # Errors
-    /// What went wrong, with its exit code; a connection that breaks off is no failure.
+    /// Returns the failure with its exit code. A lost connection is retried, not reported as a failure.
     pub async fn run(self, output: OutputMode) -> Result<(), CliError> {
         let client = client(&self.target)?;
         let bases = client.endpoints().len();
@@ -73,14 +77,14 @@ impl DeviceWatchArgs {
                     if feed.read(response).await {
                         return Ok(());
                     }
-                    eprintln!("the feed broke off, connecting again");
+                    eprintln!("the event stream was interrupted; reconnecting");
                 }
                 Err(failure) if failure.exit != Exit::Unavailable => return Err(failure),
                 Err(failure) => {
                     failures += 1;
-                    // Once every node was asked, somebody should hear of it.
+                    // Report the error once, after every node has been tried.
                     if failures == bases {
-                        eprintln!("{failure}\nwaiting for a node that answers");
+                        eprintln!("{failure}\nwaiting for a node to respond");
                     }
                 }
             }
@@ -98,7 +102,7 @@ struct EventStreamPrinter {
 }
 
 impl EventStreamPrinter {
-    /// Prints what comes; `true` when that is enough.
+    /// Prints incoming events. Returns `true` when the requested count is reached.
     async fn read(&mut self, mut response: reqwest::Response) -> bool {
         let mut buffer = Vec::new();
         self.next_cursor = None;
@@ -120,7 +124,7 @@ impl EventStreamPrinter {
         }
     }
 
-    /// An id counts once what it came with is printed, or there was nothing with it.
+    /// Handles one line. The cursor advances only after its event is printed, or if the id came without an event.
     fn line(&mut self, line: &str) -> bool {
         if let Some(id) = line.strip_prefix("id: ") {
             self.next_cursor = Some(id.to_owned());
@@ -143,7 +147,7 @@ impl EventStreamPrinter {
     }
 }
 
-/// One line: when, whose, what; then what is particular to it.
+/// Formats an event as one line: time, device, kind, then the fields specific to that kind.
 pub fn format_event(event: &Value) -> String {
     let part = |name: &str| event.get(name).map(display_value).unwrap_or_default();
     let head = format!("{:24}  {:20}  {:12}", part("time"), part("device"), part("kind"));

@@ -1,4 +1,4 @@
-//! `holdfast job devices`: every device of a job, printed as it comes, however many there are.
+//! `holdfast job devices`: prints all executions of a job, streaming page by page.
 
 use clap::Args;
 use serde_json::Value;
@@ -10,30 +10,31 @@ use crate::failure::CliError;
 use crate::output::{self, Format};
 
 const COLUMNS: [&str; 6] = ["device", "state", "why", "since", "detail", "receipt"];
-/// Rows asked for at a time.
+/// Rows requested per page.
 const PAGE_ROWS: u64 = 1_000;
 
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Examples:\n  holdfast job devices j-17 --state missed,failed\n  holdfast job devices j-17 --state missed --output csv > missed.csv\n  holdfast job run --devices missed.csv --desired '{\"interval\": 30}'"
+    after_help = "Examples:\n  holdfast job devices j-17 --state missed,failed\n  holdfast job devices j-17 --state \
+         missed --output csv > missed.csv\n  holdfast job run --devices missed.csv --desired '{\"interval\": 30}'"
 )]
 pub struct JobDevicesArgs {
     #[command(flatten)]
     one: JobIdArgs,
-    /// Only devices on which the job is in one of these states
+    /// Only devices whose execution is in one of these states
     #[arg(long = "state", value_name = "STATES", value_enum, value_delimiter = ',')]
     states: Vec<ExecutionStateArg>,
-    /// Only for this reason, such as offline
+    /// Only executions with this reason, such as offline
     #[arg(long = "reason", alias = "why", value_name = "REASON")]
     why: Option<String>,
-    /// At most so many [default: all]
+    /// Maximum number of devices [default: all]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
 }
 
 impl JobDevicesArgs {
     /// # Errors
-    /// No node answers, or it refuses; what was printed before stands.
+    /// Fails if no node responds or the request is rejected. Rows already printed remain valid.
     pub async fn run(self, format: Format) -> Result<(), CliError> {
         let client = client(&self.one.target)?;
         let mut print = ExecutionPrinter::new(format);
@@ -61,7 +62,7 @@ impl JobDevicesArgs {
 /// Prints pages as parts of one document.
 struct ExecutionPrinter {
     format: Format,
-    /// Of the columns of a table: the widest cell so far.
+    /// Width of each table column: the widest cell so far.
     widths: [usize; COLUMNS.len()],
     printed: u64,
 }

@@ -1,4 +1,4 @@
-//! Jobs as people read them.
+//! Human-readable output for jobs.
 
 use serde_json::Value;
 use simulator::report::numbers::grouped;
@@ -6,7 +6,7 @@ use simulator::report::numbers::grouped;
 use crate::device::show_next;
 use crate::output::{self, OutputMode};
 
-/// Every state, in the order in which a device goes through them.
+/// All execution states, in lifecycle order.
 const STATES: [&str; 8] = [
     "waiting",
     "sent",
@@ -54,7 +54,7 @@ pub fn headline(job: &Value) -> String {
     }
 }
 
-/// One line of a job that goes on.
+/// One-line progress summary of a running job.
 pub fn progress_line(job: &Value) -> String {
     let counts = STATES.iter().filter_map(|state| {
         let count = number(&job["counts"][*state]);
@@ -70,7 +70,7 @@ pub fn job(output: OutputMode, job: &Value) {
     }
     output::line(&headline(job));
     output::line(&format!(
-        "devices addressed: {}; until {}; begun by {} at {}",
+        "devices targeted: {}; deadline {}; started by {} at {}",
         addressed(job),
         text(&job["until"]),
         text(&job["by"]),
@@ -78,7 +78,7 @@ pub fn job(output: OutputMode, job: &Value) {
     ));
     if number(&job["unknown"]) > 0 {
         output::line(&format!(
-            "named, and not registered: {}",
+            "listed but not registered: {}",
             grouped(number(&job["unknown"]))
         ));
     }
@@ -97,7 +97,7 @@ pub fn job(output: OutputMode, job: &Value) {
     }
 }
 
-/// Why devices are in a state, the most frequent reason first.
+/// Reasons for the devices in a state, most frequent first.
 fn reasons(job: &Value, state: &str) -> String {
     let all = job["reasons"].as_object().into_iter().flatten();
     let of_state = all.filter_map(|(name, count)| Some((number(count), name.strip_prefix(state)?.strip_prefix('/')?)));
@@ -130,7 +130,7 @@ fn waves(job: &Value) {
     );
 }
 
-/// How to go on where the job left devices behind.
+/// Follow-up commands for a finished job that did not succeed on all devices.
 fn advice(job: &Value) -> Vec<String> {
     let unsuccessful = RETRYABLE.iter().filter(|state| number(&job["counts"][**state]) > 0);
     let unsuccessful: Vec<&str> = unsuccessful.copied().collect();
@@ -139,12 +139,12 @@ fn advice(job: &Value) -> Vec<String> {
     }
     let (id, states) = (text(&job["id"]), unsuccessful.join(","));
     vec![
-        format!("which ones, and why:  holdfast job devices {id} --state {states}"),
-        format!("only those again:     holdfast job retry {id} --state {states}"),
+        format!("list them with reasons:  holdfast job devices {id} --state {states}"),
+        format!("retry only those:        holdfast job retry {id} --state {states}"),
     ]
 }
 
-/// A job that was just made.
+/// Prints a newly created job.
 pub fn created(output: OutputMode, job: &Value) {
     if output == OutputMode::Json {
         return output::json(job);
@@ -179,7 +179,7 @@ pub fn jobs(output: OutputMode, page: &Value) {
     show_next(page);
 }
 
-/// What a job would do.
+/// Prints the result of a dry run.
 pub fn dry_run(output: OutputMode, found: &Value) {
     if output == OutputMode::Json {
         return output::json(found);
@@ -196,23 +196,23 @@ fn dry_run_lines(found: &Value) -> Vec<String> {
     };
     let (addressed, offline) = (number(&found["addressed"]), number(&found["unreachable_now"]));
     let mut lines = vec![format!(
-        "devices addressed: {}; away now: {}",
+        "devices targeted: {}; currently offline: {}",
         grouped(addressed),
         grouped(offline)
     )];
     let sample = named("sample");
     if !sample.is_empty() {
         let more = if addressed > sample.len() as u64 { ", …" } else { "" };
-        lines.push(format!("among them: {}{more}", sample.join(", ")));
+        lines.push(format!("for example: {}{more}", sample.join(", ")));
     }
     let unknown = named("unknown");
     if !unknown.is_empty() {
         let some = unknown.iter().take(10).cloned().collect::<Vec<_>>().join(", ");
         let more = if unknown.len() > 10 { ", …" } else { "" };
         let count = grouped(number(&found["unknown_count"]).max(unknown.len() as u64));
-        lines.push(format!("not registered, and left out: {count} ({some}{more})"));
+        lines.push(format!("not registered, skipped: {count} ({some}{more})"));
     }
-    lines.push("nothing was begun".to_owned());
+    lines.push("dry run: no job was started".to_owned());
     lines
 }
 
@@ -254,10 +254,10 @@ mod tests {
         let found =
             json!({"addressed": 7000, "unreachable_now": 312, "sample": ["pump-1", "pump-2"], "unknown": ["x"]});
         let lines = dry_run_lines(&found);
-        assert_eq!(lines[0], "devices addressed: 7,000; away now: 312");
-        assert_eq!(lines[1], "among them: pump-1, pump-2, …");
-        assert!(lines[2] == "not registered, and left out: 1 (x)", "{lines:?}");
+        assert_eq!(lines[0], "devices targeted: 7,000; currently offline: 312");
+        assert_eq!(lines[1], "for example: pump-1, pump-2, …");
+        assert!(lines[2] == "not registered, skipped: 1 (x)", "{lines:?}");
         let many = dry_run_lines(&json!({"unknown": ["x"], "unknown_count": 500}));
-        assert!(many[1].contains("left out: 500"), "{many:?}");
+        assert!(many[1].contains("skipped: 500"), "{many:?}");
     }
 }

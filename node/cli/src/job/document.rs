@@ -1,7 +1,6 @@
-//! A file that describes a job, a configuration, a route or a rule: TOML, or JSON where a patch needs `null`.
+//! Reads job, configuration, route and rule files: TOML, or JSON if a patch needs `null`.
 //!
-//! Knows which keys there are, so that a mistake is told with its line. What their values mean is the cluster's
-//! to say.
+//! Keys are validated locally so that errors have line numbers. The cluster validates the values.
 
 use std::path::Path;
 
@@ -12,13 +11,13 @@ use simulator::scenario::{shape, text, FileValidationError};
 use crate::failure::{CliError, Exit};
 use crate::numbers;
 
-/// Bytes of a file: 100,000 of the longest device ids, and some.
+/// Maximum file size: 100,000 of the longest device ids, plus a margin.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Reads a file and checks its keys against a schema; `-` is standard input.
 ///
 /// # Errors
-/// It cannot be read, or says what there is not; names line and key.
+/// Fails if the file is unreadable or invalid; the error gives the line and key.
 pub fn read(path: &Path, schema: &Value) -> Result<Map<String, Value>, CliError> {
     let is_stdin = path.as_os_str() == "-";
     let source = if is_stdin { Path::new("/dev/stdin") } else { path };
@@ -31,7 +30,7 @@ pub fn read(path: &Path, schema: &Value) -> Result<Map<String, Value>, CliError>
         .map_err(|error| CliError::new(Exit::BadInput, format!("{name} cannot be read")).because(error))?;
     parse(&text, schema).map_err(|problems| {
         let lines = problems.iter().map(|problem| format!("{name}:{problem}"));
-        CliError::new(Exit::BadInput, format!("{name} is refused")).because(lines.collect::<Vec<_>>().join("\n"))
+        CliError::new(Exit::BadInput, format!("{name} is invalid")).because(lines.collect::<Vec<_>>().join("\n"))
     })
 }
 
@@ -105,11 +104,11 @@ fn parse_json(text: &str, schema: &Value) -> Result<Map<String, Value>, Vec<File
         }]
     };
     let object: Map<String, Value> =
-        serde_json::from_str(text).map_err(|error| one(error.line(), format!("is no JSON: {error}")))?;
+        serde_json::from_str(text).map_err(|error| one(error.line(), format!("is not valid JSON: {error}")))?;
     if numbers::quote_inexact(text) != text {
         return Err(one(
             1,
-            "has a number of more digits than can be passed on; write it as text, in quotes".into(),
+            "contains a number with too many digits to send exactly; write it as a quoted string".into(),
         ));
     }
     let found = shape::problems(&without_nulls(&object), schema);
@@ -124,7 +123,7 @@ fn parse_json(text: &str, schema: &Value) -> Result<Map<String, Value>, Vec<File
     }
 }
 
-/// For looking at keys only: TOML has no `null`, and whole numbers up to 2^63.
+/// Converts to TOML for key validation only: TOML has no `null` and no integers above 2^63.
 fn without_nulls(object: &Map<String, Value>) -> toml::Table {
     let value = |value: &Value| match value {
         Value::Object(below) => Some(toml::Value::Table(without_nulls(below))),
@@ -136,7 +135,7 @@ fn without_nulls(object: &Map<String, Value>) -> toml::Table {
     members.collect()
 }
 
-/// Where a key like `do.twin.tags` most likely stands: each part behind the one before.
+/// Estimates the line of a key like `do.twin.tags` by finding each segment after the previous one.
 fn line_of_key(text: &str, key: &str) -> usize {
     let names = key.split('.').map(|part| part.split('[').next().unwrap_or(part));
     let at = names.fold(0, |at, name| {
@@ -146,7 +145,7 @@ fn line_of_key(text: &str, key: &str) -> usize {
     line_of(text, at)
 }
 
-/// Keys of a job. What may be written in several ways has no type here.
+/// Schema of a job file. Keys that accept several forms have no type here.
 pub fn job() -> Value {
     let (text, object) = (json!({ "type": "string" }), json!({ "type": "object" }));
     let table =
@@ -183,7 +182,7 @@ pub fn job() -> Value {
     })
 }
 
-/// Keys of a standing configuration, and its id, which the route has.
+/// Schema of a configuration file, including the id that is sent in the URL path.
 pub fn configuration() -> Value {
     json!({
         "type": "object",
@@ -199,7 +198,7 @@ pub fn configuration() -> Value {
     })
 }
 
-/// Keys of a route, and its name, which the path has.
+/// Schema of a route file, including the name that is sent in the URL path.
 pub fn route() -> Value {
     let text = json!({ "type": "string" });
     json!({
@@ -212,7 +211,7 @@ pub fn route() -> Value {
     })
 }
 
-/// Keys of a rule, and its name, which the path has.
+/// Schema of a rule file, including the name that is sent in the URL path.
 pub fn rule() -> Value {
     let (text, object) = (json!({ "type": "string" }), json!({ "type": "object" }));
     let table =
@@ -230,7 +229,7 @@ pub fn rule() -> Value {
     let actions = json!({ "type": "array", "items": action });
     table(json!({
         "name": text, "about": text,
-        // As `holdfast rule show` tells them.
+        // Accepted because `holdfast rule show` prints them.
         "updated_at": {}, "by": {}, "watch": {},
         "on": { "enum": ["telemetry", "twin", "session", "message"] },
         "where": text, "per": text,
@@ -285,7 +284,7 @@ version = "2.4.1"
         assert_eq!(patch.expect("a job")["do"]["desired"]["old"], Value::Null);
     }
 
-    /// A row is a file and what is said of it.
+    /// Each row holds a file and the expected error.
     #[test]
     fn errors_give_line_and_nearest_key() {
         for (text, location, expected) in [
@@ -317,7 +316,7 @@ version = "2.4.1"
                 "4: do.methd: ",
                 "did you mean `method`",
             ),
-            ("{\n \"name\": }".into(), "2: ", "is no JSON"),
+            ("{\n \"name\": }".into(), "2: ", "is not valid JSON"),
         ] {
             let problems = parse(&text, &job()).expect_err(&text);
             let message = problems[0].to_string();

@@ -1,4 +1,4 @@
-//! Lists of devices as people have them: a line each, a column of a table, or what this program printed.
+//! Reads device lists: one id per line, a CSV column, or the JSON output of this CLI.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -13,11 +13,11 @@ use simulator::table::{column, CsvColumnSpec, CsvTableError};
 use crate::failure::{CliError, Exit};
 use crate::{csv, output};
 
-/// Devices that a job may name; more are selected by an expression.
+/// Maximum number of ids in a job. Select larger sets with an expression.
 const IDS_MAX: usize = 100_000;
-/// Bytes of a list in JSON, or from standard input.
+/// Maximum size of a JSON list or of standard input.
 const BYTES_MAX: u64 = 64 << 20;
-/// Ids that a message names.
+/// Maximum number of ids shown in a message.
 const SHOWN_IDS_MAX: usize = 3;
 
 const COLUMN: CsvColumnSpec = CsvColumnSpec {
@@ -25,16 +25,16 @@ const COLUMN: CsvColumnSpec = CsvColumnSpec {
     aliases: &["deviceid", "devicename", "id"],
 };
 
-/// Each device once, in the order of the file; what was there twice is told. `-` is standard input.
+/// Returns the distinct ids in file order and warns about duplicates. `-` is standard input.
 ///
 /// # Errors
-/// The file is no list of devices; names the line.
+/// Fails if the file is not a valid device list; the error gives the line.
 pub fn read(path: &Path) -> Result<Vec<String>, CliError> {
     let shown = path.display();
     let invalid = |reason: String| {
-        CliError::new(Exit::BadInput, format!("{shown} is no list of devices"))
+        CliError::new(Exit::BadInput, format!("{shown} is not a valid device list"))
             .because(reason)
-            .advise("give a text file with one device id a line, or a CSV file with a column `device`")
+            .advise("provide a text file with one device id per line, or a CSV file with a `device` column")
     };
     let read = match path.as_os_str() == "-" {
         true => spool_to_file(std::io::stdin().lock()).and_then(|file| entries(file.path())),
@@ -42,7 +42,7 @@ pub fn read(path: &Path) -> Result<Vec<String>, CliError> {
     };
     let (ids, duplicates) = distinct(read.map_err(|error| invalid(error.to_string()))?).map_err(invalid)?;
     if ids.is_empty() {
-        return Err(invalid("there is no id in it".to_owned()));
+        return Err(invalid("it contains no ids".to_owned()));
     }
     if !duplicates.is_empty() {
         output::warn(&format!("note: {}", duplicates_note(&duplicates)));
@@ -50,7 +50,7 @@ pub fn read(path: &Path) -> Result<Vec<String>, CliError> {
     Ok(ids)
 }
 
-/// A table is read more than once, and a pipe is not.
+/// Copies the input to a temporary file, because the table parser reads it more than once.
 fn spool_to_file(input: impl Read) -> Result<tempfile::NamedTempFile, CsvTableError> {
     let mut file = tempfile::NamedTempFile::new()?;
     let copied = std::io::copy(&mut input.take(BYTES_MAX + 1), &mut file)?;
@@ -74,7 +74,7 @@ fn entries(path: &Path) -> Result<Vec<(u64, String)>, CsvTableError> {
     }
 }
 
-/// A list of ids or of devices, also within `items`, as lists of this program have it.
+/// Reads a JSON array of ids or device objects, optionally under `items` as in this CLI's output.
 fn json(path: &Path) -> Result<Vec<(u64, String)>, CsvTableError> {
     let mut bytes = Vec::new();
     File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
@@ -83,21 +83,21 @@ fn json(path: &Path) -> Result<Vec<(u64, String)>, CsvTableError> {
     }
     let text = text::decode(&bytes).map_err(|error| CsvTableError::at(error.line() as u64, error.to_string()))?;
     let value: Value = serde_json::from_str(&text)
-        .map_err(|error| CsvTableError::at(error.line() as u64, format!("is no JSON: {error}")))?;
+        .map_err(|error| CsvTableError::at(error.line() as u64, format!("is not valid JSON: {error}")))?;
     let items = value.get("items").unwrap_or(&value).as_array().cloned();
-    let items = items.ok_or_else(|| CsvTableError::new("is JSON without a list"))?;
+    let items = items.ok_or_else(|| CsvTableError::new("is JSON but contains no list"))?;
     if items.len() > IDS_MAX {
         return Err(CsvTableError::new(format!("holds more than {IDS_MAX} ids")));
     }
     let id = |(at, item): (usize, &Value)| {
         let named = ["device", "deviceId", "id"].iter().find_map(|name| item.get(*name));
         let id = named.unwrap_or(item).as_str().map(|id| (0, id.to_owned()));
-        id.ok_or_else(|| CsvTableError::new(format!("entry {} of the list names no device", at + 1)))
+        id.ok_or_else(|| CsvTableError::new(format!("entry {} of the list has no device id", at + 1)))
     };
     items.iter().enumerate().map(id).collect()
 }
 
-/// Each id once, and those that came again.
+/// Returns the distinct ids and the duplicates.
 fn distinct(entries: Vec<(u64, String)>) -> Result<(Vec<String>, Vec<String>), String> {
     let (mut seen, mut ids, mut duplicates) = (BTreeSet::new(), Vec::new(), Vec::new());
     for (line, text) in entries {
@@ -108,7 +108,10 @@ fn distinct(entries: Vec<(u64, String)>) -> Result<(Vec<String>, Vec<String>), S
             } else {
                 String::new()
             };
-            return Err(format!("{location}{} is no device id: {reason}", text::quoted(&id)));
+            return Err(format!(
+                "{location}{} is not a valid device id: {reason}",
+                text::quoted(&id)
+            ));
         }
         match seen.insert(id.clone()) {
             true => ids.push(id),
@@ -122,8 +125,8 @@ fn duplicates_note(ids: &[String]) -> String {
     let named = ids.iter().take(SHOWN_IDS_MAX).cloned().collect::<Vec<_>>().join(", ");
     let more = if ids.len() > SHOWN_IDS_MAX { ", …" } else { "" };
     match ids.len() {
-        1 => format!("{named} is in the list twice, and counts once"),
-        count => format!("{count} entries repeat earlier ones and count once: {named}{more}"),
+        1 => format!("{named} is in the list twice; the duplicate is ignored"),
+        count => format!("{count} duplicate entries are ignored: {named}{more}"),
     }
 }
 
@@ -159,11 +162,11 @@ mod tests {
     #[test]
     fn invalid_lists_are_rejected_with_line() {
         for (bytes, reason) in [
-            (b"a\nb c\n".as_slice(), "line 2: \"b c\" is no device id"),
-            (b"", "no id in it"),
-            (b"device,site\n,north\n", "no id in it"),
+            (b"a\nb c\n".as_slice(), "line 2: \"b c\" is not a valid device id"),
+            (b"", "contains no ids"),
+            (b"device,site\n,north\n", "contains no ids"),
             (b"[1]", "entry 1"),
-            (b"[\"a\",\n", "line 2: is no JSON"),
+            (b"[\"a\",\n", "line 2: is not valid JSON"),
             (b"PK\x03\x04....xl/workbook", "XLSX"),
         ] {
             let failure = read_bytes(bytes).expect_err(reason);
@@ -180,7 +183,6 @@ mod tests {
     fn duplicates_are_reported() {
         let ids = |ids: &[&str]| ids.iter().map(|id| (*id).to_owned()).collect::<Vec<_>>();
         assert!(duplicates_note(&ids(&["a"])).contains("a is in the list twice"));
-        assert!(duplicates_note(&ids(&["a", "b", "c", "d"]))
-            .contains("4 entries repeat earlier ones and count once: a, b, c, …"));
+        assert!(duplicates_note(&ids(&["a", "b", "c", "d"])).contains("4 duplicate entries are ignored: a, b, c, …"));
     }
 }

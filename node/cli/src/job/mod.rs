@@ -1,4 +1,4 @@
-//! `holdfast job …`: work for many devices, and what became of it on each of them.
+//! `holdfast job …`: runs operations on many devices and shows the result for each one.
 
 mod devices;
 mod display;
@@ -19,24 +19,24 @@ use super::value_parsers;
 
 const PATH: &str = "/api/v1/jobs";
 
-/// How a job stands with a device.
+/// State of a job execution on one device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ExecutionStateArg {
-    /// It did not begin there: its wave, its window or its turn has not come
+    /// Not started: waiting for its wave, its time window or its turn
     Waiting,
-    /// The device has not taken it up: it is away, or has not answered
+    /// Dispatched, but the device is offline or has not responded
     Sent,
-    /// The device is at it
+    /// In progress on the device
     Working,
-    /// Proven by the device's own state
+    /// Completed, as confirmed by the device's state
     Done,
-    /// The device, or the cluster for it, said no
+    /// Rejected by the device, or by the cluster on its behalf
     Refused,
-    /// It went wrong, or the device fell silent
+    /// Failed, or the device stopped reporting
     Failed,
-    /// The device was not to be reached in time
+    /// The device was not reachable before the deadline
     Missed,
-    /// By a person, a threshold, or because the device is gone
+    /// Cancelled by a user, by a threshold, or because the device was deleted
     Cancelled,
 }
 
@@ -47,7 +47,7 @@ impl ExecutionStateArg {
     }
 }
 
-/// As a query has them.
+/// Formats the states as a query parameter value.
 fn states_param(states: &[ExecutionStateArg]) -> Option<String> {
     let names: Vec<String> = states.iter().map(|state| state.name()).collect();
     (!names.is_empty()).then(|| names.join(","))
@@ -55,7 +55,7 @@ fn states_param(states: &[ExecutionStateArg]) -> Option<String> {
 
 #[derive(Args, Clone, Debug)]
 pub struct JobIdArgs {
-    /// Job id, as `holdfast job list` shows it
+    /// Job id from `holdfast job list`
     #[arg(value_name = "JOB", value_parser = value_parsers::trimmed)]
     id: String,
     #[command(flatten)]
@@ -70,13 +70,13 @@ impl JobIdArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum JobCommand {
-    /// Begin a job, from a file or from options
+    /// Start a job from a file or from options
     #[command(alias = "create")]
     Run(Box<run::JobRunArgs>),
-    /// List jobs, the newest first
+    /// List jobs, newest first
     #[command(after_help = "Example:\n  holdfast job list --limit 10")]
     List {
-        /// At most so many, 1..=1000
+        /// Maximum number of jobs, 1..=1000
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
         limit: u32,
         /// Continue after an earlier page
@@ -85,30 +85,30 @@ pub enum JobCommand {
         #[command(flatten)]
         target: ClusterTarget,
     },
-    /// Show how a job stands: devices by state, with reasons
+    /// Show a job's status: device counts by state, with reasons
     #[command(after_help = "Example:\n  holdfast job show j-17")]
     Show(JobIdArgs),
     /// Follow a job until it has ended
     #[command(after_help = "Example:\n  holdfast job watch j-17")]
     Watch(JobIdArgs),
-    /// Begin on no further device until `resume`
+    /// Pause a job: no further executions start until `resume`
     #[command(after_help = "Example:\n  holdfast job pause j-17")]
     Pause(JobIdArgs),
-    /// Go on with a paused job
+    /// Resume a paused job
     #[command(after_help = "Example:\n  holdfast job resume j-17")]
     Resume(JobIdArgs),
-    /// Open the next wave now, whatever it waits for
+    /// Start the next wave now, regardless of its conditions
     #[command(after_help = "Example:\n  holdfast job advance j-17")]
     Advance(JobIdArgs),
-    /// End a job: it is cancelled on every device that has not ended it
+    /// Stop a job and cancel all unfinished executions
     #[command(after_help = "Example:\n  holdfast job stop j-17")]
     Stop(JobIdArgs),
-    /// Make a new job of the devices on which this one did not succeed
+    /// Create a new job for the devices on which this one did not succeed
     #[command(after_help = "Example:\n  holdfast job retry j-17 --state missed,refused --until 7d")]
     Retry {
         #[command(flatten)]
         one: JobIdArgs,
-        /// Which devices, by the state in which the job ended on them
+        /// Retry the devices whose execution ended in one of these states
         #[arg(
             long = "state",
             value_name = "STATES",
@@ -117,7 +117,7 @@ pub enum JobCommand {
             required = true
         )]
         states: Vec<ExecutionStateArg>,
-        /// When the new job ends: a duration such as 7d, or a time such as 2026-03-01T08:00:00Z
+        /// Deadline of the new job: a duration such as 7d, or a time such as 2026-03-01T08:00:00Z
         #[arg(long, value_name = "TIME", value_parser = value_parsers::trimmed)]
         until: Option<String>,
     },
@@ -125,10 +125,10 @@ pub enum JobCommand {
     Devices(devices::JobDevicesArgs),
 }
 
-/// Returns the exit code: following a job judges how it ended.
+/// Returns the exit code, which reflects the job's result when the job is watched.
 ///
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn run(command: JobCommand, format: Format) -> Result<u8, CliError> {
     if let JobCommand::Devices(devices) = command {
         devices.run(format).await?;

@@ -1,4 +1,4 @@
-//! `holdfast job run`: a job from a file, from options, or from a file of which options change a part.
+//! `holdfast job run`: starts a job from a file, from options, or from a file with options as overrides.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,9 +14,9 @@ use crate::failure::{CliError, Exit};
 use crate::output::OutputMode;
 use crate::value_parsers;
 
-/// Every device is looked at before the answer.
+/// The node scans every device before it responds.
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Characters of a name that is made of what the job does.
+/// Maximum length of a generated job name.
 const NAME_CHARS_MAX: usize = 128;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -27,7 +27,9 @@ enum JobDeviceStatusArg {
 
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Examples:\n  holdfast job run firmware.toml --dry-run\n  holdfast job run --where \"tags.site = 'north'\" --desired '{\"interval\": 30}' --watch\n  holdfast job run --devices pumps.csv --method reboot\n  holdfast job run --where true --firmware sha256:9f2c… --version 2.4.1"
+    after_help = "Examples:\n  holdfast job run firmware.toml --dry-run\n  holdfast job run --where \"tags.site = \
+         'north'\" --desired '{\"interval\": 30}' --watch\n  holdfast job run --devices pumps.csv --method reboot\n  \
+         holdfast job run --where true --firmware sha256:9f2c… --version 2.4.1"
 )]
 pub struct JobRunArgs {
     /// TOML or JSON file that describes the job; - reads standard input
@@ -37,13 +39,13 @@ pub struct JobRunArgs {
     whom: JobSelectorArgs,
     #[command(flatten)]
     work: JobActionArgs,
-    /// Name of the job [default: what it does]
+    /// Job name [default: derived from the file name or the action]
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
-    /// When it ends: a duration such as 7d, or a time such as 2026-03-01T08:00:00Z
+    /// Deadline: a duration such as 7d, or a time such as 2026-03-01T08:00:00Z
     #[arg(long, value_name = "TIME", value_parser = value_parsers::trimmed)]
     until: Option<String>,
-    /// Say how many devices are addressed, how many are away, and name some; begin nothing
+    /// Show how many devices are targeted and how many are offline, with examples, without starting the job
     #[arg(long, conflicts_with = "watch")]
     dry_run: bool,
     /// Follow the job until it has ended
@@ -55,10 +57,10 @@ pub struct JobRunArgs {
 
 #[derive(Args, Clone, Debug)]
 struct JobSelectorArgs {
-    /// Which devices, as an expression; true is all of them
+    /// Select devices with an expression; true selects all
     #[arg(long = "where", value_name = "EXPRESSION", conflicts_with = "devices")]
     condition: Option<String>,
-    /// Which devices, as a list: an id a line, a CSV file with a column `device`, or -
+    /// Select devices from a list: one id per line, a CSV file with a `device` column, or - for standard input
     #[arg(long, value_name = "FILE", value_parser = value_parsers::path())]
     devices: Option<PathBuf>,
 }
@@ -80,7 +82,7 @@ struct JobActionArgs {
     /// Message to queue, as text or JSON
     #[arg(long, value_name = "TEXT", value_parser = message_text)]
     message: Option<String>,
-    /// Firmware to install, as `holdfast artifact list` shows it: sha256:…
+    /// Digest of the firmware to install, from `holdfast artifact list`: sha256:…
     #[arg(long, value_name = "DIGEST", requires = "version", value_parser = value_parsers::trimmed)]
     firmware: Option<String>,
     /// Version that a device reports when it runs this firmware
@@ -89,14 +91,14 @@ struct JobActionArgs {
     /// Whether the devices may connect
     #[arg(long, value_enum)]
     status: Option<JobDeviceStatusArg>,
-    /// Remove the devices with their twins and telemetry
+    /// Delete the devices with their twins and telemetry
     #[arg(long)]
     delete: bool,
 }
 
 fn any_json(text: &str) -> Result<Value, String> {
-    let value =
-        serde_json::from_str(text).map_err(|error| format!("is no JSON: {error}; quote texts, such as '\"now\"'"))?;
+    let value = serde_json::from_str(text)
+        .map_err(|error| format!("is not valid JSON: {error}; quote strings, such as '\"now\"'"))?;
     json_numbers::check(text)?;
     Ok(value)
 }
@@ -115,7 +117,7 @@ fn message_text(text: &str) -> Result<String, String> {
 }
 
 impl JobActionArgs {
-    /// What is given of it, as `do` has it.
+    /// The specified actions, in the format of the `do` key.
     fn actions(&self) -> Map<String, Value> {
         let mut actions = Map::new();
         let mut add = |name: &str, value: Option<Value>| actions.extend(value.map(|value| (name.to_owned(), value)));
@@ -158,7 +160,7 @@ impl JobActionArgs {
 
 impl JobRunArgs {
     /// # Errors
-    /// What went wrong, with its exit code.
+    /// Returns the failure with its exit code.
     pub async fn run(self, output: OutputMode) -> Result<u8, CliError> {
         let job = self.job()?;
         let client = client(&self.target)?.with_deadline(DEADLINE);
@@ -179,7 +181,7 @@ impl JobRunArgs {
         Ok(Exit::Success as u8)
     }
 
-    /// The file, with what the options say in the place of what it says.
+    /// Builds the job from the file, with options overriding its keys.
     fn job(&self) -> Result<Value, CliError> {
         let mut job = match &self.file {
             Some(file) => document::read(file, &document::job())?,
@@ -190,21 +192,24 @@ impl JobRunArgs {
             let names: Vec<&str> = work.keys().map(String::as_str).collect();
             return Err(CliError::new(
                 Exit::Usage,
-                format!("a job does one thing, not {}", names.join(" and ")),
+                format!(
+                    "a job can have only one action, but {} were specified",
+                    names.join(" and ")
+                ),
             )
-            .advise("begin a job for each"));
+            .advise("start a separate job for each action"));
         }
         if !work.is_empty() {
             job.insert("do".into(), work.into());
         }
         self.whom.apply_to(&mut job)?;
         if !job.contains_key("do") {
-            return Err(CliError::new(Exit::Usage, "it is not said what to do")
-                .advise("name a file, or write --desired, --method, --message or --firmware; --help lists all"));
+            return Err(CliError::new(Exit::Usage, "no action was specified")
+                .advise("pass a file, or --desired, --method, --message or --firmware; --help lists all actions"));
         }
         if !job.contains_key("where") && !job.contains_key("devices") {
-            return Err(CliError::new(Exit::Usage, "it is not said which devices are meant")
-                .advise("write --where \"tags.site = 'north'\" or --devices FILE; --where true means all devices"));
+            return Err(CliError::new(Exit::Usage, "no devices were selected")
+                .advise("pass --where \"tags.site = 'north'\" or --devices FILE; --where true selects all devices"));
         }
         if let Some(until) = &self.until {
             job.insert("until".into(), until.as_str().into());
@@ -239,7 +244,7 @@ fn stem(file: &Path) -> Option<String> {
     (stem != "-").then(|| stem.chars().take(NAME_CHARS_MAX).collect())
 }
 
-/// A name by which the job is known again in a list.
+/// Generates a job name from its action.
 fn title(work: &Value) -> String {
     let kind = work
         .as_object()

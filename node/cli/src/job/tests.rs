@@ -1,4 +1,4 @@
-//! What the commands say to a cluster, and how they end.
+//! Tests the requests that job commands send and their exit codes.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -15,7 +15,7 @@ struct JobCommandLine {
     command: JobCommand,
 }
 
-/// A node with these answers, one after the other; tells what it was asked.
+/// Starts a mock node that returns these responses in order and reports the requests it receives.
 fn mock_node(responses: Vec<(u16, Value)>) -> (SocketAddr, Receiver<(String, Value)>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -135,11 +135,11 @@ async fn options_define_a_job_and_override_the_file() {
 async fn incomplete_job_is_rejected_before_sending() {
     let (address, requests) = mock_node(vec![(201, running("running", 0))]);
     for (arguments, expected) in [
-        (&["run", "--delete"][..], "which devices"),
-        (&["run", "--where", "true"], "what to do"),
+        (&["run", "--delete"][..], "no devices"),
+        (&["run", "--where", "true"], "no action"),
         (
             &["run", "--where", "true", "--delete", "--method", "reboot"],
-            "one thing",
+            "only one action",
         ),
     ] {
         let failure = job(address, arguments).await.expect_err(expected);
@@ -148,7 +148,7 @@ async fn incomplete_job_is_rejected_before_sending() {
             "{failure}"
         );
     }
-    assert!(requests.try_recv().is_err(), "something was sent");
+    assert!(requests.try_recv().is_err(), "a request was sent");
 }
 
 #[actix_rt::test]

@@ -1,4 +1,4 @@
-//! `holdfast job watch`: a job as it goes, until it has ended.
+//! `holdfast job watch`: shows a job's progress until it has ended.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use crate::output::{self, OutputMode, ProgressLine};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns [`Exit::Success`] where the job has succeeded on every device and named no unregistered one, else
+/// Returns [`Exit::Success`] if the job succeeded on every device and listed no unregistered one, otherwise
 /// [`Exit::Violation`].
 ///
 /// # Errors
-/// There is no such job, or the token does not permit to see it. Nodes that do not answer are waited for.
+/// Fails if the job does not exist or the token lacks permission. Unreachable nodes are retried.
 pub async fn watch(client: &ApiClient, id: &str, output: OutputMode) -> Result<u8, CliError> {
     let path = format!("{PATH}/{}?partial=true", escape(id));
     let mut progress = ProgressLine::new();
@@ -28,11 +28,11 @@ pub async fn watch(client: &ApiClient, id: &str, output: OutputMode) -> Result<u
             }
             Ok(response) => progress.set_status(&display::progress_line(&response.body)),
             Err(failure) if failure.exit == Exit::Unavailable => {
-                progress.set_status("no node answers; the job goes on without this command, which waits for one");
+                progress.set_status("no node is responding; retrying (the job does not depend on this command)");
             }
             Err(failure) => {
                 drop(progress);
-                output::warn("the job goes on without this command");
+                output::warn("the job continues without this command");
                 return Err(failure);
             }
         }

@@ -1,4 +1,4 @@
-//! `sim clean`: takes away the devices that a run made.
+//! `sim clean`: deletes the devices that a run created.
 
 use std::path::PathBuf;
 
@@ -12,10 +12,10 @@ use crate::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
 pub struct CleanArgs {
-    /// The directory of the run
+    /// Directory of the run
     #[arg(value_name = "DIR")]
     dir: PathBuf,
-    /// Only tell how many it would delete
+    /// Only print how many devices would be deleted
     #[arg(long)]
     dry_run: bool,
 }
@@ -27,7 +27,7 @@ pub fn run(args: &CleanArgs, output: OutputMode) -> Result<u8, CliError> {
             CleanError::Scenario(_) | CleanError::Broker | CleanError::NotFinished => Exit::BadInput,
             CleanError::Endpoints(_) | CleanError::Cluster(_) => Exit::Unavailable,
         };
-        CliError::new(exit, "the devices of the run were not all deleted").because(&error)
+        CliError::new(exit, "failed to delete all devices of the run").because(&error)
     })?;
     if output == OutputMode::Json {
         output::json(&json!(cleaned));
@@ -36,9 +36,9 @@ pub fn run(args: &CleanArgs, output: OutputMode) -> Result<u8, CliError> {
     let done = if args.dry_run { "would be deleted" } else { "deleted" };
     output::line(&format!("{} devices {done}", grouped(cleaned.deleted)));
     for (count, label) in [
-        (cleaned.not_of_the_run, "stay: the run did not make them"),
-        (cleaned.in_use, "stay: they are connected now"),
-        (cleaned.missing, "were gone already"),
+        (cleaned.not_of_the_run, "kept: not created by the run"),
+        (cleaned.in_use, "kept: currently connected"),
+        (cleaned.missing, "were already deleted"),
     ] {
         if count > 0 {
             output::line(&format!("{} {label}", grouped(count)));

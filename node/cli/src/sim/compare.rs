@@ -1,4 +1,4 @@
-//! `sim compare`: two runs side by side.
+//! `sim compare`: compares two runs side by side.
 
 use std::path::PathBuf;
 
@@ -11,22 +11,22 @@ use crate::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
 pub struct CompareArgs {
-    /// The directory of a run: what to compare with
+    /// Directory of the baseline run
     #[arg(value_name = "A")]
     a: PathBuf,
-    /// The directory of another one
+    /// Directory of the run to compare with it
     #[arg(value_name = "B")]
     b: PathBuf,
 }
 
 pub fn run(args: &CompareArgs, output: OutputMode) -> Result<u8, CliError> {
     let compared = compare(&args.a, &args.b).map_err(|error| match &error {
-        CompareError::Run { .. } => CliError::new(Exit::Disk, "a run cannot be read")
+        CompareError::Run { .. } => CliError::new(Exit::Disk, "failed to read a run")
             .because(&error)
-            .advise("both have to be directories of runs, with their histories"),
-        CompareError::Incomparable(_) => CliError::new(Exit::BadInput, "nothing is compared")
+            .advise("both arguments must be run directories that contain a history"),
+        CompareError::Incomparable(_) => CliError::new(Exit::BadInput, "the runs are not comparable")
             .because(&error)
-            .advise("run one of them again, as the other was run"),
+            .advise("repeat one run with the settings of the other"),
     })?;
     match output {
         OutputMode::Json => output::json(&json!(compared)),
@@ -50,7 +50,7 @@ fn print(compared: &RunComparison) {
         }
     }
     output::table(
-        &["figure", "A", "B", "change", ""],
+        &["metric", "A", "B", "change", ""],
         compared.rows.iter().map(row).collect(),
     );
     if !compared.errors.is_empty() {

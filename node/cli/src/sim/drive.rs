@@ -1,4 +1,4 @@
-//! `sim run`: from a scenario to a verdict.
+//! `sim run`: runs a scenario and prints the verdict.
 
 use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
@@ -19,17 +19,16 @@ use crate::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
 pub struct SimRunArgs {
-    /// The scenario; with --resume the directory of a run that was broken off
+    /// Scenario file; with --resume, the directory of an interrupted run
     #[arg(value_name = "SCENARIO")]
     scenario: PathBuf,
-    /// Directory for the history and the reports; made, and must hold no run yet. Default:
-    /// sim-NAME-N here
+    /// Directory for the history and reports; created if missing, and must not contain a run [default: ./sim-NAME-N]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Go on with a run that was broken off: what is left of its time, in the same directory
+    /// Resume an interrupted run for its remaining time, in the same directory
     #[arg(long)]
     resume: bool,
-    /// Number that names this run in message ids; default: drawn
+    /// Number that identifies this run in message ids [default: random]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     run_id: Option<u32>,
     #[command(flatten)]
@@ -59,14 +58,14 @@ pub fn run(args: &SimRunArgs, output: OutputMode) -> Result<u8, CliError> {
     screen.clear();
     let file = result.map_err(|error| to_cli_error(error, &out))?;
     if file.incomplete.is_some() {
-        output::warn("the run is incomplete; judging what there is");
+        output::warn("the run is incomplete; evaluating the partial results");
     }
     let run_dir = out.clone();
     let concluded = screen.audit(move |read| conclude(&run_dir, AuditMode::Now, read));
     let concluded = concluded.unwrap_or_else(|| conclude(&out, AuditMode::Cancelled, &AtomicU64::new(0)));
     let (report, problem) = concluded.map_err(|error| verdict::evaluation_error(&error))?;
     if let Some(problem) = problem {
-        output::warn(&format!("the audit could not be finished: {problem}"));
+        output::warn(&format!("the audit failed to complete: {problem}"));
     }
     verdict::print(&report, &out, output);
     let is_disk_error = file
@@ -93,7 +92,7 @@ fn prepare(args: &SimRunArgs) -> Result<(LoadedScenario, PathBuf), CliError> {
     Ok((loaded, out))
 }
 
-/// `sim-a-mixed-fleet-3`: the first number that is free here.
+/// Returns a name like `sim-a-mixed-fleet-3`, with the lowest unused number.
 fn free_directory(name: &str) -> PathBuf {
     let plain = |c: char| {
         if c.is_ascii_alphanumeric() {
@@ -108,46 +107,63 @@ fn free_directory(name: &str) -> PathBuf {
     PathBuf::from(format!("sim-{name}-{number}"))
 }
 
-/// Different from run to run, also of two that begin in the same moment: messages of one with the number of another
-/// would count as repetitions.
+/// Random run id that differs even for runs started at the same time. Runs that share an id would have their messages
+/// counted as duplicates.
 fn run_id() -> u32 {
-    // The keys of a new state are the system's random numbers.
+    // `RandomState` is seeded by the operating system.
     let random = RandomState::new().hash_one(unix_us());
     (random as u32).max(1)
 }
 
 fn to_cli_error(error: SimRunError, out: &Path) -> CliError {
     match &error {
-        SimRunError::Endpoints(EndpointsError::Untrusted(_)) => CliError::new(Exit::Unavailable, "the run could not begin")
+        SimRunError::Endpoints(EndpointsError::Untrusted(_)) => {
+            CliError::new(Exit::Unavailable, "failed to start the run")
+                .because(&error)
+                .advise(
+                    "specify the trusted root certificates with --ca-file or target.tls.roots_file, and connect to a \
+                 name that is in the server certificates",
+                )
+        }
+        SimRunError::Endpoints(EndpointsError::Trust(_)) => {
+            CliError::new(Exit::BadInput, "failed to start the run").because(&error)
+        }
+        SimRunError::Endpoints(_) => CliError::new(Exit::Unavailable, "failed to start the run")
             .because(&error)
-            .advise("name the roots that may vouch for these servers with --roots or target.tls.roots_file, and dial a name that is in their certificates"),
-        SimRunError::Endpoints(EndpointsError::Trust(_)) => CliError::new(Exit::BadInput, "the run could not begin").because(&error),
-        SimRunError::Endpoints(_) => CliError::new(Exit::Unavailable, "the run could not begin")
+            .advise("start the cluster or broker, and check [target], --dir or --mqtt"),
+        SimRunError::Provision(SimApiError::NoTenant(tenant)) => {
+            CliError::new(Exit::BadInput, "failed to start the run")
+                .because(&error)
+                .advise(format!(
+                    "create it: holdfast tenant create {tenant}; or specify another tenant"
+                ))
+        }
+        SimRunError::Provision(_) => CliError::new(Exit::Unavailable, "failed to start the run")
             .because(&error)
-            .advise("start the cluster or broker, and look at [target], --dir or --mqtt"),
-        SimRunError::Provision(SimApiError::NoTenant(tenant)) => CliError::new(Exit::BadInput, "the run could not begin")
-            .because(&error)
-            .advise(format!("create it: holdfast tenant create {tenant}; or name another one")),
-        SimRunError::Provision(_) => CliError::new(Exit::Unavailable, "the run could not begin")
-            .because(&error)
-            .advise("look at the HTTP endpoints and the token of [target]"),
-        SimRunError::Preflight(_) => CliError::new(Exit::Harness, "this machine cannot hold the fleet").because(&error),
+            .advise("check the HTTP endpoints and the token in [target]"),
+        SimRunError::Preflight(_) => {
+            CliError::new(Exit::Harness, "this machine has insufficient resources for the fleet").because(&error)
+        }
         SimRunError::Disk(source) if source.kind() == std::io::ErrorKind::AlreadyExists => {
             CliError::new(Exit::BadInput, source.to_string())
-                .advise("name another --out, or go on with it: holdfast sim run DIR --resume")
+                .advise("specify another --out, or resume the run: holdfast sim run DIR --resume")
         }
-        SimRunError::Disk(source) => CliError::disk(format!("the run's directory {} fails", out.display()), source),
-        SimRunError::Start(_) => CliError::new(Exit::Harness, "the fleet could not be started").because(&error),
-        SimRunError::AlreadyFinished(_) => CliError::new(Exit::BadInput, error.to_string()).advise("begin a new one without --resume"),
+        SimRunError::Disk(source) => {
+            CliError::disk(format!("I/O error in the run directory {}", out.display()), source)
+        }
+        SimRunError::Start(_) => CliError::new(Exit::Harness, "failed to start the fleet").because(&error),
+        SimRunError::AlreadyFinished(_) => {
+            CliError::new(Exit::BadInput, error.to_string()).advise("start a new run without --resume")
+        }
     }
 }
 
-/// A part of a fleet; speaks with `sim run` over standard input and output.
+/// Runs part of a fleet, communicating with `sim run` over standard input and output.
 pub fn worker() -> Result<u8, CliError> {
-    // Signals of the terminal are for the coordinator, which tells its workers what to do.
+    // The coordinator handles terminal signals and instructs its workers.
     Signals::ignore()?;
     let input = std::io::BufReader::new(std::io::stdin());
     let served = run::process::serve(input, std::io::stdout());
-    served.map_err(|error| CliError::new(Exit::Harness, "this part of the fleet failed").because(error))?;
+    served.map_err(|error| CliError::new(Exit::Harness, "the simulator worker failed").because(error))?;
     Ok(Exit::Success as u8)
 }

@@ -1,6 +1,6 @@
-//! `holdfast sim`: describe a fleet, drive it, and be told whether everything held.
+//! `holdfast sim`: simulates a device fleet and verifies the results.
 //!
-//! Parses, calls `simulator`, prints. What a scenario says, how it is driven and judged is there.
+//! This module parses arguments and prints output. Scenarios, execution and verification are in `simulator`.
 
 mod clean;
 mod compare;
@@ -18,43 +18,46 @@ use super::output::OutputMode;
 
 #[derive(Subcommand, Debug)]
 pub enum SimCommand {
-    /// Drive a scenario, audit what is stored, and write a report
+    /// Run a scenario, audit the stored data, and write a report
     #[command(
-        after_help = "Examples:\n  holdfast sim init fleet.toml && holdfast sim run fleet.toml --dir /tmp/hf\n  holdfast sim run fleet.toml --broker --mqtt 127.0.0.1:1883     any MQTT broker\n  holdfast sim run fleet.toml --dir /tmp/hf --tls                   the same, over TLS"
+        after_help = "Examples:\n  holdfast sim init fleet.toml && holdfast sim run fleet.toml --dir /tmp/hf\n  \
+             holdfast sim run fleet.toml --broker --mqtt 127.0.0.1:1883     any MQTT broker\n  holdfast sim run \
+             fleet.toml --dir /tmp/hf --tls                   the same, over TLS"
     )]
     Run(Box<drive::SimRunArgs>),
     /// Validate a scenario and show what it would do
     #[command(after_help = "Example:\n  holdfast sim check fleet.toml --digest")]
     Check(Box<plan::SimCheckArgs>),
-    /// Write a scenario to start from, with comments
+    /// Write a commented scenario template
     #[command(
         after_help = "Examples:\n  holdfast sim init fleet.toml\n  holdfast sim init rollout.toml --scenario firmware"
     )]
     Init(plan::SimInitArgs),
-    /// List the profiles that ship, or show one to copy
+    /// List the built-in device profiles, or print one
     #[command(after_help = "Example:\n  holdfast sim profiles vehicle")]
     Profiles(plan::ProfilesArgs),
     /// Print the JSON schema of scenario files, for editors
     #[command(after_help = "Example:\n  holdfast sim schema > scenario.schema.json")]
     Schema,
-    /// Write the report of a run again and print its verdict
+    /// Regenerate the report of a run and print its verdict
     #[command(after_help = "Example:\n  holdfast sim report sim-a-mixed-fleet-1")]
     Report(verdict::SimReportArgs),
-    /// Audit a run again: read the cluster back and judge the run
+    /// Audit a run again: read the data back from the cluster and verify it
     #[command(after_help = "Example:\n  holdfast sim audit sim-a-mixed-fleet-1")]
     Audit(verdict::SimReportArgs),
     /// Compare two runs: settings and results
     #[command(after_help = "Example:\n  holdfast sim compare sim-a-mixed-fleet-1 sim-a-mixed-fleet-2")]
     Compare(compare::CompareArgs),
-    /// Delete the devices that a run made, with what is stored of them
+    /// Delete the devices that a run created, with their stored data
     #[command(after_help = "Example:\n  holdfast sim clean sim-a-mixed-fleet-1 --dry-run")]
     Clean(clean::CleanArgs),
-    /// Print every recorded operation of a run as JSON, one a line
+    /// Print all recorded operations of a run as JSON Lines
     #[command(
-        after_help = "Example:\n  holdfast sim history sim-a-mixed-fleet-1 | jq -r 'select(.outcome == \"unknown\") | .device'"
+        after_help = "Example:\n  holdfast sim history sim-a-mixed-fleet-1 | jq -r 'select(.outcome == \"unknown\") | \
+             .device'"
     )]
     History(verdict::SimReportArgs),
-    /// Drive a part of a fleet for `sim run`, which starts this by itself
+    /// Run part of a fleet; started automatically by `sim run`
     #[command(
         hide = true,
         after_help = "Example:\n  (started by `holdfast sim run` with run.workers above 1)"
@@ -62,11 +65,10 @@ pub enum SimCommand {
     Worker,
 }
 
-/// Returns the exit code where the command judges by itself.
+/// Returns the exit code, which reflects the verdict where there is one.
 ///
 /// # Errors
-/// 65 for a scenario that makes no sense, 69 when nothing answers, 74 for the disk, 75 for a
-/// machine that is too small.
+/// 65 for an invalid scenario, 69 for an unreachable target, 74 for a disk error, 75 if the machine is too small.
 pub fn run(command: SimCommand, output: OutputMode) -> Result<u8, CliError> {
     match command {
         SimCommand::Run(args) => drive::run(&args, output),
@@ -83,55 +85,52 @@ pub fn run(command: SimCommand, output: OutputMode) -> Result<u8, CliError> {
     }
 }
 
-/// What `run` and `check` change in a scenario.
+/// Scenario overrides for `run` and `check`.
 #[derive(Args, Clone, Debug)]
 pub struct ScenarioOverrideArgs {
-    /// The local cluster to drive (its cluster.json tells addresses and token); instead of the
-    /// scenario's target
+    /// Local cluster to target (addresses and token come from its cluster.json); overrides the scenario's target
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// MQTT endpoints, host:port or mqtts://host:port; instead of the scenario's
+    /// MQTT endpoints, host:port or mqtts://host:port; overrides the scenario
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     mqtt: Vec<String>,
-    /// Endpoints of MQTT over WebSocket, host:port or wss://host:port; instead of the scenario's
+    /// MQTT over WebSocket endpoints, host:port or wss://host:port; overrides the scenario
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     ws: Vec<String>,
-    /// HTTP endpoints, host:port or https://host:port; instead of the scenario's
+    /// HTTP endpoints, host:port or https://host:port; overrides the scenario
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     http: Vec<String>,
-    /// Speak TLS: with the TLS listeners of the cluster that --dir or the scenario names, and with
-    /// every endpoint that has no scheme
+    /// Use TLS for the cluster selected by --dir or the scenario, and for every endpoint without a scheme
     #[arg(long)]
     tls: bool,
-    /// PEM file of the roots that may vouch for servers; --tls as well. Default: those of the cluster
+    /// PEM file with the trusted root certificates; implies --tls [default: the cluster's CA]
     #[arg(long = "ca-file", alias = "roots", value_name = "FILE")]
     roots: Option<PathBuf>,
-    /// Tenant of the fleets that name none; instead of the scenario's
+    /// Tenant for fleets that specify none; overrides the scenario
     #[arg(long, value_name = "NAME")]
     tenant: Option<String>,
-    /// Drive any MQTT broker with the telemetry of the scenario: no operator, no audit, MQTT
-    /// instead of HTTP
+    /// Send the scenario's telemetry to any MQTT broker: no operator calls, no audit, MQTT instead of HTTP
     #[arg(long)]
     broker: bool,
-    /// Seed of the plan; instead of the scenario's
+    /// Random seed of the plan; overrides the scenario
     #[arg(long)]
     seed: Option<u64>,
-    /// Processes that share the fleet (1..64); instead of the scenario's
+    /// Number of worker processes (1..64); overrides the scenario
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=64))]
     workers: Option<u16>,
-    /// Threads of each process (1..64); instead of the scenario's
+    /// Threads per process (1..64); overrides the scenario
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=64))]
     threads: Option<u16>,
-    /// How much faster scenario time passes than real time (1..100000); instead of the scenario's
+    /// Speed of scenario time relative to real time (1..100000); overrides the scenario
     #[arg(long = "time-compression", alias = "compression", value_name = "FACTOR")]
     compression: Option<f64>,
-    /// Closed loop: devices wait for answers, which hides stalls; labelled in every output
+    /// Closed loop: devices wait for responses, which hides stalls; labelled in every output
     #[arg(long = "closed-loop", alias = "closed")]
     closed: bool,
-    /// Serve the simulator's own /metrics here while it runs, ip:port
+    /// Serve the simulator's own /metrics at this ip:port during the run
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<String>,
-    /// Do not read the cluster back
+    /// Skip the audit of stored data
     #[arg(long)]
     no_audit: bool,
 }

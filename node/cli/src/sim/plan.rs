@@ -1,4 +1,4 @@
-//! `sim check`, `init`, `profiles`, `schema`: everything that drives nothing.
+//! `sim check`, `init`, `profiles` and `schema`: the commands that generate no load.
 
 use std::fs::File;
 use std::io::Write;
@@ -17,12 +17,12 @@ use super::ScenarioOverrideArgs;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
-/// Devices and messages of each stream that a digest looks at.
+/// Number of devices, and of messages per stream, that the digest covers.
 const DIGEST: (u32, u64) = (2_000, 200);
 
 #[derive(Args, Clone, Debug)]
 pub struct SimCheckArgs {
-    /// The scenario, or a trace to replay (.csv, .tsv)
+    /// Scenario file, or a trace to replay (.csv, .tsv)
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Also print a digest of the plan: devices, payloads, intended times. Equal digests mean
@@ -35,40 +35,40 @@ pub struct SimCheckArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct SimInitArgs {
-    /// Where to write it; `-` is standard output
+    /// Output file; `-` is standard output
     #[arg(value_name = "FILE", default_value = "scenario.toml")]
     file: PathBuf,
-    /// Which one: fleet, a mixed fleet under load; firmware, a job that updates devices, some of which fail
+    /// Template: fleet (a mixed fleet under load) or firmware (an update job in which some devices fail)
     #[arg(long, value_name = "NAME", default_value = "fleet", value_parser = builtin_scenario)]
     scenario: &'static str,
 }
 
-/// The text of a scenario that ships.
+/// Returns the text of a built-in scenario.
 fn builtin_scenario(name: &str) -> Result<&'static str, String> {
     let found = scenario::STARTERS.iter().find(|(known, _)| *known == name);
     let names = || scenario::STARTERS.map(|(known, _)| known).join(" and ");
     found
         .map(|(_, text)| *text)
-        .ok_or_else(|| format!("there are {}", names()))
+        .ok_or_else(|| format!("available scenarios are {}", names()))
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct ProfilesArgs {
-    /// Show this one as TOML; without a name all are listed
+    /// Print this profile as TOML [default: list all profiles]
     #[arg(value_name = "NAME")]
     name: Option<String>,
 }
 
-/// Loads a scenario and lays what the command line says over it.
+/// Loads a scenario and applies the command-line overrides.
 ///
 /// # Errors
-/// 65 with file, line and key; 74 when the file cannot be read.
+/// 65 with file, line and key; 74 if the file cannot be read.
 pub fn load(file: &Path, changes: &ScenarioOverrideArgs) -> Result<LoadedScenario, CliError> {
     read(file, changes).map_err(|error| load_error(&error))
 }
 
 fn read(file: &Path, changes: &ScenarioOverrideArgs) -> Result<LoadedScenario, ScenarioLoadError> {
-    // As it stands first, so that lines are those of the file.
+    // Validate the unmodified file first, so that line numbers are correct.
     let loaded = scenario::load(file)?;
     let changed = changes.overrides().apply(&loaded.text, file);
     let text = changed.map_err(|error| ScenarioLoadError::Invalid {
@@ -83,11 +83,11 @@ fn load_error(error: &ScenarioLoadError) -> CliError {
         ScenarioLoadError::Unreadable { path, source } => {
             CliError::new(Exit::Disk, format!("cannot read {}", path.display()))
                 .because(source)
-                .advise("name a scenario; `holdfast sim init FILE` writes one")
+                .advise("specify a scenario file; `holdfast sim init FILE` creates one")
         }
-        ScenarioLoadError::Invalid { .. } => CliError::new(Exit::BadInput, "the scenario is refused")
+        ScenarioLoadError::Invalid { .. } => CliError::new(Exit::BadInput, "the scenario is invalid")
             .because(error)
-            .advise("fix the lines named; `holdfast sim init -` prints a scenario with comments"),
+            .advise("fix the listed lines; `holdfast sim init -` prints a commented scenario"),
     }
 }
 
@@ -129,7 +129,7 @@ pub fn check(args: &SimCheckArgs, output: OutputMode) -> Result<u8, CliError> {
             let name = &plan.loaded.scenario.name;
             let devices = grouped(u64::from(plan.roster.devices()));
             output::line(&format!(
-                "{shown} is sound: {name:?}, {devices} devices, {} of real time",
+                "{shown} is valid: {name:?}, {devices} devices, {} of real time",
                 format_duration(real_us)
             ));
             let rows = fleets.into_iter().map(|(name, profile, count, per_second)| {
@@ -156,10 +156,7 @@ pub fn check(args: &SimCheckArgs, output: OutputMode) -> Result<u8, CliError> {
                     format!("{:.2}", plan.curve.factor(middle)),
                 ]
             });
-            output::table(
-                &["phase", "kind", "from", "for", "factor in the middle"],
-                spans.collect(),
-            );
+            output::table(&["phase", "kind", "from", "for", "factor at midpoint"], spans.collect());
             if let Some(digest) = digest {
                 output::line(&format!("digest {digest}"));
             }
@@ -168,14 +165,14 @@ pub fn check(args: &SimCheckArgs, output: OutputMode) -> Result<u8, CliError> {
     Ok(Exit::Success as u8)
 }
 
-/// A trace by itself, before a scenario names it.
+/// Validates a trace file without a scenario.
 fn check_trace(file: &Path, output: OutputMode) -> Result<u8, CliError> {
     let read = trace::read(file, None);
     if let (Err(error), OutputMode::Json) = (&read, output) {
         output::json(&json!({ "accepted": false, "problems": [{ "reason": error.to_string() }] }));
     }
     let read = read.map_err(|error| {
-        CliError::new(Exit::BadInput, "the trace is refused").because(format!("{}: {error}", file.display()))
+        CliError::new(Exit::BadInput, "the trace is invalid").because(format!("{}: {error}", file.display()))
     })?;
     match output {
         OutputMode::Json => output::json(&json!({ "accepted": true, "trace": &*read.summary })),
@@ -187,10 +184,10 @@ fn check_trace(file: &Path, output: OutputMode) -> Result<u8, CliError> {
     Ok(Exit::Success as u8)
 }
 
-/// How a trace was understood: whoever recorded it sees whether that is what happened.
+/// Prints how a trace was parsed, so that the user can verify it.
 fn print_trace(file: &str, about: &TraceSummary) {
     output::line(&format!(
-        "trace {file}: {} rows of {} devices in {}, {} messages a second",
+        "trace {file}: {} rows of {} devices in {}, {} messages per second",
         grouped(about.rows as u64),
         grouped(about.devices as u64),
         format_duration((about.seconds * 1e6) as u64),
@@ -210,12 +207,12 @@ fn print_trace(file: &str, about: &TraceSummary) {
     output::table(&["first sent at", "by", "payload"], rows.collect());
 }
 
-/// Something about the input that is no mistake, beside the result.
+/// Prints a note about the input to stderr.
 pub fn note(text: &str) {
     output::warn(&format!("note: {text}"));
 }
 
-/// Name, profile, devices, messages a second of real time at factor 1.
+/// Name, profile, device count and messages per second of real time at factor 1, for each fleet.
 fn fleets(plan: &LoadPlan) -> Vec<(String, String, u32, f64)> {
     let scenario = &plan.loaded.scenario;
     let fleets = scenario.fleet.iter().enumerate();
@@ -239,14 +236,14 @@ pub fn init(args: &SimInitArgs, output: OutputMode) -> Result<u8, CliError> {
     let created = File::options().write(true).create_new(true).open(&args.file);
     let written = created.and_then(|mut file| file.write_all(args.scenario.as_bytes()));
     written.map_err(|error| match error.kind() {
-        std::io::ErrorKind::AlreadyExists => CliError::new(Exit::BadInput, format!("{shown} exists already"))
+        std::io::ErrorKind::AlreadyExists => CliError::new(Exit::BadInput, format!("{shown} already exists"))
             .advise("choose another name; nothing was overwritten"),
         _ => CliError::disk(format!("cannot write {shown}"), &error),
     })?;
     match output {
         OutputMode::Json => output::json(&json!({ "file": args.file })),
         OutputMode::Table => output::line(&format!(
-            "{shown} is written; look at it, then: holdfast sim run {shown}"
+            "created {shown}; review it, then run: holdfast sim run {shown}"
         )),
     }
     Ok(Exit::Success as u8)
@@ -256,7 +253,7 @@ pub fn profiles(args: &ProfilesArgs, output: OutputMode) -> Result<u8, CliError>
     if let Some(name) = &args.name {
         let Some(source) = profiles::source(name) else {
             return Err(CliError::new(Exit::BadInput, format!("there is no profile {name:?}"))
-                .advise(format!("there are {}", profiles::NAMES.join(", "))));
+                .advise(format!("available profiles: {}", profiles::NAMES.join(", "))));
         };
         match output {
             OutputMode::Json => output::json(&json!({ "name": name, "profile": profiles::builtin_profiles()[name] })),
@@ -275,7 +272,7 @@ pub fn profiles(args: &ProfilesArgs, output: OutputMode) -> Result<u8, CliError>
             let rows = all
                 .iter()
                 .map(|(name, profile)| vec![name.clone(), profile.title.clone()]);
-            output::table(&["profile", "what it is"], rows.collect());
+            output::table(&["profile", "description"], rows.collect());
         }
     }
     Ok(Exit::Success as u8)

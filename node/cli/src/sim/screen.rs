@@ -1,5 +1,4 @@
-//! A run on the screen: a dashboard on a terminal, a line now and then elsewhere. And the signals
-//! that end it.
+//! Live display of a run (a dashboard on a terminal, periodic lines otherwise) and handling of stop signals.
 
 use std::io::{IsTerminal, Write};
 use std::net::SocketAddr;
@@ -18,15 +17,15 @@ use crate::output::OutputMode;
 
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often the user has asked for the end: once to stop, twice to abort.
+/// Counts stop signals: the first stops the run, the second aborts it.
 #[derive(Clone)]
 pub struct Signals(Arc<AtomicU8>);
 
 impl Signals {
-    /// Follows SIGINT and SIGTERM from now on, in a thread of its own.
+    /// Starts a thread that counts SIGINT and SIGTERM.
     ///
     /// # Errors
-    /// The signals cannot be followed.
+    /// Fails if the handlers cannot be installed.
     pub fn install() -> Result<Self, CliError> {
         let received = Arc::new(AtomicU8::new(0));
         let count = received.clone();
@@ -36,13 +35,13 @@ impl Signals {
         Ok(Self(received))
     }
 
-    /// How often the user has asked for the end.
+    /// Number of signals received.
     pub fn received(&self) -> u8 {
         self.0.load(Ordering::Relaxed)
     }
 
     /// # Errors
-    /// The signals cannot be followed.
+    /// Fails if the handlers cannot be installed.
     pub fn ignore() -> Result<(), CliError> {
         install(|| {})
     }
@@ -50,7 +49,7 @@ impl Signals {
 
 fn install(mut each: impl FnMut() + Send + 'static) -> Result<(), CliError> {
     use tokio::signal::unix::{signal, SignalKind};
-    let failed = |error| CliError::new(Exit::Internal, "signals cannot be followed").because(error);
+    let failed = |error| CliError::new(Exit::Internal, "failed to install signal handlers").because(error);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -94,14 +93,14 @@ impl SimulatorDisplay {
         }
     }
 
-    /// Serves the figures of the run for Prometheus.
+    /// Serves the run's metrics for Prometheus.
     ///
     /// # Errors
-    /// The address is taken.
+    /// Fails if the address is invalid or in use.
     pub fn expose(&mut self, address: &str) -> Result<(), CliError> {
-        let parsed: SocketAddr = address
-            .parse()
-            .map_err(|error| CliError::new(Exit::BadInput, format!("{address:?} is no ip:port")).because(error))?;
+        let parsed: SocketAddr = address.parse().map_err(|error| {
+            CliError::new(Exit::BadInput, format!("{address:?} is not a valid ip:port")).because(error)
+        })?;
         let exposed = SimMetricsExporter::default();
         let bound = exposed.serve(parsed).map_err(|error| {
             CliError::new(Exit::Unavailable, format!("cannot serve metrics at {address}"))
@@ -113,8 +112,8 @@ impl SimulatorDisplay {
         Ok(())
     }
 
-    /// Tells now and then how much was read back, while `work` reads. `None`: the user does not want
-    /// to wait for it; then it goes on by itself until the program ends.
+    /// Runs `work` and periodically prints the number of messages read back. Returns `None` if the user interrupts;
+    /// `work` then continues until the process exits.
     pub fn audit<T: Send + 'static>(&self, work: impl FnOnce(&AtomicU64) -> T + Send + 'static) -> Option<T> {
         let (read, received) = (Arc::new(AtomicU64::new(0)), self.signals.received());
         let counted = read.clone();
@@ -128,7 +127,7 @@ impl SimulatorDisplay {
             if last_report.elapsed() >= LINE_INTERVAL {
                 last_report = Instant::now();
                 self.print_line(&format!(
-                    "{} messages read back; Ctrl-C gives the audit up",
+                    "{} messages read back; Ctrl-C cancels the audit",
                     grouped(read.load(Ordering::Relaxed))
                 ));
             }

@@ -1,4 +1,4 @@
-//! `sim report`, `sim audit` and `sim history`, and how a verdict is printed.
+//! `sim report`, `sim audit` and `sim history`, and the printing of verdicts.
 
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -19,14 +19,14 @@ use simulator::scenario;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
-/// Violations printed; the report has more.
+/// Maximum number of violations printed; the report lists more.
 const VIOLATIONS_SHOWN: usize = 20;
-/// Kinds of errors printed, the most frequent first.
+/// Maximum number of error kinds printed, most frequent first.
 const ERRORS_SHOWN: usize = 5;
 
 #[derive(Args, Clone, Debug)]
 pub struct SimReportArgs {
-    /// The directory of a run, or a file in it
+    /// Directory of a run, or a file in it
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
@@ -48,17 +48,17 @@ pub fn audit(args: &SimReportArgs, output: OutputMode) -> Result<u8, CliError> {
     finish(args, AuditMode::Requested, output)
 }
 
-/// Prints the history, a JSON object per line, as it is read.
+/// Streams the history as one JSON object per line.
 ///
 /// # Errors
-/// DIR is no run, or its history is damaged.
+/// Fails if DIR is not a run directory or its history is corrupt.
 pub fn history(args: &SimReportArgs) -> Result<u8, CliError> {
     let dir = args.directory();
     let loaded = scenario::load_without_files(&dir.join("scenario.toml"));
     let loaded = loaded.map_err(|error| evaluation_error(&ConcludeError::Scenario(error)))?;
     let plan = LoadPlan::new(Arc::new(loaded));
     let mut out = BufWriter::new(std::io::stdout().lock());
-    // A reader that went away (`| head`) is no failure.
+    // A closed pipe (`| head`) is not an error.
     let mut is_pipe_open = true;
     let print = |record: HistoryRecord| {
         if is_pipe_open {
@@ -70,7 +70,7 @@ pub fn history(args: &SimReportArgs) -> Result<u8, CliError> {
     let tails = read.map_err(|error| evaluation_error(&ConcludeError::Report(error.into())))?;
     let _ = out.flush();
     if tails.iter().any(|tail| tail.ending != HistoryPartEnd::Closed) {
-        output::warn("the history has no end: its run was broken off, or still goes on");
+        output::warn("the history is incomplete: the run was interrupted or is still in progress");
     }
     Ok(Exit::Success as u8)
 }
@@ -89,19 +89,20 @@ pub fn evaluation_error(error: &ConcludeError) -> CliError {
     let (exit, advice) = match error {
         ConcludeError::Endpoints(_) | ConcludeError::Audit(_) => (
             Exit::Unavailable,
-            "see that the cluster runs and that the token of [target] is its operator's, then: holdfast sim audit DIR",
+            "check that the cluster is running and that [target] has its operator token, then run: holdfast sim audit \
+             DIR",
         ),
-        ConcludeError::Scenario(_) => (Exit::BadInput, "the directory has to be that of a run"),
+        ConcludeError::Scenario(_) => (Exit::BadInput, "specify the directory of a run"),
         ConcludeError::Report(_) | ConcludeError::Disk(_) => {
-            (Exit::Disk, "the directory has to be that of a run, with its history")
+            (Exit::Disk, "specify the directory of a run that contains its history")
         }
     };
-    CliError::new(exit, "the run could not be judged")
+    CliError::new(exit, "failed to evaluate the run")
         .because(error)
         .advise(advice)
 }
 
-/// Fleets and phases, where there are several or they have limits of their own.
+/// Prints tables of fleets and phases if there are several.
 fn parts(report: &SimulatorReport) {
     let percentile = |latency: &LatencyPercentiles, ms: f64| match latency.count {
         0 => "-".to_owned(),
@@ -131,7 +132,7 @@ fn parts(report: &SimulatorReport) {
     }
 }
 
-/// The result, on standard output. The verdict is the last line, whatever was found.
+/// Prints the result to standard output. The verdict is always the last line.
 pub fn print(report: &SimulatorReport, dir: &Path, output: OutputMode) {
     if output == OutputMode::Json {
         output::json(&json!(report));
@@ -139,10 +140,10 @@ pub fn print(report: &SimulatorReport, dir: &Path, output: OutputMode) {
     }
     let (counts, latency) = (&report.counts, &report.latency_ms);
     if report.run.loop_mode == "closed" {
-        output::line("CLOSED LOOP: devices waited for answers, so stalls hardly show in these latencies");
+        output::line("CLOSED LOOP: devices waited for responses, so these latencies understate stalls");
     }
     output::line(&format!(
-        "{} sent, {} acknowledged ({}/s), {} refused, {} without an answer, {} dropped",
+        "{} sent, {} acknowledged ({}/s), {} refused, {} without a response, {} dropped",
         grouped(counts.sent),
         grouped(counts.acked),
         rate(report.acked_per_second),
@@ -159,13 +160,13 @@ pub fn print(report: &SimulatorReport, dir: &Path, output: OutputMode) {
         let of_acked = match acked.count {
             0 => String::new(),
             _ => format!(
-                "; of what was acknowledged alone p50 {}, p99 {}",
+                "; acknowledged messages only: p50 {}, p99 {}",
                 millis(acked.p50),
                 millis(acked.p99)
             ),
         };
         output::line(&format!(
-            "never served: {} messages, which are in these latencies with the time that they waited{of_acked}",
+            "never served: {} messages, included in these latencies with their waiting time{of_acked}",
             grouped(report.unserved)
         ));
     }
@@ -194,7 +195,7 @@ pub fn print(report: &SimulatorReport, dir: &Path, output: OutputMode) {
     match (&report.audit, &report.not_audited) {
         (Some(audit), _) => {
             output::line(&format!(
-                "audit: {} operations against {} stored messages; lost {}, stored twice {}, {} violations in all",
+                "audit: {} operations against {} stored messages; lost {}, stored twice {}, {} violations in total",
                 grouped(audit.operations),
                 grouped(audit.stored),
                 grouped(audit.count(AuditInvariant::AckedSurvive)),
@@ -205,7 +206,7 @@ pub fn print(report: &SimulatorReport, dir: &Path, output: OutputMode) {
                 .violations
                 .iter()
                 .take(VIOLATIONS_SHOWN)
-                .for_each(|violation| output::line(&format!("BROKEN {violation}")));
+                .for_each(|violation| output::line(&format!("VIOLATION {violation}")));
         }
         (None, Some(reason)) => output::line(&format!("no audit: {reason}")),
         (None, None) => {}

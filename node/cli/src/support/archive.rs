@@ -1,5 +1,5 @@
-//! The archive: a gzipped tar that is bounded, private to its owner, and there as a whole or not
-//! at all. Says at its end what is in it and what is missing.
+//! Writes the support bundle: a size-limited gzipped tar that is readable only by its owner and created atomically. A
+//! final manifest lists the included and missing files.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
@@ -13,14 +13,14 @@ use serde_json::{json, Value};
 use super::redact::Redactor;
 use crate::failure::CliError;
 
-/// Bytes of everything together, before compression.
+/// Maximum total size before compression.
 const BYTES_MAX: u64 = 256 << 20;
 
 pub struct Archive {
     tar: tar::Builder<GzEncoder<File>>,
     file: PathBuf,
     partial: PathBuf,
-    /// Everything lies in a directory of this name.
+    /// Name of the top-level directory in the archive.
     root: String,
     redactor: Redactor,
     files: Vec<Value>,
@@ -29,7 +29,7 @@ pub struct Archive {
     finished: bool,
 }
 
-/// What became of it.
+/// Result of a finished archive.
 pub struct ArchiveSummary {
     pub file: PathBuf,
     pub bytes: u64,
@@ -39,7 +39,7 @@ pub struct ArchiveSummary {
 
 impl Archive {
     /// # Errors
-    /// The file exists (65) or cannot be made (74).
+    /// Fails if the file exists (65) or cannot be created (74).
     pub fn create(file: &Path, root: &str, redactor: Redactor) -> Result<Self, CliError> {
         if file.exists() {
             return Err(super::file_exists_error(file));
@@ -67,10 +67,11 @@ impl Archive {
         })
     }
 
-    /// Adds a document, without its secrets.
+    /// Adds a document after redacting its secrets.
     ///
     /// # Errors
-    /// The archive cannot be written (74). What exceeds the bound is noted as missing instead.
+    /// Fails if the archive cannot be written (74). A document that exceeds the size limit is recorded as missing
+    /// instead.
     pub fn add(&mut self, path: &str, bytes: &[u8]) -> Result<(), CliError> {
         let clean = self.redactor.clean(bytes);
         if self.bytes + clean.len() as u64 > BYTES_MAX {
@@ -83,12 +84,12 @@ impl Archive {
     }
 
     /// # Errors
-    /// As [`Self::add`].
+    /// Same as [`Self::add`].
     pub fn json(&mut self, path: &str, value: &Value) -> Result<(), CliError> {
         self.add(path, format!("{value:#}\n").as_bytes())
     }
 
-    /// Notes what could not be collected.
+    /// Records an item that could not be collected.
     pub fn record_missing(&mut self, item: &str, reason: impl std::fmt::Display) {
         self.missing.push(json!({ "what": item, "why": reason.to_string() }));
     }
@@ -104,10 +105,10 @@ impl Archive {
         added.map_err(|e| CliError::disk(format!("cannot write {}", self.partial.display()), &e))
     }
 
-    /// Writes the manifest and gives the archive its name.
+    /// Writes the manifest and renames the archive to its final name.
     ///
     /// # Errors
-    /// The disk refuses (74); nothing is left behind.
+    /// Fails on a disk error (74) and removes the partial file.
     pub fn finish(mut self, mut metadata: Value) -> Result<ArchiveSummary, CliError> {
         metadata["files"] = Value::Array(self.files.clone());
         metadata["missing"] = Value::Array(self.missing.clone());
@@ -131,7 +132,7 @@ impl Archive {
 impl Drop for Archive {
     fn drop(&mut self) {
         if !self.finished {
-            // An unfinished archive helps nobody; that it stays behind would be no harm.
+            // Best effort: a leftover partial file is harmless.
             let _ = fs::remove_file(&self.partial);
         }
     }

@@ -1,5 +1,5 @@
-//! Asks every node and looks into every directory. Whatever fails becomes an entry of what is
-//! missing; only the archive itself may fail.
+//! Queries every node and reads every node directory. Collection failures are recorded as missing items; only a failure
+//! to write the archive is an error.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
@@ -17,16 +17,16 @@ use crate::cluster::{running, ClusterDirectory, NodeEntry};
 use crate::failure::CliError;
 use crate::output::ProgressLine;
 
-/// Bytes of one document that a node sends.
+/// Maximum size of one document from a node.
 const DOCUMENT_BYTES_MAX: usize = 8 << 20;
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 const FETCH_DEADLINE: Duration = Duration::from_secs(10);
-/// Bytes of RocksDB's own log.
+/// Maximum number of bytes from the RocksDB log.
 const ROCKSDB_LOG_BYTES: u64 = 256 << 10;
 
-const NOT_QUERIED: &str = "it was not asked: over HTTPS only the node at --url is";
+const NOT_QUERIED: &str = "not queried: over HTTPS only the node at --url is contacted";
 
-/// What each node is asked for, and as which file it is kept.
+/// Paths requested from each node, and their file names in the archive.
 const DOCUMENTS: [(&str, &str); 6] = [
     ("/api/v1/cluster", "cluster.json"),
     ("/api/v1/node", "node.json"),
@@ -37,7 +37,7 @@ const DOCUMENTS: [(&str, &str); 6] = [
 ];
 
 /// # Errors
-/// The archive cannot be written.
+/// Fails if the archive cannot be written.
 pub async fn all(
     sources: &BundleSources,
     log_bytes: u64,
@@ -45,10 +45,10 @@ pub async fn all(
     progress: &mut ProgressLine,
 ) -> Result<(), CliError> {
     if let Some(directory) = &sources.directory {
-        progress.set_status("looking at the cluster");
+        progress.set_status("collecting the cluster status");
         cluster(directory, archive)?;
     }
-    progress.set_status("asking the nodes");
+    progress.set_status("querying the nodes");
     let requests = sources
         .nodes
         .iter()
@@ -56,7 +56,7 @@ pub async fn all(
     for (id, documents) in futures::future::join_all(requests).await {
         let all_failed = documents.iter().all(|(_, document)| document.is_err());
         if let (true, Some((_, Err(reason)))) = (all_failed, documents.first()) {
-            archive.record_missing(&format!("everything that node {id} knows itself"), reason);
+            archive.record_missing(&format!("all API responses of node {id}"), reason);
             continue;
         }
         for (name, document) in documents {
@@ -69,18 +69,18 @@ pub async fn all(
         }
     }
     for node in sources.directory.iter().flat_map(|directory| &directory.file.nodes) {
-        progress.set_status(&format!("looking into the directory of node {}", node.id));
+        progress.set_status(&format!("reading the directory of node {}", node.id));
         local(node, log_bytes, archive)?;
     }
     Ok(())
 }
 
 fn cluster(directory: &ClusterDirectory, archive: &mut Archive) -> Result<(), CliError> {
-    let mut file = serde_json::to_value(&directory.file).expect("plain data becomes JSON");
+    let mut file = serde_json::to_value(&directory.file).expect("plain data serializes to JSON");
     file["token"] = "[redacted]".into();
     archive.json("cluster.json", &file)?;
     for (format, name) in [("table", "status.txt"), ("json", "status.json")] {
-        // A program of its own, so that whatever `status` meets cannot end this one.
+        // Runs as a subprocess so that a crash in `status` cannot abort the collection.
         match status(directory, format) {
             Ok(text) => archive.add(name, &text)?,
             Err(reason) => archive.record_missing(name, reason),
@@ -100,10 +100,10 @@ fn status(directory: &ClusterDirectory, format: &str) -> Result<Vec<u8>, std::io
 
 type NodeDocuments = Vec<(&'static str, Result<Vec<u8>, String>)>;
 
-/// For these addresses; as [`api::build`].
+/// Builds an HTTP client for these URLs with [`api::build`].
 ///
 /// # Errors
-/// As there.
+/// Same as that function.
 pub fn client(urls: &[String], ca: Option<&Path>) -> Result<reqwest::Client, CliError> {
     let builder = reqwest::Client::builder()
         .no_proxy()
@@ -112,7 +112,7 @@ pub fn client(urls: &[String], ca: Option<&Path>) -> Result<reqwest::Client, Cli
     api::build(builder, urls, ca)
 }
 
-/// One after the other: a node in trouble is not to be hurried.
+/// Fetches the documents sequentially to avoid adding load to an unhealthy node.
 async fn fetch_documents(
     client: &reqwest::Client,
     id: &str,
@@ -126,7 +126,7 @@ async fn fetch_documents(
     };
     for (path, name) in DOCUMENTS {
         let document = fetch(client, &format!("{url}{path}"), token).await;
-        // Who does not take connections would only be waited for again and again.
+        // If the first request fails, skip the rest instead of waiting for each timeout.
         let is_unreachable = documents.is_empty() && document.is_err();
         documents.push((name, document));
         if is_unreachable {
@@ -169,7 +169,7 @@ fn indented(bytes: &[u8]) -> Vec<u8> {
     }
 }
 
-/// What this machine knows of a node, whether it runs or not.
+/// Collects the local files of a node, whether or not it is running.
 fn local(node: &NodeEntry, log_bytes: u64, archive: &mut Archive) -> Result<(), CliError> {
     let at = |name: &str| format!("nodes/{}/{name}", node.id);
     tail_into(&node.log, log_bytes, &at("node.log"), archive)?;
@@ -186,8 +186,8 @@ fn local(node: &NodeEntry, log_bytes: u64, archive: &mut Archive) -> Result<(), 
             }
         }
         None => {
-            archive.record_missing(&at("process/"), "the node does not run");
-            // It cannot say itself with what it would run.
+            archive.record_missing(&at("process/"), "the node is not running");
+            // A stopped node cannot report its configuration, so read the file.
             let read = match config::load(&node.config) {
                 Ok(config) => json!({ "settings": config::settings::to_json(&config.settings) }),
                 Err(error) => json!({ "refused": error.to_string() }),
@@ -208,8 +208,7 @@ fn tail_into(file: &Path, bytes_max: u64, path: &str, archive: &mut Archive) -> 
     }
 }
 
-/// The last bytes of a file, from the beginning of a line. The whole cut line goes, so that no
-/// half of a secret gets past the redactor.
+/// Reads the end of a file. A partial first line is dropped, so that no fragment of a secret bypasses the redactor.
 fn tail(file: &Path, bytes_max: u64) -> std::io::Result<Vec<u8>> {
     let mut file = std::fs::File::open(file)?;
     let from = file.metadata()?.len().saturating_sub(bytes_max);

@@ -1,7 +1,7 @@
-//! `holdfast support-bundle`: one archive with what somebody needs who was not there.
+//! `holdfast support-bundle`: collects diagnostics into one archive.
 //!
-//! Takes what it can get: a node that is down, or does not answer, is described by what its
-//! directory says, and what could not be collected is listed. Secrets never get in (`redact`).
+//! Collection is best effort: a stopped or unreachable node is described from its directory, and anything that could
+//! not be collected is listed. Secrets are removed by `redact`.
 
 mod archive;
 mod collect;
@@ -21,39 +21,45 @@ use super::output::{self, OutputMode, ProgressLine};
 use archive::Archive;
 use redact::Redactor;
 
-/// Default and greatest size of one log.
+/// Default and maximum size of one log.
 const LOG_BYTES: u64 = 2 << 20;
 const LOG_BYTES_MAX: u64 = 64 << 20;
 
-const README: &str = "What is in this archive\n\
-\n\
-manifest.json        what was collected, when, with which version, and what could not be had and why\n\
-machine.json         the machine that it was collected on\n\
-status.txt, .json    `holdfast cluster status` (for a cluster in a directory)\n\
-cluster.json         addresses and pids (for a cluster in a directory)\n\
-nodes/ID/cluster.json      nodes and shards as this node sees them\n\
-nodes/ID/node.json         its version, process, machine, disk, and what RocksDB says of itself\n\
-nodes/ID/config.json       its configuration in force, every key with where its value comes from\n\
-nodes/ID/metrics.txt       its figures at that moment, in the Prometheus text format\n\
-nodes/ID/log-filter.json   its log filter\n\
-nodes/ID/recent.log        the last lines it remembers itself\n\
-nodes/ID/node.log          the end of its log file (for a cluster in a directory)\n\
-nodes/ID/process/          what the kernel says of its process (as above)\n\
-nodes/ID/disk.json         its data directory (as above)\n\
-nodes/ID/rocksdb/          the end of RocksDB's own log (as above)\n\
-\n\
-Tokens and secrets are replaced by [redacted]. Logs may name devices; no telemetry and no twin is in here.\n";
+const README: &str = "Contents of this archive\n\nmanifest.json        collected files, time and version, and what \
+     could not be collected and why\nmachine.json         the machine on which the archive was created\n\
+     status.txt, .json    `holdfast status` (local clusters only)\n\
+     cluster.json         addresses and pids (local clusters only)\n\
+     nodes/ID/cluster.json      nodes and shards as this node sees them\n\
+     nodes/ID/node.json         version, process, machine, disk, and RocksDB statistics\n\
+     nodes/ID/config.json       effective configuration, with the source of each value\n\
+     nodes/ID/metrics.txt       current metrics in the Prometheus text format\nnodes/ID/log-filter.json   log filter\n\
+     nodes/ID/recent.log        recent log lines from the node's memory\n\
+     nodes/ID/node.log          end of the log file (local clusters only)\n\
+     nodes/ID/process/          process information from the kernel (local clusters only)\n\
+     nodes/ID/disk.json         data directory (local clusters only)\n\
+     nodes/ID/rocksdb/          end of the RocksDB log (local clusters only)\n\n\
+     Tokens and secrets are replaced by [redacted]. Logs may contain device ids; the archive contains no telemetry or \
+     twins.\n";
 
 #[derive(Args, Clone, Debug)]
 #[command(
     after_help = "Example:\n  holdfast support-bundle --dir /tmp/hf",
-    after_long_help = "Examples:\n  holdfast support-bundle --dir /tmp/hf\n  holdfast support-bundle --url http://127.0.0.1:8080 --token \"$TOKEN\" --file incident-17.tar.gz\n\nWith --url the other nodes are found through the first one and asked with the same token; what\nonly their machines know (log files, process, disk) is not collected then. At an https:// address\nonly the node there is asked: to the others the token would go in plain text.\n\nNodes that are down are no obstacle: what could not be collected is said, and listed in\nmanifest.json. Tokens and secrets are left out. Bounds: 8 MiB per document, --log-bytes per log,\n256 MiB together before compression.\n\nExit codes: 0 the archive is written, also when something is missing in it; 65 the file exists;\n69 --url: the node does not answer; 74 the archive cannot be written."
+    after_long_help = "Examples:\n  holdfast support-bundle --dir /tmp/hf\n  holdfast support-bundle --url \
+         http://127.0.0.1:8080 --token \"$TOKEN\" --file incident-17.tar.gz\n\n\
+         With --url, the other nodes are discovered through the first and queried with the same token;\n\
+         host data (log files, process, disk) is not collected. With an https:// URL only that node is\n\
+         queried, because the token would reach the others in plaintext.\n\n\
+         Nodes may be down: anything that could not be collected is reported and listed in\n\
+         manifest.json. Tokens and secrets are redacted. Limits: 8 MiB per document, --log-bytes per log,\n\
+         256 MiB in total before compression.\n\n\
+         Exit codes: 0 the archive was written, even if incomplete; 65 the file exists;\n\
+         69 with --url: the node is unreachable; 74 the archive cannot be written."
 )]
 pub struct SupportArgs {
-    /// Where the archive goes [default: ./holdfast-support-TIME.tar.gz]
+    /// Output file [default: ./holdfast-support-TIME.tar.gz]
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// At most so many bytes of each log, from its end
+    /// Maximum number of bytes from the end of each log
     #[arg(long, value_name = "BYTES", default_value_t = LOG_BYTES, value_parser = clap::value_parser!(u64).range(0..=LOG_BYTES_MAX))]
     log_bytes: u64,
     #[command(flatten)]
@@ -61,7 +67,7 @@ pub struct SupportArgs {
 }
 
 /// # Errors
-/// The archive could not be written, or there is nothing to collect from.
+/// Fails if the archive cannot be written or there is no cluster to collect from.
 pub async fn run(args: SupportArgs, output: OutputMode) -> Result<(), CliError> {
     let now = SystemTime::now();
     let stamp = node_base::diagnostics::format_rfc3339(now).unwrap_or_default();
@@ -80,10 +86,10 @@ pub async fn run(args: SupportArgs, output: OutputMode) -> Result<(), CliError> 
     Ok(())
 }
 
-/// Where everything comes from.
+/// The directory and nodes to collect from.
 pub struct BundleSources {
     directory: Option<ClusterDirectory>,
-    /// Name, address of the HTTP API; `None`: it is not asked.
+    /// Node name and HTTP API URL; `None` if the node is not queried.
     nodes: Vec<(String, Option<String>)>,
     token: String,
     http: reqwest::Client,
@@ -123,7 +129,7 @@ async fn sources(args: &SupportArgs) -> Result<BundleSources, CliError> {
             directory: Some(directory),
         });
     };
-    // The first answer tells of the others; without it there is nothing to collect.
+    // The first response lists the other nodes; without it nothing can be collected.
     let view = super::device::client(target)?.get("/api/v1/cluster").await?.body;
     Ok(BundleSources {
         http: collect::client(std::slice::from_ref(url), target.ca.as_deref())?,
@@ -133,8 +139,8 @@ async fn sources(args: &SupportArgs) -> Result<BundleSources, CliError> {
     })
 }
 
-/// As the node at `url` tells of them. It knows the others by their plain addresses, where a token that was given
-/// for HTTPS must not go.
+/// The nodes listed by the node at `url`. It reports only plaintext addresses for the others, so they are skipped if
+/// `url` uses HTTPS, to protect the token.
 fn nodes(view: &Value, url: &str) -> Vec<(String, Option<String>)> {
     let answered_by = view["answered_by"].as_u64();
     let node = |node: &Value| {
@@ -157,7 +163,7 @@ fn report(output: OutputMode, summary: &archive::ArchiveSummary) {
         }));
     }
     output::line(&format!(
-        "{} ({} files, {} KiB; tokens and secrets are left out)",
+        "{} ({} files, {} KiB; tokens and secrets are redacted)",
         summary.file.display(),
         summary.files,
         summary.bytes.div_ceil(1024)
@@ -171,9 +177,9 @@ fn report(output: OutputMode, summary: &archive::ArchiveSummary) {
     }
 }
 
-/// A file that is there already is somebody's.
+/// Error for an existing output file, which is never overwritten.
 fn file_exists_error(file: &std::path::Path) -> CliError {
-    CliError::new(Exit::BadInput, format!("{} exists", file.display())).advise("name another --file, or remove it")
+    CliError::new(Exit::BadInput, format!("{} exists", file.display())).advise("specify another --file, or remove it")
 }
 
 #[cfg(test)]

@@ -1,21 +1,20 @@
-//! Keeps secrets out of the archive: every byte that goes in passes here.
+//! Removes secrets from everything that is written to the archive.
 //!
-//! The sources hide secrets themselves (a node never shows one); this is the second lock. Known
-//! secrets are replaced wherever they stand, and so is whatever follows `Bearer ` or looks like a
-//! token of ours.
+//! Nodes never expose secrets themselves; this is a second line of defence. It replaces all occurrences of known
+//! secrets, anything that follows `Bearer `, and anything that looks like a Holdfast token.
 
 use std::path::Path;
 
 use node_base::config::settings::is_secret;
 
 const REDACTED: &[u8] = b"[redacted]";
-/// Shorter texts are no secrets of ours, and would hide half of every log.
+/// Shorter values are not Holdfast secrets and would match too much log text.
 const SECRET_BYTES_MIN: usize = 8;
 
-/// Whether a byte is no part of a secret any more.
+/// Returns true for a byte that terminates a secret.
 type SecretTerminator = fn(u8) -> bool;
 
-/// What secrets begin with, and what they end before.
+/// Secret prefixes and their terminators.
 const SECRET_PREFIXES: &[(&[u8], SecretTerminator)] = &[
     (b"Bearer ", |byte| !byte.is_ascii_graphic() || byte == b'"'),
     (b"hft-", |byte| !byte.is_ascii_hexdigit() && byte != b'-'),
@@ -24,12 +23,12 @@ const SECRET_PREFIXES: &[(&[u8], SecretTerminator)] = &[
 
 #[derive(Default)]
 pub struct Redactor {
-    /// The longest first, so that no part of one stays behind another.
+    /// Longest first, so that a secret containing another is redacted completely.
     secrets: Vec<Vec<u8>>,
 }
 
 impl Redactor {
-    /// Knows the values of variables whose names say that they are secret.
+    /// Registers the values of environment variables whose names indicate a secret.
     pub fn from_environment() -> Self {
         let mut redactor = Self::default();
         for (name, value) in std::env::vars_os() {
@@ -49,7 +48,7 @@ impl Redactor {
         }
     }
 
-    /// Hides what lies in a directory under a name that says so: `token`, `secret`, `join-token`.
+    /// Registers the contents of files whose names indicate a secret: `token`, `secret`, `join-token`.
     pub fn hide_secrets_of(&mut self, dir: &Path) {
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             if is_secret(&entry.file_name().to_string_lossy()) {
@@ -58,14 +57,14 @@ impl Redactor {
         }
     }
 
-    /// Hides what a file holds, if it can be read.
+    /// Registers the contents of a file, if it is readable.
     fn hide_file(&mut self, file: &Path) {
         if let Ok(text) = std::fs::read_to_string(file) {
             self.hide(&text);
         }
     }
 
-    /// Hides the secrets that stand in a configuration file or in files that it names.
+    /// Registers the secrets in a configuration file and in the files that it refers to.
     pub fn hide_configured(&mut self, file: &Path) {
         let Ok(text) = std::fs::read_to_string(file) else {
             return;
@@ -84,7 +83,7 @@ impl Redactor {
         }
     }
 
-    /// The bytes without secrets.
+    /// Returns the bytes with all secrets redacted.
     pub fn clean(&self, bytes: &[u8]) -> Vec<u8> {
         let mut bytes = bytes.to_vec();
         for secret in &self.secrets {
@@ -109,7 +108,7 @@ fn replace(bytes: &[u8], secret: &[u8]) -> Vec<u8> {
     clean
 }
 
-/// Hides what comes after `mark`, up to the first byte that `ends` it.
+/// Redacts everything after `mark` up to the first terminator.
 fn redact_after(bytes: &[u8], mark: &[u8], is_terminator: SecretTerminator) -> Vec<u8> {
     let mut clean = Vec::with_capacity(bytes.len());
     let mut rest = bytes;
@@ -130,7 +129,7 @@ fn redact_after(bytes: &[u8], mark: &[u8], is_terminator: SecretTerminator) -> V
 }
 
 fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
-    // Jumps from one first byte to the next: logs have megabytes.
+    // Search for the first byte before comparing, because logs are megabytes long.
     let first = *needle.first()?;
     let mut from = 0;
     while let Some(step) = bytes.get(from..)?.iter().position(|byte| *byte == first) {

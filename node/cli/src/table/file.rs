@@ -1,4 +1,4 @@
-//! Reads a reference table from CSV or JSON, within the limits of a table and without guessing at numbers.
+//! Reads a reference table from CSV or JSON, enforcing the table limits and rejecting ambiguous numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -13,12 +13,12 @@ use simulator::table::{CsvTable, CsvTableError, CsvTableRow};
 use super::number::{self, Notation};
 use crate::csv::unescape_formula;
 
-/// Leaves room for indentation and UTF-16.
+/// Allows for indentation and UTF-16.
 const JSON_BYTES_MAX: usize = 4 * ReferenceTable::BYTES_MAX;
 /// Headers of a column of device ids, in lower case and without separators.
 const ID_COLUMNS: [&str; 3] = ["id", "device", "deviceid"];
 
-/// A file that begins as JSON does is JSON.
+/// Reads the file as JSON if it starts with `{` or `[`, otherwise as CSV.
 pub fn read(path: &Path) -> Result<Value, CsvTableError> {
     let mut head = Vec::new();
     File::open(path)?.take(4096).read_to_end(&mut head)?;
@@ -126,7 +126,8 @@ fn each_row(
 fn key(cell: &str) -> Result<Value, String> {
     match number::is_scientific(cell) {
         true => Err(format!(
-            "{cell:?} looks like a long number that a spreadsheet has rounded; format the column as text and save it again"
+            "{cell:?} looks like a long number that a spreadsheet has rounded; format the column as text and save it \
+             again"
         )),
         false => Ok(Value::from(unescape_formula(cell))),
     }
@@ -142,7 +143,8 @@ fn value(cell: &str, notation: &Notation) -> Result<Value, String> {
     })
 }
 
-/// Names the first text of each column that has numbers too: it compares with no number.
+/// Warns about the first text cell of each column that also has numbers, because text never matches a numeric
+/// comparison.
 pub fn mixed_columns(rows: &Value) -> Vec<String> {
     let rows = rows.as_array().into_iter().flatten().filter_map(Value::as_object);
     // Whether a column has numbers, and its first text with the number of its row.

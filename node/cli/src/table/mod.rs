@@ -1,4 +1,4 @@
-//! `holdfast table …`: values that rules look up, as spreadsheets have them.
+//! `holdfast table …`: manages the reference tables in which rules look up values.
 
 mod file;
 mod number;
@@ -27,10 +27,10 @@ pub struct TableNameArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum TableCommand {
-    /// Make a table, or replace it
-    #[command(
-        after_help = "Example:\n  holdfast table put limits limits.csv\n\nThe file:\n  tags.kind,max\n  pump,80\n  fan,60.5\n\nA rule then says:\n  raise = \"body.t > ref.limits.max\""
-    )]
+    /// Create or replace a table
+    #[command(after_help = "Example:\n  holdfast table put limits limits.csv\n\n\
+             The file:\n  tags.kind,max\n  pump,80\n  fan,60.5\n\n\
+             Use it in a rule:\n  raise = \"body.t > ref.limits.max\"")]
     Put {
         /// Table name
         #[arg(value_name = "NAME", value_parser = value_parsers::trimmed)]
@@ -47,19 +47,19 @@ pub enum TableCommand {
     /// Show the rows of a table as JSON
     #[command(after_help = "Example:\n  holdfast table show limits")]
     Show(TableNameArgs),
-    /// Delete a table; rules find nothing there any more
+    /// Delete a table; rule lookups in it then return no value
     #[command(after_help = "Example:\n  holdfast table delete limits")]
     Delete(TableNameArgs),
 }
 
 /// # Errors
-/// What went wrong, with its exit code.
+/// Returns the failure with its exit code.
 pub async fn run(command: TableCommand, output: OutputMode) -> Result<(), CliError> {
     let path = |name: &str| format!("{PATH}/{}", escape(name));
     match command {
         TableCommand::Put { name, file, target } => {
             let rows = file::read(&file).map_err(|error| {
-                CliError::new(Exit::BadInput, format!("{} is refused", file.display())).because(error)
+                CliError::new(Exit::BadInput, format!("{} is invalid", file.display())).because(error)
             })?;
             for warning in [file::mixed_columns(&rows), file::formatted_columns(&rows)].concat() {
                 output::warn(&warning);
@@ -69,7 +69,7 @@ pub async fn run(command: TableCommand, output: OutputMode) -> Result<(), CliErr
             match output {
                 OutputMode::Json => output::json(&response.body),
                 OutputMode::Table => output::line(&format!(
-                    "table {name} has {count} rows; rules name them ref.{name}.COLUMN"
+                    "table {name} has {count} rows; rules refer to them as ref.{name}.COLUMN"
                 )),
             }
         }

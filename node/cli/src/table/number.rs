@@ -1,8 +1,8 @@
-//! Numbers as spreadsheets write them. A cell that could be two different numbers is refused.
+//! Parses numbers in spreadsheet formats and rejects ambiguous ones.
 
 use serde_json::Number;
 
-/// What a file reveals about its decimal mark.
+/// Infers the decimal mark of a file.
 pub struct Notation {
     separator: char,
     /// Some cell can only be read with this decimal mark.
@@ -28,7 +28,7 @@ impl Notation {
         self.has_decimal_comma |= mark == Some(',');
     }
 
-    /// `None`: the cell is text.
+    /// Returns `None` if the cell is text.
     pub fn read(&self, cell: &str) -> Result<Option<Number>, String> {
         let ambiguous = || format!("{cell:?} can be read as more than one number; write it as 1200, 1.2 or 1234.5");
         let text = normalize(cell);
@@ -85,7 +85,7 @@ impl Digits {
     }
 }
 
-/// What precedes an exponent. Spreadsheets write the exponent's sign; `1E5` may be a code.
+/// The part before the exponent. Requires a signed exponent, as spreadsheets write it, because `1E5` may be a code.
 fn mantissa(text: &str) -> Option<&str> {
     let (mantissa, power) = ["E+", "E-", "e+", "e-"].iter().find_map(|mark| text.split_once(mark))?;
     power.parse::<u8>().is_ok().then_some(mantissa)
@@ -106,7 +106,7 @@ pub fn is_formatted(text: &str) -> bool {
     is_numeric && (amount != unsigned || amount.starts_with('.') || amount.contains([' ', '\'']))
 }
 
-/// Without the spaces between thousands and the minus sign that spreadsheets may write.
+/// Removes thousands-separator spaces and replaces the Unicode minus sign.
 fn normalize(cell: &str) -> String {
     let cell = cell.replace('\u{2212}', "-");
     let mut groups = cell.split(['\u{a0}', '\u{202f}']).skip(1);
