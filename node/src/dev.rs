@@ -1,6 +1,6 @@
-//! `holdfast dev`: one node in this process, with everything on, to play with.
+//! `holdfast dev`: runs a single development node in this process, with all features enabled.
 //!
-//! It is a local cluster of one, so `holdfast device … --dir` works on it.
+//! It is a one-node local cluster, so `holdfast device … --dir` works with it.
 
 use std::path::PathBuf;
 
@@ -24,7 +24,7 @@ pub fn run(args: &DevArgs, output: OutputMode) -> Result<(), CliError> {
         Some(data) => run_in(data.clone(), args, output),
         None => {
             let created = tempfile::Builder::new().prefix("holdfast-dev-").tempdir();
-            let temporary = created.map_err(|e| CliError::disk("cannot make a temporary directory", &e))?;
+            let temporary = created.map_err(|e| CliError::disk("cannot create a temporary directory", &e))?;
             let result = run_in(temporary.path().to_owned(), args, output);
             remove(temporary)?;
             result
@@ -32,7 +32,7 @@ pub fn run(args: &DevArgs, output: OutputMode) -> Result<(), CliError> {
     }
 }
 
-/// Background work may still be writing its last file.
+/// Removes the directory, retrying because background tasks may still be writing files.
 fn remove(temporary: tempfile::TempDir) -> Result<(), CliError> {
     let path = temporary.keep();
     let mut attempts = 0;
@@ -63,7 +63,7 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
                 directory.file.nodes.len()
             );
             return Err(CliError::new(Exit::BadInput, message)
-                .advise("start it with `holdfast cluster up`, or name another --data"));
+                .advise("start it with `holdfast cluster up`, or specify another --data"));
         }
         None => {
             let base_port = args.base_port.unwrap_or(DEFAULT_BASE_PORT);
@@ -87,7 +87,7 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
             Exit::Unavailable,
             format!("{} is in use by process {}", path.display(), other.pid),
         )
-        .advise("stop it, or name another --data"));
+        .advise("stop it, or specify another --data"));
     }
     node.pid = me.map(|(pid, _)| pid);
     node.pid_started = me.map(|(_, started)| started);
@@ -101,14 +101,14 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
     let variables = drills.then_some(ALLOW_DRILLS);
     let mut config =
         environment::load_local(&directory.file.nodes[0].config, variables.as_slice()).map_err(bad_config)?;
-    // What to try first must not drown in what operators want to know.
+    // Reduce logging so that the getting-started output stays visible.
     if config.log.filter == FILTER_DEFAULT {
         config.log.filter = "warn,openraft=error".to_owned();
     }
     let snapshot = directory.clone();
     let events = serve::LifecycleHooks {
         serving: Some(Box::new(move |_| {
-            // This thread runs the node, which is asked for the link.
+            // Fetch the link on another thread, because this one runs the node that serves the request.
             std::thread::spawn(move || {
                 let link = (output == OutputMode::Table).then(|| console::local_link_blocking(&snapshot));
                 print_endpoints(&snapshot, link.flatten().as_deref(), output);
@@ -120,7 +120,7 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
     ended
 }
 
-/// Of a single node nobody else has to know the ports, so they may change from run to run.
+/// Applies port options. A single node has no peers, so its ports may change between runs.
 fn apply_ports(directory: &mut ClusterDirectory, args: &DevArgs) -> Result<(), CliError> {
     let requested = args.base_port.map(|base_port| {
         ClusterDirectory::plan_new(
@@ -160,7 +160,7 @@ fn print_endpoints(directory: &ClusterDirectory, console: Option<&str>, output: 
     let file = &directory.file;
     let node = &file.nodes[0];
     if output == OutputMode::Json {
-        return output::json(&serde_json::to_value(file).expect("plain data becomes JSON"));
+        return output::json(&serde_json::to_value(file).expect("plain data serializes to JSON"));
     }
     let (host, port, dir) = (node.mqtt.ip(), node.mqtt.port(), directory.path.display());
     let (mut devices, mut operators) = (String::new(), String::new());
@@ -173,20 +173,16 @@ fn print_endpoints(directory: &ClusterDirectory, console: Option<&str>, output: 
         operators = format!("\x20            https://{}\n", tls.https);
     }
     let kafka_line = node.kafka.map(|address| {
-        format!("\x20 back ends  {address}   (Kafka's protocol, SASL PLAIN: any user, the token as password)\n")
+        format!("\x20 consumers  {address}   (Kafka protocol, SASL PLAIN: any user, the token as password)\n")
     });
     let kafka_line = kafka_line.unwrap_or_default();
     output::line(&format!(
-        "holdfast serves; Ctrl-C stops it\n\
+        "holdfast is ready; Ctrl-C stops it\n\
          \x20 devices    mqtt://{}   (development mode: no credentials, this machine only)\n\
-         \x20            ws://{}/mqtt\n{devices}\
-         \x20 operators  http://{}\n{operators}{kafka_line}\
-         \x20 console    {}   (signs you in, once)\n\
-         \x20 token      {}\n\
-         \x20 data       {dir}\n\
-         try\n\
-         \x20 mosquitto_pub -h {host} -p {port} -V 5 -q 1 -i lamp-1 -t devices/lamp-1/telemetry -m '{{\"lit\":true}}'\n\
-         \x20 holdfast device telemetry lamp-1 --dir {dir}",
+         \x20            ws://{}/mqtt\n{devices}\x20 operators  http://{}\n\
+         {operators}{kafka_line}\x20 console    {}   (single-use sign-in link)\n\x20 token      {}\n\
+         \x20 data       {dir}\ntry\n\x20 mosquitto_pub -h {host} -p {port} -V 5 -q 1 -i lamp-1 -t \
+         devices/lamp-1/telemetry -m '{{\"lit\":true}}'\n\x20 holdfast device telemetry lamp-1 --dir {dir}",
         node.mqtt,
         node.ws,
         node.http,

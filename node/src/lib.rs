@@ -1,5 +1,5 @@
-//! The `holdfast` program: one node put together from its parts, and the commands that run it.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // a node lives in real time
+//! The `holdfast` binary: assembles a node from its components and implements the commands that run it.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // a node uses the real clock
 
 mod dev;
 mod node;
@@ -8,7 +8,7 @@ pub mod serve;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// Does what the command line says; the exit code says how it ended.
+/// Runs the command line and returns its exit code.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let program = node_cli::NodeEntryPoints {
         node: node::run,

@@ -1,4 +1,4 @@
-//! The `holdfast` program; everything is in the library.
+//! Entry point of the `holdfast` binary; the implementation is in the library.
 
 /// Batches allocate and free megabytes many times a second; see docs/load-testing.md.
 #[global_allocator]

@@ -1,4 +1,4 @@
-//! `holdfast node`: one production node.
+//! `holdfast node`: runs one production node.
 
 use cluster::api::ClusterStartError;
 use cluster::fatal::{is_resource_exhaustion, FatalKind};
@@ -18,20 +18,21 @@ pub fn run(args: &NodeArgs) -> Result<(), CliError> {
     serve::run(config, serve::LifecycleHooks::default()).map_err(to_cli_error)
 }
 
-/// The kernel closes the parent's end of the pipe however the parent ends.
+/// Kills this process when stdin closes. The kernel closes the pipe however the parent exits.
 fn exit_with_stdin() {
     let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
     let _ = nix::sys::signal::raise(nix::sys::signal::Signal::SIGKILL);
 }
 
 const RESOURCE_EXHAUSTION_ADVICE: &str =
-    "start it again, as a service manager does; if that does not help, allow it more open files \
-                        (`ulimit -n`, LimitNOFILE=) or memory";
+    "restart the node; if that does not help, raise its limit of open files (`ulimit -n`, LimitNOFILE=) or memory";
 
-/// The exit code of each way a node can end by itself.
+/// Maps a node error to its exit code and advice.
 pub fn to_cli_error(error: ServeError) -> CliError {
     let (exit, advice) = match &error {
-        ServeError::Disk { source, .. } | ServeError::Start(ClusterStartError::Disk { source, .. }) if is_resource_exhaustion(source) => {
+        ServeError::Disk { source, .. } | ServeError::Start(ClusterStartError::Disk { source, .. })
+            if is_resource_exhaustion(source) =>
+        {
             (Exit::Internal, RESOURCE_EXHAUSTION_ADVICE)
         }
         ServeError::Disk { source, .. } | ServeError::Start(ClusterStartError::Disk { source, .. }) => {
@@ -39,24 +40,24 @@ pub fn to_cli_error(error: ServeError) -> CliError {
         }
         ServeError::InUse { .. } => (
             Exit::Unavailable,
-            "stop that process, or give this node a data directory of its own",
+            "stop that process, or give this node its own data directory",
         ),
         ServeError::Listen { .. } | ServeError::Start(ClusterStartError::Listen { .. }) => (
             Exit::Unavailable,
-            "stop what uses the port (`ss -ltnp` names it), or choose another one",
+            "stop the process that uses the port (`ss -ltnp` shows it), or choose another port",
         ),
         ServeError::TooFewFiles(_) => (
             Exit::BadInput,
-            "raise the limit of whoever starts it: `ulimit -n`, LimitNOFILE of a systemd unit",
+            "raise the open file limit: `ulimit -n`, or LimitNOFILE in the systemd unit",
         ),
         ServeError::AlreadyBootstrapped { .. } => (
             Exit::BadInput,
-            "put its data back, restore it (`holdfast backup restore --this-node`), or let it join the cluster under a \
-             new id (`holdfast cluster rejoin`); to begin another cluster, make an empty file of that name",
+            "put its data back, restore it (`holdfast backup restore --this-node`), or rejoin the cluster under a new \
+             id (`holdfast cluster rejoin`); to bootstrap a new cluster, create an empty file with that name",
         ),
         ServeError::MisplacedData { .. } => (
             Exit::BadInput,
-            "move that data into the node's data directory and give it to the node's user, or point \
+            "move that data into the node's data directory and make the node's user its owner, or point \
              HOLDFAST_NODE_DATA_DIR at it; to start empty, move it elsewhere",
         ),
         ServeError::PeerCertificate(_) => (
@@ -65,45 +66,41 @@ pub fn to_cli_error(error: ServeError) -> CliError {
         ),
         ServeError::BootstrapFileNotRemovable { .. } => (
             Exit::BadInput,
-            "let this user write in the directory of that file, or keep the file where it may and name that with \
-             cluster.begin_file; otherwise the node would begin a second, empty cluster whenever its data is not there",
+            "give this user write access to the file's directory, or move the file to a writable directory and set \
+             cluster.bootstrap_file; otherwise the node would bootstrap a second, empty cluster whenever its data is \
+             missing",
         ),
         ServeError::Join(_) => (
             Exit::Unavailable,
-            "check cluster.join, cluster.join_ca_file where it names https:// addresses, and the token; \
-             `holdfast cluster token create` makes a new one",
+            "check cluster.join, cluster.join_ca_file for https:// addresses, and the token; `holdfast cluster token \
+             create` creates a new one",
         ),
         ServeError::Start(ClusterStartError::Identity(_)) => (
             Exit::Disk,
-            "give each node the data directory that it was started with, or an empty one",
+            "use the data directory that this node was started with, or an empty one",
         ),
         ServeError::Start(ClusterStartError::Corrupt { .. }) => (
             Exit::Disk,
-            "where other replicas have the data, replace this node by one with a new id and an empty disk; otherwise \
-             restore its directory from a copy that was made while it was stopped",
+            "if other replicas have the data, replace this node with one that has a new id and an empty disk; \
+             otherwise restore its directory from a copy made while it was stopped",
         ),
         ServeError::Fatal(fatal) if fatal.kind == FatalKind::Transient => (
             Exit::Internal,
-            "start it again, as a service manager does: it most likely serves then. If it ends so again, please report \
-             it with the log",
+            "restart the node, which will most likely fix this; if it fails the same way again, please report it with \
+             the log",
         ),
-        ServeError::Fatal(_) => (
-            Exit::Disk,
-            "look at the disk and the log; the other nodes go on serving",
-        ),
-        // Written down: the next start knows what to do.
+        ServeError::Fatal(_) => (Exit::Disk, "check the disk and the log; the other nodes keep serving"),
+        // The corruption is recorded on disk, so the next start repairs it.
         ServeError::RestartRequired(_) | ServeError::Start(ClusterStartError::RestartRequired(_)) => {
-            (Exit::Internal, "start it again: it rebuilds what is damaged")
+            (Exit::Internal, "restart the node: it rebuilds the corrupt data")
         }
-        ServeError::ConfigMismatch(_) => (Exit::BadInput, "fix the configuration, then start it again"),
+        ServeError::ConfigMismatch(_) => (Exit::BadInput, "fix the configuration, then restart the node"),
         ServeError::Start(ClusterStartError::Other(_)) | ServeError::Internal { .. } => (
             Exit::Internal,
             "this is a bug in holdfast: please report it with the log",
         ),
     };
-    CliError::new(exit, "the node does not run")
-        .because(error)
-        .advise(advice)
+    CliError::new(exit, "the node failed").because(error).advise(advice)
 }
 
 #[cfg(test)]
@@ -114,17 +111,17 @@ mod tests {
 
     use super::*;
 
-    /// With these a service manager leaves a node down, as deploy/systemd/holdfast.service says.
+    /// Whether deploy/systemd/holdfast.service prevents a restart after this exit code.
     fn stays_down(exit: Exit) -> bool {
         let unit = include_str!("../../deploy/systemd/holdfast.service");
         let codes = unit
             .lines()
             .find_map(|line| line.strip_prefix("RestartPreventExitStatus="));
-        let codes = codes.expect("the unit names them");
+        let codes = codes.expect("the unit lists the exit codes");
         codes.split(' ').any(|code| code.parse() == Ok(exit as u8))
     }
 
-    /// A node that a restart would mend must not stay down until somebody looks.
+    /// A node that a restart would fix must not wait for an operator.
     #[test]
     fn only_permanent_failures_prevent_a_restart() {
         let disk = |code| {
@@ -163,7 +160,11 @@ mod tests {
             ),
             (ServeError::ConfigMismatch("no root key".into()), Exit::BadInput, true),
             (ServeError::PeerCertificate("names node 2".into()), Exit::BadInput, true),
-            (ServeError::Join("nobody answers".into()), Exit::Unavailable, false),
+            (
+                ServeError::Join("no node is reachable".into()),
+                Exit::Unavailable,
+                false,
+            ),
             (
                 ServeError::Start(ClusterStartError::Identity("another node's".into())),
                 Exit::Disk,

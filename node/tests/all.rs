@@ -1,4 +1,4 @@
-//! The program as a command, as one program that is linked once.
+//! CLI integration tests, combined into one binary so that they are linked once.
 
 mod common;
 

@@ -1,5 +1,5 @@
-//! The files of a local cluster: the shape that tools outside rely on, who may read them, and that
-//! the nodes accept what was written for them.
+//! Tests the files of a local cluster: the format that external tools rely on, their permissions, and that nodes accept
+//! them.
 #![allow(clippy::disallowed_methods)] // real files and processes
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ fn create_cluster(path: &Path, nodes: u16) -> ClusterDirectory {
         zones: None,
     };
     let directory = ClusterDirectory::plan_new(path, plan).expect("a plan");
-    // Without its lock: a process that another test forks meanwhile would hold a copy, and keep commands away.
+    // Do not take the lock: a process forked by a concurrent test would inherit it and block commands.
     fs::create_dir(path).expect("made");
     directory.save().expect("saved");
     directory.write_node_files().expect("written");
@@ -97,7 +97,7 @@ fn the_nodes_accept_their_files_and_agree() {
     }
 }
 
-/// Later on the same file would make another cluster out of an empty directory.
+/// If the file remained, it would later bootstrap a second cluster from an empty directory.
 #[test]
 fn init_creates_the_bootstrap_file() {
     let dir = tempfile::tempdir().expect("temp dir");
@@ -132,7 +132,7 @@ fn nodes_ports_and_shards_are_immutable() {
     create_cluster(&path, 3);
     for (option, value) in [("--nodes", "5"), ("--base-port", "20000"), ("--shards", "8")] {
         let result = holdfast_with(&["cluster", "up", "--dir", text(&path), option, value]);
-        result.assert_exit(65, &[option, "fixed when a cluster is made"]);
+        result.assert_exit(65, &[option, "fixed when a cluster is created"]);
     }
 }
 
@@ -163,7 +163,7 @@ fn a_stopped_cluster_is_reported_as_such() {
     holdfast_with(&["cluster", "stop", "4", "--dir", text(&path)]).assert_exit(64, &["there is no node 4", "1, 2, 3"]);
 }
 
-/// A process in place of node 1, as `cluster.json` would name it.
+/// Spawns a stand-in process and records it as node 1 in `cluster.json`.
 fn stand_in(directory: &mut ClusterDirectory, program: &str, arguments: &[&str]) -> std::process::Child {
     let child = std::process::Command::new(program)
         .args(arguments)
@@ -206,7 +206,7 @@ fn a_paused_node_is_stopped_too() {
     assert!(!child.wait().expect("ended").success());
 }
 
-/// A pid of `cluster.json` may belong to somebody else by now: the start time tells.
+/// A pid in `cluster.json` may have been reused; the start time distinguishes the processes.
 #[test]
 fn process_with_reused_pid_is_not_stopped() {
     let dir = tempfile::tempdir().expect("temp dir");
@@ -218,7 +218,7 @@ fn process_with_reused_pid_is_not_stopped() {
         .record_process(1, Some((process.pid, process.started - 1)))
         .expect("saved");
     let result = holdfast_with(&["cluster", "stop", "1", "--dir", text(&path)]).assert_exit(0, &[]);
-    assert!(result.stdout.contains("does not run"), "{}", result.stdout);
+    assert!(result.stdout.contains("is not running"), "{}", result.stdout);
     holdfast_with(&["cluster", "down", "--dir", text(&path)]).assert_exit(0, &[]);
     assert!(find_by_pid(process.pid).is_some(), "still there");
     unrelated.kill().and_then(|()| unrelated.wait()).expect("ended");
@@ -232,14 +232,16 @@ fn a_running_node_is_not_started_again() {
     let mut child = stand_in(&mut directory, "sleep", &["600"]);
     let result = holdfast_with(&["cluster", "start", "1", "--dir", text(&path)]).assert_exit(0, &[]);
     assert!(
-        result.stdout.contains(&format!("runs already (pid {})", child.id())),
+        result
+            .stdout
+            .contains(&format!("is already running (pid {})", child.id())),
         "{}",
         result.stdout
     );
     child.kill().and_then(|()| child.wait()).expect("ended");
 }
 
-/// `cluster.json` may have lost the pid (a crash between start and write): the lock tells.
+/// `cluster.json` may lack the pid after a crash between start and write; the lock identifies the process.
 #[test]
 fn unrecorded_node_is_found_by_its_lock() {
     let dir = tempfile::tempdir().expect("temp dir");
@@ -250,6 +252,6 @@ fn unrecorded_node_is_found_by_its_lock() {
     let lock = node_base::lock::acquire(&node.data_dir()).expect("free");
     assert_eq!(running(node).map(|found| found.pid), Some(std::process::id()));
     drop(lock);
-    // A process that another test forks just now holds a copy of the lock until it has started.
+    // A process forked by a concurrent test holds a copy of the lock until it calls exec.
     eventually(|| running(node).is_none());
 }

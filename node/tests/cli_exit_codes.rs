@@ -1,5 +1,4 @@
-//! How the real program ends when something is wrong: the exit code that scripts rely on, and
-//! words that say what, why, and what to do.
+//! Tests the exit codes of the real binary, and that its errors state what failed, why, and what to do.
 #![allow(clippy::disallowed_methods)] // real processes
 
 use std::fs;
@@ -9,14 +8,15 @@ use std::path::Path;
 
 use crate::common::{free_base_port, holdfast, holdfast_with, run, text};
 
-/// A node file that is accepted, with its data directory below `dir`.
+/// A valid node configuration with `dir` as its data directory.
 fn node_toml(dir: &Path, port: u16) -> String {
     let (mqtt, http, peer) = (port, port + 1, port + 2);
     format!(
         "[node]\nid = 1\ndata_dir = \"{}\"\n[cluster]\nid = \"c\"\nsecret = \"0123456789abcdef\"\nshards = 2\n\
-         replication = 1\nmembers = [{{ id = 1, peer = \"127.0.0.1:{peer}\", mqtt = \"127.0.0.1:{mqtt}\", http = \"127.0.0.1:{http}\" }}]\n\
-         [listen]\nmqtt = \"127.0.0.1:{mqtt}\"\nhttp = \"127.0.0.1:{http}\"\npeer = \"127.0.0.1:{peer}\"\n\
-         [security]\noperator_token = \"0123456789abcdef\"\n",
+         replication = 1\nmembers = \
+         [{{ id = 1, peer = \"127.0.0.1:{peer}\", mqtt = \"127.0.0.1:{mqtt}\", http = \"127.0.0.1:{http}\" }}]\n\
+         [listen]\nmqtt = \"127.0.0.1:{mqtt}\"\nhttp = \"127.0.0.1:{http}\"\npeer = \"127.0.0.1:{peer}\"\n[security]\n\
+         operator_token = \"0123456789abcdef\"\n",
         text(dir)
     )
 }
@@ -102,9 +102,9 @@ fn no_permission_is_a_disk_error() {
     fs::write(&file, node_toml(&locked.join("data"), 2000)).expect("written");
     set_mode(&file, 0o644);
     set_mode(&locked, 0o500);
-    // Root may do everything, so that the program runs as nobody then, from where nobody can read it. Not
-    // `fs::copy`: whatever another test starts at the same moment would have the copy open for writing as well, and
-    // until it lets go the copy cannot be run.
+    // Root bypasses permissions, so the binary then runs as `nobody` from a location that this user can read.
+    // `fs::copy` is avoided: a process forked by a concurrent test would inherit the copy's write descriptor, and the
+    // copy could not be executed until it is closed.
     let program = dir.path().join("holdfast");
     run(std::process::Command::new("cp").args([env!("CARGO_BIN_EXE_holdfast"), text(&program)])).assert_exit(0, &[]);
     set_mode(&program, 0o755);
@@ -117,7 +117,7 @@ fn no_permission_is_a_disk_error() {
         run(&mut command)
     };
     as_user(&["node", "--config", text(&file)])
-        .assert_exit(74, &[text(&locked), "Permission denied", "give this user access"]);
+        .assert_exit(74, &[text(&locked), "Permission denied", "grant this user access"]);
     let cluster = locked.join("cluster");
     as_user(&["cluster", "up", "--dir", text(&cluster)]).assert_exit(74, &[text(&cluster), "Permission denied"]);
 }
@@ -175,7 +175,7 @@ fn a_node_whose_port_is_taken_names_it() {
     let expected_texts = [
         &format!("cannot listen on 127.0.0.1:{} (http)", base + 1),
         "Address already in use",
-        "stop what uses",
+        "stop the process that uses",
     ];
     holdfast_with(&["node", "--config", text(&file)]).assert_exit(69, &expected_texts);
     drop(taken);
@@ -214,7 +214,7 @@ fn commands_without_a_cluster_say_how_to_get_one() {
     assert!(!missing.exists());
 }
 
-/// Otherwise a node of another cluster would be removed than the one that was named.
+/// Otherwise the command would remove a node of a different cluster than the one specified.
 #[test]
 fn dir_option_overrides_url_variable() {
     let dir = tempfile::tempdir().expect("temp dir");
@@ -241,7 +241,7 @@ fn dir_option_overrides_url_variable() {
     }
     with_address(&["device", "get", "a"]).assert_exit(69, &["no node answers", url]);
     with_address(&["log", "level", "--node", "2"]).assert_exit(64, &["--node", url, "--dir"]);
-    holdfast_with(&["device", "get", "a", "--url", url]).assert_exit(64, &["no token is given", "--token"]);
+    holdfast_with(&["device", "get", "a", "--url", url]).assert_exit(64, &["no token was provided", "--token"]);
     holdfast_with(&["cluster", "repair", "2", "--no-wait"]).assert_exit(64, &["--no-wait needs --url"]);
 }
 
@@ -265,5 +265,6 @@ fn connection_refused_is_unavailable() {
     let url = format!("http://127.0.0.1:{base}");
     let result = holdfast_with(&["device", "get", "a", "--url", &url, "--token", "t"]);
     result.assert_exit(69, &["no node answers", "Connection refused"]);
-    holdfast_with(&["device", "get", "a", "--url", "nonsense", "--token", "t"]).assert_exit(64, &["is no URL"]);
+    holdfast_with(&["device", "get", "a", "--url", "nonsense", "--token", "t"])
+        .assert_exit(64, &["is not a valid URL"]);
 }

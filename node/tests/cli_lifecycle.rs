@@ -1,5 +1,5 @@
-//! A local cluster of real processes through its commands: up, status, stop, start, drain, kill
-//! everything, up again, down. What was acknowledged is there at the end.
+//! Runs a local cluster of real processes through up, status, stop, start, drain, kill, up and down, and checks that
+//! acknowledged data survives.
 #![allow(clippy::disallowed_methods)] // real processes
 
 use std::fs;
@@ -13,12 +13,12 @@ use nix::unistd::Pid;
 use serde_json::{json, Value};
 
 struct LifecycleFixture {
-    // Declared before the directory: the nodes must be gone when it is removed.
+    // Declared before the directory, so that the nodes stop before it is removed.
     down: ClusterShutdownGuard,
     dir: tempfile::TempDir,
 }
 
-/// Ends the nodes also when the test fails.
+/// Stops the nodes even if the test fails.
 struct ClusterShutdownGuard(std::path::PathBuf);
 
 impl Drop for ClusterShutdownGuard {
@@ -29,7 +29,7 @@ impl Drop for ClusterShutdownGuard {
                 let log = fs::read_to_string(log).unwrap_or_default();
                 let lines: Vec<&str> = log.lines().collect();
                 eprintln!(
-                    "node {node} ends with\n{}",
+                    "log of node {node} ends with\n{}",
                     lines[lines.len().saturating_sub(20)..].join("\n")
                 );
             }
@@ -72,7 +72,7 @@ impl LifecycleFixture {
         nodes.filter_map(pid).map(Pid::from_raw).collect()
     }
 
-    /// Without what the kernel tells of a process: some kernels tell less.
+    /// Items missing from a support bundle, ignoring `/proc` files, which some kernels lack.
     fn missing_in_a_bundle(&self) -> Value {
         let file = self.dir.path().join("bundle.tar.gz");
         let mut command = holdfast();
@@ -110,7 +110,7 @@ fn acknowledged_data_survives_the_cluster_lifecycle() {
     run(status.env("HOLDFAST_TOKEN", "another-cluster's")).assert_exit(0, &[]);
     let created = local.cluster(&["token", "create"]).assert_exit(0, &["valid until"]);
     let is_token = created.stdout.starts_with("hfj-") && created.stdout.lines().count() == 1;
-    assert!(is_token, "not the token alone: {}", created.stdout);
+    assert!(is_token, "expected only the token: {}", created.stdout);
     assert_eq!(local.missing_in_a_bundle(), json!([]));
     local.device(&["create", "lamp"]).assert_exit(0, &[]);
     local
@@ -143,13 +143,13 @@ fn acknowledged_data_survives_the_cluster_lifecycle() {
 
     let before = local.pids();
     local.cluster(&["up", "--detach"]).assert_exit(0, &[]);
-    assert_eq!(local.pids(), before, "what runs is not started again");
+    assert_eq!(local.pids(), before, "running nodes are not restarted");
     local.cluster(&["down"]).assert_exit(0, &[]);
     assert!(local.pids().is_empty());
     assert!(before.iter().all(|pid| !is_running(*pid)), "no process is left");
 }
 
-/// Ctrl-C reaches the command alone: each node has a process group of its own.
+/// Ctrl-C reaches only the command, because each node has its own process group.
 #[test]
 fn an_interrupted_start_leaves_no_node_behind() {
     let local = LifecycleFixture::new();
@@ -192,15 +192,15 @@ fn a_data_directory_of_another_node_or_cluster_is_refused() {
     let other = fs::read_to_string(&config)
         .expect("read")
         .replacen("[cluster]\nid = \"", "[cluster]\nid = \"x", 1)
-        // A certificate that names the other cluster would be refused before the directory is.
+        // A certificate for the other cluster would be rejected before the directory is.
         .replace("peer_mode = \"require\"\npeer_ca_file = \"../ca/ca.pem\"\n", "");
     fs::write(&config, other).expect("written");
     local
         .cluster(&["start", "1"])
-        .assert_exit(74, &["node 1 ended while it was started", "cluster"]);
+        .assert_exit(74, &["node 1 exited during startup", "cluster"]);
 }
 
-/// One node without a directory: serves, says where, stops when asked, leaves nothing behind.
+/// `dev` without a directory serves, prints its endpoints, stops on a signal, and cleans up.
 #[test]
 fn dev_serves_immediately_and_cleans_up() {
     let temporary = tempfile::tempdir().expect("temp dir");

@@ -1,18 +1,18 @@
-//! Which commit a program is built from, asked while it is compiled.
+//! Determines at compile time which commit a binary is built from.
 //!
-//! A macro rather than a build script: only the file that names the commit is compiled again after the next one, and
-//! not every crate that belongs to the program. It reads files of the repository's top only, runs nothing, and puts
-//! nothing but the commit into the program: equal sources make equal programs.
+//! This is a macro rather than a build script, so a new commit recompiles only the file that uses it, not every crate.
+//! It reads only files at the repository root, runs no commands, and embeds nothing but the commit, so builds stay
+//! reproducible.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use proc_macro::TokenStream;
 
-/// Counts before everything else; for builds without a repository.
+/// Overrides the detected commit, for builds without a repository.
 const VARIABLE: &str = "HOLDFAST_COMMIT";
 
-/// The full hash as `Option<&'static str>`; `None`: nothing says it.
+/// Expands to the full hash as `Option<&'static str>`, or `None` if it is unknown.
 #[proc_macro]
 pub fn commit(_: TokenStream) -> TokenStream {
     let root = std::env::var_os("CARGO_MANIFEST_DIR").map(|node| Path::new(&node).join(".."));
@@ -25,10 +25,10 @@ pub fn commit(_: TokenStream) -> TokenStream {
         None => detect(&root),
     };
     if explicit.is_some() && commit.is_none() {
-        let error = format!("compile_error!(\"{VARIABLE} is no commit: give 7 to 64 hexadecimal digits\")");
-        return error.parse().expect("a macro's call");
+        let error = format!("compile_error!(\"{VARIABLE} is not a commit hash: expected 7 to 64 hexadecimal digits\")");
+        return error.parse().expect("a valid macro call");
     }
-    // What is named here is compiled again when it changes; none of it gets into the program.
+    // Including these files triggers a rebuild when they change. Their contents are not embedded.
     let sources = sources.iter().filter_map(|source| source.to_str());
     let watched: String = sources
         .map(|source| format!("const _: &[u8] = include_bytes!({source:?});"))
@@ -37,7 +37,7 @@ pub fn commit(_: TokenStream) -> TokenStream {
     code.parse().expect("constants and an option")
 }
 
-/// The commit that is checked out, or that an archive was made of; and the files that say so.
+/// Returns the commit of the checkout or source archive, and the files it was read from.
 fn detect(root: &Path) -> (Option<String>, Vec<PathBuf>) {
     let archived = root.join("node/commit/archived");
     let Some(git) = repository(root) else {
@@ -45,7 +45,7 @@ fn detect(root: &Path) -> (Option<String>, Vec<PathBuf>) {
         return (commit, vec![archived]);
     };
     let head = git.join("HEAD");
-    // Grows with every commit and checkout, also where references are packed.
+    // The reflog grows with every commit and checkout, even if references are packed.
     let sources = [head.clone(), git.join("logs/HEAD")];
     let commit = fs::read_to_string(head)
         .ok()
@@ -53,7 +53,7 @@ fn detect(root: &Path) -> (Option<String>, Vec<PathBuf>) {
     (commit, sources.into_iter().filter(|source| source.is_file()).collect())
 }
 
-/// The repository's directory, or that of a worktree.
+/// The git directory of the repository or worktree.
 fn repository(root: &Path) -> Option<PathBuf> {
     let git = root.join(".git");
     if git.is_dir() {

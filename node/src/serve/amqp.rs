@@ -1,4 +1,4 @@
-//! AMQP, for programs and devices with one of Azure's SDKs.
+//! Starts the AMQP listener for applications and devices that use Azure SDKs.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use node_base::tls::ServerTls;
 
 use super::ServeError;
 
-/// `None`: the configuration names no listener for it.
+/// Returns `None` if no AMQP listener is configured.
 ///
 /// # Errors
-/// `Listen`: the address is taken.
+/// `Listen` if the address is in use.
 pub fn start(
     control: &Control,
     tls: Option<&Arc<ServerTls>>,

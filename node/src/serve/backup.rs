@@ -1,4 +1,4 @@
-//! This node's part of the backup, where the configuration names a depot.
+//! Starts and stops this node's backup service, if a backup location is configured.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ fn groups(config: &NodeConfig, cluster: &Cluster) -> Option<Arc<dyn BackupShardS
     })
 }
 
-/// `None`: no backups are made.
+/// Returns `None` if backups are not configured.
 pub fn start(config: &NodeConfig, cluster: &Cluster) -> Option<Arc<BackupService>> {
     let store_settings = configured::store_settings(config)?;
     let writer_settings = configured::writer_settings(config);
@@ -31,16 +31,16 @@ pub fn start(config: &NodeConfig, cluster: &Cluster) -> Option<Arc<BackupService
     Some(service)
 }
 
-/// For backups that a command writes itself.
+/// Source for one-time backups that the CLI writes itself.
 pub fn origin(config: &NodeConfig, cluster: &Cluster) -> Option<BackupExporter> {
     let key_file = root_key::file(config, cluster.gateway().node);
     let ancestors = configured::ancestors(config);
     groups(config, cluster).map(|groups| BackupExporter::new(groups, key_file, ancestors))
 }
 
-/// Before the shards go: what was acknowledged last shall be in the backup.
+/// Call this before the shards stop, so that the last acknowledged writes reach the backup.
 pub async fn stop(service: Option<Arc<BackupService>>) {
     let Some(service) = service else { return };
-    // It waits for its thread.
+    // Blocks until the service's thread has exited.
     let _ = tokio::task::spawn_blocking(move || service.stop()).await;
 }

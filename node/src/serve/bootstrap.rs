@@ -1,8 +1,8 @@
-//! A founder begins its cluster once: the file that `cluster.begin_file` names lets it, and goes with the
-//! first start.
+//! Ensures that an initial member bootstraps its cluster only once. The file in `cluster.bootstrap_file` permits it and
+//! is removed by the first start.
 //!
-//! A founder whose directory is empty later on has lost it, or has left. Where its configuration names
-//! nobody but itself, it would make another cluster of the same name, with the same secret.
+//! If the data directory is empty later, the node has lost its data or was removed. With only itself as a configured
+//! member, it would otherwise create a second cluster with the same id and secret.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -14,11 +14,10 @@ use tracing::warn;
 
 use super::ServeError;
 
-/// Of a founder whose directory does not say whose it is.
+/// Checks an initial member whose data directory has no identity.
 ///
 /// # Errors
-/// `AlreadyBootstrapped`: the directory is empty, and the node began its cluster before. `BootstrapFileNotRemovable`: it could not be
-/// told from one that did.
+/// Fails if the directory is empty and the node has already bootstrapped, or if the bootstrap file cannot be removed.
 pub fn check(config: &NodeConfig) -> Result<(), ServeError> {
     let dir = &config.node.data_dir;
     let Some(file) = config.cluster.bootstrap_file.as_ref().filter(|_| !holds_data(dir)) else {
@@ -37,20 +36,19 @@ pub fn check(config: &NodeConfig) -> Result<(), ServeError> {
     }
 }
 
-/// Stores are directories. What it means that they are there without an identity is decided where they are
-/// opened.
+/// Whether the directory contains a store. Stores without an identity are handled when they are opened.
 fn holds_data(dir: &Path) -> bool {
     let is_store = |entry: &fs::DirEntry| entry.path().is_dir() && !is_volume_metadata(&entry.file_name());
     fs::read_dir(dir).is_ok_and(|entries| entries.flatten().any(|entry| is_store(&entry)))
 }
 
-/// By another name for a moment: whoever may do that may remove it. Nothing else tells as surely, with
-/// read-only mounts, owners and sticky directories.
+/// Tests removability by renaming the file and back. This is the only reliable test with read-only mounts, ownership
+/// and sticky directories.
 fn is_removable(file: &Path) -> io::Result<()> {
     let mut other = file.as_os_str().to_owned();
     other.push(".tried");
     let other = Path::new(&other);
-    // A process that ended between the two has left it under the other name.
+    // A crash between the two renames leaves the file under the temporary name.
     if file.exists() {
         fs::rename(file, other)?;
     } else if !other.exists() {
@@ -59,7 +57,7 @@ fn is_removable(file: &Path) -> io::Result<()> {
     fs::rename(other, file)
 }
 
-/// To be called once the directory says whose it is.
+/// Removes the bootstrap file. Call this once the data directory has an identity.
 pub fn complete(config: &NodeConfig) {
     let Some(file) = &config.cluster.bootstrap_file else {
         return;
@@ -67,13 +65,13 @@ pub fn complete(config: &NodeConfig) {
     match remove(file) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             let file = file.display();
-            warn!(%file, %error, "this file is not needed any more and cannot be removed");
+            warn!(%file, %error, "failed to remove the bootstrap file, which is no longer needed");
         }
         _ => {}
     }
 }
 
-/// For good, also after a power cut.
+/// Removes the file durably, even across a power failure.
 fn remove(file: &Path) -> io::Result<()> {
     fs::remove_file(file)?;
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
@@ -110,7 +108,10 @@ operator_token = "0123456789abcdef"
         let read = node_base::config::parse(&dir.path().join("node.toml"), INITIAL_MEMBER_CONFIG, BTreeMap::new());
         let config = read.expect("accepted").0;
         fs::write(dir.path().join("begin"), "").expect("written");
-        assert_eq!(join::resolve_identity(&config).await.expect("it may begin").id, 1);
+        assert_eq!(
+            join::resolve_identity(&config).await.expect("bootstrap is allowed").id,
+            1
+        );
         complete(&config);
         // A later start finds nothing to remove.
         complete(&config);
@@ -118,15 +119,15 @@ operator_token = "0123456789abcdef"
             .await
             .expect_err("its directory is empty again");
         assert!(matches!(error, ServeError::AlreadyBootstrapped { .. }), "{error}");
-        // A new volume in place of the one that is lost, or not mounted.
+        // A new volume that replaces a lost or unmounted one.
         fs::create_dir_all(config.node.data_dir.join("lost+found")).expect("made");
         join::resolve_identity(&config)
             .await
-            .expect_err("it is as empty as before");
+            .expect_err("the directory still has no data");
         fs::create_dir_all(config.node.data_dir.join("log")).expect("made");
         join::resolve_identity(&config)
             .await
-            .expect("it lost its identity alone");
+            .expect("only the identity is missing");
         fs::remove_dir(config.node.data_dir.join("log")).expect("removed");
         let expected = ExpectedIdentity {
             cluster_id: "c".to_owned(),
@@ -136,19 +137,19 @@ operator_token = "0123456789abcdef"
             now: Timestamp(1),
         };
         DirIdentity::open_or_create(&config.node.data_dir, &expected).expect("its directory is back");
-        assert_eq!(join::resolve_identity(&config).await.expect("it goes on").id, 1);
+        assert_eq!(join::resolve_identity(&config).await.expect("the node starts").id, 1);
     }
-    /// Or an unmounted disk would make another cluster of it, at any later start.
+    /// Otherwise any later start with an unmounted disk would create a second cluster.
     #[test]
     fn unremovable_bootstrap_file_prevents_bootstrap() {
         let dir = tempfile::tempdir().expect("temp dir");
         let file = dir.path().join("begin");
-        let missing = is_removable(&file).expect_err("there is none");
+        let missing = is_removable(&file).expect_err("the file is missing");
         assert_eq!(missing.kind(), ErrorKind::NotFound);
         fs::write(&file, "").expect("written");
-        is_removable(&file).expect("it is");
+        is_removable(&file).expect("removable");
         assert!(file.exists());
-        fs::rename(&file, dir.path().join("begin.tried")).expect("as if it had ended there");
+        fs::rename(&file, dir.path().join("begin.tried")).expect("simulated crash between the renames");
         is_removable(&file).expect("found again");
         assert!(file.exists());
         fs::create_dir_all(dir.path().join("begin.tried/in-the-way")).expect("made");

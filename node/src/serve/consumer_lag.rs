@@ -8,13 +8,13 @@ use cluster::{Cluster, ConsumerLag};
 use node_base::observe::metrics::{names, GaugeSample, MetricsExporter};
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// After a slow measurement, as of long backlogs in a restored cluster, the pause is this many times its duration.
+/// After a slow measurement, such as of long backlogs in a restored cluster, pause for this multiple of its duration.
 const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Series of each gauge on one node.
+/// Maximum number of series per gauge on one node.
 const SERIES_MAX: usize = 2_000;
 
-/// Runs for as long as the node does.
+/// Spawns a task that runs until the node stops.
 pub fn export(cluster: Cluster, metrics: MetricsExporter) {
     actix_rt::spawn(async move {
         loop {

@@ -1,29 +1,29 @@
-//! How the descriptors that this process may open are shared out: the log, the store and the peers first, connections
-//! with the rest. Whoever was let in keeps a node that could not open its own files from dying of it.
+//! Divides the open file limit: the log, the store and peer connections come first, and client connections get the
+//! rest. This prevents clients from exhausting the descriptors that the node needs for its own files.
 
 use nix::sys::resource::{getrlimit, Resource};
 use node_base::config::NodeConfig;
 
 use super::ServeError;
 
-/// Fewer than this do not carry a node.
+/// Minimum open file limit for a node.
 const FILES_MIN: u64 = 192;
-/// What a node with many descriptors keeps for itself: tables, segments, peers, event loops.
+/// Maximum number of descriptors reserved for tables, segments, peers and event loops.
 const RESERVED_MAX: u64 = 976;
-/// What every node opens, before the first connection.
+/// Descriptors that every node opens before the first connection.
 const RESERVED_MIN: u64 = 96;
 
-/// Connections that there are descriptors for.
+/// Connection limits that fit within the open file limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DescriptorBudget {
     pub mqtt: usize,
     pub http: usize,
-    /// Descriptors that stay free for the node itself.
+    /// Descriptors reserved for the node itself.
     pub reserved: u64,
 }
 
 impl DescriptorBudget {
-    /// Of so many descriptors, where so many connections are wanted.
+    /// Divides `files` descriptors, given the configured connection limits.
     pub fn new(files: u64, mqtt: usize, http: usize) -> Self {
         let reserved = RESERVED_MAX.min(RESERVED_MIN + files / 4);
         let available = usize::try_from(files.saturating_sub(reserved)).unwrap_or(usize::MAX);
@@ -36,26 +36,26 @@ impl DescriptorBudget {
     }
 }
 
-/// How many this process may open.
+/// The open file limit of this process.
 pub fn allowed() -> u64 {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft)
 }
 
-/// What the limits of the configuration come to.
+/// Effective connection limits for this configuration.
 pub fn budget(config: &NodeConfig) -> DescriptorBudget {
     let limits = &config.limits;
     DescriptorBudget::new(allowed(), limits.connections_max, limits.http_connections_max)
 }
 
 /// # Errors
-/// There are too few to begin with.
+/// Fails if the open file limit is too low to start.
 pub fn check() -> Result<(), ServeError> {
     let files = allowed();
     if files >= FILES_MIN {
         return Ok(());
     }
     let message =
-        format!("this process may open {files} files, and a node needs {FILES_MIN} at least; raise `ulimit -n`");
+        format!("this process may open {files} files, but a node needs at least {FILES_MIN}; raise `ulimit -n`");
     Err(ServeError::TooFewFiles(message))
 }
 

@@ -1,7 +1,7 @@
-//! The first token of a production cluster whose configuration has none: made once in the life of the
-//! cluster, by whichever node gets there first, shown on its standard output and nowhere else.
+//! Creates the first token of a production cluster that has no configured operator token. This happens once per
+//! cluster, on the first node that succeeds, and the token is printed only to that node's standard output.
 //!
-//! The log, which goes to standard error, says that it was made and never what it is.
+//! The log, which goes to standard error, records the creation but never the token.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -18,18 +18,18 @@ use node_base::rfc3339;
 use node_http::AccessRole;
 use tracing::{debug, error, info, warn};
 
-/// Long enough to make others with it.
+/// Long enough to create other tokens with it.
 const LIFETIME_MS: u64 = 24 * 3_600_000;
 const NAME: &str = "first-start";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Whether a node of this configuration could be without anybody who may ask it anything.
+/// Whether the cluster could otherwise have no usable token.
 fn is_needed(config: &NodeConfig) -> bool {
     config.security.mode == SecurityMode::Production && config.security.operator_token.is_none()
 }
 
-/// Makes the first token, unless there is one or ever was.
+/// Creates the first token unless the cluster has or ever had one.
 pub fn create_if_missing(config: &NodeConfig, cluster: &Cluster) {
     if is_needed(config) && cluster.quarantine().is_none() {
         actix_rt::spawn(create(cluster.clone()));
@@ -40,7 +40,7 @@ async fn create(cluster: Cluster) {
     let node = cluster.gateway().node;
     let (id, secret) = match (random::hex(access::ID_BYTES), random::hex(access::SECRET_BYTES)) {
         (Ok(id), Ok(secret)) => (id, secret),
-        (Err(error), _) | (_, Err(error)) => return error!(%error, "no first token"),
+        (Err(error), _) | (_, Err(error)) => return error!(%error, "failed to generate the first token"),
     };
     let token = ApiToken {
         hash: access::hash(&secret),
@@ -48,7 +48,7 @@ async fn create(cluster: Cluster) {
         tenant: None,
         role: AccessRole::Owner.name().to_owned(),
         scopes: Vec::new(),
-        // Both are the leader's to say.
+        // The leader sets both.
         created: Timestamp(0),
         expires: Timestamp(0),
         created_by: format!("node-{node}"),
@@ -62,7 +62,7 @@ async fn create(cluster: Cluster) {
         detail: String::new(),
     };
     let access_state = cluster.access();
-    // The same id and secret each time: what was written and not answered is answered next time.
+    // Retries use the same id and secret, so a write whose response was lost is confirmed by the next attempt.
     while access_state.borrow().version == 0 || access_state.borrow().tokens.contains_key(&id) {
         let request = AddFirstApiToken {
             id: id.clone(),
@@ -73,9 +73,9 @@ async fn create(cluster: Cluster) {
             Ok(Ok(AnyAdminResponse::ApiTokenAdded(added))) => {
                 return show(&id, &access::compose(&id, &secret), added.token.expires);
             }
-            Ok(Ok(other)) => return error!(?other, "no first token: an answer that makes no sense"),
+            Ok(Ok(other)) => return error!(?other, "failed to create the first token: unexpected response"),
             Ok(Err(denied)) => return debug!(reason = denied.reason, "no first token is needed"),
-            Err(error) => debug!(%error, "no first token yet"),
+            Err(error) => debug!(%error, "failed to create the first token; retrying"),
         }
         actix_rt::time::sleep(RETRY_DELAY).await;
     }
@@ -84,19 +84,20 @@ async fn create(cluster: Cluster) {
 fn show(id: &str, token: &str, expires: Timestamp) {
     let until = rfc3339::text(expires);
     let text = format!(
-        "\nThe first operator token of this cluster, an owner's, valid until {until}.\nIt is shown this once:\n\n    \
-         {token}\n\nMake tokens of your own with it (`holdfast token create`), then revoke it (`holdfast token revoke \
-         {id}`).\n\n"
+        "\nThe first operator token of this cluster has the owner role and is valid until {until}.\n\
+         It is shown only once:\n\n    {token}\n\n\
+         Use it to create your own tokens (`holdfast token create`), then revoke it (`holdfast token revoke {id}`).\n\
+         \n"
     );
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => info!(
             token = id,
-            until, "made the first operator token and showed it on standard output"
+            until, "created the first operator token and printed it to standard output"
         ),
         Err(error) => warn!(
             %error, token = id,
-            "made the first operator token and could not show it; set security.operator_token and reload"
+            "created the first operator token but failed to print it; set security.operator_token and reload"
         ),
     }
 }

@@ -1,4 +1,4 @@
-//! Tells the cluster part what only the process can see of itself: its descriptors, its connections, its certificates.
+//! Reports process-level health to the cluster layer: file descriptors, connections and certificates.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,10 +18,10 @@ use super::tls::EXPIRY_WARNING_DAYS;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the files of the data directory are counted.
+/// Interval for measuring the size of the data directory.
 const DISK_USAGE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Looks for as long as the node runs.
+/// Starts the monitoring tasks, which run until the node stops.
 pub fn watch(control: &Arc<Control>, cluster: &Cluster, gateway: &Arc<MqttGateway>) {
     let certificates = Arc::new(Mutex::new((None, None)));
     let configured_max = Arc::new(AtomicUsize::new(0));
@@ -59,19 +59,25 @@ fn check_certificate(fitness: &NodeHealth, reason: UnhealthyReason, facts: Optio
     let found = facts.and_then(|facts| {
         let days = facts.days_left(SystemTime::now());
         let verb = match days <= 0.0 {
-            true => "has ended",
-            false => "ends",
+            true => "expired",
+            false => "expires",
         };
-        (days <= EXPIRY_WARNING_DAYS).then(|| format!("that of {} {verb} at {}", facts.subject, facts.not_after_text()))
+        (days <= EXPIRY_WARNING_DAYS).then(|| {
+            format!(
+                "the certificate of {} {verb} at {}",
+                facts.subject,
+                facts.not_after_text()
+            )
+        })
     });
     fitness.report(reason, found);
 }
 
-/// What is taken of what there is.
+/// Current use of connections and file descriptors, with their limits.
 struct ResourceUsage {
     connections: usize,
     connections_max: usize,
-    /// The configuration allows more, and there are no descriptors for them.
+    /// The open file limit allows fewer connections than configured.
     lacks_files: bool,
     open: u64,
     allowed: u64,
@@ -88,7 +94,7 @@ impl ResourceUsage {
         }
     }
 
-    /// What is noted stays until there is clearly room again: connections come and go.
+    /// Updates the health state with hysteresis, because connection counts fluctuate.
     fn report(&self, fitness: &NodeHealth) {
         let is_full = |reason| match fitness.has(reason) {
             true => self.connections > self.connections_max / 8 * 7,
@@ -100,7 +106,7 @@ impl ResourceUsage {
         let limit = self.connections_max;
         fitness.report(
             UnhealthyReason::Files,
-            files.then(|| format!("{open} of {allowed} are open, which carry {limit} connections; raise `ulimit -n`")),
+            files.then(|| format!("{open} of {allowed} are open, enough for {limit} connections; raise `ulimit -n`")),
         );
         let connections = !self.lacks_files && is_full(UnhealthyReason::Connections);
         fitness.report(
@@ -134,10 +140,14 @@ mod tests {
         assert_eq!(
             reasons(&fitness, 75, true, 130),
             ["files"],
-            "it would be full again at once"
+            "hysteresis keeps the condition"
         );
         assert!(reasons(&fitness, 70, true, 130).is_empty());
         assert_eq!(reasons(&fitness, 80, false, 130), ["connections"]);
-        assert_eq!(reasons(&fitness, 3, false, 250), ["files"], "whoever took them");
+        assert_eq!(
+            reasons(&fitness, 3, false, 250),
+            ["files"],
+            "descriptors used by something other than connections"
+        );
     }
 }

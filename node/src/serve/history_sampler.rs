@@ -1,4 +1,4 @@
-//! Samples this node's metrics for the console's charts, and records since when each cluster problem exists.
+//! Samples this node's metrics for the console's charts, and records when each health issue began.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! Which node this is: as the file says, as the data directory remembers, or as the cluster answers
-//! that is asked to let it in.
+//! Determines this node's identity: from the configuration, from the data directory, or by joining a cluster.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,18 +13,19 @@ use tracing::{info, warn};
 
 use super::{bootstrap, misplaced_data, ServeError};
 
-/// How long the cluster may take to let this node in.
+/// Time allowed for the cluster to admit this node.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// # Errors
-/// The directory cannot be read, nobody lets this node in, or it began its cluster before and has no data.
+/// Fails if the directory cannot be read, the join fails, or the node has already bootstrapped its cluster and has no
+/// data.
 pub async fn resolve_identity(config: &NodeConfig) -> Result<NodeBootstrapInfo, ServeError> {
     let dir = &config.node.data_dir;
     let known = match DirIdentity::read(dir) {
         Ok(known) => known,
-        // What a damaged identity means is decided where the directory is opened.
+        // A corrupt identity is handled when the directory is opened.
         Err(error) => {
             let id = config.node.id.ok_or_else(|| ServeError::Join(error.to_string()))?;
             return Ok(NodeBootstrapInfo {
@@ -36,7 +36,7 @@ pub async fn resolve_identity(config: &NodeConfig) -> Result<NodeBootstrapInfo, 
         }
     };
     if let Some(known) = known {
-        // A file that says something else is refused where the directory is opened.
+        // A conflicting configuration is rejected when the directory is opened.
         let joined = !config.cluster.join.is_empty();
         return Ok(NodeBootstrapInfo {
             id: config.node.id.unwrap_or(known.node_id),
@@ -59,8 +59,7 @@ pub async fn resolve_identity(config: &NodeConfig) -> Result<NodeBootstrapInfo, 
     }
 }
 
-/// Asks until it is let in. What it is called is written down first: asked for again after a
-/// crash, it is given the same id.
+/// Retries until the node is admitted. The UUID is persisted first, so a retry after a crash gets the same node id.
 async fn join(config: &NodeConfig, dir: &Path) -> Result<NodeBootstrapInfo, ServeError> {
     let disk = |what: &'static str| {
         move |source| ServeError::Disk {
@@ -81,11 +80,11 @@ async fn join(config: &NodeConfig, dir: &Path) -> Result<NodeBootstrapInfo, Serv
     if known.admitted.is_none() {
         let response = request_admission(config, uuid).await?;
         (known.admitted, known.peers) = parse_admission(&response)
-            .ok_or_else(|| ServeError::Join(format!("unexpected answer from the cluster: {response}")))?;
+            .ok_or_else(|| ServeError::Join(format!("unexpected response from the cluster: {response}")))?;
         known.write(dir).map_err(disk("cannot write the known-peers file"))?;
     }
-    let (id, shards) = known.admitted.expect("it was just let in, or before");
-    info!(node = id, "let in by the cluster");
+    let (id, shards) = known.admitted.expect("the node was admitted");
+    info!(node = id, "joined the cluster");
     Ok(NodeBootstrapInfo {
         id,
         shards,
@@ -104,7 +103,7 @@ fn parse_admission(response: &Value) -> Option<JoinAdmission> {
 }
 
 async fn request_admission(config: &NodeConfig, uuid: u128) -> Result<Value, ServeError> {
-    let client = client(config).map_err(|error| ServeError::internal("no HTTP client", error))?;
+    let client = client(config).map_err(|error| ServeError::internal("failed to create the HTTP client", error))?;
     let token = config.cluster.join_token.as_ref();
     let token = token.or(config.security.operator_token.as_ref());
     let token = token.map(|token| String::from_utf8_lossy(&token.0).into_owned());
@@ -130,18 +129,18 @@ async fn request_admission(config: &NodeConfig, uuid: u128) -> Result<Value, Ser
             }
         }
         if last_logged != last {
-            warn!(reason = last, "not let into the cluster yet, going on to ask");
+            warn!(reason = last, "failed to join the cluster; retrying");
             last_logged.clone_from(&last);
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
     Err(ServeError::Join(format!(
-        "nobody let this node in for {} s; {last}",
+        "failed to join the cluster within {} s; {last}",
         JOIN_DEADLINE.as_secs()
     )))
 }
 
-/// Over HTTPS it believes whom the configuration names for that, or else those who vouch for peers.
+/// For HTTPS, trusts the configured join CA, or otherwise the peer CA.
 fn client(config: &NodeConfig) -> Result<reqwest::Client, String> {
     let mut builder = reqwest::Client::builder().no_proxy().timeout(REQUEST_TIMEOUT);
     if config.cluster.join.iter().any(|seed| seed.tls) {
@@ -154,7 +153,7 @@ fn client(config: &NodeConfig) -> Result<reqwest::Client, String> {
     builder.build().map_err(|error| error.to_string())
 }
 
-/// The innermost one; reqwest's own text only repeats the address.
+/// The innermost error; reqwest's own message only repeats the address.
 fn root_cause(error: &dyn std::error::Error) -> String {
     match error.source() {
         Some(inner) => root_cause(inner),
@@ -186,7 +185,7 @@ async fn send_join_request(
     match status {
         200..=299 => Ok(parsed),
         400..=499 if status != 408 && status != 429 => Err(JoinRequestError::Permanent(format!(
-            "the cluster refuses this node: {}",
+            "the cluster rejected this node: {}",
             parsed["detail"].as_str().unwrap_or(&text)
         ))),
         _ => Err(JoinRequestError::Transient(format!("status {status}"))),

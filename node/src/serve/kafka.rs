@@ -1,4 +1,4 @@
-//! Kafka's protocol, for back ends that read the feeds.
+//! Starts the Kafka protocol listener for applications that read the feeds.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -16,10 +16,10 @@ use tracing::warn;
 
 use super::ServeError;
 
-/// `None`: the configuration names no listener for it.
+/// Returns `None` if no Kafka listener is configured.
 ///
 /// # Errors
-/// `Listen`: the address is taken.
+/// `Listen` if the address is in use.
 pub fn start(
     control: &Control,
     cluster: &Cluster,
@@ -33,7 +33,7 @@ pub fn start(
         return Ok(None);
     };
     if config.feed.age.is_zero() {
-        warn!("feed.keep is 0s: Kafka clients find what other nodes have, if anything");
+        warn!("feed.retention is 0s: Kafka clients can read only what other nodes retain");
     }
     let kafka = KafkaConfig {
         cluster_id: config.cluster.id.clone(),
@@ -47,13 +47,13 @@ pub fn start(
     };
     let backend = kafka.authenticator.backend.clone();
     KafkaServer::start(kafka, backend).map_err(|source| ServeError::Listen {
-        what: "Kafka's protocol",
+        what: "Kafka protocol",
         addr: address,
         source,
     })
 }
 
-/// Where clients find these listeners: as the configuration says, or else at the host by which other nodes find this one.
+/// Advertised addresses of the listeners: as configured, or otherwise on the host that peers use for this node.
 fn advertised_addresses(config: &NodeConfig) -> ListenerAddresses {
     let peer = config.advertised_address(config.listen.peer, |member| &member.peer);
     let has_both = config.listen.kafka.is_some() && config.listen.kafkas.is_some();
@@ -61,10 +61,10 @@ fn advertised_addresses(config: &NodeConfig) -> ListenerAddresses {
         let host = peer.host();
         let is_name = host.parse::<IpAddr>().is_err();
         match &config.listen.kafka_advertised {
-            // Of two, the port is that of the one for other machines.
+            // With both listeners, the advertised port belongs to the TLS listener.
             Some(advertised) if has_both && name == "kafka" => NodeAddress::new(&advertised.host(), bound.port()),
             Some(advertised) => advertised.clone(),
-            // A name is what certificates have.
+            // Prefer a host name, because certificates contain names.
             None if !bound.ip().is_loopback() && (is_name || bound.ip().is_unspecified()) => {
                 NodeAddress::new(&host, bound.port())
             }

@@ -1,4 +1,4 @@
-//! Whether this node has the root key by which the cluster's keys are wrapped.
+//! Checks that this node has the root key that wraps the cluster's keys.
 
 use std::time::Duration;
 
@@ -13,14 +13,14 @@ use super::ServeError;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How often a node that starts looks whether it has caught up.
+/// How long a starting node waits for each readiness check.
 const READY_WAIT: Duration = Duration::from_secs(10);
 
 /// The state on disk may be older than a rotation that is only in the log, so a mismatch counts once the node has
 /// caught up. Without a quorum the node starts, and [`watch_root_key`] decides later.
 ///
 /// # Errors
-/// `ConfigMismatch`: keys that this node holds were wrapped by a root that it does not have.
+/// Fails if the stored keys are wrapped by a root key that this node does not have.
 pub async fn check_at_start(config: &NodeConfig, cluster: &Cluster) -> Result<(), ServeError> {
     let Err(error) = check(config, cluster) else {
         return Ok(());
@@ -32,7 +32,7 @@ pub async fn check_at_start(config: &NodeConfig, cluster: &Cluster) -> Result<()
     if cluster.caught_up() {
         return check(config, cluster);
     }
-    warn!(%error, "the root key is checked again when this node has caught up");
+    warn!(%error, "the root key will be checked again once this node has caught up");
     Ok(())
 }
 
@@ -44,8 +44,8 @@ fn check(config: &NodeConfig, cluster: &Cluster) -> Result<(), ServeError> {
     }
 }
 
-/// Comes back with the reason when a node that has just started turns out to lack the root; one that
-/// has served goes on and says so, because others must not be able to end it.
+/// Resolves with the reason if a newly started node lacks the root key. A node that is already serving only logs an
+/// error, so that other nodes cannot make it exit.
 pub async fn watch_root_key(config: NodeConfig, cluster: Cluster) -> String {
     while !cluster.wait_ready(READY_WAIT).await {}
     if let Err(error) = check(&config, &cluster) {
@@ -88,12 +88,12 @@ fn missing(config: &NodeConfig, root: RootId) -> String {
             .join(", "),
     };
     format!(
-        "the keys of this cluster are wrapped by the root key {root}, and this node has {have}: give it the right \
+        "the keys of this cluster are wrapped by the root key {root}, but this node has {have}: set the correct \
          security.root_key_file"
     )
 }
 
-/// The root that is first here wraps from now on.
+/// Makes this node's first root key the one that wraps new keys.
 async fn announce(keyring: &Keyring, cluster: &Cluster) {
     use actors::device::KeyWrapper as _;
     let own_root = keyring.root();
@@ -101,7 +101,7 @@ async fn announce(keyring: &Keyring, cluster: &Cluster) {
     while *known.borrow() != Some(own_root) {
         match cluster.use_root(own_root, REQUEST_TIMEOUT).await {
             Ok(()) => return info!(root = %own_root, "new keys are wrapped by this root key"),
-            Err(error) => debug!(%error, "the root key is not announced yet"),
+            Err(error) => debug!(%error, "failed to announce the root key; retrying"),
         }
         actix_rt::time::sleep(RETRY_DELAY).await;
     }
@@ -111,10 +111,10 @@ pub fn log_protection(config: &NodeConfig) {
     match (&config.security.keyring, config.security.mode) {
         (Some(keyring), _) => info!(roots = ?keyring.ids(), "keys of devices and groups are wrapped at rest"),
         (None, SecurityMode::Production) => {
-            warn!("security.keys_at_rest is \"plain\": whoever reads this disk has devices' keys")
+            warn!("security.keys_at_rest is \"plain\": anyone who can read this disk can read the device keys")
         }
         (None, SecurityMode::Development) => {
-            warn!("no security.root_key_file: whoever reads this disk has devices' keys");
+            warn!("no security.root_key_file: anyone who can read this disk can read the device keys");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the configuration means to the two doors: MQTT and HTTP.
+//! Builds the settings of the MQTT and HTTP listeners from the node configuration.
 
 use std::sync::{Arc, RwLock};
 
@@ -21,7 +21,7 @@ use node_mqtt::{GatewayConfig, GatewayTls, MqttLimits, Registry};
 
 use super::{files, ServeError};
 
-/// What the doors share with other parts.
+/// Components that the MQTT listener shares with the rest of the node.
 pub struct ListenerDependencies<'a> {
     pub tls: Option<&'a Arc<ServerTls>>,
     pub registrar: Option<Arc<Registrar>>,
@@ -80,7 +80,7 @@ pub fn gateway_config(
     }
 }
 
-/// Where back ends sign in that read feeds, whichever protocol they speak.
+/// Authenticator for feed consumers, shared by all protocols.
 pub fn consumer_authenticator(control: &Control, cluster: &Cluster) -> Arc<ConsumerAuthenticator> {
     let token: Arc<RwLock<Option<Vec<u8>>>> = Arc::default();
     let shared_token = token.clone();
@@ -102,7 +102,7 @@ pub fn hub(config: &NodeConfig) -> HubHosts {
     }
 }
 
-/// Where devices register themselves: under the scopes of tenants, and that of the configuration.
+/// Device provisioning service for the id scopes of tenants and of the configuration.
 pub fn registrar(config: &NodeConfig, cluster: &Cluster, audit: Arc<AuditBuffer>) -> Arc<Registrar> {
     let azure = &config.azure;
     let default_scope = azure.id_scope.clone().zip(azure.hub_hosts.first().cloned());
@@ -116,13 +116,13 @@ pub fn registrar(config: &NodeConfig, cluster: &Cluster, audit: Arc<AuditBuffer>
     Arc::new(Registrar::new(default_scope, backend, cluster.clock(), tolerance_secs).with_audit(audit))
 }
 
-/// Hands images of firmware out, by both doors.
+/// Firmware image distribution over both MQTT and HTTP.
 pub fn images(config: &NodeConfig, cluster: &Cluster) -> Arc<ImageServer> {
     let key = LinkKey::derived_from(&config.cluster.secret);
     ImageServer::for_cluster(cluster, key, &config.artifacts)
 }
 
-/// Where HTTP is spoken over TLS, if anywhere.
+/// Settings of the HTTPS listener, if one is configured.
 pub fn http_tls(
     config: &NodeConfig,
     tls: Option<&Arc<ServerTls>>,
@@ -137,12 +137,13 @@ pub fn http_tls(
 }
 
 /// # Errors
-/// `Internal`: `config` accepted what the HTTP server does not.
+/// `Internal` if `config` accepted a value that the HTTP server rejects.
 pub fn http_config(config: &NodeConfig) -> Result<HttpConfig, ServeError> {
     let text = config.security.operator_token.as_ref();
     let text = text.map(|token| String::from_utf8_lossy(&token.0));
     let token = text.map(|text| {
-        OperatorToken::new(text).ok_or_else(|| ServeError::internal("the operator token", "cannot be sent"))
+        OperatorToken::new(text)
+            .ok_or_else(|| ServeError::internal("the operator token", "is not a valid HTTP header value"))
     });
     let limits = &config.limits;
     Ok(HttpConfig {

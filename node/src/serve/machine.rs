@@ -1,4 +1,4 @@
-//! What a node asks of its machine before it serves: a directory, its lock, file descriptors.
+//! Prepares the host before a node starts: data directory, lock, ports and open file limit.
 
 use std::fs::DirBuilder;
 use std::io::ErrorKind;
@@ -13,17 +13,17 @@ use node_base::lock::{self, DataLock, LockError};
 
 use super::ServeError;
 
-/// How long the former process of this directory may take to disappear.
+/// Time allowed for the previous process to release the directory.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_POLL: Duration = Duration::from_millis(50);
 
-/// More descriptors than this are not asked for.
+/// The open file limit is not raised above this.
 pub const OPEN_FILES_MAX: u64 = 20_000;
 
-/// Makes the last part of the path if need be, and locks the directory.
+/// Creates the directory if needed, but not its parents, and locks it.
 ///
 /// # Errors
-/// No permission, no parent, a full disk, or another process works there.
+/// Fails if permission is denied, the parent is missing, the disk is full, or another process holds the lock.
 pub fn claim(data_dir: &Path) -> Result<DataLock, ServeError> {
     let disk = |what: &str, source| ServeError::Disk {
         what: format!("{what} {}", data_dir.display()),
@@ -32,18 +32,18 @@ pub fn claim(data_dir: &Path) -> Result<DataLock, ServeError> {
     match DirBuilder::new().mode(0o700).create(data_dir) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::AlreadyExists && data_dir.is_dir() => {}
-        Err(error) => return Err(disk("cannot make the data directory", error)),
+        Err(error) => return Err(disk("cannot create the data directory", error)),
     }
     lock_with_retry(data_dir).map_err(|error| match error {
         LockError::Held { pid } => ServeError::InUse {
             dir: data_dir.to_owned(),
             pid,
         },
-        LockError::Disk(source) => disk("cannot work in the data directory", source),
+        LockError::Disk(source) => disk("cannot lock the data directory", source),
     })
 }
 
-/// A process that was killed holds its lock until the kernel has cleaned up after it.
+/// Retries, because a killed process holds its lock until the kernel has cleaned it up.
 fn lock_with_retry(data_dir: &Path) -> Result<DataLock, LockError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
@@ -54,10 +54,10 @@ fn lock_with_retry(data_dir: &Path) -> Result<DataLock, LockError> {
     }
 }
 
-/// Finds a taken port before the shards are started, which takes longer.
+/// Detects ports in use before the slower shard startup.
 ///
 /// # Errors
-/// Names the first one that is taken.
+/// Reports the first port that is in use.
 pub fn check_ports(listen: &Listen) -> Result<(), ServeError> {
     for (what, addr) in listen.plain().into_iter().chain(listen.encrypted()) {
         TcpListener::bind(addr).map_err(|source| ServeError::Listen { what, addr, source })?;
@@ -65,12 +65,12 @@ pub fn check_ports(listen: &Listen) -> Result<(), ServeError> {
     Ok(())
 }
 
-/// Raises the limit of open files as far as the system lets it, up to [`OPEN_FILES_MAX`].
+/// Raises the open file limit as far as the system allows, up to [`OPEN_FILES_MAX`].
 ///
-/// Returns what is allowed now.
+/// Returns the new limit.
 ///
 /// # Errors
-/// The system's reason; the old limit stays.
+/// Returns the system error; the limit is unchanged.
 pub fn raise_open_files() -> nix::Result<u64> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     let target = hard.min(OPEN_FILES_MAX).max(soft);

@@ -13,10 +13,10 @@ use node_cli::systemd;
 
 use super::ServeError;
 
-/// For a node whose data directory has no identity.
+/// Checks a node whose data directory has no identity.
 ///
 /// # Errors
-/// `MisplacedData`: the directory that the file names, or the one that the systemd unit names, holds this node's data.
+/// `MisplacedData` if the directory in the configuration file or in the systemd unit holds this node's data.
 pub fn check(config: &NodeConfig) -> Result<(), ServeError> {
     let readings = [
         load_without_data_dir_override(&config.file),
@@ -33,14 +33,15 @@ pub fn check(config: &NodeConfig) -> Result<(), ServeError> {
     }
 }
 
-/// For a founder that starts empty. It cannot be refused: it may be a late founder, or share its id with another cluster.
+/// Warns when an initial member starts empty although backups exist. This is not an error: the node may be starting
+/// late, or another cluster may use the same id.
 pub fn warn_if_backups_exist(config: &NodeConfig) {
     let Some(settings) = configured::store_settings(config) else {
         return;
     };
     let cluster_id = config.cluster.id.clone();
     actix_rt::spawn(async move {
-        // The backup service reports a store that fails.
+        // The backup service reports store failures.
         let Ok(Ok(store)) = tokio::task::spawn_blocking(move || BlobStore::open(&settings)).await else {
             return;
         };

@@ -1,8 +1,7 @@
-//! Runs one node: its part of the cluster, the gateways in front, and an orderly end.
+//! Runs one node: its part of the cluster, the protocol listeners, and graceful shutdown.
 //!
-//! Start goes from the inside out (directory, cluster, MQTT, HTTP) so that nobody is let in before
-//! he can be served; the stop goes the other way round. Knows no exit codes: `cli` maps
-//! [`ServeError`] to them.
+//! Startup goes from the inside out (data directory, cluster, MQTT, HTTP), so no client is accepted before it can be
+//! served. Shutdown goes in reverse order. The caller maps [`ServeError`] to exit codes.
 
 mod amqp;
 mod backup;
@@ -37,10 +36,10 @@ use cluster::fatal::FatalError;
 pub use machine::OPEN_FILES_MAX;
 pub use run::{run, LifecycleHooks};
 
-/// Exit code of a node that a second signal ended before its stop was done.
+/// Exit code when a second signal interrupts the shutdown.
 pub const EXIT_FORCED: i32 = 70;
 
-/// Why a node did not start, or ended by itself.
+/// Reason why a node failed to start or exited on its own.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     #[error("{what}: {source}")]
@@ -55,31 +54,31 @@ pub enum ServeError {
     },
     #[error(transparent)]
     Start(#[from] ClusterStartError),
-    /// A part failed that a node cannot go on without (a failed fsync, a replica that has stopped).
+    /// An essential component failed, such as an fsync or a replica.
     #[error("{0}")]
     Fatal(FatalError),
-    /// The configuration does not fit the cluster, as it turns out.
+    /// The configuration does not match the cluster.
     #[error("{0}")]
     ConfigMismatch(String),
-    /// Damage was met and written down; the process restarts, and the start repairs what it can.
+    /// Corruption was detected and recorded. The process restarts and repairs what it can at startup.
     #[error("{0}")]
     RestartRequired(String),
-    /// The process may not open enough files to begin with.
+    /// The open file limit is too low to start.
     #[error("{0}")]
     TooFewFiles(String),
-    /// A founder without data that has begun its cluster before.
-    #[error("{} is empty, and this node has begun its cluster before: {} is gone", dir.display(), file.display())]
+    /// An initial member has no data although it has already bootstrapped its cluster.
+    #[error("{} is empty, but this node has already bootstrapped its cluster: {} is gone", dir.display(), file.display())]
     AlreadyBootstrapped { dir: PathBuf, file: PathBuf },
-    /// A founder that may begin its cluster, and could do so again whenever its data is not there.
-    #[error("{} lets this node begin its cluster once, and it cannot remove the file afterwards: {source}", file.display())]
+    /// An initial member cannot remove its bootstrap file, so it would bootstrap again whenever its data is missing.
+    #[error("the bootstrap file {} must be removed after the first start, but this node cannot remove it: {source}", file.display())]
     BootstrapFileNotRemovable { file: PathBuf, source: std::io::Error },
-    /// A founder would start empty although its data is on this machine.
+    /// An initial member would start empty although its data is on this machine.
     #[error("the data directory {} is empty, but {} holds this node's data", dir.display(), found.display())]
     MisplacedData { dir: PathBuf, found: PathBuf },
     /// The certificate for peers is not valid for this node's id. A restart does not fix that.
     #[error("{0}")]
     PeerCertificate(String),
-    /// No cluster let this node in.
+    /// The node failed to join the cluster.
     #[error("{0}")]
     Join(String),
     #[error("{what}: {reason}")]

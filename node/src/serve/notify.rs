@@ -1,19 +1,19 @@
-//! Tells systemd how the node fares (`Type=notify`). Does nothing where nobody asked to be told.
+//! Reports the node's state to systemd (`Type=notify`). Does nothing without a notification socket.
 
 use sd_notify::NotifyState;
 use tracing::debug;
 
-/// The doors are open.
+/// Reports that the listeners are open.
 pub fn ready() {
     send(&[NotifyState::Ready, NotifyState::Status("serving")]);
 }
 
-/// The configuration is being read again; [`ready`] ends it.
+/// Reports that a configuration reload has started; [`ready`] completes it.
 pub fn reloading() {
-    // systemd compares the time with its own clock; without one it would not know which reload.
+    // systemd needs the monotonic time to match the notification to its reload request.
     match NotifyState::monotonic_usec_now() {
         Ok(now) => send(&[NotifyState::Reloading, now]),
-        Err(error) => debug!(%error, "no monotonic clock"),
+        Err(error) => debug!(%error, "failed to read the monotonic clock"),
     }
 }
 
@@ -23,6 +23,6 @@ pub fn stopping() {
 
 fn send(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        debug!(%error, "systemd was not told");
+        debug!(%error, "failed to notify systemd");
     }
 }

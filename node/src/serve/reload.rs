@@ -1,4 +1,4 @@
-//! SIGHUP: the configuration is read again, and what can change while the node runs is taken over.
+//! Reloads the configuration on SIGHUP and applies the settings that can change at runtime.
 
 use std::sync::Arc;
 
@@ -8,19 +8,19 @@ use tracing::warn;
 
 use super::notify;
 
-/// Follows SIGHUP for as long as the node runs. Must be called inside a runtime.
+/// Handles SIGHUP until the node stops. Must be called inside a runtime.
 pub fn handle_sighup(control: Arc<Control>) {
     match signal(SignalKind::hangup()) {
         Ok(mut hangups) => {
             tokio::spawn(async move {
                 while hangups.recv().await.is_some() {
                     notify::reloading();
-                    // Logged and counted there; there is nobody else to tell.
+                    // `reload` logs and counts its own failures.
                     let _ = control.reload();
                     notify::ready();
                 }
             });
         }
-        Err(error) => warn!(%error, "SIGHUP cannot be followed; changes wait for the next start"),
+        Err(error) => warn!(%error, "failed to install the SIGHUP handler; configuration changes require a restart"),
     }
 }

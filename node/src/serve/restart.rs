@@ -1,7 +1,7 @@
-//! Restarts this process in place (`exec`): the same program, arguments, environment and pid, nothing else.
+//! Restarts this process in place with `exec`, keeping only the binary, arguments, environment and pid.
 //!
-//! A node that has met damaged bytes does not trust what it holds in memory either; its start
-//! knows from the note beside the data what is to be done.
+//! After detecting corruption, a node does not trust its memory either. A marker file next to the data tells the next
+//! start what to repair.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -11,11 +11,9 @@ use node_base::program;
 
 use super::ServeError;
 
-/// Does not return, unless the program cannot be started: then that is why the node ends, and whoever
-/// starts it again does the same.
+/// Returns only if `exec` fails. The node then exits with that error, and the next start performs the repair.
 ///
-/// Everything this process holds ends with it: descriptors are closed on exec, and with them locks
-/// and sockets.
+/// All descriptors are closed on exec, which releases locks and sockets.
 pub fn exec(reason: &str) -> ServeError {
     tracing::warn!(reason, "restarting this process");
     let mut arguments = std::env::args_os();
@@ -23,6 +21,6 @@ pub fn exec(reason: &str) -> ServeError {
     command.arg0(arguments.next().unwrap_or_else(|| "holdfast".into()));
     let error = command.args(arguments).exec();
     ServeError::Fatal(FatalError::transient(format!(
-        "{reason}; and this program cannot be started again: {error}"
+        "{reason}; failed to restart the process: {error}"
     )))
 }

@@ -17,7 +17,7 @@ use tracing::{info, warn};
 /// A node starts a drill after it has led the catalog for this long, so that a rolling restart starts none.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 const DRILL_TIMEOUT: Duration = Duration::from_secs(12 * 3_600);
-/// The priority of the backup itself.
+/// Same priority as the backup itself.
 const NICE: &str = "10";
 const ERROR_CHARS_MAX: usize = 2_000;
 
@@ -83,7 +83,8 @@ async fn run_process(config: &Path, name: &str) -> Result<(), String> {
     Err(format!("{}: {error}", output.status))
 }
 
-/// This program, also after an upgrade has replaced its file. To `nice`, `/proc/self` would mean `nice`.
+/// Path of this binary, valid even after an upgrade has replaced the file. `/proc/self` would refer to `nice` in the
+/// child.
 fn executable() -> PathBuf {
     let program = program::current_binary();
     match program.starts_with("/proc/self") {
@@ -100,7 +101,7 @@ mod tests {
 
     use super::*;
 
-    /// The test program rejects the drill's arguments, and the store was never opened.
+    /// The test binary rejects the drill's arguments, so the store is never opened.
     #[actix_rt::test]
     async fn a_drill_that_fails_before_it_reaches_the_store_is_recorded() {
         let writer_settings = BackupWriterSettings::new(PathBuf::from("unused"));

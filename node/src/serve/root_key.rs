@@ -1,4 +1,5 @@
-//! Tells the depot which file has the root key of this node, so that whoever restores the cluster knows where to look.
+//! Records the path of this node's root key file in the backup store, so that an operator can find the key for a
+//! restore.
 
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use node_base::config::NodeConfig;
 use tracing::debug;
 
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// While the cluster is being founded. Its first backup can be whole a moment later.
+/// Poll interval during bootstrap. It is short because the first backup can complete soon afterwards.
 const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// `None`: this node has no root key, or not in a file.
+/// Returns `None` if this node has no root key file.
 pub fn file(config: &NodeConfig, node: NodeId) -> Option<RootKeyFileInfo> {
     let security = &config.security;
     let (file, keyring) = (security.root_key_file.as_ref()?, security.keyring.as_ref()?);
@@ -25,7 +26,7 @@ pub fn file(config: &NodeConfig, node: NodeId) -> Option<RootKeyFileInfo> {
     })
 }
 
-/// Goes on until it is told. Without a depot, or without such a file, there is nothing to tell.
+/// Records the path, retrying until it succeeds. Does nothing without a backup location or a root key file.
 pub fn record_location(config: &NodeConfig, cluster: &Cluster) {
     let record = file(config, cluster.gateway().node);
     let (Some(settings), Some(record)) = (configured::store_settings(config), record) else {
@@ -41,7 +42,9 @@ pub fn record_location(config: &NodeConfig, cluster: &Cluster) {
             let record = async { roots::write_key_file(&BlobStore::create(&settings)?, &history, &record).await };
             match record.await {
                 Ok(()) => return,
-                Err::<(), BlobStoreError>(error) => debug!(%error, "the depot is not told yet where the root key is"),
+                Err::<(), BlobStoreError>(error) => {
+                    debug!(%error, "failed to record the root key location in the backup store; retrying")
+                }
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }

@@ -1,4 +1,4 @@
-//! Sends records of the feeds where tenants want them, to the destinations that the configuration names.
+//! Starts the routes, which forward feed records to the configured destinations.
 
 use std::sync::Arc;
 

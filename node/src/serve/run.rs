@@ -1,4 +1,4 @@
-//! The life of a node process, from start to end.
+//! Lifecycle of a node process, from startup to shutdown.
 
 use std::future::Future;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -35,39 +35,38 @@ use super::{
     machine, notify, reload, restart, root_key, routes, tls, ServeError,
 };
 
-/// How much longer than its deadline a stop may take before the process just ends.
+/// Time beyond the stop deadline after which the process exits anyway.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
-/// How long devices get to hear that a node restarts.
+/// Time allowed to notify devices before a restart.
 const RESTART_GRACE: Duration = Duration::from_secs(1);
 
-/// How long a new node may take to have a leader for every shard before it says that it serves.
+/// How long a starting node waits for all shards to have a leader before it reports that it is serving.
 const SERVING_DEADLINE: Duration = Duration::from_secs(10);
 
 pub type ServingCallback = Box<dyn FnOnce(&NodeConfig)>;
 
-/// What the caller wants to hear of.
+/// Lifecycle callbacks for the caller.
 #[derive(Default)]
 pub struct LifecycleHooks {
-    /// Called once, when the node serves.
+    /// Called once, when the node is serving.
     pub serving: Option<ServingCallback>,
 }
 
-/// Runs the node until it is asked to stop (SIGTERM, SIGINT). Blocks; owns the actix `System`, the
-/// log and the metrics of this process.
+/// Runs the node until SIGTERM or SIGINT. Blocks, and owns the actix `System`, logging and metrics of this process.
 ///
 /// # Errors
-/// It did not start, or a part failed that it cannot go on without.
+/// Fails if the node cannot start or an essential component fails.
 pub fn run(config: NodeConfig, events: LifecycleHooks) -> Result<(), ServeError> {
     let log = logs::LogConfig {
         format: config.log.format,
         filter: config.log.filter.clone(),
         file: None,
     };
-    let log = logs::init(&log).map_err(|error| ServeError::internal("the log cannot be set up", error))?;
+    let log = logs::init(&log).map_err(|error| ServeError::internal("failed to initialize logging", error))?;
     log_panics();
     let result = catch_unwind(AssertUnwindSafe(|| run_logged(config, log, events)))
-        .unwrap_or_else(|panic| Err(ServeError::internal("a part of the node panicked", message(&*panic))));
+        .unwrap_or_else(|panic| Err(ServeError::internal("a node component panicked", message(&*panic))));
     let result = match result {
         Err(ServeError::RestartRequired(reason) | ServeError::Start(ClusterStartError::RestartRequired(reason))) => {
             Err(restart::exec(&reason))
@@ -82,18 +81,18 @@ pub fn run(config: NodeConfig, events: LifecycleHooks) -> Result<(), ServeError>
 
 fn run_logged(config: NodeConfig, log: logs::LogHandle, events: LifecycleHooks) -> Result<(), ServeError> {
     let metrics =
-        MetricsExporter::install().map_err(|error| ServeError::internal("metrics cannot be set up", error))?;
-    // Held until the kernel has closed everything: the stores keep locks of their own, and are let go
-    // of with the last thread only.
+        MetricsExporter::install().map_err(|error| ServeError::internal("failed to initialize metrics", error))?;
+    // Hold the lock until the process exits: the stores have their own locks, which are released only with the last
+    // thread.
     std::mem::forget(machine::claim(&config.node.data_dir)?);
     machine::check_ports(&config.listen)?;
     match machine::raise_open_files() {
         Ok(_) => log_file_limit(&config),
-        Err(error) => warn!(%error, "the limit of open files stays as it is"),
+        Err(error) => warn!(%error, "failed to raise the open file limit"),
     }
     files::check()?;
     for warning in &config.warnings {
-        warn!(%warning, "the configuration is accepted, and this is hardly meant");
+        warn!(%warning, "the configuration is valid but probably not intended");
     }
     let control = Control::new(&config, log);
     actix_rt::System::new().block_on(async {
@@ -130,7 +129,7 @@ async fn serve(
         cluster.shutdown(config.node.stop_deadline).await;
         return Err(error);
     }
-    // Set once, by this one call.
+    // This is the only call that sets it.
     let _ = control.cluster.set(cluster.clone());
     watch_memory(cluster.clone(), control);
     if cluster.quarantine().is_none() {
@@ -174,7 +173,7 @@ async fn serve(
     let key_mismatch = keys::watch_root_key(config.clone(), cluster.clone());
     tokio::select! {
         biased;
-        // First: what damage breaks is broken because of it.
+        // Checked first: corruption may be the cause of the other failures.
         reason = cluster.must_restart() => {
             gateway.shutdown(RESTART_GRACE).await;
             return Err(ServeError::RestartRequired(reason));
@@ -186,26 +185,26 @@ async fn serve(
     notify::stopping();
     servers.stop();
     let deadline = config.node.stop_deadline;
-    info!(?deadline, "stopping; a second signal ends at once");
+    info!(?deadline, "stopping; a second signal exits immediately");
     tokio::select! {
         () = shut_down(&cluster, &gateway, &http, (backups, routes, deadline)) => info!("stopped"),
-        () = tokio::time::sleep(deadline + STOP_GRACE) => warn!("not everything stopped in time; ending anyway"),
+        () = tokio::time::sleep(deadline + STOP_GRACE) => warn!("shutdown timed out; exiting anyway"),
         reason = cluster.fatal() => return Err(ServeError::Fatal(reason)),
         () = signals::stop_requested() => {
-            warn!("second signal: ending at once; nothing acknowledged is lost");
+            warn!("second signal: exiting immediately; no acknowledged data is lost");
             std::process::exit(super::EXIT_FORCED);
         }
     }
     Ok(())
 }
 
-/// How often the resident memory is looked at.
+/// Interval for checking resident memory.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// The same while less than an eighth is used.
+/// Interval while less than an eighth of the limit is used.
 const LOW_USAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Looks at the resident memory for as long as the node runs. At seven eighths of what it may be,
-/// idle devices leave memory; at fifteen sixteenths new telemetry is refused until it is less.
+/// Monitors resident memory until the node stops. Above 7/8 of the limit, idle devices are passivated; above 15/16, new
+/// telemetry is rejected.
 fn watch_memory(cluster: Cluster, control: &Control) {
     let limit = Arc::new(AtomicU64::new(u64::MAX));
     let reloaded_limit = limit.clone();
@@ -232,7 +231,7 @@ fn watch_memory(cluster: Cluster, control: &Control) {
     });
 }
 
-/// Tells of a node that serves, then waits until it is to stop.
+/// Runs the serving callback, then waits for the stop signal.
 async fn wait_for_stop(stop: impl Future<Output = ()>, cluster: &Cluster, config: &NodeConfig, events: LifecycleHooks) {
     let mut stop = std::pin::pin!(stop);
     if let Some(serving) = events.serving {
@@ -249,14 +248,14 @@ async fn wait_for_stop(stop: impl Future<Output = ()>, cluster: &Cluster, config
     stop.await;
 }
 
-/// What other protocols than MQTT and HTTP are spoken by.
+/// Servers for protocols other than MQTT and HTTP.
 struct ProtocolServers {
     kafka: Option<KafkaServer>,
     amqp: Option<AmqpServer>,
 }
 
 impl ProtocolServers {
-    /// Their clients go on at other nodes.
+    /// Stops the servers; their clients reconnect to other nodes.
     fn stop(self) {
         if let Some(kafka) = self.kafka {
             kafka.stop();
@@ -267,7 +266,7 @@ impl ProtocolServers {
     }
 }
 
-/// Opens the doors, devices first: `/readyz` is only asked of a node that could take them.
+/// Starts the listeners, MQTT first, so that `/readyz` responds only when devices can connect.
 fn edges(
     control: &Control,
     cluster: &Cluster,
@@ -318,7 +317,7 @@ fn edges(
     Ok((gateway, http, servers))
 }
 
-/// What each part takes from a configuration that is read again; see `config::settings::RELOADABLE`.
+/// Registers the reload handlers of each component; see `config::settings::RELOADABLE`.
 fn register_reload_handlers(
     control: &Arc<Control>,
     cluster: &Cluster,
@@ -335,13 +334,13 @@ fn register_reload_handlers(
     let server = http.clone();
     control.on_reload(move |config| match listeners::http_config(config) {
         Ok(config) => server.reconfigure(&config),
-        Err(error) => warn!(%error, "the HTTP server goes on with its former settings"),
+        Err(error) => warn!(%error, "failed to reconfigure the HTTP server; keeping its previous settings"),
     });
     http.set_control(control.clone());
 }
 
-/// From the outside in: whoever was let in is answered before the shards go. The doors get the
-/// larger part of the time, because everything that waits there was promised an answer.
+/// Shuts down from the outside in, so that accepted requests complete before the shards stop. The listeners get most of
+/// the time, because their clients are waiting for responses.
 async fn shut_down(
     cluster: &Cluster,
     gateway: &MqttGateway,
@@ -358,16 +357,19 @@ async fn shut_down(
         routes.stop(listener_timeout)
     );
     if !(gateway_done && http_done) {
-        warn!(gateway_done, http_done, "connections were cut at the deadline");
+        warn!(
+            gateway_done,
+            http_done, "connections were closed at the shutdown deadline"
+        );
     }
     if tokio::time::timeout(deadline / 5, backup::stop(backups)).await.is_err() {
-        info!("the backup's depot does not take the last writes; they are sent after the next start");
+        info!("timed out uploading the last writes to the backup store; they will be uploaded after the next start");
     }
     cluster.shutdown(until.saturating_duration_since(Instant::now())).await;
 }
 
-/// An empty disk that must be confirmed, or too few nodes: between listening and serving a lot may
-/// happen, so that it is not called the same.
+/// Logs "serving" separately from "listening", because the node may wait a long time in between, for example to confirm
+/// an empty disk or for a quorum.
 async fn log_when_serving(cluster: Cluster) {
     while !cluster.wait_ready(SERVING_DEADLINE).await {
         info!("waiting until every shard has a leader");
@@ -401,7 +403,7 @@ fn log_listeners(config: &NodeConfig, cluster: &Cluster) {
     if config.listen.remote == ListenRemote::All {
         let plain = config.listen.plain().into_iter();
         for (name, address) in plain.filter(|(_, address)| !address.ip().is_loopback()) {
-            warn!(listener = name, %address, "others can reach this listener and read along: listen.remote is \"all\"");
+            warn!(listener = name, %address, "this plaintext listener is reachable from other hosts: listen.remote is \"all\"");
         }
     }
     if config.security.mode == SecurityMode::Development {
@@ -413,15 +415,15 @@ fn log_file_limit(config: &NodeConfig) {
     let (files, budget) = (files::allowed(), files::budget(config));
     let (mqtt, http) = (budget.mqtt, budget.http);
     if (mqtt, http) == (config.limits.connections_max, config.limits.http_connections_max) {
-        return info!(files, "open files allowed");
+        return info!(files, "open file limit");
     }
     warn!(
         files,
-        mqtt, http, "open files allow fewer connections than the configuration; raise `ulimit -n`"
+        mqtt, http, "the open file limit allows fewer connections than configured; raise `ulimit -n`"
     );
 }
 
-/// A panic is a bug; its place and message go to the log like everything else.
+/// Logs panics with their location and message.
 fn log_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let place = panic.location().map(ToString::to_string).unwrap_or_default();

@@ -41,7 +41,7 @@ type ZoneFiles = Vec<(String, Option<SystemTime>)>;
 
 struct ZoneSource {
     directory: PathBuf,
-    /// The operator named the directory: it is used whatever its version.
+    /// The operator set the directory explicitly, so it is used regardless of its version.
     is_explicit: bool,
     loaded: Option<ZoneFiles>,
 }

@@ -1,5 +1,5 @@
-//! The certificate of this node's listeners: taken from the configuration, exchanged by a reload,
-//! watched as it ages.
+//! Manages this node's certificates: loads them from the configuration, replaces them on reload, and monitors their
+//! expiry.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -13,20 +13,20 @@ use tracing::{info, warn};
 
 use super::ServeError;
 
-/// How often the days left are set.
+/// Update interval of the expiry gauge.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// From here on a start and a reload warn.
+/// Startup and reload log a warning if a certificate expires within this many days.
 pub const EXPIRY_WARNING_DAYS: f64 = 14.0;
 
-/// `None`: the configuration names no certificate.
+/// Returns `None` if no certificate is configured.
 ///
 /// # Errors
-/// `Internal`: the system gives no random bytes.
+/// `Internal` if the system's random number generator fails.
 pub fn start(control: &Arc<Control>) -> Result<Option<Arc<ServerTls>>, ServeError> {
     let Some(identity) = control.start().tls.identity.clone() else {
         return Ok(None);
     };
-    let tls = ServerTls::new(identity).map_err(|error| ServeError::internal("TLS cannot be set up", error))?;
+    let tls = ServerTls::new(identity).map_err(|error| ServeError::internal("failed to initialize TLS", error))?;
     let tls = Arc::new(tls);
     let reloaded = tls.clone();
     control.on_reload(move |config| {
@@ -40,7 +40,7 @@ pub fn start(control: &Arc<Control>) -> Result<Option<Arc<ServerTls>>, ServeErro
     Ok(Some(tls))
 }
 
-/// Who issues certificates for devices, as the configuration says now.
+/// The trusted CAs for device certificates, updated on reload.
 pub fn authority(control: &Arc<Control>) -> DeviceTrustStore {
     let authority = DeviceTrustStore::default();
     let reloaded = authority.clone();
@@ -49,25 +49,28 @@ pub fn authority(control: &Arc<Control>) -> DeviceTrustStore {
     authority
 }
 
-/// What this node shows to the others; `None`: peers are plain.
+/// TLS settings for peer connections, or `None` if they use plaintext.
 ///
 /// # Errors
-/// `PeerCertificate`: the certificate names another node than this one turned out to be.
+/// `PeerCertificate` if the certificate was issued for another node id.
 pub fn peers(control: &Arc<Control>, id: NodeId) -> Result<Option<Arc<PeerTls>>, ServeError> {
     let config = control.start();
     let Some(peers) = config.tls.peers.clone() else {
         return Ok(None);
     };
     if peers.mode == PeerMode::Accept {
-        warn!("tls.peer_mode is \"accept\": nodes without TLS are let in; say \"require\" once every node has it");
+        warn!(
+            "tls.peer_mode is \"accept\": nodes without TLS are accepted; set it to \"require\" once every node \
+             uses TLS"
+        );
     }
-    let tls = PeerTls::new(&config.cluster.id, id, peers.identity, peers.mode)
-        .map_err(|error| {
-            ServeError::PeerCertificate(format!(
-                "tls.peer_ca_file: {error}; this is node {id}, and stays it: issue a certificate with the cluster's CA \
-                 (`holdfast cert issue --node {id} …`), put it where tls.cert_file and tls.key_file say, and start again"
-            ))
-        })?;
+    let tls = PeerTls::new(&config.cluster.id, id, peers.identity, peers.mode).map_err(|error| {
+        ServeError::PeerCertificate(format!(
+            "tls.peer_ca_file: {error}; this is node {id} and its id cannot change: issue a certificate with the \
+                 cluster's CA (`holdfast cert issue --node {id} …`), install it at tls.cert_file and tls.key_file, \
+                 and start the node again"
+        ))
+    })?;
     let tls = Arc::new(tls);
     let (reloaded, current_facts) = (tls.clone(), Arc::new(Mutex::new(peers.facts)));
     let watched = current_facts.clone();
@@ -75,7 +78,7 @@ pub fn peers(control: &Arc<Control>, id: NodeId) -> Result<Option<Arc<PeerTls>>,
         let Some(peers) = &config.tls.peers else { return };
         match reloaded.replace(id, peers.identity.clone()) {
             Ok(()) => *current_facts.lock().unwrap_or_else(PoisonError::into_inner) = peers.facts.clone(),
-            Err(error) => return warn!(%error, "nodes go on with the former certificate"),
+            Err(error) => return warn!(%error, "failed to replace the peer certificate; keeping the previous one"),
         }
         log_certificate(PEERS, &peers.facts);
     });
@@ -88,7 +91,7 @@ pub fn peers(control: &Arc<Control>, id: NodeId) -> Result<Option<Arc<PeerTls>>,
 const LISTENERS: &str = "listeners";
 const PEERS: &str = "peers";
 
-/// Sets the days left of a certificate now and then.
+/// Periodically updates the expiry gauge of a certificate.
 fn watch(role: &'static str, facts: impl Fn() -> CertificateInfo + 'static) {
     actix_rt::spawn(async move {
         loop {
@@ -110,11 +113,11 @@ fn log_certificate(role: &'static str, facts: &CertificateInfo) {
     if days <= 0.0 {
         warn!(
             role,
-            subject, until, sha1, "the certificate has EXPIRED: it will be refused"
+            subject, until, sha1, "the certificate has EXPIRED and will be rejected"
         );
     } else if days <= EXPIRY_WARNING_DAYS {
         warn!(role, subject, until, days, sha1, "the certificate expires soon");
     } else {
-        info!(role, subject, until, days, sha1, "certificate in force");
+        info!(role, subject, until, days, sha1, "certificate loaded");
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the real `holdfast` program and looks at how it ends.
+//! Helpers that run the real `holdfast` binary and check its exit code and output.
 #![allow(clippy::disallowed_methods, dead_code)] // real processes, real time; not every test uses all of it
 
 use std::net::TcpListener;
@@ -12,7 +12,7 @@ pub struct CliRunResult {
     pub stderr: String,
 }
 
-/// The program, without variables that would change what it does.
+/// The binary, with all `HOLDFAST_*` variables removed.
 pub fn holdfast() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
     for (name, _) in std::env::vars_os() {
@@ -24,9 +24,9 @@ pub fn holdfast() -> Command {
 }
 
 pub fn run(command: &mut Command) -> CliRunResult {
-    let Output { status, stdout, stderr } = command.output().expect("the program starts");
+    let Output { status, stdout, stderr } = command.output().expect("the binary starts");
     CliRunResult {
-        code: status.code().expect("it ends by itself"),
+        code: status.code().expect("the process was not killed by a signal"),
         stdout: String::from_utf8_lossy(&stdout).into_owned(),
         stderr: String::from_utf8_lossy(&stderr).into_owned(),
     }
@@ -37,7 +37,7 @@ pub fn holdfast_with(arguments: &[&str]) -> CliRunResult {
 }
 
 impl CliRunResult {
-    /// Asserts the exit code and that stderr says each of `words`.
+    /// Asserts the exit code and that stderr contains each of `words`.
     #[track_caller]
     pub fn assert_exit(self, code: i32, words: &[&str]) -> Self {
         assert_eq!(self.code, code, "stdout: {}\nstderr: {}", self.stdout, self.stderr);
@@ -52,12 +52,12 @@ pub fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are text")
 }
 
-/// A base port from which a block of `ports` is free now. Other tests run at the same time, so
-/// that the listeners that hold the block are handed out with it; drop them to use it.
+/// Returns the base of a free block of `ports` ports, with listeners that reserve it against concurrent tests. Drop
+/// them before use.
 pub fn free_base_port(ports: u16) -> (u16, Vec<TcpListener>) {
-    // Each caller of this process gets another block: a block that was let go may not be in use yet.
+    // Each call gets a different block, because a released block may not be in use yet.
     static CALLS: AtomicU16 = AtomicU16::new(0);
-    // `make test` gives each program a range of its own.
+    // `make test` assigns each test binary its own range.
     let own = std::env::var("TESTS_PORTS").ok();
     let own = own.and_then(|range| range.split('-').next()?.parse().ok());
     let first = own.unwrap_or(21_000) + 100 * (CALLS.fetch_add(1, Ordering::Relaxed) % 10);
@@ -72,12 +72,15 @@ pub fn free_base_port(ports: u16) -> (u16, Vec<TcpListener>) {
     panic!("no {ports} free ports in a row from {first}, nor 5000 and 10000 above");
 }
 
-/// Waits for a condition; fails when it does not come true in a time that no machine needs.
+/// Waits for a condition and panics after a generous timeout.
 #[track_caller]
 pub fn eventually(mut condition: impl FnMut() -> bool) {
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);
     while !condition() {
-        assert!(std::time::Instant::now() < deadline, "the condition never came true");
+        assert!(
+            std::time::Instant::now() < deadline,
+            "timed out waiting for the condition"
+        );
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
 }
