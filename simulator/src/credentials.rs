@@ -1,7 +1,7 @@
-//! Secrets of simulated devices: read once, derived where they come from a group's key, and made
-//! into what a device presents.
+//! Credentials of simulated devices: loads keys and certificates, derives device keys from a group key, and builds the
+//! password or certificate that a device presents.
 //!
-//! None of them is ever printed: neither by `Debug` nor in what a run leaves behind.
+//! Secrets never appear in `Debug` output or in a run's files.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -24,13 +24,13 @@ use crate::drive::tls::SimClientIdentity;
 use crate::scenario::{CredentialsSpec, KeyPresentation};
 use crate::table::{CsvColumnSpec, CsvTable, CsvTableError, CsvTableRow};
 
-/// Bytes of a key of a device or group, as the product takes them.
+/// Valid length of a device or group key in bytes, as the server enforces it.
 const KEY_BYTES: std::ops::RangeInclusive<usize> = 16..=64;
-/// Rows of a file of keys: as many as there may be devices.
+/// Maximum number of rows in a keys file; equal to the maximum number of devices.
 const KEYS_MAX: usize = 1_000_000;
 const SECRET_FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// A key that does not print itself.
+/// A symmetric key. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SimDeviceKey(Vec<u8>);
 
@@ -42,13 +42,15 @@ impl fmt::Debug for SimDeviceKey {
 
 impl SimDeviceKey {
     /// # Errors
-    /// It is no base64 of 16 to 64 bytes.
+    /// Fails unless `text` is the base64 encoding of 16 to 64 bytes.
     fn parse(text: &str) -> Result<Self, String> {
-        let bytes = STANDARD.decode(text.trim()).map_err(|_| "is no base64".to_owned())?;
+        let bytes = STANDARD
+            .decode(text.trim())
+            .map_err(|_| "is not valid base64".to_owned())?;
         match KEY_BYTES.contains(&bytes.len()) {
             true => Ok(Self(bytes)),
             false => Err(format!(
-                "has {} bytes, allowed are {} to {}",
+                "has {} bytes, but must have {} to {}",
                 bytes.len(),
                 KEY_BYTES.start(),
                 KEY_BYTES.end()
@@ -62,7 +64,7 @@ impl SimDeviceKey {
         mac.finalize().into_bytes().to_vec()
     }
 
-    /// In base64, to be presented or told to the cluster.
+    /// Returns the key in base64, for authentication or registration.
     pub fn expose(&self) -> String {
         STANDARD.encode(&self.0)
     }
@@ -75,7 +77,7 @@ enum FleetSecretSource {
     Certificates(PathBuf),
 }
 
-/// What the devices of one fleet prove who they are with.
+/// The credentials with which the devices of one fleet authenticate.
 #[derive(Clone, Debug)]
 pub struct FleetCredentials {
     source: FleetSecretSource,
@@ -83,17 +85,18 @@ pub struct FleetCredentials {
     lifetime_secs: u64,
 }
 
-/// What a cluster is told about a device before it connects.
+/// The credential that is registered with the cluster before a device connects.
 #[derive(Debug, PartialEq, Eq)]
 pub enum RegisteredCredential {
     SimDeviceKey(String),
-    /// SHA-256 of the certificate, in hexadecimal digits.
+    /// SHA-256 of the certificate, hex-encoded.
     Thumbprint(String),
 }
 
 impl FleetCredentials {
     /// # Errors
-    /// Where below the table, and why: a file is missing, can be read by others, or holds no keys.
+    /// Returns the key path within the credentials table and the reason if a file is missing, is accessible to other
+    /// users, or contains no keys.
     pub fn load(spec: &CredentialsSpec, base: &Path) -> Result<Self, (&'static str, String)> {
         let source = match (
             &spec.group_key_file,
@@ -124,7 +127,7 @@ impl FleetCredentials {
             (None, None, None, Some(dir)) => {
                 let dir = base.join(dir);
                 if !dir.is_dir() {
-                    return Err((".certificates", format!("{} is no directory", dir.display())));
+                    return Err((".certificates", format!("{} is not a directory", dir.display())));
                 }
                 FleetSecretSource::Certificates(dir)
             }
@@ -140,7 +143,7 @@ impl FleetCredentials {
         })
     }
 
-    /// The key of a device; `None`: it has none.
+    /// Returns the device's key, if it has one.
     pub fn key(&self, device: &str) -> Option<SimDeviceKey> {
         match &self.source {
             FleetSecretSource::Group(key) => Some(SimDeviceKey(key.sign(device))),
@@ -149,7 +152,7 @@ impl FleetCredentials {
         }
     }
 
-    /// What a device that connects now gives as password.
+    /// Returns the password for a device that connects now.
     pub fn password(&self, device: &str, now_unix_secs: u64) -> Option<String> {
         let key = self.key(device)?;
         Some(match self.present {
@@ -158,10 +161,10 @@ impl FleetCredentials {
         })
     }
 
-    /// What a device shows in a TLS handshake; `None`: nothing.
+    /// Returns the device's TLS client certificate, if the fleet uses certificates.
     ///
     /// # Errors
-    /// Its files are missing, can be read by others, or are of no use.
+    /// Fails if the files are missing, accessible to other users, or invalid.
     pub fn certificate(&self, device: &str) -> Result<Option<SimClientIdentity>, String> {
         let FleetSecretSource::Certificates(dir) = &self.source else {
             return Ok(None);
@@ -173,16 +176,16 @@ impl FleetCredentials {
         let certificates = blocks.into_iter().filter(|block| block.label == "CERTIFICATE");
         let chain: Vec<_> = certificates.map(|block| CertificateDer::from(block.der)).collect();
         if chain.is_empty() {
-            return Err(format!("{}: holds no certificate in PEM form", path.display()));
+            return Err(format!("{}: contains no PEM certificate", path.display()));
         }
         let path = dir.join(format!("device-{device}.key"));
         let key = PrivateKeyDer::from_pem_slice(read_secret(&path)?.as_bytes())
-            .map_err(|_| format!("{}: holds no private key in PEM form", path.display()))?;
+            .map_err(|_| format!("{}: contains no PEM private key", path.display()))?;
         Ok(Some(SimClientIdentity { chain, key }))
     }
 
     /// # Errors
-    /// The device has nothing to be told of.
+    /// Fails if the device has no key or usable certificate.
     pub fn registered_credential(&self, device: &str) -> Result<RegisteredCredential, String> {
         if let Some(identity) = self.certificate(device)? {
             let digest = Sha256::digest(&identity.chain[0]);
@@ -192,7 +195,7 @@ impl FleetCredentials {
         }
         let key = self.key(device);
         key.map(|key| RegisteredCredential::SimDeviceKey(key.expose()))
-            .ok_or_else(|| format!("the file of keys has none for {device}"))
+            .ok_or_else(|| format!("the keys file has no key for {device}"))
     }
 }
 
@@ -206,18 +209,18 @@ fn token(key: &SimDeviceKey, device: &str, expires_unix_secs: u64) -> String {
     )
 }
 
-/// The text of a file that others cannot read, and only its owner can change.
+/// Reads a secret file after checking its permissions.
 fn read_secret(path: &Path) -> Result<String, String> {
     check_permissions(path)?;
     fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Refuses a file that others can read or change.
+/// Rejects a file that other users can read or modify, or that is too large.
 fn check_permissions(path: &Path) -> Result<(), String> {
     let failed = |reason: String| format!("{}: {reason}", path.display());
     let metadata = fs::metadata(path).map_err(|error| failed(error.to_string()))?;
     if metadata.permissions().mode() & 0o037 != 0 {
-        return Err(failed("others can read or change it; chmod 0600".into()));
+        return Err(failed("others can read or modify the file; run chmod 0600".into()));
     }
     if metadata.len() > SECRET_FILE_BYTES_MAX {
         return Err(failed(format!("is larger than {SECRET_FILE_BYTES_MAX} bytes")));
@@ -236,7 +239,7 @@ const COLUMNS: [CsvColumnSpec; 2] = [
     },
 ];
 
-/// What is wrong in a row is not repeated: it may be a key.
+/// Reads a keys file. Errors never quote a row, because it may contain a key.
 fn keys(path: &Path) -> Result<BTreeMap<String, SimDeviceKey>, CsvTableError> {
     let table = CsvTable::open(path, &COLUMNS)?;
     let (mut rows, mut row) = (table.rows()?, CsvTableRow::default());
@@ -246,18 +249,18 @@ fn keys(path: &Path) -> Result<BTreeMap<String, SimDeviceKey>, CsvTableError> {
         let invalid = |reason: String| CsvTableError::at(row.line, reason);
         let cell = |at: usize| row.cell(table.columns[at]).map_or("", str::trim);
         if cell(0).is_empty() {
-            return Err(invalid("the cell of the device is empty".into()));
+            return Err(invalid("the device column is empty".into()));
         }
         let key = SimDeviceKey::parse(cell(1)).map_err(|why| invalid(format!("the key {why}")))?;
         if found.insert(cell(0).to_owned(), key).is_some() {
-            return Err(invalid("the device has a key already".into()));
+            return Err(invalid("duplicate device".into()));
         }
         if found.len() > KEYS_MAX {
-            return Err(CsvTableError::new(format!("holds more than {KEYS_MAX} keys")));
+            return Err(CsvTableError::new(format!("contains more than {KEYS_MAX} keys")));
         }
     }
     match found.is_empty() {
-        true => Err(CsvTableError::new("holds no keys")),
+        true => Err(CsvTableError::new("contains no keys")),
         false => Ok(found),
     }
 }
@@ -281,7 +284,7 @@ mod tests {
         }
     }
 
-    /// The example of Azure's documentation of derived device keys; OpenSSL says the same.
+    /// Uses the example from Azure's documentation on derived device keys. OpenSSL gives the same result.
     #[test]
     fn key_derivation_and_tokens_match_azure() {
         let text = "8isrFI1sGsIlvvFSSFRiMfCNzv21fjbE/+ah/lSh3lF8e2YG1Te7w1KpZhJFFXJrqYKi9yegxkqIChbqOS9Egw==\n";

@@ -1,10 +1,10 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // a fleet lives in real time
-//! Fleets of devices seen from the outside, and a record of what they saw.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // the simulator runs in real time
+//! Device fleet simulator: generates load against a cluster and records a history of every operation.
 //!
-//! Nothing here knows how the product works inside: it speaks MQTT and HTTP to sockets and writes
-//! down what was acknowledged. Of the other crates it reads only names (`actors::id`) and the public
-//! texts (`actors::wire`), so that a verdict built on its history is worth something.
+//! The simulator treats the cluster as a black box. It speaks MQTT and HTTP over sockets and records what was
+//! acknowledged. From the other crates it uses only identifiers (`actors::id`) and the public wire formats
+//! (`actors::wire`), so its verdicts are independent of the server implementation.
 
 pub mod audit;
 pub mod credentials;

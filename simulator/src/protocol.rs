@@ -1,7 +1,7 @@
-//! The client's side of MQTT 3.1.1 and 5 as one set of words: what to write, what was read.
+//! Client-side MQTT codec with one interface for MQTT 3.1.1 and 5.
 //!
-//! The publishes that make up a load are written straight into bytes (`drive::packet`); this is for
-//! everything else. Knows packets, not devices: what is outstanding is `drive::flight`'s business.
+//! The PUBLISH packets that make up the load are encoded directly by `drive::packet`; this module handles all other
+//! packets. It keeps no per-device state: `drive::in_flight` tracks unacknowledged publishes.
 
 use std::num::NonZeroU16;
 
@@ -13,7 +13,7 @@ use rmqtt_codec::v5::QoS;
 use rmqtt_codec::{v3, v5};
 use tokio_util::codec::{Decoder, Encoder};
 
-/// Largest packet a device reads; a bigger one ends the connection. Unit: bytes.
+/// Maximum size of an incoming packet in bytes. A larger packet closes the connection.
 const PACKET_BYTES_MAX: u32 = 1 << 20;
 /// PUBACK user property that carries the receipt.
 const RECEIPT_PROPERTY: &str = "holdfast-receipt";
@@ -28,22 +28,22 @@ pub enum SimMqttVersion {
 
 #[derive(Debug, thiserror::Error)]
 pub enum SimProtocolError {
-    #[error("the server sent a packet that cannot be read: {0}")]
+    #[error("failed to decode a packet from the server: {0}")]
     Decode(String),
-    #[error("a packet cannot be written: {0}")]
+    #[error("failed to encode a packet: {0}")]
     Encode(String),
 }
 
-/// What a PUBACK says of a publish.
+/// The result of a publish, according to its PUBACK.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SimPubackOutcome {
-    /// Durable; with the receipt when the server gave one that reads as one.
+    /// Stored durably, with the receipt if the server sent a valid one.
     Stored(Option<Receipt>),
-    /// MQTT 5 reason code from 0x80.
+    /// Rejected with this MQTT 5 reason code (0x80 or higher).
     Refused(u8),
 }
 
-/// What the server sent, in the words of both versions.
+/// A packet from the server, independent of the MQTT version.
 #[derive(Debug)]
 pub enum SimIncomingPacket {
     Connected {
@@ -72,7 +72,7 @@ pub enum SimIncomingPacket {
     Other,
 }
 
-/// One device's encoder and decoder; keeps a partly read packet between reads.
+/// One device's encoder and decoder. It retains a partially read packet between reads.
 pub enum SimMqttCodec {
     V311(v3::Codec),
     V5(v5::Codec),
@@ -96,7 +96,7 @@ impl SimMqttCodec {
     }
 
     /// # Errors
-    /// As for every writer here: the packet breaks a limit of the protocol; nothing usable was written.
+    /// Fails if the packet exceeds a protocol limit. Nothing usable is written in that case.
     pub fn connect(&mut self, options: &SimConnectOptions<'_>, out: &mut BytesMut) -> Result<(), SimProtocolError> {
         let v311_packet = || v3::Connect {
             protocol: Protocol(MQTT_LEVEL_311),
@@ -122,7 +122,7 @@ impl SimMqttCodec {
     /// Subscribes to one filter with QoS 1.
     ///
     /// # Errors
-    /// As [`Codec::connect`].
+    /// Same as [`SimMqttCodec::connect`].
     pub fn subscribe(
         &mut self,
         packet_id: NonZeroU16,
@@ -149,7 +149,7 @@ impl SimMqttCodec {
     }
 
     /// # Errors
-    /// As [`Codec::connect`].
+    /// Same as [`SimMqttCodec::connect`].
     pub fn acknowledge(&mut self, packet_id: NonZeroU16, out: &mut BytesMut) -> Result<(), SimProtocolError> {
         let v5_packet = || {
             v5::Packet::PublishAck(v5::PublishAck {
@@ -161,7 +161,7 @@ impl SimMqttCodec {
     }
 
     /// # Errors
-    /// As [`Codec::connect`].
+    /// Same as [`SimMqttCodec::connect`].
     pub fn disconnect(&mut self, out: &mut BytesMut) -> Result<(), SimProtocolError> {
         let v5_packet = || {
             v5::Packet::Disconnect(v5::Disconnect {
@@ -175,10 +175,10 @@ impl SimMqttCodec {
         self.write(|| v3::Packet::Disconnect, v5_packet, out)
     }
 
-    /// Takes the next whole packet out of `input`; `None` when more bytes are needed.
+    /// Consumes the next complete packet from `input`. Returns `None` if more bytes are needed.
     ///
     /// # Errors
-    /// The bytes are not MQTT of this version; the connection is of no further use.
+    /// Fails if the bytes are not valid for this MQTT version. The connection is then unusable.
     pub fn read(&mut self, input: &mut BytesMut) -> Result<Option<SimIncomingPacket>, SimProtocolError> {
         let decode_error = |e: rmqtt_codec::error::DecodeError| SimProtocolError::Decode(format!("{e:?}"));
         Ok(match self {
@@ -242,7 +242,8 @@ fn from_v5(packet: v5::Packet) -> SimIncomingPacket {
                 session_present: ack.session_present,
                 receive_maximum: ack.receive_max.get(),
             },
-            // Unavailable, busy, use another server, rate: come again. The rest is for ever.
+            // Unavailable, busy, quota exceeded, use another server and rate exceeded are retryable. All other codes
+            // are permanent.
             code => SimIncomingPacket::ConnectRefused {
                 code,
                 is_final: !matches!(code, 0x88 | 0x89 | 0x97 | 0x9c | 0x9f),

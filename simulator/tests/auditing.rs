@@ -1,4 +1,4 @@
-//! The audit finds what is planted, names it, and accuses nobody else.
+//! Tests that the audit detects and identifies injected violations, and reports no false positives.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -20,12 +20,12 @@ use simulator::run::api::SimApiError;
 const RUN: u32 = 77;
 const MESSAGES: u64 = 50;
 
-/// A cluster in memory.
+/// An in-memory cluster.
 #[derive(Default)]
 struct InMemoryAuditSource {
     devices: BTreeMap<String, Vec<ReadBackMessage>>,
     twins: BTreeMap<String, FinalTwin>,
-    /// So many of each device were removed by retention.
+    /// Number of messages per device that retention removed.
     removed: u64,
     restored: Vec<RestoreEvent>,
 }
@@ -60,7 +60,8 @@ fn plan(profile: &str, count: u32) -> LoadPlan {
 
 fn plan_with(profile: &str, count: u32, more: &str) -> LoadPlan {
     let text = format!(
-        "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\n[[fleet]]\nname = \"d\"\nprofile = \"{profile}\"\ncount = {count}\n{more}\n[[phase]]\nkind = \"steady\"\nduration = \"10s\"\n"
+        "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\n[[fleet]]\nname = \"d\"\nprofile = \"{profile}\"\ncount = {count}\n\
+         {more}\n[[phase]]\nkind = \"steady\"\nduration = \"10s\"\n"
     );
     LoadPlan::new(Arc::new(simulator::scenario::parse(Path::new("x.toml"), text).unwrap()))
 }
@@ -98,7 +99,7 @@ fn twin_op(kind: SimOpKind, n: u64, version: u64, begin_ms: u64, end_ms: u64) ->
     op
 }
 
-/// Three devices with fifty messages each, and the first one's twin: written twice, read, seen.
+/// Three devices with fifty messages each. The first device's twin is written twice, read, and received by the device.
 struct AuditFixture {
     ops: Vec<HistoryRecord>,
     cluster: InMemoryAuditSource,
@@ -196,7 +197,7 @@ impl AuditFixture {
         }
     }
 
-    /// As devices without message ids leave it.
+    /// Simulates devices that send no message IDs.
     fn without_ids(mut self) -> Self {
         for record in &mut self.ops {
             if let HistoryRecord::HistoryOp(op) = record {
@@ -209,7 +210,7 @@ impl AuditFixture {
         self
     }
 
-    /// As devices over MQTT 3.1.1 leave it, which has no receipts.
+    /// Simulates MQTT 3.1.1 devices, which get no receipts.
     fn without_receipts(mut self) -> Self {
         for record in &mut self.ops {
             if let HistoryRecord::HistoryOp(op) = record {
@@ -221,7 +222,7 @@ impl AuditFixture {
         self
     }
 
-    /// The first messages of each device are gone.
+    /// Removes the first `removed` messages of each device, as retention would.
     fn expire(&mut self, removed: u64) {
         self.cluster.removed = removed;
         let devices = self.cluster.devices.values_mut();
@@ -259,7 +260,7 @@ fn valid_run_has_no_violations() {
     assert_eq!((findings.acked, findings.stored, findings.subjects), (150, 150, 3));
 }
 
-/// Messages from 31 on went with the former cluster; those from 41 on were sent to the restored one.
+/// Messages 31 to 40 were lost in a restore; those from 41 on were sent to the restored cluster.
 fn restored_fixture() -> AuditFixture {
     const RESTORED_SEQ_BASE: u64 = 1 << 40;
     let mut fixture = AuditFixture::valid();
@@ -299,7 +300,7 @@ fn restore_loss_is_counted_and_not_a_violation() {
     assert_eq!(findings.lost.oldest_us, 41_000 - 31_900);
 }
 
-/// The same loss without a restore, and losses that no restore explains.
+/// Covers the same loss without a restore, and losses that a restore does not explain.
 #[test]
 fn restore_does_not_excuse_other_losses() {
     type Row = (&'static str, fn(&mut AuditFixture), AuditInvariant, &'static str);
@@ -311,7 +312,7 @@ fn restore_does_not_excuse_other_losses() {
             "message 31",
         ),
         (
-            "from before the moment",
+            "lost before the restore point",
             |w| w.device("d-2").retain(|stored| stored.seq != 9),
             AuditInvariant::AckedSurvive,
             "message 9 ",
@@ -323,10 +324,10 @@ fn restore_does_not_excuse_other_losses() {
             "message 50",
         ),
         (
-            "a number that names two messages",
+            "sequence number reused",
             |w| w.device("d-2").insert(30, stored(1, 99, 31)),
             AuditInvariant::ReceiptsTrue,
-            "message 31 went with the former cluster",
+            "message 31 was lost in a restore",
         ),
         (
             "a later gap",
@@ -337,7 +338,7 @@ fn restore_does_not_excuse_other_losses() {
                     .for_each(|stored| stored.seq += 1 << 40)
             },
             AuditInvariant::SeqGapFree,
-            "belongs",
+            "expected",
         ),
     ];
     for (name, inject, fact, expected_text) in rows {
@@ -350,14 +351,14 @@ fn restore_does_not_excuse_other_losses() {
     }
 }
 
-/// The faults that the issue names, and the others. Each is found and named, and nothing else is.
+/// Each injected fault is detected and identified, and nothing else is reported.
 #[test]
 fn injected_faults_are_detected() {
     type InjectFault = fn(&mut AuditFixture);
     type Row<'a> = (&'a str, InjectFault, &'a [(AuditInvariant, u64)], &'a str);
     let rows: [Row<'_>; 14] = [
         (
-            "deleted behind the product's back",
+            "deleted and renumbered",
             |w| {
                 w.device("d-2").remove(9);
                 w.renumber("d-2");
@@ -387,7 +388,7 @@ fn injected_faults_are_detected() {
                 w.device("d-3").push(copy)
             },
             &[(AuditInvariant::StoredOnce, 1)],
-            "message 7 has seq 7 and 51",
+            "message 7 is stored twice, with seq 7 and 51",
         ),
         (
             "two swapped",
@@ -411,10 +412,10 @@ fn injected_faults_are_detected() {
             "message 99",
         ),
         (
-            "refused and stored",
+            "rejected but stored",
             |w| w.op(0, SimOpKind::Telemetry, 8).outcome = SimOpOutcome::Refused(0x97),
             &[(AuditInvariant::RefusedAbsent, 1)],
-            "message 8 was refused",
+            "message 8 was rejected",
         ),
         (
             "acknowledged out of order",
@@ -426,7 +427,7 @@ fn injected_faults_are_detected() {
             "a stale twin read",
             |w| w.op(0, SimOpKind::OperatorRead, 3).version = 1,
             &[(AuditInvariant::TwinReadsFresh, 1)],
-            "version 1 after 2",
+            "version 1 although version 2",
         ),
         (
             "a lost desired update",
@@ -437,21 +438,21 @@ fn injected_faults_are_detected() {
                 }
             },
             &[(AuditInvariant::TwinWritesSurvive, 1)],
-            "version 2 was there",
+            "version 2 was observed",
         ),
         (
-            "a twin that is gone",
+            "a deleted twin",
             |w| {
                 w.cluster.twins.remove("d-1");
             },
             &[(AuditInvariant::TwinWritesSurvive, 1)],
-            "version 2 was there",
+            "version 2 was observed",
         ),
         (
             "a desired update overwritten under its version",
             |w| w.cluster.twins.get_mut("d-1").unwrap().desired.mark = Some((RUN, 1)),
             &[(AuditInvariant::TwinWritesSurvive, 1)],
-            "holds write 1",
+            "contains write 1",
         ),
         (
             "a desired update that never reached the device",
@@ -481,7 +482,7 @@ fn injected_faults_are_detected() {
     }
 }
 
-/// What a violation is told with: device, seq, time and receipt.
+/// A violation includes the device, seq, time and receipt.
 #[test]
 fn violation_includes_device_seq_time_and_receipt() {
     let mut fixture = AuditFixture::valid();
@@ -495,7 +496,7 @@ fn violation_includes_device_seq_time_and_receipt() {
     );
 }
 
-/// Without an answer a message may be stored or not; refused for another reason it may be as well.
+/// An unanswered message may or may not be stored.
 #[test]
 fn unknown_outcomes_are_neither_success_nor_loss() {
     let mut fixture = AuditFixture::valid();
@@ -513,8 +514,7 @@ fn unknown_outcomes_are_neither_success_nor_loss() {
     assert_eq!((findings.unknown_stored, findings.unknown_absent), (1, 1));
 }
 
-/// A simulator that was killed did not record its last acknowledgements: what is stored beyond is
-/// not called invented.
+/// A killed simulator has not recorded its last acknowledgements, so additional stored messages are not violations.
 #[test]
 fn incomplete_history_allows_unrecorded_messages() {
     let mut fixture = AuditFixture::valid();
@@ -525,7 +525,7 @@ fn incomplete_history_allows_unrecorded_messages() {
     assert!(!findings.remarks.is_empty());
 }
 
-/// Messages without ids are told by their content; what is there twice is counted apart.
+/// Messages without IDs are matched by content, and duplicates are counted separately.
 #[test]
 fn duplicates_without_ids_are_counted_separately() {
     let mut fixture = AuditFixture::valid().without_ids();
@@ -540,8 +540,7 @@ fn duplicates_without_ids_are_counted_separately() {
     assert_eq!(findings.counts, BTreeMap::from([(AuditInvariant::AckedSurvive, 1)]));
 }
 
-/// The same scenario drove the same devices before: what that run stored is not taken for this one's,
-/// with receipts or without.
+/// Messages stored by an earlier run of the same scenario are not attributed to this run, with or without receipts.
 #[test]
 fn earlier_run_does_not_mask_loss() {
     for has_receipts in [true, false] {
@@ -576,7 +575,7 @@ fn earlier_run_does_not_mask_loss() {
     }
 }
 
-/// A node's clock went back while the run went on: what it stored from then on looks older than the run.
+/// A node's clock was set back during the run, so later messages appear to predate the run.
 #[test]
 fn clock_set_back_does_not_misattribute_messages() {
     let mut fixture = AuditFixture::valid().without_ids().without_receipts();
@@ -588,8 +587,8 @@ fn clock_set_back_does_not_misattribute_messages() {
     assert_eq!((findings.acked, findings.others), (150, 0));
 }
 
-/// Over MQTT 3.1.1 nobody says where a message is stored. What retention removed is not called lost;
-/// what it cannot have removed is.
+/// MQTT 3.1.1 has no receipts. Messages that retention removed are not reported as lost, but those that it cannot have
+/// removed are.
 #[test]
 fn expired_messages_without_receipts_are_not_lost() {
     type InjectFault = fn(&mut AuditFixture);
@@ -644,7 +643,7 @@ fn expired_messages_without_receipts_are_not_lost() {
     }
 }
 
-/// A device that has left sees no changes any more; while it was there it had to.
+/// A device must receive desired changes only until it leaves.
 #[test]
 fn desired_changes_reach_a_device_until_it_leaves() {
     for (leaves, unseen) in [("5s", 0), ("20s", 1)] {
@@ -671,7 +670,7 @@ fn desired_changes_reach_a_device_until_it_leaves() {
     }
 }
 
-/// During a run some devices are judged by what the history has so far.
+/// A sampled audit checks some devices against the history recorded so far.
 #[test]
 fn sampled_audit_detects_loss() {
     let mut fixture = AuditFixture::valid();
@@ -693,7 +692,7 @@ fn sampled_audit_detects_loss() {
     assert_eq!(audit_sample(&[1]).count(AuditInvariant::AckedSurvive), 1);
 }
 
-/// A cluster that holds a million messages of each device, and counts what is read.
+/// A cluster with a million messages per device that counts the messages read.
 struct LargeAuditSource(AtomicU64);
 
 impl AuditSource for LargeAuditSource {
@@ -716,7 +715,7 @@ impl AuditSource for LargeAuditSource {
     }
 }
 
-/// A sample late in a long run reads what was sent lately, not everything since the beginning.
+/// A sample late in a long run reads only recent messages.
 #[test]
 fn sample_cost_is_independent_of_run_length() {
     let dir = tempfile::tempdir().unwrap();
@@ -740,7 +739,7 @@ fn sample_cost_is_independent_of_run_length() {
     assert_eq!((findings.acked, source.0.load(Ordering::Relaxed)), (501, 501));
 }
 
-/// What is stored, made up as it is asked for: nothing but the history is large.
+/// Generates stored messages on demand, so that only the history is large.
 struct GeneratedAuditSource {
     per_device: u64,
 }
@@ -765,7 +764,7 @@ impl AuditSource for GeneratedAuditSource {
     }
 }
 
-/// Ten million operations, in pieces that fit into memory. Prints how long it took.
+/// Audits ten million operations in chunks that fit in memory, and prints the duration.
 #[test]
 #[ignore = "writes 400 MB: --ignored"]
 fn audits_ten_million_operations_in_chunks() {

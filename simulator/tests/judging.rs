@@ -1,4 +1,4 @@
-//! What a report makes of the files of a run, without a server.
+//! Tests of reports and verdicts computed from run files, without a server.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)]
 
 use std::net::SocketAddr;
@@ -22,8 +22,8 @@ use tempfile::TempDir;
 
 const MESSAGES: u64 = 100;
 
-/// One device sent ten messages a second for ten seconds, and nothing for twenty more; the first ten
-/// messages met a stall of two seconds. `is_cut`: only the last messages are left of the history.
+/// Creates a run in which one device sends ten messages per second for ten seconds and is then idle for twenty. The
+/// first ten messages hit a two-second stall. With `is_truncated`, the history has only the last messages.
 fn run(target: &str, more: &str, is_truncated: bool) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let files = RunDir(dir.path().to_owned());
@@ -86,8 +86,7 @@ fn record(files: &RunDir, is_truncated: bool) {
     windows.write_line(&window).unwrap();
 }
 
-/// With `history.bytes_max` the oldest operations are deleted; what happened then still counts. And a
-/// rate is that of the time in which something was meant to be sent.
+/// Operations deleted from the history by `history.bytes_max` still count. Rates are computed over the sending time.
 #[test]
 fn truncated_history_does_not_change_the_verdict() {
     for is_truncated in [false, true] {
@@ -113,7 +112,7 @@ fn truncated_history_does_not_change_the_verdict() {
     }
 }
 
-/// Runs are put side by side, unless their figures mean different things.
+/// Runs can be compared unless their metrics have different meanings.
 #[test]
 fn only_comparable_runs_are_compared() {
     let (a, b) = (run("", "", false), run("", "latency_p50 = \"1s\"", false));
@@ -123,7 +122,7 @@ fn only_comparable_runs_are_compared() {
     assert!(p50.a.is_some() && p50.a == p50.b, "{p50:?}");
     assert!(
         compare(a.path(), a.path()).is_err(),
-        "a run is not compared with itself"
+        "a run must not be compared with itself"
     );
     let files = RunDir(b.path().to_owned());
     let mut file: RunFile = files.read_json("run.json").unwrap();
@@ -139,7 +138,7 @@ fn concluded(dir: &Path) -> SimulatorReport {
     report
 }
 
-/// An audit that broke off leaves nothing behind, and a run that nobody read back has not passed.
+/// An interrupted audit leaves no result, and a run without an audit does not pass.
 #[test]
 fn run_without_audit_does_not_pass() {
     let dir = run("", "", false);
@@ -151,7 +150,7 @@ fn run_without_audit_does_not_pass() {
         report.reasons
     );
     let files = RunDir(dir.path().to_owned());
-    // One that looked at nothing proves nothing, and neither does one that came after retention.
+    // An audit that checked nothing is inconclusive, as is one that ran after retention removed everything.
     let expired = AuditFindings {
         acked: MESSAGES,
         expired: MESSAGES,
@@ -168,7 +167,7 @@ fn run_without_audit_does_not_pass() {
     };
     files.write_json("audit.json", &complete).unwrap();
     assert_eq!(concluded(dir.path()).verdict, SimulatorVerdict::Pass);
-    // Where there is nothing to read back, or nobody wants it, nothing is missing.
+    // No audit is required if the target cannot be read back or the audit is disabled.
     for (target, more) in [("kind = \"mqtt\"", ""), ("", "[audit]\nenabled = false")] {
         let dir = run(target, more, false);
         let report = concluded(dir.path());

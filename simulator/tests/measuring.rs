@@ -1,4 +1,4 @@
-//! Whether the simulator measures without fooling itself, against servers that do as they are told.
+//! Tests the accuracy of the simulator's measurements against stub servers with scripted behavior.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)]
 
 mod support;
@@ -16,13 +16,15 @@ fn report(dir: &std::path::Path) -> SimulatorReport {
 
 fn scenario(stub: &Stub, run: &str, fleet: &str, seconds: u32) -> String {
     format!(
-        "name = \"test\"\nseed = 3\n[target]\nkind = \"mqtt\"\nmqtt = [\"{}\"]\n[run]\nconnect_rate = 2000\n{run}\n[[fleet]]\nname = \"a\"\nprofile = \"constant\"\n{fleet}\n[[phase]]\nkind = \"steady\"\nduration = \"{seconds}s\"\n",
+        "name = \"test\"\nseed = 3\n[target]\nkind = \"mqtt\"\nmqtt = [\"{}\"]\n[run]\nconnect_rate = 2000\n{run}\n\
+         [[fleet]]\nname = \"a\"\nprofile = \"constant\"\n{fleet}\n[[phase]]\nkind = \"steady\"\n\
+         duration = \"{seconds}s\"\n",
         stub.address
     )
 }
 
-/// A server that does nothing for 400 ms of each 2 s: a fifth of all messages meets a stall. With
-/// an open loop the 99th percentile says so; a closed loop sends less meanwhile and hides it.
+/// The server stalls for 400 ms every 2 s, so a fifth of all messages hit a stall. An open loop shows this in p99; a
+/// closed loop sends less during stalls and hides it.
 #[test]
 fn only_open_loop_percentiles_show_a_stall() {
     let behavior = StubBehavior {
@@ -31,7 +33,7 @@ fn only_open_loop_percentiles_show_a_stall() {
     };
     let stub = Stub::start(behavior);
     let dir = tempfile::tempdir().unwrap();
-    // A machine that does much else delays the generator too; it gets more chances to be calm.
+    // A busy machine also delays the generator, so allow several attempts.
     let undisturbed_run = |name: &str, run: &str, fleet: &str, is_undisturbed: &dyn Fn(&SimulatorReport) -> bool| {
         let attempts = (0..5).map(|attempt| {
             let out = dir.path().join(format!("{name}-{attempt}"));
@@ -47,7 +49,7 @@ fn only_open_loop_percentiles_show_a_stall() {
         }
         panic!("{name}: send lag p99, latency p90 and p99 in ms: {seen:?}")
     };
-    // What waits for the server is the server's delay, not the generator's.
+    // Waiting for the server counts as latency, not as send lag.
     let open = undisturbed_run("open", "", "count = 20\nrate = 500\nwindow = 2", &|open| {
         open.send_lag_ms.p99 < open.latency_ms.p99 / 2.0
     });
@@ -56,7 +58,7 @@ fn only_open_loop_percentiles_show_a_stall() {
         "p99 of the open loop is {} ms",
         open.latency_ms.p99
     );
-    // Counted from when they could be sent, only those within the window would have waited.
+    // If latency were measured from the actual send, only the messages in the window would show the stall.
     assert!(
         open.latency_ms.p90 >= 100.0,
         "p90 of the open loop is {} ms",
@@ -69,7 +71,7 @@ fn only_open_loop_percentiles_show_a_stall() {
     });
     assert!(
         closed.latency_ms.max >= 250.0,
-        "the stall itself was met: {} ms",
+        "the closed loop did not hit the stall: max is {} ms",
         closed.latency_ms.max
     );
     assert_eq!(closed.run.loop_mode, "closed");
@@ -80,8 +82,8 @@ fn only_open_loop_percentiles_show_a_stall() {
     );
 }
 
-/// What was outstanding when a device went into a tunnel is answered behind it; the tunnel is not
-/// in its latency.
+/// Messages in flight when a device goes offline are acknowledged after it reconnects, and the outage is excluded from
+/// their latency.
 #[test]
 fn offline_time_is_not_server_latency() {
     let behavior = StubBehavior {
@@ -91,8 +93,8 @@ fn offline_time_is_not_server_latency() {
     let stub = Stub::start(behavior);
     let dir = tempfile::tempdir().unwrap();
     let text = scenario(&stub, "", "count = 60\nrate = 600", 14).replace("\"constant\"", "\"tunnels\"")
-        + "[profile.tunnels]\ntitle = \"x\"\n[profile.tunnels.connectivity]\nonline_secs = { uniform = [1, 3] }\noffline_secs = 9\n\
-           [[profile.tunnels.stream]]\ninterval = \"1s\"\npayload = \"${n}\"\n";
+        + "[profile.tunnels]\ntitle = \"x\"\n[profile.tunnels.connectivity]\nonline_secs = { uniform = [1, 3] }\n\
+             offline_secs = 9\n[[profile.tunnels.stream]]\ninterval = \"1s\"\npayload = \"${n}\"\n";
     let out = dir.path().join("run");
     run_scenario(&text, &out, &mut SilentWatcher::default());
     let report = report(&out);
@@ -106,8 +108,8 @@ fn offline_time_is_not_server_latency() {
     assert!(report.longest_wait_ms < 7_000.0, "{} ms", report.longest_wait_ms);
 }
 
-/// Devices without a queue drop what falls due while a stalled server holds their window, and
-/// count it; the others send it all, later. Both account for the same plan.
+/// While a stall keeps the window full, devices with `overflow = "drop"` drop and count due messages, and the others
+/// send them later. Both account for the same plan.
 #[test]
 fn overflow_drop_drops_messages_when_window_is_full() {
     let behavior = StubBehavior {
@@ -126,7 +128,7 @@ fn overflow_drop_drops_messages_when_window_is_full() {
     assert_eq!((wait.dropped, wait.acked), (0, wait.sent));
     assert_eq!(drop.sent + drop.dropped, wait.sent);
     assert_eq!(drop.acked, drop.sent);
-    // Three stalls of 600 ms, of which the windows hold 20 messages each.
+    // Three stalls of 600 ms; the windows hold 20 messages during each.
     assert!(drop.dropped > 300, "{} dropped", drop.dropped);
     let delayed_drop = counts("patient", "\"drop\"\nstale_after = \"400ms\"");
     assert_eq!(delayed_drop.sent + delayed_drop.dropped, wait.sent);
@@ -137,8 +139,7 @@ fn overflow_drop_drops_messages_when_window_is_full() {
     );
 }
 
-/// An open loop sends what was planned, when it was planned, and every number of the report is in
-/// the history.
+/// An open loop sends the planned messages on schedule, and the report's numbers match the history.
 #[test]
 fn open_loop_follows_plan_and_report_matches_history() {
     let stub = Stub::start(StubBehavior::default());
@@ -157,7 +158,7 @@ fn open_loop_follows_plan_and_report_matches_history() {
     assert_eq!(file.incomplete, None);
     let report = report(&out);
     assert_eq!(report.verdict, SimulatorVerdict::Pass, "{:?}", report.reasons);
-    // 50 devices begin within 25 ms, each at a place of its own within its 50 ms.
+    // 50 devices start within 25 ms, each at its own offset within the 50 ms interval.
     assert!((3_900..=4_000).contains(&report.counts.sent), "{}", report.counts.sent);
     assert_eq!(report.counts.acked, report.counts.sent);
     assert_eq!(stub.publishes.load(Ordering::Relaxed), report.counts.sent);
@@ -170,8 +171,8 @@ fn open_loop_follows_plan_and_report_matches_history() {
     assert_eq!((summary.counts.connects, report.counts.connects), (50, 50));
 }
 
-/// A server that refuses half of the devices for good: the others are not held up, the refusals are
-/// counted by their code, and the threshold that asks for it fails the run.
+/// The server permanently rejects half of the devices. The others are unaffected, the rejections are counted by code,
+/// and the threshold fails the run.
 #[test]
 fn rejected_devices_do_not_block_the_others() {
     let stub = Stub::start(StubBehavior {
@@ -199,13 +200,13 @@ fn rejected_devices_do_not_block_the_others() {
         "{:?}",
         report.warnings
     );
-    // What the refused ones could not send is nobody's loss: it was never sent.
+    // Messages that the rejected devices never sent are not losses.
     assert_eq!(report.counts.unknown, 0);
     assert!(report.counts.dropped > 0 && report.counts.acked > 200);
 }
 
-/// The server dies at half time and does not come back: who waited in vain is in the percentiles, so that a limit is
-/// broken; without one there is no verdict, and never a pass.
+/// The server stops halfway through and does not return. Unserved messages count in the percentiles, so a latency
+/// threshold fails. Without a threshold there is no verdict; the run never passes.
 #[test]
 fn server_crash_never_passes() {
     for (limits, verdict, reason) in [
@@ -237,7 +238,7 @@ fn server_crash_never_passes() {
     }
 }
 
-/// The server says that another client took the sessions: the run tells it at once and gives no verdict.
+/// The server reports session takeovers. The run reports this immediately and gives no verdict.
 #[test]
 fn session_takeover_is_reported() {
     let stub = Stub::start(StubBehavior {
@@ -256,14 +257,13 @@ fn session_takeover_is_reported() {
     let report = report(&out);
     assert_eq!(report.verdict, SimulatorVerdict::HarnessFailure, "{:?}", report.reasons);
     assert!(
-        report.reasons[0].contains("somebody else's doing"),
+        report.reasons[0].contains("caused by an external client"),
         "{:?}",
         report.reasons
     );
 }
 
-/// Stopped in the middle: what is outstanding is awaited, the report says what is missing, and
-/// there is no verdict.
+/// A run that is stopped midway waits for outstanding responses, is reported as incomplete, and has no verdict.
 #[test]
 fn stopped_run_is_reported_as_incomplete() {
     let stub = Stub::start(StubBehavior::default());
@@ -285,7 +285,7 @@ fn stopped_run_is_reported_as_incomplete() {
     assert!(report.counts.acked > 20);
 }
 
-/// A reconnect storm takes the connections of its share; devices come back and nothing is lost.
+/// A reconnect storm disconnects the configured fraction of devices. They reconnect and lose nothing.
 #[test]
 fn devices_reconnect_after_a_storm() {
     let stub = Stub::start(StubBehavior::default());
@@ -301,8 +301,7 @@ fn devices_reconnect_after_a_storm() {
     assert_eq!(report.counts.acked, report.counts.sent);
 }
 
-/// What waits for a server that does nothing still waits for it when a storm takes the connection: its
-/// latency counts from when it was due.
+/// Messages waiting for a stalled server keep their due time when a storm closes the connection.
 #[test]
 fn a_storm_does_not_hide_a_stall() {
     let behavior = StubBehavior {
@@ -312,7 +311,7 @@ fn a_storm_does_not_hide_a_stall() {
     let stub = Stub::start(behavior);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
-    // The server stalls from its fifth to its eighth second; the storm comes towards the end of that.
+    // The server stalls from second 5 to second 8, and the storm starts near the end of the stall.
     let text = scenario(&stub, "", "count = 5\nrate = 250\nwindow = 2", 7)
         + "[[phase]]\nkind = \"reconnect-storm\"\nduration = \"3s\"\n";
     run_scenario(&text, &out, &mut SilentWatcher::default());
@@ -322,7 +321,7 @@ fn a_storm_does_not_hide_a_stall() {
     assert!(report.latency_ms.p90 >= 1_500.0, "p90 is {} ms", report.latency_ms.p90);
 }
 
-/// What an audit found of a run that was stopped says nothing about what comes when it is gone on with.
+/// The audit of a stopped run does not cover what happens after it is resumed.
 #[test]
 fn resumed_run_discards_its_audit() {
     let stub = Stub::start(StubBehavior::default());
@@ -349,8 +348,8 @@ fn resumed_run_discards_its_audit() {
     assert!(!audit.exists());
 }
 
-/// What one core drives. Prints figures; run it alone: `--ignored measure`. On a busy machine the
-/// CPU per message is what counts: 16.6 µs of the fleet's thread are 60,000 a second on one core.
+/// Prints the throughput of one thread. Run it alone with `--ignored measure`. On a busy machine, use the CPU time per
+/// message: 16.6 µs corresponds to 60,000 messages per second on one core.
 #[test]
 #[ignore = "measures the machine"]
 fn measure_single_thread_throughput() {
@@ -397,7 +396,8 @@ fn measure_single_thread_throughput() {
         let report = report(&out);
         let sent = report.counts.sent;
         println!(
-            "{title}: {:.0}/s sent, {:.0}/s acked, send lag p50 {:.2} p99 {:.2} ms, latency p99 {:.2} ms, fleet thread {:.2} us of CPU per message",
+            "{title}: {:.0}/s sent, {:.0}/s acked, send lag p50 {:.2} p99 {:.2} ms, latency p99 {:.2} ms, fleet \
+             thread {:.2} us of CPU per message",
             sent as f64 / 10.0,
             report.counts.acked as f64 / 10.0,
             report.send_lag_ms.p50,
@@ -408,7 +408,7 @@ fn measure_single_thread_throughput() {
     }
 }
 
-/// CPU time of the living threads named fleet-*, in µs, by the kernel's ticks of 10 ms.
+/// CPU time of the running threads named fleet-*, in µs, at the kernel's 10 ms resolution.
 fn fleet_cpu_us() -> u64 {
     let tasks = std::fs::read_dir("/proc/self/task").unwrap().filter_map(Result::ok);
     let one = |path: std::path::PathBuf| {
@@ -421,7 +421,7 @@ fn fleet_cpu_us() -> u64 {
     tasks.filter_map(|task| one(task.path())).sum()
 }
 
-/// Five million operations, and memory stays where it was after the first one.
+/// Memory does not grow between the first million and five million operations.
 #[test]
 #[ignore = "takes minutes: --ignored"]
 fn memory_is_flat_over_five_million_operations() {
@@ -442,7 +442,7 @@ fn memory_is_flat_over_five_million_operations() {
     run_scenario(&text, &out, &mut SilentWatcher::default());
     watcher.join().unwrap();
     let samples = samples.lock().unwrap();
-    // The machine's other work makes the fleet catch up in bursts, so single samples say little.
+    // Other load on the machine makes the fleet catch up in bursts, so use the median of many samples.
     let median = |from: u64, to: u64| {
         let mut inside: Vec<u64> = samples
             .iter()
@@ -458,7 +458,7 @@ fn memory_is_flat_over_five_million_operations() {
         early / 1024,
         late / 1024
     );
-    // Three bytes kept of each operation would be more.
+    // A leak of three bytes per operation would exceed this.
     assert!(late < early + (8 << 20), "grew from {early} to {late} bytes");
     assert!(report(&out).counts.acked >= 5_000_000);
 }

@@ -1,36 +1,36 @@
-//! Messages without ids: told by the receipt that names their seq, and those without one by their
-//! content.
+//! Matches stored messages that have no message ID to sent messages: by the sequence number in the receipt, or by
+//! content if there is no receipt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ledger::{LedgerMessage, ACKED, HAS_ID, NEVER_SENT, RESENT, UNKNOWN};
 
-/// Whose a stored message is.
+/// The origin of a stored message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoredMessageOrigin {
-    /// The message at this place of the ledger.
+    /// The message at this index of the ledger.
     Sent(usize),
-    /// One that was sent, stored once more.
+    /// A duplicate of a sent message.
     Duplicate,
-    /// That of another run or another sender.
+    /// A message from another run or sender.
     Other,
 }
 
-/// What a message of some content may be, the likeliest first.
+/// Kinds of candidates for a content match, most likely first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum CandidateKind {
     Acked,
     Unanswered,
-    /// The second of a message that was sent again.
+    /// A second copy of a message that was resent.
     Copy,
     Refused,
 }
 
 #[derive(Debug, Default)]
 pub struct AnonymousMatcher {
-    /// Place in the ledger and digest, by the seq of the receipt.
+    /// Ledger index and digest, by the sequence number in the receipt.
     by_seq: BTreeMap<u64, (u32, u32)>,
-    /// By digest, of every message; those with a receipt are not among the candidates.
+    /// Candidates by digest. Every digest has an entry, but messages with a receipt are not candidates.
     by_content: BTreeMap<u32, BTreeSet<(CandidateKind, u32)>>,
 }
 
@@ -61,7 +61,8 @@ impl AnonymousMatcher {
         matcher
     }
 
-    /// Whose the message at `seq` is; each is told once. `is_earlier`: it was there before the run.
+    /// Matches the stored message at `seq`. Each candidate matches at most once. `is_earlier` means that the message
+    /// was stored before the run.
     pub fn take(&mut self, seq: u64, content: u32, is_earlier: bool) -> StoredMessageOrigin {
         let by_receipt = self.by_seq.get(&seq);
         if let Some((index, _)) = by_receipt.filter(|(_, digest)| *digest == content) {
@@ -81,7 +82,7 @@ mod tests {
     use super::super::ledger::REFUSED;
     use super::*;
 
-    /// A message of `content`, at `seq` by its receipt.
+    /// A message with digest `content` whose receipt has sequence number `seq`.
     fn sent(content: u32, seq: u64, flags: u8) -> LedgerMessage {
         LedgerMessage {
             n: 0,
@@ -97,8 +98,8 @@ mod tests {
         }
     }
 
-    /// Rows: what was sent, what is stored by seq and content (of an earlier run or not), and whose
-    /// that is.
+    /// Each case lists the sent messages, the stored messages (sequence number, content, stored before the run) and the
+    /// expected origins.
     #[test]
     fn matches_by_receipt_then_by_content() {
         use StoredMessageOrigin::{Duplicate, Other, Sent};
@@ -110,38 +111,38 @@ mod tests {
         );
         let rows: [Row<'_>; 7] = [
             (
-                "the same scenario once more",
+                "same scenario run twice",
                 &[sent(7, 3, ACKED), sent(8, 4, ACKED)],
                 &[(1, 7, false), (2, 8, false), (3, 7, false), (4, 8, false)],
                 &[Duplicate, Duplicate, Sent(0), Sent(1)],
             ),
             (
-                "the same, without receipts",
+                "same scenario run twice, without receipts",
                 &[sent(7, 0, ACKED), sent(8, 0, ACKED)],
                 &[(1, 7, true), (2, 8, true), (3, 7, false)],
                 &[Other, Other, Sent(0)],
             ),
             (
-                "equal readings, of which one was refused",
+                "identical payloads, one rejected",
                 &[sent(7, 0, REFUSED), sent(7, 0, UNKNOWN), sent(7, 0, ACKED)],
                 &[(1, 7, false), (2, 7, false), (3, 7, false)],
                 &[Sent(2), Sent(1), Sent(0)],
             ),
             (
-                "one refused, an equal one sent twice",
+                "one rejected, an identical one sent twice",
                 &[sent(7, 0, REFUSED), sent(7, 2, ACKED | RESENT)],
                 &[(1, 7, false), (2, 7, false), (3, 7, false)],
                 &[Duplicate, Sent(1), Sent(0)],
             ),
             ("altered", &[sent(7, 1, ACKED)], &[(1, 9, false)], &[Other]),
             (
-                "not where its receipt says",
+                "sequence number differs from the receipt",
                 &[sent(7, 1, ACKED)],
                 &[(2, 7, false)],
                 &[Duplicate],
             ),
             (
-                "with an id, and never sent",
+                "message with an ID, and message never sent",
                 &[sent(7, 0, ACKED | HAS_ID), sent(8, 0, NEVER_SENT)],
                 &[(1, 7, false), (2, 8, false)],
                 &[Other, Other],

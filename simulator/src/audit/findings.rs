@@ -1,5 +1,4 @@
-//! What an audit found: which facts do not hold, and each violation with everything one needs to
-//! look into it.
+//! Audit results: the invariants that were checked, and each violation with the details needed to investigate it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::restored::RestoreLoss;
 
-/// Violations told in full; the counts are always complete.
+/// Maximum number of violations reported in detail. The counts always include all of them.
 pub const REPORTED_VIOLATIONS_MAX: usize = 1_000;
 
-/// What must be true.
+/// An invariant that the audit checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AuditInvariant {
@@ -21,31 +20,31 @@ pub enum AuditInvariant {
     StoredOnce,
     /// Messages are stored in the order in which they were sent.
     InOrder,
-    /// seq runs without a gap.
+    /// Sequence numbers have no gaps.
     SeqGapFree,
-    /// What is stored is what was sent.
+    /// The stored payload equals the sent payload.
     PayloadIntact,
-    /// A receipt names the seq under which its message is stored.
+    /// A receipt contains the sequence number under which its message is stored.
     ReceiptsTrue,
-    /// A connection's PUBACKs leave in the order of its PUBLISHes.
+    /// A connection's PUBACKs arrive in the order of its PUBLISH packets.
     AcksInOrder,
-    /// What was refused at its first send for lack of room is not stored.
+    /// A message that was rejected for lack of capacity on its first attempt is not stored.
     RefusedAbsent,
-    /// Nothing is stored that was not sent.
+    /// Every stored message was sent.
     NothingInvented,
-    /// A version of a twin belongs to one write, and later writes have higher ones.
+    /// Each twin version belongs to one write, and later writes have higher versions.
     TwinVersionsGrow,
-    /// A read never returns less than what was there before it began.
+    /// A read never returns a version older than one that existed before the read started.
     TwinReadsFresh,
-    /// In the end the twin holds the newest acknowledged write.
+    /// The final twin contains the latest acknowledged write.
     TwinWritesSurvive,
-    /// What was desired of a connected device reached it.
+    /// Desired property changes reach connected devices.
     DesiredReaches,
-    /// The devices of a job by state are those that it addresses.
+    /// A job's per-state device counts add up to the number of targeted devices.
     CountsAddUp,
-    /// No device gets what a job does twice.
+    /// A job takes effect at most once per device.
     AtMostOnce,
-    /// When a job is over, it has ended on every device.
+    /// When a job has finished, all of its executions are in a terminal state.
     EveryShareEnds,
 }
 
@@ -69,30 +68,30 @@ impl AuditInvariant {
         Self::EveryShareEnds,
     ];
 
-    /// Whether it speaks of jobs, which not every run has.
+    /// Whether the invariant applies only to runs with jobs.
     pub fn is_job_invariant(self) -> bool {
         matches!(self, Self::CountsAddUp | Self::AtMostOnce | Self::EveryShareEnds)
     }
 
-    /// For a table that people read.
+    /// Human-readable description for report tables.
     pub fn description(self) -> &'static str {
         match self {
             Self::AckedSurvive => "every acknowledged message is stored",
             Self::StoredOnce => "no message is stored twice",
             Self::InOrder => "messages are stored in the order in which they were sent",
-            Self::SeqGapFree => "sequence numbers have no gap",
-            Self::PayloadIntact => "what is stored is what was sent",
-            Self::ReceiptsTrue => "receipts name where their message is stored",
-            Self::AcksInOrder => "acknowledgements come in the order of the messages",
-            Self::RefusedAbsent => "what was refused is not stored",
-            Self::NothingInvented => "nothing is stored that was not sent",
-            Self::TwinVersionsGrow => "versions of a twin only grow",
-            Self::TwinReadsFresh => "no read of a twin was stale",
-            Self::TwinWritesSurvive => "acknowledged writes of twins survive",
-            Self::DesiredReaches => "desired changes reached connected devices",
-            Self::CountsAddUp => "the counts of a job add up to its devices",
-            Self::AtMostOnce => "a job does its work once on each device",
-            Self::EveryShareEnds => "every device of a job ends in one state",
+            Self::SeqGapFree => "sequence numbers have no gaps",
+            Self::PayloadIntact => "stored payloads match sent payloads",
+            Self::ReceiptsTrue => "receipts match the stored sequence numbers",
+            Self::AcksInOrder => "acknowledgements arrive in message order",
+            Self::RefusedAbsent => "rejected messages are not stored",
+            Self::NothingInvented => "every stored message was sent",
+            Self::TwinVersionsGrow => "twin versions increase monotonically",
+            Self::TwinReadsFresh => "no twin read was stale",
+            Self::TwinWritesSurvive => "acknowledged twin writes are durable",
+            Self::DesiredReaches => "desired property changes reached connected devices",
+            Self::CountsAddUp => "job counts add up to the targeted devices",
+            Self::AtMostOnce => "a job takes effect at most once per device",
+            Self::EveryShareEnds => "every job execution reaches a terminal state",
         }
     }
 }
@@ -104,16 +103,16 @@ impl fmt::Display for AuditInvariant {
     }
 }
 
-/// One thing that should not be.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AuditViolation {
     pub fact: AuditInvariant,
     pub device: String,
-    /// Number of the message, the report or the operator's mark; 0 where there is none.
+    /// Number of the message, reported-properties update or operator marker; 0 if there is none.
     pub n: u64,
-    /// Sequence number or version; 0 where there is none.
+    /// Sequence number or version; 0 if there is none.
     pub seq: u64,
-    /// When it was acknowledged or observed, real µs since the run began; 0: not known.
+    /// Time of the acknowledgement or observation, in real µs since the start of the run; 0 if unknown.
     pub at_us: u64,
     pub receipt: Option<String>,
     pub what: String,
@@ -133,43 +132,42 @@ impl fmt::Display for AuditViolation {
     }
 }
 
-/// The result of an audit, or of a sample of one.
+/// The result of a full or sampled audit.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct AuditFindings {
     pub subjects: u64,
-    /// Operations of the history that were judged.
+    /// Number of history operations checked.
     pub operations: u64,
     pub acked: u64,
     /// Messages read back.
     pub stored: u64,
-    /// Of messages without an answer, how many are stored and how many are not. Both are right.
+    /// Numbers of unanswered messages that are stored and that are absent. Neither is a violation.
     pub unknown_stored: u64,
     pub unknown_absent: u64,
-    /// Messages of subjects without message ids that are stored more than once: possible, counted
-    /// apart, no violation.
+    /// Messages without a message ID that are stored more than once. This is allowed, so they are counted separately.
     pub duplicates_without_ids: u64,
-    /// Stored messages of other runs or other senders; not judged.
+    /// Stored messages from other runs or senders; not checked.
     pub others: u64,
-    /// Those of them that were stored while the run went on.
+    /// The subset of `others` that was stored during the run.
     #[serde(default)]
     pub meanwhile: u64,
-    /// Devices that sent something and are not registered any more, or anew since; the first ones.
+    /// Devices that sent messages and were then deleted or recreated. The list is truncated.
     #[serde(default)]
     pub deleted: Vec<String>,
-    /// Stored messages of this run that an unfinished history does not know.
+    /// Stored messages of this run that are missing from an incomplete history.
     pub unrecorded: u64,
-    /// Acknowledged messages that retention has removed since; not judged.
+    /// Acknowledged messages that retention has since removed; not checked.
     pub expired: u64,
-    /// What went with a former cluster, where this one was restored from a backup; no violation.
+    /// Data lost because the cluster was restored from a backup; not a violation.
     #[serde(default)]
     pub lost: RestoreLoss,
     pub twin_operations: u64,
-    /// Devices of jobs, each counted with each of its jobs.
+    /// Number of job executions (one per device and job).
     #[serde(default)]
     pub shares: u64,
     pub counts: BTreeMap<AuditInvariant, u64>,
     pub violations: Vec<AuditViolation>,
-    /// Why something was not judged, if so.
+    /// Reasons why checks were skipped.
     #[serde(default)]
     pub remarks: Vec<String>,
 }
@@ -186,7 +184,7 @@ impl AuditFindings {
         self.counts.get(&fact).copied().unwrap_or(0)
     }
 
-    /// What was judged, of all there is.
+    /// The invariants that apply to this run.
     pub fn checked_invariants(&self) -> impl Iterator<Item = AuditInvariant> + '_ {
         let had_jobs = self.shares > 0;
         let all = AuditInvariant::ALL.into_iter();

@@ -1,7 +1,7 @@
-//! Jobs of a run: counts that add up, effects at most once, an end for every device.
+//! Job audit: checks that counts add up, that effects occur at most once, and that every execution terminates.
 //!
-//! What devices saw and what the cluster says in the end are both evidence. A device that was away saw nothing: its
-//! twin tells by its version whether somebody wrote more often than the run did.
+//! The audit uses both the devices' observations and the cluster's final state. An offline device observes nothing, so
+//! its twin version is used to detect more writes than the run accounts for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -21,23 +21,23 @@ use crate::history::{self, digest, HistoryOp, HistoryRecord, SimOpKind, SimOpOut
 use crate::run::api::{SimApiClient, SimApiError, TenantApi};
 use crate::run::jobs::{count_mismatch, SimJobRecord, JOB_CALL_NUMBER_BASE};
 
-/// After its time a job has so long to end what is open.
+/// Time that a job has after its deadline to finish pending executions.
 const GRACE: Duration = Duration::from_secs(30);
-/// Longest wait for a job whose time is not up.
+/// Maximum wait for a job whose deadline has not passed.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const READ_DEADLINE: Duration = Duration::from_secs(60);
 const PAGE_ROWS: usize = 1_000;
-/// Devices read at the same time.
+/// Number of devices read concurrently.
 const READERS: usize = 16;
 const TERMINAL_STATES: [&str; 5] = ["done", "refused", "failed", "missed", "cancelled"];
 
-/// For each job that has ended, by its number: the hashes of the devices on which it is not done.
+/// Hashes of the devices whose execution is not `done`, by the number of the finished job.
 #[derive(Default)]
 struct Withdrawals(BTreeMap<usize, BTreeSet<u64>>);
 
 impl Withdrawals {
-    /// Whether the job may have withdrawn its order from the device, which is one more write.
+    /// Whether the job may have withdrawn its request from the device, which counts as an extra write.
     fn may_include(&self, job: usize, device: u64) -> bool {
         self.0.get(&job).is_none_or(|devices| devices.contains(&device))
     }
@@ -56,14 +56,14 @@ struct JobDeviceRow {
     state: String,
 }
 
-/// What a job does to a device, as far as the device can tell.
+/// The effect of a job, as observed by a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ObservedJobEffect {
-    /// One more version of its desired properties.
+    /// One new version of the desired properties.
     Twin,
     /// One message with this digest.
     Message(u32),
-    /// One call with this number.
+    /// One method call with this number.
     Call(u64),
     Other,
 }
@@ -83,18 +83,18 @@ impl ObservedJobEffect {
     }
 }
 
-/// Registration, gateway and credentials take one version each. A device with a higher ETag may have started at the
-/// versions of deleted devices, and not at 0.
+/// Registration, gateway and credentials take one version each. A device with a higher ETag may have started from the
+/// version floor of deleted devices instead of 0.
 const FRESH_ETAG_MAX: u64 = 3;
 
-/// What the history has of one device.
+/// One device's observations from the history.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct DeviceObservations {
     /// The lowest version of desired properties that was read.
     first_version: Option<u64>,
-    /// Changes by the operator that were made, or may have been.
+    /// Operator writes that succeeded or may have succeeded.
     writes: u64,
-    /// By digest, the ids of its messages.
+    /// Message IDs by payload digest.
     messages: BTreeMap<u32, BTreeSet<u64>>,
     calls: BTreeMap<u64, u32>,
 }
@@ -114,36 +114,39 @@ impl DeviceObservations {
         }
     }
 
-    /// Says how often the device got what it should have got once.
+    /// Returns a description if the device observed `effect` more than once.
     fn describe_duplicate(&self, effect: ObservedJobEffect) -> Option<String> {
         match effect {
             ObservedJobEffect::Message(digest) => {
                 let count = self.messages.get(&digest).map_or(0, BTreeSet::len);
-                (count > 1).then(|| format!("got its message {count} times, under different ids"))
+                (count > 1).then(|| format!("received the job's message {count} times with different IDs"))
             }
             ObservedJobEffect::Call(number) => {
                 let count = self.calls.get(&number).copied().unwrap_or(0);
-                (count > 1).then(|| format!("was called {count} times"))
+                (count > 1).then(|| format!("received the job's method call {count} times"))
             }
             ObservedJobEffect::Twin | ObservedJobEffect::Other => None,
         }
     }
 
-    /// Says which changes of its desired properties nobody of this run made. `version`: in the end; `base`: in the
-    /// beginning; `jobs`: the writes of jobs.
+    /// Returns a description if the desired properties have more versions than this run accounts for. `version` is the
+    /// final version, `base` the initial version, and `jobs` the number of writes by jobs.
     fn describe_extra_writes(&self, version: u64, base: u64, jobs: u64) -> Option<String> {
         let explained = base + self.writes + jobs;
         (version > explained).then(|| {
             let writes = self.writes;
-            format!("its desired properties went from version {base} to {version}, by {jobs} writes of jobs and {writes} others")
+            format!(
+                "desired properties went from version {base} to {version}, but there were only {jobs} job writes \
+                 and {writes} other writes"
+            )
         })
     }
 }
 
-/// Waits for the jobs of a run to end, and judges them.
+/// Waits for the jobs of a run to finish, then audits them.
 ///
 /// # Errors
-/// History or cluster cannot be read.
+/// Fails if the history or the cluster cannot be read.
 pub async fn jobs(
     claims: &AuditInput<'_>,
     source: &impl AuditSource,
@@ -183,7 +186,7 @@ fn violation(
     }
 }
 
-/// What was seen while the run went on.
+/// Reports the count mismatches that were observed during the run.
 fn report_count_mismatches(note: &SimJobRecord, findings: &mut AuditFindings) {
     for (at_us, mismatch) in &note.sums {
         findings.record_violation(violation(
@@ -200,7 +203,7 @@ fn report_count_mismatches(note: &SimJobRecord, findings: &mut AuditFindings) {
     }
 }
 
-/// Every device of a job that is over has one state, and a last one.
+/// Checks that every device of a finished job has exactly one state, and that it is terminal.
 async fn check_completion(
     note: &SimJobRecord,
     api: TenantApi<'_>,
@@ -213,7 +216,7 @@ async fn check_completion(
         let Some(job) = api.get::<Value>(&path, READ_DEADLINE).await? else {
             findings
                 .remarks
-                .push(format!("job {} is not kept any more, and is not judged", note.id));
+                .push(format!("job {} is no longer retained and was not checked", note.id));
             return Ok(());
         };
         if let Some(mismatch) = count_mismatch(&job, note.addressed) {
@@ -224,7 +227,7 @@ async fn check_completion(
         }
         if is_overdue(&job, OffsetDateTime::now_utc()) {
             let description = format!(
-                "its time was up at {}, and it has not ended: {}",
+                "deadline passed at {}, but the job has not finished: {}",
                 job["until"], job["counts"]
             );
             findings.record_violation(violation(AuditInvariant::EveryShareEnds, "", note, 0, description));
@@ -233,7 +236,7 @@ async fn check_completion(
         if started.elapsed() >= WAIT_MAX {
             let until = &job["until"];
             findings.remarks.push(format!(
-                "job {} goes on until {until}: whether it ends is not judged",
+                "job {} runs until {until}: its completion was not checked",
                 note.id
             ));
             return Ok(());
@@ -274,10 +277,10 @@ fn is_overdue(job: &Value, now: OffsetDateTime) -> bool {
     until.is_some_and(|until| now > until + GRACE)
 }
 
-/// The list of a job's devices, counted.
+/// Counts accumulated from a job's device list.
 #[derive(Default)]
 struct JobDeviceCounts {
-    /// Hashes of the ids: a job may have a million.
+    /// Device IDs are hashed because a job may target a million devices.
     devices: Vec<u64>,
     states: BTreeMap<String, u64>,
 }
@@ -287,7 +290,7 @@ impl JobDeviceCounts {
         self.devices.push(xxh3_64(row.device.as_bytes()));
         *self.states.entry(row.state.clone()).or_default() += 1;
         if !TERMINAL_STATES.contains(&row.state.as_str()) {
-            let description = format!("is over, and this device is still {}", row.state);
+            let description = format!("the job has finished, but this device is still {}", row.state);
             findings.record_violation(violation(
                 AuditInvariant::EveryShareEnds,
                 &row.device,
@@ -324,7 +327,10 @@ impl JobDeviceCounts {
             counts.filter_map(|(state, count)| Some((state.clone(), count.as_u64().filter(|count| *count > 0)?)));
         let counts: BTreeMap<String, u64> = counts.collect();
         if counts != self.states {
-            let description = format!("counts {counts:?}, and its list of devices has {:?}", self.states);
+            let description = format!(
+                "the job reports counts {counts:?}, but its device list has {:?}",
+                self.states
+            );
             findings.record_violation(violation(AuditInvariant::CountsAddUp, "", note, 0, description));
         }
     }
@@ -381,11 +387,11 @@ async fn check_at_most_once(
         job.is_some_and(|job| job.order.get("window").is_some())
     };
     let windows = twin_jobs.iter().any(has_window);
-    let windows = windows.then_some("a maintenance window withdraws and repeats orders");
+    let windows = windows.then_some("a maintenance window withdraws and repeats job requests");
     if let Some(reason) = other_twin_writers(claims, api, notes, first).await?.or(windows) {
         findings
             .remarks
-            .push(format!("whether jobs changed a twin twice is not judged: {reason}"));
+            .push(format!("skipped the check for duplicate twin writes by jobs: {reason}"));
         return Ok(());
     }
     let twin_jobs = &twin_jobs;
@@ -418,7 +424,7 @@ async fn check_at_most_once(
     Ok(())
 }
 
-/// Who else changes twins, so that their versions prove nothing.
+/// Returns a reason if other writers may have changed twins, which makes twin versions inconclusive.
 async fn other_twin_writers(
     claims: &AuditInput<'_>,
     api: &SimApiClient,
@@ -435,12 +441,12 @@ async fn other_twin_writers(
         .unwrap_or_default();
     let is_foreign = |job: &Value| !notes.iter().any(|note| job["id"] == note.id.as_str());
     if jobs["items"].as_array().is_some_and(|jobs| jobs.iter().any(is_foreign)) {
-        return Ok(Some("other jobs may have changed twins as well"));
+        return Ok(Some("other jobs may also have changed twins"));
     }
     let configurations = api.get::<Value>("/api/v1/configurations", READ_DEADLINE).await?;
     let has_configurations =
         configurations.is_some_and(|page| page["items"].as_array().is_some_and(|items| !items.is_empty()));
-    Ok(has_configurations.then_some("standing configurations change twins as well"))
+    Ok(has_configurations.then_some("configurations also change twins"))
 }
 
 #[cfg(test)]
@@ -460,7 +466,7 @@ mod tests {
         findings.violations.iter().map(|violation| violation.fact).collect()
     }
 
-    /// Rows: what the list of devices has, and which promise that breaks where the job counts two as done.
+    /// Each case is a device list and the invariants it violates when the job counts two devices as done.
     #[test]
     fn device_list_must_be_unique_and_terminal() {
         for (rows, broken) in [
@@ -550,7 +556,7 @@ mod tests {
         assert!(observations.describe_duplicate(message).is_some() && observations.describe_duplicate(call).is_some());
     }
 
-    /// Writes without an answer may have been made; those that were refused were not.
+    /// Unanswered writes may have been applied; rejected writes were not.
     #[test]
     fn every_twin_version_needs_a_write() {
         let mut observations = DeviceObservations::default();

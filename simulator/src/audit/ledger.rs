@@ -1,4 +1,4 @@
-//! What the history says of one subject, in the form that the checkers want.
+//! The history of one subject, in the form that the audit checkers use.
 
 use crate::history::{
     ConnectionEventKind, ConnectionEventRecord, HistoryOp, HistoryRecord, ReceiptPosition, SimOpKind, SimOpOutcome,
@@ -18,13 +18,13 @@ pub struct LedgerMessage {
     pub n: u64,
     pub run: u32,
     pub digest: u32,
-    /// Of its receipt; 0 without one.
+    /// Sequence number from the receipt; 0 if there is no receipt.
     pub seq: u64,
     pub at_us: u64,
     pub index: u64,
     pub term: u32,
     pub shard: u16,
-    /// Code of a refusal.
+    /// Rejection code.
     pub code: u16,
     pub flags: u8,
 }
@@ -39,7 +39,7 @@ impl LedgerMessage {
     }
 }
 
-/// Something that named a version of a section.
+/// A read or write that returned a version of a twin section.
 #[derive(Clone, Copy, Debug)]
 pub struct TwinOp {
     pub kind: SimOpKind,
@@ -53,13 +53,13 @@ pub struct TwinOp {
 
 #[derive(Clone, Debug, Default)]
 pub struct SubjectLedger {
-    /// By run and number.
+    /// Sorted by run and message number.
     pub messages: Vec<LedgerMessage>,
     pub desired: Vec<TwinOp>,
     pub reported: Vec<TwinOp>,
-    /// The highest desired version the device saw, and the highest mark of the operator's.
+    /// The highest desired version that the device observed.
     pub seen_version: u64,
-    /// Since when it is connected, at the end of the history; `None`: it is not.
+    /// Start of the connection that is open at the end of the history; `None` if the device is disconnected.
     pub connected_since_us: Option<u64>,
     pub operations: u64,
 }
@@ -99,15 +99,14 @@ impl SubjectLedger {
         }
     }
 
-    /// The lowest sequence number that was acknowledged; `None` where one is not known, as over MQTT
-    /// 3.1.1, which has no receipts.
+    /// The lowest acknowledged sequence number. `None` if any is unknown, as with MQTT 3.1.1, which has no receipts.
     pub fn first_seq(&self) -> Option<u64> {
         let acked = self.messages.iter().filter(|message| message.has_flag(ACKED));
         acked.map(|message| message.seq).min().filter(|seq| *seq > 0)
     }
 
-    /// Puts messages in order and joins what belongs together: a repeat that was acknowledged says
-    /// as much as its first send.
+    /// Sorts the messages and merges each with its repeats. An acknowledged repeat counts as an acknowledgement of the
+    /// original.
     pub fn sort_and_merge(&mut self) {
         self.messages.sort_by_key(|message| (message.run, message.n));
         let mut merged: Vec<LedgerMessage> = Vec::with_capacity(self.messages.len());
@@ -132,7 +131,7 @@ fn merge(into: &mut LedgerMessage, other: &LedgerMessage) {
     if into.has_flag(ACKED) {
         into.flags &= !(UNKNOWN | REFUSED);
     } else if !refused_both {
-        // One of the two may have been stored.
+        // Either attempt may have been stored.
         into.flags = (into.flags | UNKNOWN) & !REFUSED;
     }
 }

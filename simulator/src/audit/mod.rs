@@ -1,9 +1,9 @@
-//! Reads the cluster back and proves what the history claims, device by device.
+//! Audit of a simulator run: reads data back from the cluster and compares it with the history, device by device.
 //!
-//! Pure checkers (`telemetry` with `nameless`, `twin`) judge one subject at a time; `reading` brings
-//! both sides together. What has no answer may be there or not: that is never a violation. What cannot be
-//! read is not called lost: that is a failure of the audit. Memory: the history's operations of
-//! up to two million messages at a time, and a page of each reader.
+//! Pure checkers (`telemetry` with `anonymous`, and `twin`) verify one subject at a time; `runner` feeds them the
+//! history and the stored data. An unanswered operation may or may not be stored, so it is never a violation. A failed
+//! read fails the audit and is not reported as data loss. Memory use: the operations of up to two million messages at a
+//! time, plus one page per reader.
 
 mod anonymous;
 mod findings;

@@ -1,5 +1,7 @@
-//! What a cluster may lack that came back from a backup while the run went on: what was acknowledged after the
-//! moment it returned to, and nothing else. It is counted, with how old it was when the former cluster died.
+//! Accounts for data loss when the cluster was restored from a backup during the run.
+//!
+//! Only writes acknowledged after the restore point may be missing. They are counted, together with their age at the
+//! time the original cluster failed.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,31 +10,31 @@ use super::ledger::TwinOp;
 use super::twin::{is_write, FinalSection};
 use crate::history::SimOpOutcome;
 
-/// A restored cluster continues with sequence numbers above this …
+/// A restored cluster continues with sequence numbers above this value.
 const ERA: u64 = 1 << 40;
-/// … at a multiple of this, plus one.
+/// The first sequence number after a restore is a multiple of this value, plus one.
 const STEP: u64 = 1 << 24;
-/// The clock of the run and those of the nodes may differ by this. Unit: µs.
+/// Allowed clock skew between the simulator and the nodes, in µs.
 const CLOCK_SKEW_US: u64 = 10_000;
 
-/// One return to a former moment. Real µs since the run began.
+/// One restore from a backup. Times are real µs since the start of the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreEvent {
-    /// Everything that was acknowledged until then is there.
+    /// The restore point. Everything acknowledged up to this time must be present.
     pub moment_us: u64,
-    /// When the former cluster died …
+    /// Time at which the original cluster failed.
     pub died_us: u64,
-    /// … and when the restored one was started: whatever was acknowledged before came from the former.
+    /// Time at which the restored cluster started. Earlier acknowledgements came from the original cluster.
     pub began_us: u64,
 }
 
-/// What was acknowledged and went with a former cluster.
+/// Acknowledged writes that were lost in a restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreLoss {
     pub messages: u64,
-    /// Of twin sections that were not written again after the restore.
+    /// Counts only twin sections that were not written again after the restore.
     pub twin_writes: u64,
-    /// The longest time from an acknowledgement to the death of the cluster.
+    /// The longest time between a lost write's acknowledgement and the cluster failure.
     pub oldest_us: u64,
 }
 
@@ -45,7 +47,8 @@ impl RestoreLoss {
 }
 
 impl RestoreEvent {
-    /// How old something acknowledged at `acked_us` was when the cluster died; `None`: it has to be there.
+    /// Age, at the time of the cluster failure, of a write acknowledged at `acked_us`. `None` if the write must not be
+    /// lost.
     pub(super) fn age_of_lost(&self, acked_us: u64) -> Option<u64> {
         let may_be_lost = acked_us + CLOCK_SKEW_US > self.moment_us && acked_us < self.began_us;
         may_be_lost.then(|| self.died_us.saturating_sub(acked_us))
@@ -56,17 +59,18 @@ pub(super) fn age_of_lost(restores: &[RestoreEvent], acked_us: u64) -> Option<u6
     restores.iter().find_map(|restored| restored.age_of_lost(acked_us))
 }
 
-/// Sequence numbers of one device over all lives of its cluster.
+/// One device's sequence numbers across restores. Each restore starts a new era.
 #[derive(Debug, Default)]
 pub(super) struct SequenceEras {
-    /// The stored numbers of each.
+    /// The stored sequence numbers of each era.
     stored: Vec<std::ops::RangeInclusive<u64>>,
-    /// The number before the first one of the present life.
+    /// The sequence number before the first one of the current era.
     base: u64,
 }
 
 impl SequenceEras {
-    /// Whether `seq` is where a device goes on after a restore that had `last`.
+    /// Starts a new era and returns `true` if `seq` is a valid first sequence number after a restore that ended at
+    /// `last`.
     pub fn try_start(&mut self, seq: u64, last: u64, restores: usize) -> bool {
         let is_new_era = self.stored.len() < restores && seq > last.max(ERA) && seq % STEP == 1;
         if is_new_era {
@@ -80,7 +84,7 @@ impl SequenceEras {
         self.stored.push(self.base..=last);
     }
 
-    /// Whether a stored message has this number.
+    /// Whether a stored message has this sequence number.
     pub fn contains(&self, seq: u64) -> bool {
         self.stored.iter().any(|numbers| numbers.contains(&seq))
     }
@@ -123,7 +127,8 @@ pub(super) fn check(
                 at_us: write.end_us,
                 receipt: None,
                 what: format!(
-                    "{section}: version {} was acknowledged before the moment that was restored, which has version {surviving}",
+                    "{section}: version {} was acknowledged before the restore point, but the restored twin has \
+                     version {surviving}",
                     write.version
                 ),
             }),
@@ -148,7 +153,7 @@ mod tests {
             (4_900_000, None),
             (5_000_000, Some(4_000_000)),
             (8_000_000, Some(1_000_000)),
-            // On its way when the cluster died.
+            // In flight when the cluster failed.
             (9_001_000, Some(0)),
             (15_000_000, None),
         ] {
@@ -164,7 +169,7 @@ mod tests {
         assert!(!eras.try_start(era + 1, 7, 0), "nothing was restored");
         assert!(!eras.try_start(9, 7, 1), "a gap");
         assert!(eras.try_start(era + 1, 7, 1));
-        assert!(!eras.try_start(2 * era + 1, era + 3, 1), "it was restored once");
+        assert!(!eras.try_start(2 * era + 1, era + 3, 1), "there was only one restore");
         eras.end(era + 3);
         for (seq, is_stored) in [(7, true), (8, false), (era + 3, true), (era + 4, false)] {
             assert_eq!(eras.contains(seq), is_stored, "{seq}");
@@ -183,8 +188,8 @@ mod tests {
         }
     }
 
-    /// Rows: the write that a section holds in the end, and how many of the writes 1 (at 3 s), 2 (at 4 s) and 3 (at 8 s)
-    /// are lost, and how many are violations.
+    /// Each case gives the write in the final section, then how many of writes 1 (at 3 s), 2 (at 4 s) and 3 (at 8 s)
+    /// are lost and how many are violations.
     #[test]
     fn final_marker_identifies_lost_writes() {
         const RENUMBERED: u64 = 260_000_000;

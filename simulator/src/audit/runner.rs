@@ -1,4 +1,4 @@
-//! Brings a history and a cluster together, in pieces that fit into memory.
+//! Runs the audit: compares a history with the cluster, in chunks that fit in memory.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,17 +16,17 @@ use crate::history::{self, HistoryPartEnd, HistoryReadError, HistorySegmentHeade
 use crate::plan::LoadPlan;
 use crate::run::api::SimApiError;
 
-/// Operations held in memory at a time.
+/// Maximum number of operations held in memory at a time.
 const OPERATIONS_MAX: u64 = 2_000_000;
-/// Pieces a large history is divided into; beyond, pieces get larger.
+/// Maximum number of chunks. Beyond this, the chunks grow instead.
 const CHUNKS_MAX: u64 = 256;
-/// Subjects read at the same time.
+/// Number of subjects read concurrently.
 const READERS: usize = 16;
-/// Segments of each part that a sample looks at, the newest: what it costs does not grow with the run.
+/// A sampled audit reads only this many of each part's newest segments, so its cost does not grow with the run.
 const SAMPLED_SEGMENTS: usize = 2;
 
 const EMPTY_SECTION: FinalSection = FinalSection { version: 0, mark: None };
-/// The twin of a device that is not there.
+/// The twin assumed for a device that does not exist.
 const EMPTY_TWIN: FinalTwin = FinalTwin {
     desired: EMPTY_SECTION,
     reported: EMPTY_SECTION,
@@ -34,34 +34,34 @@ const EMPTY_TWIN: FinalTwin = FinalTwin {
 
 #[derive(Debug, thiserror::Error)]
 pub enum AuditError {
-    #[error("the history: {0}")]
+    #[error("failed to read the history: {0}")]
     History(#[from] HistoryReadError),
-    #[error("the cluster could not be read back: {0}")]
+    #[error("failed to read data back from the cluster: {0}")]
     Cluster(#[from] SimApiError),
-    #[error("the audit's own files: {0}")]
+    #[error("failed to access the audit's temporary files: {0}")]
     Disk(#[from] std::io::Error),
 }
 
-/// What an audit is told beside history and cluster.
+/// Inputs of an audit.
 pub struct AuditInput<'a> {
     pub plan: &'a LoadPlan,
     pub history: &'a Path,
-    /// Runs of this history, in order; part `r0-…` belongs to the first.
+    /// The runs in this history, in order; part `r0-…` belongs to the first.
     pub runs: &'a [u32],
-    /// When devices were told to leave; real µs. Desired changes are judged up to here.
+    /// Time at which devices were asked to disconnect, in real µs. Desired changes are checked up to this time.
     pub sending_ended_us: u64,
-    /// Returns of the cluster to former moments, in order.
+    /// Restores of the cluster during the run, in order.
     pub restored: &'a [RestoreEvent],
-    /// Room for pieces of a history that does not fit into memory.
+    /// Directory for the chunks of a history that does not fit in memory.
     pub scratch: PathBuf,
     /// Messages read back so far.
     pub read: &'a AtomicU64,
 }
 
-/// Audits everything.
+/// Runs a full audit.
 ///
 /// # Errors
-/// History or cluster cannot be read; the findings would be incomplete, so there are none.
+/// Fails if the history or the cluster cannot be read. Partial findings are not returned.
 pub async fn audit(input: &AuditInput<'_>, source: &impl AuditSource) -> Result<AuditFindings, AuditError> {
     let mut per_subject = vec![0u32; input.plan.roster.subjects() as usize];
     let mut unknown_subjects = 0u64;
@@ -79,21 +79,21 @@ pub async fn audit(input: &AuditInput<'_>, source: &impl AuditSource) -> Result<
         if tail.ending != HistoryPartEnd::Closed {
             is_complete = false;
             findings.remarks.push(format!(
-                "part {} of the history ends early: what it does not know is not judged",
+                "history part {} ends early: operations that it did not record were not checked",
                 part.part
             ));
         }
         if tail.missing_segments > 0 {
             is_complete = false;
             findings.remarks.push(format!(
-                "the first {} segments of part {} were deleted to save room and are not judged",
+                "the first {} segments of part {} were deleted to save disk space and were not checked",
                 tail.missing_segments, part.part
             ));
         }
     }
     if unknown_subjects > 0 {
         findings.remarks.push(format!(
-            "{unknown_subjects} records are of devices that this scenario does not have"
+            "{unknown_subjects} records belong to devices that are not in this scenario"
         ));
     }
     let chunks = chunk_ranges(&per_subject);
@@ -111,11 +111,11 @@ pub async fn audit(input: &AuditInput<'_>, source: &impl AuditSource) -> Result<
     Ok(findings)
 }
 
-/// Audits some subjects while the run goes on: what the newest part of the history has now must be in
-/// the cluster afterwards. Final states are not judged.
+/// Audits some subjects during the run: everything in the newest history segments must be in the cluster when it is
+/// read afterwards. Final states are not checked.
 ///
 /// # Errors
-/// As [`audit`].
+/// Same as [`audit`].
 pub async fn sample(
     input: &AuditInput<'_>,
     source: &impl AuditSource,
@@ -138,14 +138,14 @@ pub async fn sample(
     check_subjects(input, source, ledgers, false, false).await
 }
 
-/// `r2-w0-t1` was recorded by the third run.
+/// Returns the run that recorded `part`. For example, `r2-w0-t1` belongs to the third run.
 fn run_of(part: &str, runs: &[u32]) -> u32 {
     let digits = part.strip_prefix('r').and_then(|rest| rest.split('-').next());
     let at = digits.and_then(|digits| digits.parse::<usize>().ok()).unwrap_or(0);
     runs.get(at).copied().unwrap_or(0)
 }
 
-/// Ranges of subjects with so few operations that they fit.
+/// Divides the subjects into ranges whose operations fit in memory.
 fn chunk_ranges(per_subject: &[u32]) -> Vec<std::ops::Range<u32>> {
     let total: u64 = per_subject.iter().map(|count| u64::from(*count)).sum();
     let limit = OPERATIONS_MAX.max(total / CHUNKS_MAX);
@@ -161,7 +161,7 @@ fn chunk_ranges(per_subject: &[u32]) -> Vec<std::ops::Range<u32>> {
     chunks
 }
 
-/// Copies a history that does not fit into a directory per piece. `None`: it fits.
+/// Copies a large history into one directory per chunk. Returns `None` if the history fits in memory.
 fn split(
     input: &AuditInput<'_>,
     parts: &[history::HistoryPartFiles],
@@ -230,7 +230,7 @@ async fn check_subjects(
     is_complete: bool,
     is_final: bool,
 ) -> Result<AuditFindings, AuditError> {
-    // Nothing is asked of whom nothing is known.
+    // Skip subjects that have no recorded operations.
     ledgers.retain(|_, ledger| ledger.operations > 0);
     let checks = ledgers
         .into_iter()
@@ -264,7 +264,8 @@ async fn check_subject(
     let first_retained_seq = registration.map_or(1, |registration| registration.first_seq);
     let acked = ledger.messages.iter().filter(|message| message.has_flag(ACKED));
     let first_acked_us = acked.map(|message| message.at_us).min();
-    // Who was registered after something of it was acknowledged had been deleted before; clocks may differ.
+    // A registration that is newer than an acknowledgement means that the device was deleted in between. Allow for
+    // clock skew.
     let is_deleted = first_acked_us.is_some_and(|at_us| {
         registration.is_none_or(|registration| registration.created_us > at_us.saturating_add(CLOCK_SKEW_US))
     });
@@ -281,7 +282,7 @@ async fn check_subject(
         input.read.fetch_add(page.len() as u64, Ordering::Relaxed);
         page.iter().for_each(|stored| comparison.stored(stored));
         match page.last() {
-            // A page that does not advance would be read for ever.
+            // Stop if the page does not advance, to avoid an infinite loop.
             Some(last) if last.seq > after => after = last.seq,
             _ => break,
         }
@@ -296,7 +297,7 @@ async fn check_subject(
         .chain(&ledger.reported)
         .any(|op| twin::is_write(op.kind));
     let twins = match is_final && wrote {
-        // A device that nobody knows any more holds nothing.
+        // Treat the twin of a deleted device as empty.
         true => Some(source.twins(device_ref).await?.unwrap_or(EMPTY_TWIN)),
         false => None,
     };
@@ -314,8 +315,7 @@ async fn check_subject(
     Ok(findings)
 }
 
-/// A device must have seen the newest acknowledged change of its desired properties after which it
-/// was connected long enough.
+/// Checks that the device observed the latest acknowledged desired change after which it stayed connected long enough.
 fn check_desired_delivery(
     input: &AuditInput<'_>,
     subject: u32,
@@ -326,7 +326,7 @@ fn check_desired_delivery(
     let plan = input.plan;
     let fleet = plan.roster.fleet_of_subject(subject);
     let profile = plan.loaded.profile(fleet);
-    // Whoever steals ids or does not read cannot complain.
+    // A misbehaving device, such as one that steals IDs or does not read, has no delivery guarantee.
     if profile.twin.is_none() || profile.misbehave.is_some() {
         return;
     }
@@ -352,7 +352,7 @@ fn check_desired_delivery(
             at_us: newest.end_us,
             receipt: None,
             what: format!(
-                "desired version {} (write {}) never reached the device, which saw version {} last",
+                "desired version {} (write {}) never reached the device; the last version it received was {}",
                 newest.version, newest.n, ledger.seen_version
             ),
         });

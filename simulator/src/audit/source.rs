@@ -1,4 +1,4 @@
-//! Where stored messages and twins are read from: the operator's API, or whatever a test brings.
+//! The audit's data source for stored messages and twins: the HTTP API, or a test double.
 
 use std::fmt;
 use std::future::Future;
@@ -18,21 +18,21 @@ use crate::drive::Endpoints;
 use crate::history::digest;
 use crate::run::api::{SimApiClient, SimApiError};
 
-/// Messages per page; the API allows no more.
+/// Messages per page; the API maximum.
 const PAGE_SIZE: usize = 1_000;
-/// The clocks of a node and of the simulator may differ by this when a device begins; wider, and an earlier run of
-/// the same scenario would be taken for this one. Unit: µs.
+/// Allowed clock skew between a node and the simulator when a device starts, in µs. With a larger value, an earlier run
+/// of the same scenario could be mistaken for this one.
 pub const CLOCK_SKEW_US: u64 = 5_000_000;
 
-/// A device by its names.
+/// Identifies a device by tenant and ID.
 #[derive(Clone, Copy, Debug)]
 pub struct AuditedDevice<'a> {
-    /// `None`: the cluster's default.
+    /// `None` means the default tenant.
     pub tenant: Option<&'a str>,
     pub id: &'a str,
 }
 
-/// `lamp`, or `lamp@acme`.
+/// Formats as `lamp` or `lamp@acme`.
 impl fmt::Display for AuditedDevice<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.id)?;
@@ -40,33 +40,33 @@ impl fmt::Display for AuditedDevice<'_> {
     }
 }
 
-/// What a device's registration says of its telemetry.
+/// The fields of a device's registration that the audit needs.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct AuditedRegistration {
-    /// 1 unless retention removed the beginning.
+    /// The first retained sequence number; 1 unless retention removed older messages.
     pub first_seq: u64,
-    /// When the device was registered, by a node's clock; real µs since the run began, 0: before, or not known.
+    /// Registration time by a node's clock, in real µs since the start of the run; 0 if earlier or unknown.
     pub created_us: u64,
     /// The registration's ETag as a number; 0 if it is not known.
     pub etag: u64,
 }
 
-/// Both sections of a twin in the end.
+/// The final state of both twin sections.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct FinalTwin {
     pub desired: FinalSection,
     pub reported: FinalSection,
 }
 
-/// What is stored.
+/// Read access to the data that the cluster stored.
 pub trait AuditSource: Send + Sync {
-    /// `None`: nobody knows the device.
+    /// Returns `None` if the device is not registered.
     fn registration(
         &self,
         device: AuditedDevice<'_>,
     ) -> impl Future<Output = Result<Option<AuditedRegistration>, SimApiError>> + Send;
 
-    /// Messages behind `after`, in the order of `seq`; an empty page is the end.
+    /// Returns the messages after sequence number `after`, in order. An empty page marks the end.
     fn telemetry(
         &self,
         device: AuditedDevice<'_>,
@@ -76,19 +76,19 @@ pub trait AuditSource: Send + Sync {
     fn twins(&self, device: AuditedDevice<'_>) -> impl Future<Output = Result<Option<FinalTwin>, SimApiError>> + Send;
 }
 
-/// A cluster, over HTTP.
+/// Reads from a cluster over HTTP.
 pub struct HttpAuditSource {
     api: SimApiClient,
     deadline: Duration,
-    /// When the run began that is read back, µs since 1970; 0: not known.
+    /// Start of the audited run, in µs since the Unix epoch; 0 if unknown.
     start_unix_us: u64,
-    /// How long it went on, µs.
+    /// Duration of the run, in µs.
     duration_us: u64,
 }
 
 impl HttpAuditSource {
     /// # Errors
-    /// There is nobody to ask.
+    /// Fails if no API client can be created for `endpoints`.
     pub fn new(endpoints: &Endpoints, deadline: Duration) -> Result<Self, SimApiError> {
         Ok(Self {
             api: SimApiClient::new(endpoints)?,
@@ -98,7 +98,8 @@ impl HttpAuditSource {
         })
     }
 
-    /// Tells what was stored before the run, which began at `begin_unix_us`, µs since 1970, and what while it went on.
+    /// Sets the run's start (µs since the Unix epoch) and duration, which classify messages as stored before or during
+    /// the run.
     pub fn with_run_window(self, start_unix_us: u64, duration_us: u64) -> Self {
         Self {
             start_unix_us,
@@ -142,7 +143,7 @@ struct StoredTelemetryItem {
     body_base64: Option<String>,
 }
 
-/// A body that is there, also where it is `null`.
+/// Deserializes a present body as `Some`, even if it is `null`.
 fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
     Box::<RawValue>::deserialize(deserializer).map(Some)
 }
@@ -180,13 +181,13 @@ impl StoredTelemetryItem {
     }
 }
 
-/// µs since 1970 of a time as the API tells it.
+/// Parses an API timestamp into µs since the Unix epoch.
 fn unix_us(text: &str) -> Option<i128> {
     let at = OffsetDateTime::parse(text, &Rfc3339).ok()?;
     Some(at.unix_timestamp_nanos() / 1_000)
 }
 
-/// The mark that a write of the simulator's leaves in a section.
+/// Returns the marker (run and write number) that a simulator write leaves in a twin section.
 pub fn write_marker(section: &serde_json::Value) -> Option<(u32, u64)> {
     let number = |name: &str| section.pointer(&format!("/sim/{name}"))?.as_u64();
     Some((u32::try_from(number("run")?).ok()?, number("k")?))
@@ -246,7 +247,7 @@ mod tests {
             .into_stored(1_767_225_600_000_000, 60_000_000)
     }
 
-    /// Rows: what was sent, and how the API shows it.
+    /// Each case is a sent payload and its representation in the API.
     #[test]
     fn payload_digest_survives_round_trip() {
         let rows: [(&[u8], &str); 6] = [
@@ -264,12 +265,12 @@ mod tests {
         assert_ne!(read(r#"{"seq": 1, "body": null}"#).digest, digest(b""));
     }
 
-    /// The run begins with the year 2026.
+    /// The run starts at 2026-01-01T00:00:00Z.
     #[test]
     fn classifies_messages_stored_before_and_during_run() {
         for (enqueued_at, is_earlier, is_meanwhile) in [
             ("2025-12-31T23:59:50.000Z", true, false),
-            ("2025-12-31T23:59:58.000Z", false, false), // by the clock of another machine
+            ("2025-12-31T23:59:58.000Z", false, false), // within the allowed clock skew
             ("2026-01-01T00:00:01.000Z", false, false),
             ("2026-01-01T00:00:30.000Z", false, true),
             ("2026-01-01T00:01:30.000Z", false, false),

@@ -1,4 +1,4 @@
-//! One subject's telemetry: what it sent against what is stored, page by page.
+//! Telemetry checker: compares the messages that one subject sent with the stored messages, page by page.
 
 use super::anonymous::{AnonymousMatcher, StoredMessageOrigin};
 use super::findings::{AuditFindings, AuditInvariant, AuditViolation};
@@ -12,30 +12,30 @@ pub struct ReadBackMessage {
     pub message_id: Option<String>,
     /// [`crate::history::digest`] of the body.
     pub digest: u32,
-    /// It was stored before the run began, by the clock of a node. `false` also where that is not known.
+    /// The message was stored before the run started, by a node's clock. `false` if unknown.
     pub is_earlier: bool,
-    /// It was certainly stored while the run went on.
+    /// The message was definitely stored during the run.
     pub is_during_run: bool,
 }
 
-/// Compares one subject. Feed it what is stored in the order of `seq`, then `finish`.
+/// Checks one subject. Pass it the stored messages in `seq` order, then call `finish`.
 pub struct TelemetryChecker<'a> {
     device: &'a str,
     ledger: &'a SubjectLedger,
-    /// Runs of this history; messages of others are not judged.
+    /// The runs in this history. Messages of other runs are not checked.
     runs: &'a [u32],
-    /// The history was closed in order, so it knows everything that was sent.
+    /// The history was closed cleanly, so it contains every sent message.
     is_complete: bool,
-    /// Seq of each message of the ledger; 0: not seen.
+    /// Stored sequence number of each ledger message; 0 if not found yet.
     stored_seqs: Vec<u64>,
     anonymous: AnonymousMatcher,
-    /// Highest place in the ledger that was stored so far.
+    /// Highest ledger index found so far.
     highest: Option<usize>,
     next_seq: u64,
     first_seq: u64,
-    /// Something of the run was found: what follows in `seq` is no older, whatever a node's clock says.
+    /// A message of this run was found, so no later `seq` predates the run, regardless of node clocks.
     found_run_message: bool,
-    /// Something from before the run is kept, so that retention removed nothing of the run.
+    /// A message from before the run is retained, so retention removed none of this run's messages.
     retains_earlier_message: bool,
     restored: &'a [RestoreEvent],
     eras: SequenceEras,
@@ -43,7 +43,7 @@ pub struct TelemetryChecker<'a> {
 }
 
 impl<'a> TelemetryChecker<'a> {
-    /// `first_seq`: what the device's registration says; retention removed what is before.
+    /// `first_seq` comes from the device's registration; retention removed all earlier messages.
     pub fn new(device: &'a str, ledger: &'a SubjectLedger, runs: &'a [u32], is_complete: bool, first_seq: u64) -> Self {
         Self {
             device,
@@ -63,7 +63,7 @@ impl<'a> TelemetryChecker<'a> {
         }
     }
 
-    /// The cluster returned to former moments meanwhile.
+    /// Sets the restores that occurred during the run.
     pub fn restored(mut self, restored: &'a [RestoreEvent]) -> Self {
         self.restored = restored;
         self
@@ -73,7 +73,7 @@ impl<'a> TelemetryChecker<'a> {
         self.findings.stored += 1;
         let last = self.next_seq - 1;
         if stored.seq != self.next_seq && !self.eras.try_start(stored.seq, last, self.restored.len()) {
-            let description = format!("seq {} where {} belongs", stored.seq, self.next_seq);
+            let description = format!("found seq {}, expected {}", stored.seq, self.next_seq);
             self.record_violation(AuditInvariant::SeqGapFree, 0, stored.seq, None, description);
         }
         self.next_seq = stored.seq + 1;
@@ -106,7 +106,7 @@ impl<'a> TelemetryChecker<'a> {
             .binary_search_by_key(&(run, n), |message| (message.run, message.n));
         let Ok(index) = found else {
             if self.is_complete {
-                let description = format!("message {n} is stored with seq {} and was never sent", stored.seq);
+                let description = format!("message {n} is stored with seq {} but was never sent", stored.seq);
                 self.record_violation(AuditInvariant::NothingInvented, n, stored.seq, None, description);
             } else {
                 self.findings.unrecorded += 1;
@@ -116,7 +116,7 @@ impl<'a> TelemetryChecker<'a> {
         let message = self.ledger.messages[index];
         if message.has_flag(NEVER_SENT) {
             let description = format!(
-                "message {n} is stored with seq {} and was dropped before it was sent",
+                "message {n} is stored with seq {} but was dropped before it was sent",
                 stored.seq
             );
             self.record_violation(
@@ -143,7 +143,10 @@ impl<'a> TelemetryChecker<'a> {
     fn check_position(&mut self, index: usize, stored: &ReadBackMessage, message: &LedgerMessage) {
         let stored_seq = self.stored_seqs[index];
         if stored_seq != 0 {
-            let description = format!("message {} has seq {stored_seq} and {}", message.n, stored.seq);
+            let description = format!(
+                "message {} is stored twice, with seq {stored_seq} and {}",
+                message.n, stored.seq
+            );
             self.record_violation(
                 AuditInvariant::StoredOnce,
                 message.n,
@@ -151,7 +154,7 @@ impl<'a> TelemetryChecker<'a> {
                 Some(message),
                 description,
             );
-            return; // a duplicate is told as that, not as disorder as well
+            return; // do not also report a duplicate as out of order
         }
         self.stored_seqs[index] = stored.seq;
         match self.highest {
@@ -170,7 +173,7 @@ impl<'a> TelemetryChecker<'a> {
         }
     }
 
-    /// Everything stored was fed; what is missing now is missing.
+    /// Finishes the check after the last stored message and reports the missing messages.
     pub fn finish(mut self) -> AuditFindings {
         self.eras.end(self.next_seq - 1);
         let first_found = self.stored_seqs.iter().position(|stored_seq| *stored_seq != 0);
@@ -190,7 +193,7 @@ impl<'a> TelemetryChecker<'a> {
                 && guarantees_not_stored(message.code)
             {
                 let description = format!(
-                    "message {} was refused with {:#04x} and has seq {stored_seq}",
+                    "message {} was rejected with {:#04x} but is stored with seq {stored_seq}",
                     message.n, message.code
                 );
                 self.record_violation(
@@ -202,7 +205,10 @@ impl<'a> TelemetryChecker<'a> {
                 );
             }
             if message.has_flag(ACKED_OUT_OF_ORDER) {
-                let description = format!("the acknowledgement of message {} overtook an earlier one", message.n);
+                let description = format!(
+                    "the acknowledgement of message {} arrived before that of an earlier message",
+                    message.n
+                );
                 self.record_violation(
                     AuditInvariant::AcksInOrder,
                     message.n,
@@ -217,7 +223,7 @@ impl<'a> TelemetryChecker<'a> {
         self.findings
     }
 
-    /// `is_before`: nothing that was sent up to it is stored.
+    /// `is_before` means that no message sent up to and including this one is stored.
     fn check_acked(&mut self, message: &LedgerMessage, stored_seq: u64, is_before: bool) {
         self.findings.acked += 1;
         if stored_seq == 0 {
@@ -225,9 +231,9 @@ impl<'a> TelemetryChecker<'a> {
                 return self.count_lost(message, age_us);
             }
             let has_expired = match message.seq {
-                // Numbers begin anew with a restore, and retention has had no time.
+                // A restore renumbers the messages, and retention has not had time to run.
                 _ if !self.restored.is_empty() => false,
-                // Without a receipt: the oldest expire first, and no more of them than were removed.
+                // Without a receipt: the oldest messages expire first, and no more can expire than were removed.
                 0 => is_before && !self.retains_earlier_message && self.findings.expired < self.first_seq - 1,
                 seq => seq < self.first_seq,
             };
@@ -239,7 +245,7 @@ impl<'a> TelemetryChecker<'a> {
                 0 => String::new(),
                 seq => format!(" (seq {seq})"),
             };
-            let description = format!("message {}{seq} was acknowledged and is not stored", message.n);
+            let description = format!("message {}{seq} was acknowledged but is not stored", message.n);
             self.record_violation(
                 AuditInvariant::AckedSurvive,
                 message.n,
@@ -249,7 +255,7 @@ impl<'a> TelemetryChecker<'a> {
             );
         } else if message.seq != 0 && message.seq != stored_seq {
             let description = format!(
-                "message {} has seq {stored_seq}, its receipt says {}",
+                "message {} has seq {stored_seq}, but its receipt has seq {}",
                 message.n, message.seq
             );
             self.record_violation(
@@ -262,11 +268,11 @@ impl<'a> TelemetryChecker<'a> {
         }
     }
 
-    /// It went with the former cluster. Its number must not come back with another message.
+    /// Counts a message lost in a restore and checks that its sequence number was not reused.
     fn count_lost(&mut self, message: &LedgerMessage, age_us: u64) {
         if message.seq != 0 && self.eras.contains(message.seq) {
             let description = format!(
-                "message {} went with the former cluster, and seq {} of its receipt names another one",
+                "message {} was lost in a restore, and its seq {} was reused for another message",
                 message.n, message.seq
             );
             return self.record_violation(
@@ -304,13 +310,13 @@ impl<'a> TelemetryChecker<'a> {
     }
 }
 
-/// Run and number of a message id of ours.
+/// Parses a simulator message ID into run and message number.
 fn parse_id(id: &str) -> Option<(u32, u64)> {
     let (run, n) = id.split_once('-')?;
     Some((run.parse().ok()?, n.parse().ok()?))
 }
 
-/// Answers that promise that nothing was stored.
+/// Whether a rejection code guarantees that nothing was stored.
 fn guarantees_not_stored(code: u16) -> bool {
     matches!(code, 0x97 | 429 | 503)
 }

@@ -1,17 +1,17 @@
-//! A section of a twin as a versioned register: rules that a sort can check.
+//! Twin checker: treats a twin section as a versioned register and checks rules that need only sorting.
 //!
-//! (A) each version belongs to one write; (B) nothing returns a version before its write began;
-//! (C) what starts after something returned version v returns at least v, and a write more than v;
-//! (D) in the end the section is at least at the newest acknowledged version, and holds its mark.
+//! (A) Each version belongs to one write. (B) No read returns a version before its write started. (C) After any
+//! operation returned version v, a later read returns at least v and a later write more than v. (D) The final section
+//! is at least at the latest acknowledged version and contains that write's marker.
 
 use super::findings::{AuditFindings, AuditInvariant, AuditViolation};
 use super::ledger::TwinOp;
 use crate::history::{SimOpKind, SimOpOutcome};
 
-/// Clocks of two processes of one machine may differ by this. Unit: µs.
+/// Allowed clock skew between two processes on one machine, in µs.
 const CLOCK_SKEW_US: u64 = 2_000;
 
-/// A section as it was read in the end.
+/// A twin section as read at the end of the run.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct FinalSection {
     pub version: u64,
@@ -23,7 +23,7 @@ pub fn is_write(kind: SimOpKind) -> bool {
     matches!(kind, SimOpKind::Report | SimOpKind::DesiredWrite)
 }
 
-/// Judges one section of one device. `last`: `None` when it was not read in the end.
+/// Checks one section of one device. `last` is `None` if the final state was not read.
 pub fn check(device: &str, section: &str, ops: &[TwinOp], last: Option<FinalSection>, findings: &mut AuditFindings) {
     findings.twin_operations += ops.len() as u64;
     let mut answered: Vec<&TwinOp> = ops
@@ -80,10 +80,10 @@ impl TwinSectionChecker<'_> {
         writes.sort_by_key(|op| op.version);
         for read in answered.iter().filter(|op| !is_write(op.kind)) {
             let Ok(at) = writes.binary_search_by_key(&read.version, |op| op.version) else {
-                continue; // somebody else's write, or one without an answer
+                continue; // written by another client, or by an unanswered write
             };
             if read.end_us + CLOCK_SKEW_US < writes[at].begin_us {
-                let description = format!("a read returned version {} before its write began", read.version);
+                let description = format!("a read returned version {} before its write started", read.version);
                 self.record_violation(AuditInvariant::TwinReadsFresh, read, description, findings);
             }
         }
@@ -99,11 +99,14 @@ impl TwinSectionChecker<'_> {
                 ended += 1;
             }
             if is_write(op.kind) && op.version <= highest {
-                let description = format!("write {} got version {} after {highest} was there", op.n, op.version);
+                let description = format!(
+                    "write {} got version {} although version {highest} already existed",
+                    op.n, op.version
+                );
                 self.record_violation(AuditInvariant::TwinVersionsGrow, op, description, findings);
             } else if op.version < highest {
                 let description = format!(
-                    "a read returned version {} after {highest} was there: stale",
+                    "stale read: returned version {} although version {highest} already existed",
                     op.version
                 );
                 self.record_violation(AuditInvariant::TwinReadsFresh, op, description, findings);
@@ -124,7 +127,7 @@ impl TwinSectionChecker<'_> {
         };
         if last.version < newest.version {
             let description = format!(
-                "version {} was there, in the end it is {}",
+                "version {} was observed, but the final version is {}",
                 newest.version, last.version
             );
             self.record_violation(AuditInvariant::TwinWritesSurvive, newest, description, findings);
@@ -134,7 +137,7 @@ impl TwinSectionChecker<'_> {
             .max_by_key(|op| op.version)
             .filter(|op| op.version == last.version)
         else {
-            return; // written since by somebody else, or by a write without an answer
+            return; // overwritten by another client, or by an unanswered write
         };
         if last.mark != Some((newest.run, newest.n)) {
             let unanswered = ops
@@ -142,14 +145,14 @@ impl TwinSectionChecker<'_> {
                 .any(|op| is_write(op.kind) && last.mark == Some((op.run, op.n)));
             let content = last
                 .mark
-                .map_or("nothing of ours".to_owned(), |(_, k)| format!("write {k}"));
+                .map_or("no write of this run".to_owned(), |(_, k)| format!("write {k}"));
             let suffix = if unanswered {
-                ", which is another one of this run"
+                ", which is another write of this run"
             } else {
                 ""
             };
             let description = format!(
-                "version {} belongs to write {}, and it holds {content}{suffix}",
+                "version {} belongs to write {}, but contains {content}{suffix}",
                 newest.version, newest.n
             );
             self.record_violation(AuditInvariant::TwinWritesSurvive, newest, description, findings);
@@ -202,7 +205,7 @@ mod tests {
                 &[],
             ),
             (
-                "at the same time",
+                "concurrent operations",
                 vec![
                     op(W, 1, 1, 0, 1),
                     op(W, 2, 2, 2, 9),
@@ -219,31 +222,31 @@ mod tests {
                 &[AuditInvariant::TwinReadsFresh],
             ),
             (
-                "backwards between reads",
+                "non-monotonic reads",
                 vec![op(R, 1, 5, 0, 1), op(R, 2, 4, 2, 3)],
                 None,
                 &[AuditInvariant::TwinReadsFresh],
             ),
             (
-                "before its write",
+                "read before its write",
                 vec![op(R, 1, 1, 0, 1), op(W, 1, 1, 5, 6)],
                 end(1, 1),
                 &[AuditInvariant::TwinReadsFresh, AuditInvariant::TwinVersionsGrow],
             ),
             (
-                "one version twice",
+                "duplicate version",
                 vec![op(W, 1, 1, 0, 3), op(W, 2, 1, 0, 3)],
                 None,
                 &[AuditInvariant::TwinVersionsGrow],
             ),
             (
-                "lost in the end",
+                "lost write",
                 vec![op(W, 1, 1, 0, 1), op(W, 2, 2, 2, 3)],
                 end(1, 1),
                 &[AuditInvariant::TwinWritesSurvive],
             ),
             (
-                "another's content",
+                "wrong content",
                 vec![op(W, 1, 1, 0, 1), op(W, 2, 2, 2, 3)],
                 end(2, 1),
                 &[AuditInvariant::TwinWritesSurvive],
@@ -258,7 +261,7 @@ mod tests {
         }
     }
 
-    /// Unanswered writes may have happened or not.
+    /// An unanswered write may or may not have been applied.
     #[test]
     fn unknown_writes_are_not_violations() {
         let mut lost = op(SimOpKind::DesiredWrite, 2, 0, 2, 3);

@@ -1,4 +1,4 @@
-//! What the machines of a profile do to the connection: tunnels, storms, reboots, bad manners.
+//! Applies a profile's behavior to a device's connection: outages, reconnect storms, firmware reboots and misbehavior.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU16;
@@ -12,14 +12,14 @@ use crate::profiles::firmware::{SimFirmwareRequest, SimFirmwareUpdater, SimUpdat
 use crate::profiles::misbehavior::{self, Habits};
 use crate::profiles::outage::OutageSchedule;
 
-/// Scenario µs; `u64::MAX`: no limit.
+/// The time after which no outages occur, in scenario µs; `u64::MAX` if there is no limit.
 fn outages_until_us(cx: &DriveContext) -> u64 {
     let until = cx.plan.loaded.scenario.run.outages_until;
     until.map_or(u64::MAX, |until| until.micros())
 }
 
 impl BehaviorSchedules {
-    /// `from_us`: when the device connects first. Storms before are over, outages are stepped over.
+    /// `from_us` is the time of the device's first connection. Storms and outages before it are skipped.
     pub fn new(
         plan: &DevicePlan,
         fleet: &FleetContext,
@@ -39,7 +39,7 @@ impl BehaviorSchedules {
         };
         let mut outages = outages.map(|connectivity| OutageSchedule::new(connectivity, rng));
         if let Some(first) = &mut outages {
-            // Counted from when the device connects.
+            // Outage times are relative to the device's connect time.
             first.start_us += plan.connect_us;
             first.end_us += plan.connect_us;
             first.limit(outages_until_us(cx));
@@ -64,7 +64,7 @@ impl BehaviorSchedules {
         }
     }
 
-    /// A connection begins; its bad manners count from here.
+    /// Schedules misbehavior relative to the start of a new connection.
     pub fn on_connected(&mut self, habits: &Habits, now_us: u64, rng: &mut SeededRng) {
         let mut next = |mean: Option<u64>| {
             mean.map_or(u64::MAX, |mean| {
@@ -77,7 +77,7 @@ impl BehaviorSchedules {
         self.pending_responses.clear();
     }
 
-    /// When the first of them wants something. Scenario µs.
+    /// Time of the next scheduled behavior, in scenario µs.
     pub fn next_us(&self) -> u64 {
         let outage = self.outages.as_ref().map_or(u64::MAX, |outages| outages.start_us);
         let storm = self.storms.front().copied().unwrap_or(u64::MAX);
@@ -105,7 +105,7 @@ impl BehaviorSchedules {
 }
 
 impl SimDevice {
-    /// Does what is due; `false` when the connection is no more.
+    /// Runs the behaviors that are due. Returns `false` if the connection was closed.
     pub fn run_behaviors(&mut self, cx: &mut DriveContext) -> bool {
         let now = cx.scenario_now_us();
         if self.behaviors.next_us() > now || cx.mode != DriveMode::Run {
@@ -113,7 +113,7 @@ impl SimDevice {
         }
         self.update_firmware(cx);
         if !self.is_live() {
-            return false; // it reboots
+            return false; // the device is rebooting
         }
         self.respond_to_calls(now, cx);
         if self.behaviors.gone_us <= now {
@@ -139,8 +139,7 @@ impl SimDevice {
         self.is_live()
     }
 
-    /// The end of an outage that has begun. Those that passed while the device was away anyway are
-    /// stepped over.
+    /// Returns the end of the current outage, if any. Skips outages that passed while the device was already offline.
     fn outage(&mut self, now: u64, limit_us: u64) -> Option<u64> {
         let (outages, plan) = (
             self.behaviors.outages.as_mut()?,
@@ -230,7 +229,7 @@ impl SimDevice {
         self.behaviors.fetch = url.filter(|_| bytes > 0).and_then(|url| cx.fetch(url, bytes));
     }
 
-    /// `false`: it is under way, and the update waits for it.
+    /// Returns `false` while the download is in progress; the update waits for it.
     fn has_downloaded(&mut self, now: u64) -> bool {
         let (Some(fetch), Some(updater)) = (&self.behaviors.fetch, &mut self.behaviors.updater) else {
             return true;
@@ -269,7 +268,7 @@ impl SimDevice {
         }
     }
 
-    /// What the updater does while the device is away: it comes back from its reboot.
+    /// Advances the firmware updater while the device is offline, so that a reboot completes.
     pub fn run_offline_behaviors(&mut self, cx: &mut DriveContext) {
         self.update_firmware(cx);
     }
@@ -284,7 +283,7 @@ impl SimDevice {
         }
     }
 
-    /// Asks for everything the profile lives by; a server that kept the session knows already.
+    /// Subscribes to the topics that the profile needs, unless the server still has the session.
     pub fn subscribe(&mut self, session_present: bool, cx: &mut DriveContext) {
         let profile = &self.fleet.profile;
         let has_twin = profile.twin.is_some();
@@ -301,7 +300,7 @@ impl SimDevice {
                 let packet_id = NonZeroU16::new(self.in_flight.packet_id()).expect("packet ids are not 0");
                 match self.codec.subscribe(packet_id, filter, &mut out) {
                     Ok(()) => self.pending_subscriptions += 1,
-                    Err(_) => cx.tally.error("subscription that cannot be written".into()),
+                    Err(_) => cx.tally.error("failed to encode a subscription".into()),
                 }
             }
             if let Some(wire) = &mut self.socket {
@@ -313,7 +312,7 @@ impl SimDevice {
         }
     }
 
-    /// A SUBACK came.
+    /// Handles a SUBACK.
     pub fn on_suback(&mut self, cx: &mut DriveContext) {
         self.pending_subscriptions = self.pending_subscriptions.saturating_sub(1);
         if self.pending_subscriptions == 0 {
@@ -322,8 +321,8 @@ impl SimDevice {
         }
     }
 
-    /// What changed while it was away reaches a device by asking. It asks when its subscriptions
-    /// are in force: a change between the answer and an earlier SUBACK would reach nobody.
+    /// Fetches the twin to pick up changes made while the device was offline. This runs only after all subscriptions
+    /// are acknowledged; otherwise a change between the response and the SUBACK would be missed.
     fn catch_up(&mut self, cx: &mut DriveContext) {
         let profile = &self.fleet.profile;
         let obeys = profile.twin.as_ref().is_some_and(|twin| !twin.obey.is_empty());

@@ -1,4 +1,4 @@
-//! Real time since the run began, in µs, the same in every thread and process of it.
+//! The run clock: real time in µs since the start of the run, consistent across all of its threads and processes.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -10,7 +10,7 @@ pub struct RunClock {
 }
 
 impl RunClock {
-    /// A run that begins (or began) at `begin_unix_us`, µs since 1970.
+    /// Creates a clock for a run that starts (or started) at `begin_unix_us`, in µs since the Unix epoch.
     pub fn new(begin_unix_us: u64, compression: f64) -> Self {
         let (now, unix) = (Instant::now(), unix_us());
         let start = match begin_unix_us.checked_sub(unix) {
@@ -26,22 +26,22 @@ impl RunClock {
         }
     }
 
-    /// The start of the run, in ms since 1970.
+    /// The start of the run, in ms since the Unix epoch.
     pub fn start_unix_ms(&self) -> i64 {
         i64::try_from(self.begin_unix_us / 1_000).unwrap_or(i64::MAX)
     }
 
-    /// 0 before the beginning.
+    /// Returns 0 before the start of the run.
     pub fn now_us(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Scenario time of a real one.
+    /// Converts real time to scenario time.
     pub fn scenario_us(&self, real_us: u64) -> u64 {
         (real_us as f64 * self.compression) as u64
     }
 
-    /// Real time of a scenario one; `u64::MAX` stays never.
+    /// Converts scenario time to real time. `u64::MAX` (never) is preserved.
     pub fn real_us(&self, scenario_us: u64) -> u64 {
         match scenario_us {
             u64::MAX => u64::MAX,
@@ -50,7 +50,7 @@ impl RunClock {
     }
 }
 
-/// µs since 1970.
+/// The current time in µs since the Unix epoch.
 pub fn unix_us() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)

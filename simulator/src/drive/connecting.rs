@@ -1,4 +1,5 @@
-//! Connections of a device: opened, refused, lost, given up, and tried again with full jitter.
+//! Connection lifecycle of a simulated device: connect, handle rejection or loss, disconnect, and retry with full
+//! jitter.
 
 use super::clock::unix_us;
 use super::context::{DriveContext, DriveMode};
@@ -15,7 +16,7 @@ use crate::payloads::SeededRng;
 use crate::protocol::{SimConnectOptions, SimMqttCodec, SimMqttVersion};
 use crate::scenario::DeviceProtocol;
 
-/// A CONNECT that was given up may be taken up so much later. µs.
+/// How long the server may take to process an abandoned CONNECT, in µs.
 const ABANDONED_CONNECT_WINDOW_US: u64 = 120_000_000;
 
 impl SimDevice {
@@ -60,7 +61,7 @@ impl SimDevice {
         }
     }
 
-    /// Its own endpoint of those the fleet may use; another one after each failure.
+    /// Selects one of the fleet's endpoints. The device moves to the next one after each failure.
     fn endpoint(&self, cx: &DriveContext) -> Option<Endpoint> {
         let all = cx.endpoints.of(self.plan.protocol);
         let chosen = &self.fleet.spec.endpoints;
@@ -71,7 +72,7 @@ impl SimDevice {
         all.get(at).cloned()
     }
 
-    /// TLS as this device speaks it; `None` where the endpoint does without.
+    /// Creates the device's TLS session; `None` for a plaintext endpoint.
     fn tls_session(
         &mut self,
         endpoint: &Endpoint,
@@ -86,7 +87,7 @@ impl SimDevice {
                 let credentials = self.fleet.credentials.as_ref();
                 let identity = credentials.map(|with| with.certificate(&self.plan.id)).transpose();
                 let identity = identity
-                    .map_err(|_| SimConnectionError::Identity("no certificate of the device's own can be read"))?;
+                    .map_err(|_| SimConnectionError::Identity("failed to read the device's client certificate"))?;
                 trust.device(identity.flatten())?
             }
         };
@@ -123,7 +124,7 @@ impl SimDevice {
         }
     }
 
-    /// HTTP has no CONNECT: a connection that stands is open.
+    /// HTTP has no CONNECT packet, so an established connection is open immediately.
     pub fn open_if_http(&mut self, cx: &mut DriveContext) {
         let is_opening = matches!(self.state, SimDeviceState::Opening { .. });
         let is_open = self.socket.as_ref().is_some_and(DeviceSocket::is_open);
@@ -139,7 +140,7 @@ impl SimDevice {
         let credential = credentials.and_then(|with| with.password(&self.plan.id, unix_us() / 1_000_000));
         let password = credential.or_else(|| expand(&spec.password));
         let of_tenant = || Some(format!("{}@{}", self.plan.id, self.fleet.tenant.as_ref()?));
-        // MQTT 3.1.1 knows no password without a user name.
+        // MQTT 3.1.1 does not allow a password without a user name.
         let username = expand(&spec.username)
             .or_else(of_tenant)
             .or_else(|| password.as_ref().map(|_| self.plan.id.clone()));
@@ -151,14 +152,14 @@ impl SimDevice {
             username: username.as_deref(),
             password: password.as_deref(),
         };
-        let wire = self.socket.as_mut().expect("a connection was just made");
+        let wire = self.socket.as_mut().expect("the connection was just opened");
         let mut out = bytes::BytesMut::new();
         self.codec.connect(&opening, &mut out)?;
         wire.out.extend_from_slice(&out);
         Ok(())
     }
 
-    /// CONNACK was positive: from now on the device may send.
+    /// Handles a successful CONNACK. The device may send from now on.
     pub fn on_opened(&mut self, session_present: bool, receive_maximum: u16, cx: &mut DriveContext) {
         let SimDeviceState::Opening { since_us } = self.state else {
             return;
@@ -181,7 +182,7 @@ impl SimDevice {
         cx.note(self.plan.subject, kind, handshake_code);
         self.enter(SimDeviceState::Live { since_us: cx.now_us }, cx);
         let has_twin = self.fleet.profile.twin.is_some() && !self.is_rival;
-        // A report and a question need room beside a full window of telemetry.
+        // Reserve slots for one twin report and one twin read beside a full telemetry window.
         let reserved = if has_twin { 2 } else { 0 };
         self.window = usize::from(
             self.fleet
@@ -212,7 +213,7 @@ impl SimDevice {
         }
     }
 
-    /// The connection is gone, or never came to be. Tries again after a while.
+    /// Handles a lost connection or a failed connection attempt, and schedules a retry.
     pub fn on_connection_lost(&mut self, error: SimConnectionError, cx: &mut DriveContext) {
         let was_live = self.is_live();
         let is_idle = self.plan.protocol == DeviceProtocol::Http && self.in_flight.is_empty();
@@ -222,10 +223,10 @@ impl SimDevice {
         self.close_socket(cx);
         let is_tls = !was_live && matches!(error.code(), UNTRUSTED | TLS_FAILED);
         if is_tls || error.is_final() {
-            // Its certificate may have been renewed meanwhile.
+            // The device's certificate may have been renewed in the meantime.
             self.tls_config = None;
         }
-        // Whoever has a stolen id is no device of the fleet.
+        // A rival (a client with a duplicate ID) is not counted as part of the fleet.
         if !self.is_rival {
             let (kind, count, stage) = match was_live {
                 true => (ConnectionEventKind::Lost, &mut cx.tally.counts.lost, "lost"),
@@ -262,7 +263,8 @@ impl SimDevice {
         self.start_backlog(cx);
     }
 
-    /// Whether it was another client that took the session: no rival of the scenario's, and no connection of its own.
+    /// Whether an external client took over the session, rather than a scenario rival or one of the device's own
+    /// connections.
     fn is_external_takeover(&self, cx: &DriveContext) -> bool {
         let is_own = self
             .abandoned_us
@@ -270,15 +272,15 @@ impl SimDevice {
         !self.plan.habits.has_rival && !is_own
     }
 
-    /// Servers close HTTP connections on which nothing happens; the next message opens another one.
+    /// Handles the server closing an idle HTTP connection. The next message opens a new one.
     fn close_idle(&mut self, cx: &mut DriveContext) {
         self.close_socket(cx);
         let next_us = self.due.peek().map_or(u64::MAX, |(at, ..)| cx.clock.real_us(at));
         self.enter(SimDeviceState::Idle { until_us: next_us }, cx);
     }
 
-    /// Full jitter: any wait from nothing to the bound, which doubles, so that a fleet does not
-    /// return as one. A refusal that is final for real devices waits as long as it may.
+    /// Exponential backoff with full jitter, so that a fleet does not reconnect all at once. A rejection that real
+    /// devices treat as permanent uses the maximum limit.
     fn backoff(&mut self, error: &SimConnectionError, cx: &DriveContext) -> u64 {
         let run = &cx.plan.loaded.scenario.run;
         let max_us = run.backoff_max.micros();
@@ -294,7 +296,7 @@ impl SimDevice {
         (limit_us as f64 * self.rng.unit()) as u64
     }
 
-    /// Gives the connection up on purpose, until a scenario time.
+    /// Disconnects deliberately until scenario time `until_us`.
     pub fn go_offline(&mut self, until_us: u64, graceful: bool, cx: &mut DriveContext) {
         if graceful {
             self.write_disconnect();
@@ -309,8 +311,8 @@ impl SimDevice {
         if until_us != u64::MAX {
             let resume_us = cx.clock.real_us(until_us);
             self.offline_periods.start(cx.now_us, resume_us);
-            // Nobody hears an answer in a tunnel: what is outstanding waits so much longer, by the
-            // device's own doing.
+            // An offline device cannot receive acknowledgements, so shift the intended times of in-flight operations by
+            // the outage.
             let offline_us = resume_us.saturating_sub(cx.now_us);
             self.shift_intended_times(|intended_us| intended_us + offline_us);
         }
@@ -318,7 +320,7 @@ impl SimDevice {
         self.start_backlog(cx);
     }
 
-    /// Changes when what is outstanding was meant to be sent.
+    /// Adjusts the intended send times of in-flight operations.
     fn shift_intended_times(&mut self, shift: impl Fn(u64) -> u64) {
         for flight in self.in_flight.iter_mut() {
             flight.intended_us = shift(flight.intended_us);
@@ -332,14 +334,14 @@ impl SimDevice {
         self.run_offline_behaviors(cx);
         if matches!(self.state, SimDeviceState::Offline { until_us } if cx.mode != DriveMode::Run || cx.scenario_now_us() >= until_us)
         {
-            // It is called back early when the run ends.
+            // The device reconnects early when the run ends.
             let remaining_us = self.offline_periods.end(cx.now_us);
             self.shift_intended_times(|intended_us| intended_us.saturating_sub(remaining_us));
             self.connect(cx);
         }
     }
 
-    /// Nothing is left to do: DISCONNECT, and out.
+    /// Sends DISCONNECT and finishes the device.
     pub fn disconnect_and_finish(&mut self, cx: &mut DriveContext) {
         self.write_disconnect();
         self.finish(cx);
@@ -353,16 +355,16 @@ impl SimDevice {
                 wire.out.extend_from_slice(&out);
             }
         }
-        // Best effort: a DISCONNECT that cannot be written is not missed.
+        // Best effort: a failure to write DISCONNECT is ignored.
         let _ = wire.write();
     }
 
-    /// Ends the device: what has no answer is unknown, what was due and never sent is dropped.
+    /// Finishes the device. Unanswered operations are recorded as unknown, and due but unsent ones as dropped.
     pub fn finish(&mut self, cx: &mut DriveContext) {
         if self.state == SimDeviceState::Done {
             return;
         }
-        // Who is told to leave while it could send has waited for nobody.
+        // A device that was able to send when it was stopped was not waiting for the server.
         let could_send = match self.state {
             SimDeviceState::Live { .. } => self.has_capacity() && cx.now_us >= self.pause_until_us,
             SimDeviceState::Offline { .. } | SimDeviceState::Idle { .. } | SimDeviceState::Waiting => true,

@@ -1,4 +1,4 @@
-//! What the devices of one thread share.
+//! State shared by the simulated devices of one event loop thread.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,16 +18,16 @@ use crate::plan::LoadPlan;
 use crate::profiles::DeviceProfile;
 use crate::scenario::{LoopMode, ScenarioFleet, TargetKind};
 
-/// What the whole run is doing.
+/// The current stage of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum DriveMode {
     Run = 0,
-    /// The plan is over: what was due is still sent, what is outstanding awaited.
+    /// The plan has ended. Devices send the messages that were due and wait for in-flight operations.
     Drain = 1,
-    /// Nothing new is sent; what is outstanding is awaited.
+    /// Devices send nothing new and wait for in-flight operations.
     Stop = 2,
-    /// Leave at once; what is outstanding is unknown.
+    /// Devices disconnect immediately. In-flight operations are recorded as unknown.
     Abort = 3,
 }
 
@@ -42,7 +42,7 @@ impl DriveMode {
     }
 }
 
-/// What the devices of one fleet share.
+/// Settings shared by the devices of one fleet.
 pub struct FleetContext {
     pub spec: ScenarioFleet,
     pub profile: DeviceProfile,
@@ -71,26 +71,26 @@ impl FleetContext {
     }
 }
 
-/// Everything a device needs from its thread.
+/// Per-thread state that devices use.
 pub struct DriveContext {
     pub plan: LoadPlan,
     pub clock: RunClock,
-    /// Real µs since the run began; refreshed with every turn of the loop.
+    /// Real µs since the start of the run; refreshed on every loop iteration.
     pub now_us: u64,
     pub mode: DriveMode,
     pub endpoints: Arc<Endpoints>,
-    /// `None`: no endpoint speaks TLS.
+    /// `None` if no endpoint uses TLS.
     pub trust: Option<Arc<TlsClientFactory>>,
-    /// `None`: no device has downloaded anything yet.
+    /// Started on the first firmware download.
     pub fetcher: Option<ImageDownloader>,
     pub sources: SourceAddresses,
-    /// Names this run in message ids; another run on the same devices has another.
+    /// Run ID used in message IDs. It distinguishes runs on the same devices.
     pub run: u32,
     pub registry: Registry,
     pub history: HistoryWriter,
     pub tally: LoadStats,
     pub states: DeviceStateCounts,
-    /// The read buffer of all sockets.
+    /// Read buffer shared by all sockets.
     pub scratch: Vec<u8>,
     pub payload: Vec<u8>,
     pub text: Vec<u8>,
@@ -110,7 +110,7 @@ impl DriveContext {
         self.clock.scenario_us(self.now_us)
     }
 
-    /// Begins a download; `None`: nobody can do it.
+    /// Starts a download. Returns `None` if the downloader failed to start.
     pub fn fetch(&mut self, url: &str, bytes: u32) -> Option<DownloadHandle> {
         if self.fetcher.is_none() {
             self.fetcher = ImageDownloader::start(&self.endpoints).ok();
@@ -122,8 +122,8 @@ impl DriveContext {
         self.history.record(&HistoryRecord::HistoryOp(op));
     }
 
-    /// Records a message that is given up: never sent, or without an answer. One that did not wait for the server
-    /// is in no latency.
+    /// Records an abandoned message, either unsent or unanswered. It counts toward latency only if it waited for the
+    /// server.
     pub fn record_abandoned(&mut self, op: HistoryOp) {
         let waited_us = op.done_us.saturating_sub(op.intended_us);
         if op.kind == SimOpKind::Telemetry && waited_us > 0 {

@@ -1,7 +1,7 @@
-//! One simulated device: its state, its timers, and who is called when.
+//! A simulated device: its state, timers and event dispatch.
 //!
-//! Connecting is in `connecting`, sending in `sending`, what comes in `receiving`, and what the
-//! machines of the profile do in `acting`. Nothing here blocks.
+//! Connection handling is in `connecting`, outbound traffic in `sending`, inbound traffic in `receiving`, and profile
+//! behavior in `behavior`. No method blocks.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -27,15 +27,16 @@ use crate::profiles::methods::ScheduledMethodResponse;
 use crate::profiles::outage::OutageSchedule;
 use crate::protocol::{SimMqttCodec, SimMqttVersion};
 
-/// Times are real µs since the run began, those in `Offline` scenario µs.
+/// Connection state of a device. Times are real µs since the start of the run, except in `Offline`, which uses scenario
+/// µs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SimDeviceState {
-    /// Its time has not come.
+    /// The device's start time has not been reached.
     Waiting,
     Connecting {
         since_us: u64,
     },
-    /// TCP stands; waiting for the end of TLS's handshake and for CONNACK.
+    /// TCP is established; waiting for the TLS handshake and CONNACK.
     Opening {
         since_us: u64,
     },
@@ -45,7 +46,7 @@ pub enum SimDeviceState {
     BackingOff {
         until_us: u64,
     },
-    /// It speaks HTTP and has nothing to say; as good as connected.
+    /// An HTTP device without an open connection and with nothing to send. It counts as connected.
     Idle {
         until_us: u64,
     },
@@ -55,7 +56,7 @@ pub enum SimDeviceState {
     Done,
 }
 
-/// The report under way; a device has one at a time.
+/// The reported-properties update in flight. A device has at most one.
 #[derive(Debug)]
 pub struct InFlightReport {
     pub k: u64,
@@ -64,32 +65,32 @@ pub struct InFlightReport {
     pub acked_us: Option<u64>,
 }
 
-/// The twin's side of a device. Scenario µs where not said otherwise.
+/// A device's twin state. Times are scenario µs unless noted.
 #[derive(Default)]
 pub struct SimTwinState {
     pub obeyed: AppliedDesiredState,
     pub report_due_us: u64,
     pub reports: u64,
     pub flight: Option<InFlightReport>,
-    /// Members to be reported beside the simulator's own.
+    /// Properties to report in addition to the simulator's marker.
     pub to_report: serde_json::Map<String, serde_json::Value>,
-    /// When the last question for the twin was sent; real µs.
+    /// Time of the last twin read request, in real µs.
     pub read_sent_us: Option<u64>,
     pub gets: u64,
 }
 
-/// When the machines of a profile want something. Scenario µs; `u64::MAX`: never.
+/// Schedules of a profile's behaviors. Times are scenario µs; `u64::MAX` means never.
 pub struct BehaviorSchedules {
     pub outages: Option<OutageSchedule>,
     pub storms: VecDeque<u64>,
     pub updater: Option<SimFirmwareUpdater>,
-    /// The image that it downloads.
+    /// The firmware download in progress.
     pub fetch: Option<DownloadHandle>,
     pub pending_responses: VecDeque<ScheduledMethodResponse>,
     pub flap_us: u64,
     pub malformed_us: u64,
     pub slow_us: u64,
-    /// When it leaves for good.
+    /// Time at which the device disconnects permanently.
     pub gone_us: u64,
 }
 
@@ -97,27 +98,27 @@ pub struct SimDevice {
     pub token: Token,
     pub plan: DevicePlan,
     pub fleet: Rc<FleetContext>,
-    /// When it connects first: as planned, or later in a run that is gone on with. Scenario µs.
+    /// Time of the first connection in scenario µs: as planned, or later in a resumed run.
     pub from_us: u64,
-    /// Shares its id with another device and has no messages of its own.
+    /// A rival uses the ID of another device and sends no messages of its own.
     pub is_rival: bool,
     pub subjects: Vec<SimSubject>,
     pub due: DueMessageQueue,
     pub backlog: Option<Box<OfflineBacklog>>,
     pub state: SimDeviceState,
     pub socket: Option<DeviceSocket>,
-    /// How it speaks TLS, and to whom it last did: sessions of another server are of no use.
+    /// The TLS configuration and the server it was last used with. TLS sessions cannot be resumed on another server.
     pub tls_config: Option<(SocketAddr, Arc<ClientConfig>)>,
     pub codec: SimMqttCodec,
     pub in_flight: InFlightWindow,
     pub window: usize,
-    /// Since when it could send; lag counts from here. Real µs.
+    /// Time since which the device has been able to send, in real µs. Send lag is measured from here.
     pub ready_us: u64,
-    /// When it was away on purpose: what waits meanwhile is meant to be sent so much later.
+    /// Deliberate offline periods, which postpone the intended send time of queued messages.
     pub offline_periods: OfflinePeriods,
-    /// Subscriptions that the server has not answered yet.
+    /// Number of unacknowledged subscriptions.
     pub pending_subscriptions: u8,
-    /// Since when an acknowledgement is awaited without progress.
+    /// Time since which the device has waited for an acknowledgement without progress.
     pub waiting_us: Option<u64>,
     pub written_us: u64,
     pub ping_us: Option<u64>,
@@ -127,18 +128,19 @@ pub struct SimDevice {
     pub twin: SimTwinState,
     pub behaviors: BehaviorSchedules,
     pub was_connected: bool,
-    /// When it last gave up a connection without a word. A server that hung may take up the CONNECT of that one
-    /// later, and end the newer one for it.
+    /// Time at which the device last closed a connection without DISCONNECT. A stalled server may process that
+    /// connection's CONNECT later and close the newer connection.
     pub abandoned_us: Option<u64>,
     pub pause_until_us: u64,
-    /// When it wants to be looked at again; real µs.
+    /// Next wake-up time, in real µs.
     pub wake_us: u64,
-    /// The latest time that stands for it in the lane's heap.
+    /// Time of the device's current entry in the event loop's timer heap.
     pub timer_us: u64,
 }
 
 impl SimDevice {
-    /// `from_us` as in the field; `steps` bounds what is stepped over, see [`LoadPlan::cursors_from`].
+    /// `from_us` is the time of the first connection. `steps` limits the work spent skipping earlier messages; see
+    /// [`LoadPlan::cursors_from`].
     ///
     /// [`LoadPlan::cursors_from`]: crate::plan::Plan::cursors_from
     pub fn new(
@@ -197,7 +199,7 @@ impl SimDevice {
         };
         if !is_rival {
             device.init_subjects(steps, cx);
-            // Nobody else has twins, and a report that is due for ever would wake it for ever.
+            // Other targets have no twins, and a report that stays due would wake the device continuously.
             if cx.is_holdfast() {
                 device.init_reports();
             }
@@ -244,7 +246,7 @@ impl SimDevice {
         }
     }
 
-    /// Whether an answer of the server is due.
+    /// Whether the device is waiting for a response from the server.
     pub fn is_awaiting(&self) -> bool {
         !self.in_flight.is_empty() || self.pending_subscriptions > 0
     }
@@ -254,7 +256,7 @@ impl SimDevice {
     }
 
     pub fn enter(&mut self, state: SimDeviceState, cx: &mut DriveContext) {
-        // Whoever has a stolen id is no device of the fleet; only its end is waited for.
+        // A rival is not counted as part of the fleet; only its completion is tracked.
         if !self.is_rival {
             update_state_gauge(&mut cx.states, self.state, false);
         }
@@ -264,12 +266,12 @@ impl SimDevice {
         self.state = state;
     }
 
-    /// The timer fired, or the run's mode changed.
+    /// Handles a timer expiry or a change of the run's mode.
     pub fn on_timer(&mut self, cx: &mut DriveContext) {
         self.with_fleet_mode(cx, Self::handle_timer);
     }
 
-    /// For a device whose fleet has left, the run is over.
+    /// Runs `turn`, in stop mode if the device's fleet has reached its leave time.
     fn with_fleet_mode(&mut self, cx: &mut DriveContext, turn: impl FnOnce(&mut Self, &mut DriveContext)) {
         let mode = cx.mode;
         if mode == DriveMode::Run && cx.scenario_now_us() >= self.leaves_us() {
@@ -279,7 +281,7 @@ impl SimDevice {
         cx.mode = mode;
     }
 
-    /// Scenario µs.
+    /// The fleet's leave time, in scenario µs.
     fn leaves_us(&self) -> u64 {
         self.fleet.spec.leaves.map_or(u64::MAX, |leaves| leaves.micros())
     }
@@ -296,7 +298,7 @@ impl SimDevice {
             SimDeviceState::BackingOff { until_us } | SimDeviceState::Idle { until_us } if cx.now_us >= until_us => {
                 self.connect(cx)
             }
-            // What it kept is sent before the run ends; who is bricked has nothing to send.
+            // An offline device sends its queue before the run ends. A permanently offline device has nothing to send.
             SimDeviceState::Offline { until_us: u64::MAX } if cx.mode != DriveMode::Run => return self.finish(cx),
             SimDeviceState::Offline { until_us } if cx.mode != DriveMode::Run || cx.scenario_now_us() >= until_us => {
                 self.resume_from_offline(cx);
@@ -307,7 +309,7 @@ impl SimDevice {
         self.finish_iteration(cx);
     }
 
-    /// The socket said something.
+    /// Handles a socket readiness event.
     pub fn on_io(&mut self, readable: bool, writable: bool, cx: &mut DriveContext) {
         self.with_fleet_mode(cx, |device, cx| device.handle_io(readable, writable, cx));
     }
@@ -334,7 +336,7 @@ impl SimDevice {
         self.finish_iteration(cx);
     }
 
-    /// Everything a connected device does when it gets a turn.
+    /// Runs one iteration for a connected device.
     fn poll_connected(&mut self, cx: &mut DriveContext) {
         if self.run_behaviors(cx) {
             self.check_liveness(cx);
@@ -349,7 +351,7 @@ impl SimDevice {
         self.write(cx);
     }
 
-    /// What is not connected lets its queue grow; then everybody sets the timer.
+    /// Advances the offline queue of a disconnected device, then sets the next wake-up time.
     fn finish_iteration(&mut self, cx: &mut DriveContext) {
         if !self.is_live() && self.state != SimDeviceState::Done && self.state != SimDeviceState::Waiting {
             self.advance_backlog(cx);
@@ -360,7 +362,7 @@ impl SimDevice {
         self.set_wake(cx);
     }
 
-    /// Nothing is left to send or to wait for.
+    /// Whether the device has nothing left to send or wait for.
     fn is_finished(&self, cx: &DriveContext) -> bool {
         let idle = self.in_flight.is_empty() && self.twin.flight.is_none();
         match cx.mode {
@@ -370,7 +372,7 @@ impl SimDevice {
         }
     }
 
-    /// When this device has to be looked at again.
+    /// Computes the device's next wake-up time.
     fn set_wake(&mut self, cx: &DriveContext) {
         let real = |scenario_us: u64| cx.clock.real_us(scenario_us);
         let next_due = self.due.peek().map_or(u64::MAX, |(at, ..)| real(at));
@@ -395,13 +397,13 @@ impl SimDevice {
                     earliest(since + run.ack_timeout.micros());
                 }
                 if self.has_capacity() && matches!(cx.mode, DriveMode::Run | DriveMode::Drain) {
-                    // A closed loop is woken by its answers; only a curve that rises again is not.
+                    // In a closed loop, responses wake the device. Poll only to notice that the load curve rises again.
                     let next = if cx.is_closed_loop() {
                         cx.now_us + 50_000
                     } else {
                         next_due
                     };
-                    // A full socket or a pause wakes by itself.
+                    // A full socket or a pause triggers its own wake-up.
                     earliest(next.max(self.pause_until_us));
                 }
                 if let Some(acked) = self.twin.flight.as_ref().and_then(|flight| flight.acked_us) {
@@ -431,7 +433,7 @@ impl SimDevice {
     }
 }
 
-/// How long an acknowledged report waits for its answer before it is recorded without a version.
+/// How long an acknowledged report waits for its response before it is recorded without a version.
 pub const TWIN_RESPONSE_TIMEOUT_US: u64 = 2_000_000;
 
 fn update_state_gauge(states: &mut super::stats::DeviceStateCounts, state: SimDeviceState, enters: bool) {

@@ -1,4 +1,4 @@
-//! Images that devices really download, or the beginning of them, beside the loop that drives the devices.
+//! Downloads firmware images, or their first bytes, for simulated devices on a thread separate from the event loop.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use tokio::task::JoinSet;
 
 use super::endpoints::{Endpoint, Endpoints};
 
-/// Downloads under way; further ones wait.
+/// Maximum number of concurrent downloads; the rest are queued.
 const CONCURRENCY: usize = 16;
-/// Devices that wait for theirs; beyond, a download fails.
+/// Maximum number of queued downloads; further downloads fail.
 const QUEUED_MAX: usize = 10_000;
-/// A node that has died is asked again for so long.
+/// How long a download is retried while the node is unavailable.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -22,12 +22,12 @@ const IN_PROGRESS: u8 = 0;
 const DONE: u8 = 1;
 const FAILED: u8 = 2;
 
-/// One download.
+/// Handle to one download.
 #[derive(Clone, Debug)]
 pub struct DownloadHandle(Arc<AtomicU8>);
 
 impl DownloadHandle {
-    /// Whether it came; `None`: it is under way.
+    /// Whether the download succeeded; `None` while it is in progress.
     pub fn outcome(&self) -> Option<bool> {
         match self.0.load(Ordering::Acquire) {
             IN_PROGRESS => None,
@@ -42,12 +42,12 @@ struct ImageDownloadRequest {
     state: Arc<AtomicU8>,
 }
 
-/// A thread that downloads; it ends when nobody can ask any more.
+/// Handle to the download thread. The thread exits when the handle is dropped.
 pub struct ImageDownloader(Sender<ImageDownloadRequest>);
 
 impl ImageDownloader {
     /// # Errors
-    /// Its thread cannot be started.
+    /// Fails if the thread cannot be spawned.
     pub fn start(endpoints: &Endpoints) -> std::io::Result<Self> {
         let (sender, requests) = channel(QUEUED_MAX);
         let endpoints = endpoints.clone();
@@ -59,7 +59,7 @@ impl ImageDownloader {
         Ok(Self(sender))
     }
 
-    /// Downloads the first `bytes` of what is at `url`.
+    /// Downloads the first `bytes` bytes of `url`.
     pub fn fetch(&self, url: &str, bytes: u32) -> DownloadHandle {
         let state = Arc::new(AtomicU8::new(IN_PROGRESS));
         let request = ImageDownloadRequest {
@@ -94,7 +94,7 @@ async fn run_downloads(endpoints: Endpoints, mut requests: Receiver<ImageDownloa
     while in_progress.join_next().await.is_some() {}
 }
 
-/// For the machines of the target only: an address elsewhere is nothing that a test should dial.
+/// Returns a client only for hosts of the target, so that a simulation never connects to other addresses.
 fn client(endpoints: &Endpoints, url: &Url) -> Option<Client> {
     let host = url.host_str()?.trim_matches(['[', ']']);
     let is_target = |endpoint: &&Endpoint| {
@@ -130,7 +130,7 @@ async fn download_with_retries(client: &Client, url: &str, bytes: u32) -> bool {
     }
 }
 
-/// `None`: it may work later.
+/// Returns `None` for a retryable failure.
 async fn attempt(client: &Client, url: &str, bytes: u32) -> Option<bool> {
     let range = format!("bytes=0-{}", bytes.saturating_sub(1));
     let mut response = client.get(url).header("range", range).send().await.ok()?;
@@ -146,7 +146,7 @@ async fn attempt(client: &Client, url: &str, bytes: u32) -> Option<bool> {
             None => break,
         }
     }
-    // The image may be smaller than what was asked for.
+    // The image may be smaller than the requested range.
     Some(remaining < u64::from(bytes))
 }
 
@@ -157,7 +157,7 @@ mod tests {
 
     use super::*;
 
-    /// Serves `status` with a few bytes, and nobody before `after` requests were refused.
+    /// Responds to the first `after` requests with 503, and then with `status` and a few bytes.
     fn node(status: u16, after: usize) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
@@ -183,7 +183,7 @@ mod tests {
         loop {
             match fetch.outcome() {
                 Some(succeeded) => return succeeded,
-                None if started.elapsed() > RETRY_TIMEOUT => panic!("no end"),
+                None if started.elapsed() > RETRY_TIMEOUT => panic!("the download did not finish"),
                 None => std::thread::sleep(Duration::from_millis(5)),
             }
         }
@@ -200,7 +200,7 @@ mod tests {
         let expired = node(403, 0);
         assert!(
             !succeeded(&endpoints, &format!("http://{expired}/image")),
-            "the link has ended"
+            "the download link has expired"
         );
         for foreign_url in ["http://192.0.2.1/image", "ftp://127.0.0.1/image", "image"] {
             assert!(!succeeded(&endpoints, foreign_url), "{foreign_url}");

@@ -1,4 +1,5 @@
-//! Where the fleet connects to: the scenario's lists, a `cluster.json`, names resolved once.
+//! Resolves the endpoints that a fleet connects to, from the scenario's lists or a `cluster.json`. Host names are
+//! resolved once, before the run.
 
 use std::fmt;
 use std::fs;
@@ -12,15 +13,15 @@ use serde::{Deserialize, Serialize};
 use super::tls::{EndpointProbeError, TlsClientFactory, TlsSpec, TlsTrustError};
 use crate::scenario::{DeviceProtocol, LoadedScenario, ScenarioTarget, TargetKind};
 
-/// How long one endpoint may take to answer before a run.
+/// Timeout for probing one endpoint before a run.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// One address to connect to. As text `127.0.0.1:1883`, or `127.0.0.1:8883 tls NAME`.
+/// An address to connect to. Serialized as `127.0.0.1:1883` or `127.0.0.1:8883 tls NAME`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Endpoint {
     pub address: SocketAddr,
-    /// The name that the server's certificate must have; `None`: without TLS.
+    /// The name that the server certificate must match; `None` for plaintext.
     pub tls: Option<String>,
 }
 
@@ -58,14 +59,14 @@ impl TryFrom<String> for Endpoint {
     }
 }
 
-/// Everything resolved; what a worker is told.
+/// The resolved endpoints, as passed to workers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Endpoints {
     pub mqtt: Vec<Endpoint>,
     pub ws: Vec<Endpoint>,
     pub http: Vec<Endpoint>,
     pub token: Option<String>,
-    /// Node ids in the order of `http`, where a cluster.json told.
+    /// Node IDs in the order of `http`, if they came from a `cluster.json`.
     pub nodes: Vec<u64>,
     #[serde(default)]
     pub tls: TlsSpec,
@@ -75,72 +76,72 @@ pub struct Endpoints {
 pub enum EndpointsError {
     #[error("{path}: {reason}")]
     Cluster { path: PathBuf, reason: String },
-    #[error("{endpoint} cannot be resolved: {reason}")]
+    #[error("failed to resolve {endpoint}: {reason}")]
     Resolve { endpoint: String, reason: String },
-    #[error("the fleet {fleet:?} speaks {protocol}, and the target names no {list} endpoint")]
+    #[error("fleet {fleet:?} uses {protocol}, but the target has no {list} endpoint")]
     Missing {
         fleet: String,
         protocol: &'static str,
         list: &'static str,
     },
-    #[error("the fleet {fleet:?} is placed at endpoint {index}, and the target's list {list} ends with {last}")]
+    #[error("fleet {fleet:?} uses endpoint index {index}, but the last index of the target's {list} list is {last}")]
     IndexOutOfRange {
         fleet: String,
         index: usize,
         list: &'static str,
         last: usize,
     },
-    #[error("the fleet {fleet:?} shows certificates, and {endpoint} is no TLS endpoint")]
+    #[error("fleet {fleet:?} uses client certificates, but {endpoint} is not a TLS endpoint")]
     TlsRequired { fleet: String, endpoint: SocketAddr },
-    #[error("the environment variable {0}, which should hold the token, is not set")]
+    #[error("the token environment variable {0} is not set")]
     Token(String),
     #[error(transparent)]
     Trust(#[from] TlsTrustError),
-    #[error("none of the endpoints answers: {0}")]
+    #[error("none of the endpoints is reachable: {0}")]
     Unreachable(String),
-    #[error("none of the endpoints can be trusted: {0}")]
+    #[error("none of the endpoints passed TLS verification: {0}")]
     Untrusted(String),
 }
 
-/// The lists of a target, and the schemes of URLs in them: without and with TLS.
+/// A target's endpoint lists, each with its plaintext and TLS URL scheme.
 const SCHEMES: [(&str, [&str; 2]); 3] = [
     ("mqtt", ["mqtt", "mqtts"]),
     ("ws", ["ws", "wss"]),
     ("http", ["http", "https"]),
 ];
 
-/// An endpoint as somebody wrote it.
+/// A parsed, unresolved endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParsedEndpoint<'a> {
     pub host: &'a str,
     pub port: u16,
-    /// What its scheme says; `None` without one.
+    /// Whether the scheme requires TLS; `None` if there is no scheme.
     pub tls: Option<bool>,
 }
 
-/// Takes `host:port` or `scheme://host:port` of one of the lists apart.
+/// Parses a `host:port` or `scheme://host:port` entry of the endpoint list `list`.
 ///
 /// # Errors
-/// It is none; as text after the key.
+/// Returns a message to show after the key name if `text` is invalid.
 pub fn parse_endpoint<'a>(list: &str, text: &'a str) -> Result<ParsedEndpoint<'a>, String> {
     let schemes = SCHEMES
         .iter()
         .find(|(name, _)| *name == list)
         .map(|(_, schemes)| schemes);
-    let schemes = schemes.ok_or_else(|| format!("{list:?} is no list of endpoints"))?;
+    let schemes = schemes.ok_or_else(|| format!("{list:?} is not an endpoint list"))?;
     let (tls, rest) = match text.split_once("://") {
         None => (None, text),
         Some((scheme, rest)) => match schemes.iter().position(|known| *known == scheme) {
             Some(at) => (Some(at == 1), rest),
             None => {
                 return Err(format!(
-                    "{text:?} begins with neither {}:// nor {}://",
+                    "{text:?} must start with {}:// or {}://",
                     schemes[0], schemes[1]
                 ))
             }
         },
     };
-    // What `holdfast dev` prints for WebSockets; every server is asked for this path.
+    // `holdfast dev` prints WebSocket URLs with this path, and the simulator always requests it.
     let rest = if list == "ws" {
         rest.strip_suffix("/mqtt").unwrap_or(rest)
     } else {
@@ -155,7 +156,7 @@ pub fn parse_endpoint<'a>(list: &str, text: &'a str) -> Result<ParsedEndpoint<'a
         (_, Some(true)) => 8443,
         _ => 8080,
     };
-    // The part before the last colon of ::1 is no address; that of ::1:1883 is.
+    // The part before the last colon is a valid address in `::1:1883`, but not in `::1`.
     let host = rest.rsplit_once(':').map_or(rest, |(host, _)| host);
     let is_bare = host.contains(':') && !rest.starts_with('[') && host.parse::<Ipv6Addr>().is_err();
     if is_bare {
@@ -165,7 +166,7 @@ pub fn parse_endpoint<'a>(list: &str, text: &'a str) -> Result<ParsedEndpoint<'a
     }
     if !rest.is_empty() && !rest.contains(['/', ' ']) && (!rest.contains(':') || rest.ends_with(']')) {
         return Err(format!(
-            "{text:?} has no port; a Holdfast's is mostly {port}: write {rest}:{port}"
+            "{text:?} has no port; Holdfast's default is {port}: write {rest}:{port}"
         ));
     }
     let split = rest.rsplit_once(':');
@@ -174,7 +175,7 @@ pub fn parse_endpoint<'a>(list: &str, text: &'a str) -> Result<ParsedEndpoint<'a
         Some((host, port)) if !host.is_empty() && port != 0 && !host.contains('/') => {
             Ok(ParsedEndpoint { host, port, tls })
         }
-        _ => Err(format!("{text:?} is no host:port")),
+        _ => Err(format!("{text:?} is not a valid host:port")),
     }
 }
 
@@ -188,7 +189,7 @@ impl Endpoints {
     }
 
     /// # Errors
-    /// A file, a name or a token is not there, or a fleet has nowhere to go.
+    /// Fails if a file, host name or token is missing, or if a fleet has no usable endpoint.
     pub fn resolve(loaded: &LoadedScenario) -> Result<Self, EndpointsError> {
         let spec = &loaded.scenario.target;
         let mut endpoints = from_cluster_file(spec, &loaded.path)?;
@@ -248,10 +249,10 @@ impl Endpoints {
         Ok(endpoints)
     }
 
-    /// Whom TLS clients trust; `None` where nobody speaks TLS.
+    /// Returns the TLS trust configuration; `None` if no endpoint uses TLS.
     ///
     /// # Errors
-    /// There are no roots, or they cannot be read.
+    /// Fails if no CA certificates are configured or they cannot be read.
     pub fn trust(&self) -> Result<Option<TlsClientFactory>, TlsTrustError> {
         let mut all = self.mqtt.iter().chain(&self.ws).chain(&self.http);
         match all.any(|endpoint| endpoint.tls.is_some()) {
@@ -260,11 +261,11 @@ impl Endpoints {
         }
     }
 
-    /// Which endpoints that the scenario uses do not take a connection now, with why. At a TLS
-    /// endpoint a whole handshake is tried.
+    /// Probes the endpoints that the scenario uses and returns the unreachable ones, each with the reason. TLS
+    /// endpoints get a full handshake.
     ///
     /// # Errors
-    /// None of them does.
+    /// Fails if every endpoint is unreachable.
     pub fn unreachable(&self, loaded: &LoadedScenario) -> Result<Vec<String>, EndpointsError> {
         let used = |protocol: &DeviceProtocol| loaded.scenario.fleet.iter().any(|f| f.protocols.contains_key(protocol));
         let mut all: Vec<Endpoint> = DeviceProtocol::ALL
@@ -300,12 +301,12 @@ fn probe(endpoint: &Endpoint, trust: Option<&TlsClientFactory>) -> Result<(), En
     }
 }
 
-/// A path of the scenario, which is relative to its file.
+/// Resolves a path relative to the scenario file.
 fn relative_to_scenario(scenario: &Path, file: &str) -> PathBuf {
     scenario.parent().unwrap_or(Path::new(".")).join(file)
 }
 
-/// What a cluster.json tells, and what the scenario says about TLS.
+/// Builds the endpoints from `cluster.json`, if any, and the scenario's TLS settings.
 fn from_cluster_file(target: &ScenarioTarget, scenario: &Path) -> Result<Endpoints, EndpointsError> {
     let configured = target.tls.clone().unwrap_or_default();
     let tls = TlsSpec {
@@ -333,7 +334,11 @@ fn from_cluster_file(target: &ScenarioTarget, scenario: &Path) -> Result<Endpoin
     let text = fs::read_to_string(&path).map_err(|error| bad(error.to_string()))?;
     let file: LocalClusterFile = serde_json::from_str(&text).map_err(|error| bad(error.to_string()))?;
     if target.tls.is_some() && file.nodes.iter().any(|node| node.tls.is_none()) {
-        return Err(bad("this cluster was made without TLS: leave --tls and target.tls out, or make a new one with `holdfast cluster up`".into()));
+        return Err(bad(
+            "this cluster was created without TLS: omit --tls and target.tls, or create a new cluster with \
+             `holdfast cluster up`"
+                .into(),
+        ));
     }
     let list = |name: &str, of: &dyn Fn(&NodeEntry) -> [Option<SocketAddr>; 2]| {
         let chosen = file
@@ -361,7 +366,7 @@ fn from_cluster_file(target: &ScenarioTarget, scenario: &Path) -> Result<Endpoin
     })
 }
 
-/// An endpoint without a scheme speaks TLS where the target has a table about it.
+/// An endpoint without a scheme uses TLS if the target has a `tls` table.
 fn resolve(list: &str, text: &str, target: &ScenarioTarget) -> Result<Endpoint, EndpointsError> {
     let failed = |reason: String| EndpointsError::Resolve {
         endpoint: text.to_owned(),

@@ -1,4 +1,5 @@
-//! How a connection or an attempt at one ended, in one word each for counters and histories.
+//! Reasons why a connection or connection attempt ended, with a short description for counters and a code for
+//! histories.
 
 use std::fmt;
 use std::io;
@@ -7,44 +8,44 @@ use super::tls;
 use super::tls_session;
 use crate::protocol::SimProtocolError;
 
-/// Codes in histories: the server's certificate was not accepted, or TLS failed otherwise.
+/// History codes for a rejected server certificate and for any other TLS failure.
 pub const UNTRUSTED: u16 = 1_009;
 pub const TLS_FAILED: u16 = 1_010;
-/// The server ended the connection without a word.
+/// The server closed the connection without a DISCONNECT.
 pub const CLOSED: u16 = 1_003;
 pub const RESET: u16 = 1_004;
 
-/// Reason of a DISCONNECT: another client has connected with the same id.
+/// DISCONNECT reason code: another client connected with the same ID.
 pub const TAKEN_OVER: u8 = 0x8e;
-/// What is counted then, unless the scenario wants rivals.
+/// The error counted for a session takeover, unless the scenario configures rivals.
 pub const TAKEN_OVER_TEXT: &str = "taken over: another client connected with the same id";
 
 #[derive(Debug)]
 pub enum SimConnectionError {
-    /// Nobody listens there.
+    /// The TCP connection was refused.
     Refused,
-    /// No answer to TCP connect, CONNECT, or the WebSocket's request in time.
+    /// The TCP connect, MQTT CONNECT or WebSocket upgrade timed out.
     ConnectTimeout,
-    /// CONNACK with this code; final: real devices do not come back.
+    /// CONNACK with this error code. `is_final` means that real devices would not retry.
     ConnectRefused {
         code: u8,
         is_final: bool,
     },
-    /// The server closed without a word.
+    /// The server closed the connection without a DISCONNECT.
     Closed,
     Reset,
-    /// DISCONNECT with this reason.
+    /// DISCONNECT with this reason code.
     Disconnected(u8),
-    /// Something awaited did not come for `ack_timeout`.
+    /// An expected response did not arrive within `ack_timeout`.
     AckTimeout,
     Protocol(SimProtocolError),
-    /// The request for a WebSocket or over HTTP was answered with this status.
+    /// The WebSocket upgrade or HTTP request failed with this status.
     Status(u16),
-    /// The handshake failed, or what came after it was no TLS.
+    /// The TLS handshake failed, or the server sent invalid TLS data.
     Tls(Box<rustls::Error>),
-    /// The device has no certificate to show, or one of no use.
+    /// The device's client certificate is missing or unusable.
     Identity(&'static str),
-    /// No descriptors or ports left on this machine.
+    /// This machine ran out of file descriptors or ports.
     Exhausted(io::Error),
     Io(io::Error),
 }
@@ -72,7 +73,7 @@ impl From<SimProtocolError> for SimConnectionError {
 }
 
 impl SimConnectionError {
-    /// A number for histories: the code of the protocol, or one of our own from 1000.
+    /// The code recorded in histories: the protocol's own code, or a simulator code above 1000.
     pub fn code(&self) -> u16 {
         match self {
             Self::ConnectRefused { code, .. } | Self::Disconnected(code) => u16::from(*code),
@@ -101,17 +102,17 @@ impl fmt::Display for SimConnectionError {
         match self {
             Self::Refused => f.write_str("connection refused"),
             Self::ConnectTimeout => f.write_str("connect timed out"),
-            Self::ConnectRefused { code, is_final: false } => write!(f, "CONNACK 0x{code:02X}, come back later"),
-            Self::ConnectRefused { code, is_final: true } => write!(f, "CONNACK 0x{code:02X}, for good"),
+            Self::ConnectRefused { code, is_final: false } => write!(f, "CONNACK 0x{code:02X}, retry later"),
+            Self::ConnectRefused { code, is_final: true } => write!(f, "CONNACK 0x{code:02X}, permanent"),
             Self::Closed => f.write_str("closed by the server"),
             Self::Reset => f.write_str("reset"),
             Self::Disconnected(code) => write!(f, "DISCONNECT 0x{code:02X}"),
-            Self::AckTimeout => f.write_str("no answer for ack_timeout"),
-            Self::Protocol(_) => f.write_str("unreadable packet"),
+            Self::AckTimeout => f.write_str("no response within ack_timeout"),
+            Self::Protocol(_) => f.write_str("malformed packet"),
             Self::Status(status) => write!(f, "HTTP {status}"),
             Self::Tls(error) => f.write_str(&tls::describe_error(error)),
             Self::Identity(reason) => f.write_str(reason),
-            Self::Exhausted(_) => f.write_str("no descriptors or ports left here"),
+            Self::Exhausted(_) => f.write_str("out of local file descriptors or ports"),
             Self::Io(error) => write!(f, "{:?}", error.kind()),
         }
     }

@@ -1,8 +1,8 @@
-//! One thread of the fleet: an event loop over its devices' sockets and timers.
+//! One simulator thread: an event loop over the sockets and timers of its devices.
 //!
-//! No task per device: a device is a struct that gets a turn when its socket or its timer says so,
-//! and writes once per turn. That is what makes 60,000 acknowledged messages a second possible on
-//! one core, and 20,000 idle connections cheap.
+//! There is no task per device. A device is a struct that is polled when its socket is ready or its timer fires, and it
+//! writes once per poll. This allows 60,000 acknowledged messages per second on one core and keeps 20,000 idle
+//! connections cheap.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -30,27 +30,27 @@ use crate::plan::roster::golden_ratio_fraction;
 use crate::plan::LoadPlan;
 
 const READ_BUFFER_BYTES: usize = 256 * 1024;
-/// Counters are posted and the history flushed this often. Unit: µs.
+/// Interval for publishing counters and flushing the history, in µs.
 const TICK_US: u64 = 200_000;
-/// Longest sleep: so often the mode is looked at. Unit: µs.
+/// Maximum sleep, and therefore the interval for checking the mode, in µs.
 const SLEEP_MAX_US: u64 = 50_000;
-/// Timers served before sockets get their turn again.
+/// Maximum number of timers handled before sockets are polled again.
 const TIMERS_PER_TURN: usize = 1_024;
-/// Messages that a run which is gone on with steps over, per thread: a few seconds of work.
+/// Maximum number of messages that a resumed run skips per thread; a few seconds of work.
 const STEPS_MAX: u64 = 20_000_000;
 const TIMER: Token = Token(usize::MAX - 1);
 
-/// When a device of a run that goes on connects again: at the connect rate. Scenario µs.
+/// Reconnect time of a device in a resumed run, in scenario µs. Devices reconnect at the connect rate.
 fn reconnect_us(plan: &LoadPlan, number: u32, resume_us: u64) -> u64 {
     let scenario = &plan.loaded.scenario;
     let ramp_us = f64::from(plan.roster.devices()) / scenario.run.connect_rate * 1e6 * scenario.compression;
     resume_us + (golden_ratio_fraction(number) * ramp_us) as u64
 }
 
-/// What one thread drives.
+/// Configuration of one event loop.
 pub struct EventLoopSpec {
     pub plan: LoadPlan,
-    /// This lane's place among all lanes of all workers, and their number.
+    /// This loop's index among the event loops of all workers, and their total number.
     pub index: u32,
     pub loop_count: u32,
     pub clock: RunClock,
@@ -69,7 +69,7 @@ pub struct EventLoopSpec {
 /// Runs until every device is done. Returns the number of records written.
 ///
 /// # Errors
-/// The loop or the history could not be set up or written; what was recorded before stays.
+/// Fails if the event loop or the history cannot be set up or written. Records written earlier are kept.
 pub fn run(spec: EventLoopSpec) -> io::Result<u64> {
     let board = spec.board.clone();
     let result = DeviceEventLoop::new(spec).and_then(DeviceEventLoop::run);
@@ -89,7 +89,7 @@ struct DeviceEventLoop {
     mode: Arc<AtomicU8>,
     board: Arc<SharedLoadStats>,
     next_tick_us: u64,
-    /// When it last posted, and how long it has slept since. µs.
+    /// Time of the last tick, and the time spent sleeping since then, in µs.
     ticked_us: u64,
     idle_us: u64,
 }
@@ -224,7 +224,7 @@ impl DeviceEventLoop {
         self.cx.mode != DriveMode::Run && self.cx.states.done as usize == self.devices.len()
     }
 
-    /// Every device hears of a change at once.
+    /// Notifies every device immediately when the mode changes.
     fn apply_mode_change(&mut self) {
         let mode = DriveMode::from_u8(self.mode.load(Ordering::Relaxed));
         if mode == self.cx.mode {
@@ -237,7 +237,7 @@ impl DeviceEventLoop {
         }
     }
 
-    /// Gives a turn to the devices whose time has come; `true` when some are left.
+    /// Polls the devices whose timers have expired. Returns `true` if more may be due.
     fn fire_timers(&mut self) -> bool {
         for _ in 0..TIMERS_PER_TURN {
             match self.timers.peek() {
@@ -248,7 +248,7 @@ impl DeviceEventLoop {
                 return false;
             };
             let device = &mut self.devices[number as usize];
-            // A timer that was moved stands in the heap twice; only the right one counts.
+            // A rescheduled timer is in the heap twice; ignore the stale entry.
             if device.timer_us == at_us {
                 device.timer_us = u64::MAX;
                 if device.wake_us <= self.cx.now_us {
@@ -260,8 +260,8 @@ impl DeviceEventLoop {
         true
     }
 
-    /// Puts an earlier time into the heap. A later one is found when the timer that stands there
-    /// fires: moving it each time would fill the heap with times that mean nothing.
+    /// Adds a heap entry only if the wake-up time moved earlier. A later time is picked up when the existing entry
+    /// fires; adding one on every change would fill the heap with stale entries.
     fn set_timer(&mut self, number: u32) {
         let device = &mut self.devices[number as usize];
         if device.state != SimDeviceState::Done && device.wake_us < device.timer_us {
@@ -276,7 +276,7 @@ impl DeviceEventLoop {
         let timeout = if more || next <= now {
             Duration::ZERO
         } else {
-            // epoll counts milliseconds; the timer is exact.
+            // epoll has millisecond resolution; the timerfd is precise.
             if next != self.armed_us && next - now < SLEEP_MAX_US {
                 let in_us = Duration::from_micros(next - now);
                 self.timer.set(
@@ -302,7 +302,7 @@ impl DeviceEventLoop {
         self.next_tick_us = self.cx.now_us + TICK_US;
         self.cx.history.flush();
         if let Some(failure) = self.cx.history.failure() {
-            self.board.fail(&format!("the history cannot be written: {failure}"));
+            self.board.fail(&format!("failed to write the history: {failure}"));
         }
         let busy_us = (self.cx.now_us - self.ticked_us).saturating_sub(std::mem::take(&mut self.idle_us));
         self.cx.tally.counts.busy_us += busy_us;

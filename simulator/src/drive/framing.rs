@@ -1,6 +1,6 @@
-//! How MQTT bytes travel: as they are over TCP, or in the frames of a WebSocket.
+//! Transport framing for MQTT: plain TCP or WebSocket frames.
 //!
-//! No socket here: bytes go in and come out.
+//! This module only transforms bytes and performs no I/O.
 
 use std::io::Cursor;
 
@@ -16,9 +16,9 @@ use super::errors::SimConnectionError;
 use crate::payloads::SeededRng;
 use crate::protocol::SimProtocolError;
 
-/// Bytes of the answer to a WebSocket's request.
+/// Maximum size of the WebSocket upgrade response, in bytes.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
-/// Bytes of one incoming frame.
+/// Maximum size of an incoming frame, in bytes.
 const FRAME_BYTES_MAX: u64 = 4 << 20;
 
 pub enum MqttFraming {
@@ -43,11 +43,12 @@ impl MqttFraming {
         }))
     }
 
-    /// What has to be written before anything else.
+    /// The WebSocket upgrade request, which must be written first.
     pub fn upgrade_request(&self, host: &str) -> Option<String> {
         let Self::WebSocket(ws) = self else { return None };
         Some(format!(
-            "GET /mqtt HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Key: {}\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n",
+            "GET /mqtt HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+             Sec-WebSocket-Key: {}\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n",
             ws.key
         ))
     }
@@ -60,7 +61,7 @@ impl MqttFraming {
         }
     }
 
-    /// Moves MQTT bytes to the wire.
+    /// Frames the bytes in `mqtt` and appends them to `wire`.
     pub fn wrap(&mut self, mqtt: &mut Vec<u8>, wire: &mut Vec<u8>) {
         match self {
             Self::Plain if wire.is_empty() => std::mem::swap(mqtt, wire),
@@ -74,10 +75,10 @@ impl MqttFraming {
         }
     }
 
-    /// Moves bytes from the wire to MQTT. Answers of the framing's own go to `wire`.
+    /// Extracts MQTT bytes from `raw`. Control frame replies are appended to `wire`.
     ///
     /// # Errors
-    /// The server speaks something else, or closes.
+    /// Fails if the server violates the WebSocket protocol or closes the connection.
     pub fn unwrap(
         &mut self,
         raw: &mut BytesMut,
@@ -117,7 +118,7 @@ impl WebSocketFramer {
             let parsed = FrameHeader::parse(&mut cursor).map_err(|error| protocol_error(error.to_string()))?;
             let Some((header, length)) = parsed else { return Ok(()) };
             if length > FRAME_BYTES_MAX {
-                return Err(protocol_error(format!("a frame of {length} bytes")));
+                return Err(protocol_error(format!("WebSocket frame too large: {length} bytes")));
             }
             let (head, length) = (cursor.position() as usize, length as usize);
             if raw.len() < head + length {
@@ -130,19 +131,19 @@ impl WebSocketFramer {
                 OpCode::Control(Control::Ping) => self.frame(OpCode::Control(Control::Pong), &payload, wire),
                 OpCode::Control(Control::Pong) => {}
                 OpCode::Control(Control::Close) => return Err(SimConnectionError::Closed),
-                other => return Err(protocol_error(format!("a frame of kind {other}"))),
+                other => return Err(protocol_error(format!("unexpected WebSocket frame type {other}"))),
             }
         }
     }
 
-    /// `false`: the answer is not whole yet.
+    /// Returns `false` if the response is incomplete.
     fn handshake(&mut self, raw: &mut BytesMut) -> Result<bool, SimConnectionError> {
         let mut headers = [httparse::EMPTY_HEADER; 64];
         let mut response = httparse::Response::new(&mut headers);
         let parsed = response.parse(raw).map_err(|error| protocol_error(error.to_string()))?;
         let httparse::Status::Complete(head) = parsed else {
             return match raw.len() > HEAD_BYTES_MAX {
-                true => Err(protocol_error("an endless answer to the WebSocket's request")),
+                true => Err(protocol_error("WebSocket upgrade response too large")),
                 false => Ok(false),
             };
         };
@@ -156,7 +157,7 @@ impl WebSocketFramer {
             .find(|header| header.name.eq_ignore_ascii_case("sec-websocket-accept"));
         let expected = derive_accept_key(self.key.as_bytes());
         if accept.is_none_or(|header| header.value != expected.as_bytes()) {
-            return Err(protocol_error("the WebSocket was not accepted for what was asked"));
+            return Err(protocol_error("missing or wrong Sec-WebSocket-Accept header"));
         }
         raw.advance(head);
         self.is_open = true;
@@ -172,7 +173,7 @@ impl WebSocketFramer {
         };
         header
             .format(payload.len() as u64, wire)
-            .expect("writing into memory does not fail");
+            .expect("writing to memory cannot fail");
         wire.extend(payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));
     }
 }
@@ -202,7 +203,7 @@ mod tests {
             derive_accept_key(key.as_bytes())
         );
         let (mut raw, mut mqtt, mut wire) = (BytesMut::new(), BytesMut::new(), Vec::new());
-        // The answer may come in pieces.
+        // The response may arrive in fragments.
         raw.extend_from_slice(&response.as_bytes()[..10]);
         framing.unwrap(&mut raw, &mut mqtt, &mut wire).unwrap();
         assert!(!framing.is_open());

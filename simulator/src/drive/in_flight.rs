@@ -1,23 +1,23 @@
-//! What a device has sent and not seen answered, oldest first. Bounded by its window.
+//! A device's unacknowledged publishes, oldest first. The device's window limits their number.
 
 use std::collections::VecDeque;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SimPublishKind {
     Telemetry,
-    /// A deliberate second publish.
+    /// A deliberate duplicate publish.
     Repeat,
     Report,
-    /// A question for the twin; not asked again after a lost connection.
+    /// A twin read request. It is not resent after a reconnect.
     Get,
 }
 
-/// A publish under way. Times are real µs since the run began.
+/// An in-flight publish. Times are real µs since the start of the run.
 #[derive(Debug)]
 pub struct InFlightPublish {
     pub packet_id: u16,
     pub kind: SimPublishKind,
-    /// Place among the device's subjects.
+    /// Index into the device's subjects.
     pub subject: u16,
     pub n: u64,
     pub intended_us: u64,
@@ -25,7 +25,7 @@ pub struct InFlightPublish {
     pub sends: u32,
     pub digest: u32,
     pub has_id: bool,
-    /// The packet, or the request, as it is sent again.
+    /// The encoded packet or HTTP request, kept for retransmission.
     pub bytes: Vec<u8>,
 }
 
@@ -56,7 +56,7 @@ impl InFlightWindow {
         self.list.iter().any(|flight| flight.kind == kind)
     }
 
-    /// A packet id that stands for nothing, never 0. Ids from 32768 are the server's in Holdfast.
+    /// Returns an unused, non-zero packet ID. Holdfast reserves IDs from 32768 for the server.
     pub fn packet_id(&mut self) -> u16 {
         loop {
             self.next_id = if self.next_id >= 0x7fff { 1 } else { self.next_id + 1 };
@@ -66,7 +66,7 @@ impl InFlightWindow {
         }
     }
 
-    /// Takes out what `packet_id` stands for, and says whether it was the oldest.
+    /// Removes the publish with `packet_id` and returns it, with whether it was the oldest.
     pub fn remove(&mut self, packet_id: u16) -> Option<(InFlightPublish, bool)> {
         let at = self.list.iter().position(|flight| flight.packet_id == packet_id)?;
         Some((self.list.remove(at)?, at == 0))
@@ -76,7 +76,7 @@ impl InFlightWindow {
         self.list.pop_front()
     }
 
-    /// Takes everything out, oldest first.
+    /// Removes all publishes, oldest first.
     pub fn drain(&mut self) -> impl Iterator<Item = InFlightPublish> + '_ {
         self.list.drain(..)
     }

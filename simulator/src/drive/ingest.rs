@@ -1,4 +1,4 @@
-//! HTTP ingest of one device: a request per message over a connection that stays.
+//! HTTP telemetry ingest for one device: one request per message over a keep-alive connection.
 
 use bytes::{Buf, BytesMut};
 
@@ -9,7 +9,7 @@ use crate::protocol::SimProtocolError;
 const HEAD_BYTES_MAX: usize = 32 * 1024;
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// What one message is sent as.
+/// The request metadata of one message.
 pub struct SimIngestRequest<'a> {
     pub host: &'a str,
     pub device: &'a str,
@@ -19,7 +19,7 @@ pub struct SimIngestRequest<'a> {
     pub message_id: Option<&'a str>,
 }
 
-/// Appends a POST.
+/// Appends a POST request to `out`.
 pub fn request(request: &SimIngestRequest<'_>, payload: &[u8], out: &mut Vec<u8>) {
     use std::io::Write;
     let is_json = matches!(payload.first(), Some(b'{' | b'['));
@@ -30,7 +30,8 @@ pub fn request(request: &SimIngestRequest<'_>, payload: &[u8], out: &mut Vec<u8>
     };
     let _ = write!(
         out,
-        "POST /api/v1/devices/{}/telemetry HTTP/1.1\r\nHost: {}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n",
+        "POST /api/v1/devices/{}/telemetry HTTP/1.1\r\nHost: {}\r\nContent-Type: {content_type}\r\n\
+         Content-Length: {}\r\n",
         escape(request.device),
         request.host,
         payload.len()
@@ -52,7 +53,7 @@ pub fn request(request: &SimIngestRequest<'_>, payload: &[u8], out: &mut Vec<u8>
     out.extend_from_slice(payload);
 }
 
-/// Device ids may hold characters that mean something in a path.
+/// Percent-encodes a device ID for use in a URL path.
 pub fn escape(device: &str) -> String {
     use std::fmt::Write;
     let mut out = String::with_capacity(device.len());
@@ -66,20 +67,20 @@ pub fn escape(device: &str) -> String {
     out
 }
 
-/// What the server said.
+/// The server's response to an ingest request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SimIngestResponse {
     pub status: u16,
     pub seq: u64,
     pub position: Option<ReceiptPosition>,
-    /// The server ends the connection after this.
+    /// The server closes the connection after this response.
     pub closes: bool,
 }
 
-/// Takes a whole answer from the front; `None` when more bytes are needed.
+/// Consumes one complete response from `raw`. Returns `None` if more bytes are needed.
 ///
 /// # Errors
-/// This is no HTTP, or too long.
+/// Fails if the response is not HTTP or is too large.
 pub fn parse_response(raw: &mut BytesMut) -> Result<Option<SimIngestResponse>, SimConnectionError> {
     let bad = |text: String| SimConnectionError::Protocol(SimProtocolError::Decode(text));
     let mut headers = [httparse::EMPTY_HEADER; 64];
@@ -87,7 +88,7 @@ pub fn parse_response(raw: &mut BytesMut) -> Result<Option<SimIngestResponse>, S
     let parsed = response.parse(raw).map_err(|error| bad(error.to_string()))?;
     let httparse::Status::Complete(head) = parsed else {
         return match raw.len() > HEAD_BYTES_MAX {
-            true => Err(bad("an endless head".into())),
+            true => Err(bad("HTTP response headers too large".into())),
             false => Ok(None),
         };
     };
@@ -107,7 +108,7 @@ pub fn parse_response(raw: &mut BytesMut) -> Result<Option<SimIngestResponse>, S
         (None, Some(204 | 304)) => Some(0),
         (None, _) => None,
     };
-    let length = length.ok_or_else(|| bad("an answer without a length".into()))?;
+    let length = length.ok_or_else(|| bad("HTTP response without a valid Content-Length".into()))?;
     if raw.len() < head + length {
         return Ok(None);
     }
@@ -132,7 +133,8 @@ mod tests {
 
     #[test]
     fn parses_complete_responses_with_receipts() {
-        let text = "HTTP/1.1 201 Created\r\nX-Holdfast-Receipt: 3-1-11-9\r\ncontent-length: 2\r\n\r\n{}HTTP/1.1 429 x\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+        let text = "HTTP/1.1 201 Created\r\nX-Holdfast-Receipt: 3-1-11-9\r\ncontent-length: 2\r\n\r\n\
+             {}HTTP/1.1 429 x\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
         let mut raw = BytesMut::from(&text[..40]);
         assert_eq!(parse_response(&mut raw).unwrap(), None);
         raw.extend_from_slice(&text.as_bytes()[40..]);

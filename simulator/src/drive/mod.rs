@@ -1,7 +1,8 @@
-//! Drives a plan against a server: connections, intended times, and what came of each send.
+//! Load driver: executes a plan against a server, manages the connections, and records the intended time and outcome of
+//! each send.
 //!
-//! `lane` is a thread with an event loop, `device` what it drives; `worker` holds the lanes of a
-//! process. Everything a device does is bounded: its window, its queue while away, its buffers.
+//! `event_loop` is one thread that drives many simulated devices (`device`), and `worker` owns the event loops of a
+//! process. Each device has a bounded in-flight window, offline queue and buffers.
 
 mod behavior;
 pub mod clock;

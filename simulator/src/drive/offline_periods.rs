@@ -1,17 +1,17 @@
-//! When a device was away on purpose, so that its own absences do not count as the server's delay.
+//! Tracks the periods in which a device was deliberately offline, so that they do not count as server latency.
 
 use std::collections::VecDeque;
 
-/// Absences remembered. An older one excuses nothing any more: latencies may become too long by it,
-/// and never too short.
+/// Number of offline periods retained. Older periods are no longer subtracted, so latency may be overstated but never
+/// understated.
 const PERIODS_MAX: usize = 8;
 
-/// Absences of one device, oldest first: from, until. Real µs.
+/// One device's offline periods as (start, end) in real µs, oldest first.
 #[derive(Debug, Default)]
 pub struct OfflinePeriods(VecDeque<(u64, u64)>);
 
 impl OfflinePeriods {
-    /// One begins that is planned to end at `until_us`. Who comes back at once is not away.
+    /// Starts a period that is planned to end at `until_us`. An immediate reconnect is not recorded.
     pub fn start(&mut self, from_us: u64, until_us: u64) {
         if until_us <= from_us {
             return;
@@ -22,7 +22,7 @@ impl OfflinePeriods {
         self.0.push_back((from_us, until_us));
     }
 
-    /// The device is back. Returns how much of the planned time was left.
+    /// Ends the current period and returns how much of its planned duration remained.
     pub fn end(&mut self, now_us: u64) -> u64 {
         let Some((_, until_us)) = self.0.back_mut() else {
             return 0;
@@ -32,8 +32,8 @@ impl OfflinePeriods {
         remaining_us
     }
 
-    /// When a message that fell due at `due_us` is meant to be sent: so much later as the device was
-    /// away since.
+    /// Returns the intended send time of a message due at `due_us`: the due time plus the time spent offline since
+    /// then.
     pub fn intended_us(&self, due_us: u64) -> u64 {
         let since = self.0.iter().rev().take_while(|(_, until_us)| *until_us > due_us);
         let offline_us: u64 = since.map(|(from_us, until_us)| until_us - due_us.max(*from_us)).sum();
@@ -45,8 +45,8 @@ impl OfflinePeriods {
 mod tests {
     use super::*;
 
-    /// Away from 100 to 150 and from 200 to 230. Rows: when something fell due, and when it is meant
-    /// to be sent if it still waits behind both.
+    /// The device is offline from 100 to 150 and from 200 to 230. Each case is a due time and the intended send time of
+    /// a message that is still queued after both periods.
     #[test]
     fn only_offline_time_is_subtracted() {
         let mut periods = OfflinePeriods::default();
@@ -55,10 +55,10 @@ mod tests {
         periods.start(200, 230);
         assert_eq!(periods.end(231), 0);
         for (due_us, intended_us) in [
-            (40, 120), // waited for the server before, and still does
+            (40, 120), // the wait for the server before the first period still counts
             (100, 180),
             (149, 180),
-            (150, 180), // between the two
+            (150, 180), // between the two periods
             (210, 230),
             (230, 230),
             (300, 300),
@@ -67,7 +67,7 @@ mod tests {
         }
     }
 
-    /// A reconnect storm takes the connection, and the device comes back at once.
+    /// A reconnect storm closes the connection, and the device reconnects immediately.
     #[test]
     fn reconnect_storm_is_not_offline_time() {
         let mut periods = OfflinePeriods::default();

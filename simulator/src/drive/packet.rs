@@ -1,12 +1,12 @@
-//! PUBLISH packets, written straight into bytes: the one packet that load is made of.
+//! Encodes PUBLISH packets directly into bytes, because they make up nearly all of the load.
 //!
-//! Everything else goes through the codec in `protocol`.
+//! All other packets use the codec in `protocol`.
 
-/// What a publish says besides its payload.
+/// The fields of a PUBLISH packet other than the payload.
 #[derive(Clone, Copy, Debug)]
 pub struct SimPublishHeader<'a> {
     pub v5: bool,
-    /// `None`: QoS 0.
+    /// `None` means QoS 0.
     pub packet_id: Option<u16>,
     pub topic: &'a [u8],
     /// MQTT 5 user properties.
@@ -16,7 +16,7 @@ pub struct SimPublishHeader<'a> {
 const DUP: u8 = 0x08;
 const QOS1: u8 = 0x02;
 
-/// Appends a PUBLISH.
+/// Appends a PUBLISH packet to `out`.
 pub fn publish(head: &SimPublishHeader<'_>, payload: &[u8], out: &mut Vec<u8>) {
     let text = |bytes: &[u8]| 2 + bytes.len();
     let properties: usize = head.properties.iter().map(|(k, v)| 1 + text(k) + text(v)).sum();
@@ -42,7 +42,7 @@ pub fn publish(head: &SimPublishHeader<'_>, payload: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(payload);
 }
 
-/// Marks a PUBLISH as sent before.
+/// Sets the DUP flag of an encoded PUBLISH packet.
 pub fn mark_dup(packet: &mut [u8]) {
     if let Some(first) = packet.first_mut() {
         *first |= DUP;
@@ -50,7 +50,7 @@ pub fn mark_dup(packet: &mut [u8]) {
 }
 
 fn put_text(text: &[u8], out: &mut Vec<u8>) {
-    // Topics and properties are bounded far below 64 KiB where they are made.
+    // The callers limit topics and properties to far less than 64 KiB.
     out.extend_from_slice(&(text.len() as u16).to_be_bytes());
     out.extend_from_slice(text);
 }
@@ -82,7 +82,7 @@ mod tests {
     use rmqtt_codec::{v3, v5};
     use tokio_util::codec::Decoder;
 
-    /// What we write is what a library of other people's making reads.
+    /// Decodes the packets with a third-party library.
     #[test]
     fn independent_decoder_reads_encoded_packets() {
         for (size, v5, id) in [

@@ -1,4 +1,5 @@
-//! Whether this machine can hold the fleet, before anything is opened, and what to do if not.
+//! Preflight check: verifies that this machine has enough file descriptors and ports for the fleet before any
+//! connection is opened.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -10,19 +11,22 @@ use super::sources::SourceAddresses;
 use crate::plan::LoadPlan;
 use crate::scenario::{DeviceProtocol, LoadedScenario, ScenarioFleet};
 
-/// Descriptors a process needs besides its connections.
+/// File descriptors that a process needs in addition to its connections.
 const SPARE_DESCRIPTORS: u64 = 128;
-/// Connections that one source address can have to one endpoint, where the system does not tell.
+/// Ephemeral ports per source address and endpoint, if the system's range cannot be read.
 const PORTS_DEFAULT: u64 = 28_232;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SimPreflightError {
     #[error(
-        "{needed} descriptors are needed in each process, and {allowed} are allowed: raise `ulimit -n`, use more workers (run.workers), or fewer devices"
+        "each process needs {needed} file descriptors, but the limit is {allowed}: raise `ulimit -n`, use more \
+         workers (run.workers), or use fewer devices"
     )]
     Descriptors { needed: u64, allowed: u64 },
     #[error(
-        "{needed} connections need {needed} ports, and {sources} source address(es) to {endpoints} endpoint(s) give {available}: set run.source_addresses, such as [\"127.0.1.0/24\"] on this machine, or name more endpoints"
+        "{needed} connections need {needed} ports, but {sources} source address(es) and {endpoints} endpoint(s) \
+         provide only {available}: set run.source_addresses, such as [\"127.0.1.0/24\"] on this machine, or add \
+         endpoints"
     )]
     Ports {
         needed: u64,
@@ -30,14 +34,17 @@ pub enum SimPreflightError {
         sources: u64,
         endpoints: u64,
     },
-    #[error("{0} is no address of this machine: give it to an interface (`ip addr add {0}/32 dev …`), or correct run.source_addresses")]
+    #[error(
+        "{0} is not an address of this machine: assign it to an interface (`ip addr add {0}/32 dev …`), or \
+         correct run.source_addresses"
+    )]
     NonLocalAddress(Ipv4Addr),
 }
 
-/// Raises the limit of descriptors as far as it goes and looks whether everything fits.
+/// Raises the file descriptor limit as needed and checks that the fleet fits.
 ///
 /// # Errors
-/// What does not fit, with advice.
+/// Returns the insufficient resource, with advice.
 pub fn check(plan: &LoadPlan, endpoints: &Endpoints, sources: &SourceAddresses) -> Result<(), SimPreflightError> {
     let loaded: &LoadedScenario = &plan.loaded;
     let devices = u64::from(plan.roster.devices());
@@ -69,7 +76,7 @@ pub fn check(plan: &LoadPlan, endpoints: &Endpoints, sources: &SourceAddresses) 
     Ok(())
 }
 
-/// How many devices connect to endpoints of a list.
+/// Number of devices that connect to the endpoints of `list`.
 fn connections(loaded: &LoadedScenario, list: &str) -> u64 {
     let of_fleet = |fleet: &ScenarioFleet| {
         let weights = |is_counted: &dyn Fn(DeviceProtocol) -> bool| -> u64 {
@@ -82,10 +89,10 @@ fn connections(loaded: &LoadedScenario, list: &str) -> u64 {
     loaded.scenario.fleet.iter().map(of_fleet).sum()
 }
 
-/// Returns how many descriptors this process may have now.
+/// Returns the resulting file descriptor limit.
 fn raise_descriptor_limit(needed: u64) -> u64 {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
-        return u64::MAX; // no way to know; opening will tell
+        return u64::MAX; // the limit is unknown; opening a socket will fail if it is too low
     };
     if soft >= needed {
         return soft;

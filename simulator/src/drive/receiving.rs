@@ -1,4 +1,5 @@
-//! What a device receives: acknowledgements, answers about its twin, desired properties, calls.
+//! Inbound traffic of a simulated device: acknowledgements, twin responses, desired properties, messages and method
+//! calls.
 
 use bytestring::ByteString;
 use serde_json::{Map, Value};
@@ -14,7 +15,7 @@ use crate::profiles::methods;
 use crate::protocol::{SimIncomingPacket, SimPubackOutcome as Answered};
 use crate::scenario::DeviceProtocol;
 
-/// Pause after a refused publish: the server asked for less. Unit: µs.
+/// Pause after a rejected publish, to honor the server's backpressure, in µs.
 const REFUSED_PAUSE_US: u64 = 50_000;
 
 impl SimDevice {
@@ -24,7 +25,7 @@ impl SimDevice {
         let read_result = wire.read(&mut scratch);
         cx.scratch = scratch;
         self.open_if_http(cx);
-        // What came before the end still counts.
+        // Process the data that arrived before the connection closed.
         let processed = self.process_packets(cx);
         if let Err(error) = processed.and(read_result) {
             if self.socket.is_some() {
@@ -100,7 +101,7 @@ impl SimDevice {
             };
             let outcome = match response.status {
                 200..=299 => SimOpOutcome::Ok,
-                // It may have been committed: the same request again, with the same key.
+                // The write may have been committed, so resend the request with the same idempotency key.
                 500 | 502 | 504 => return Err(SimConnectionError::Status(response.status)),
                 status => SimOpOutcome::Refused(status),
             };
@@ -144,7 +145,7 @@ impl SimDevice {
     ) {
         if self.in_flight.len() + 1 >= self.window {
             self.ready_us = cx.now_us;
-            // What fell due before this answer found no room.
+            // Messages that became due before this response found the window full.
             if self.drops_on_overflow() && cx.mode == DriveMode::Run {
                 self.drop_stale(cx);
             }
@@ -192,7 +193,7 @@ impl SimDevice {
         }
     }
 
-    /// Records the report under way with what became of it.
+    /// Records the in-flight report with its outcome.
     pub fn complete_report(&mut self, outcome: SimOpOutcome, version: u64, cx: &mut DriveContext) {
         let Some(report) = self.twin.flight.take() else { return };
         let mut op = HistoryOp::new(self.plan.subject, SimOpKind::Report, report.k);
@@ -210,7 +211,8 @@ impl SimDevice {
         cx.record(op);
     }
 
-    /// The device ends; an acknowledged report is one, even without its answer.
+    /// Records the in-flight report when the device finishes. An acknowledged report succeeded even if its response is
+    /// missing.
     pub fn finish_report(&mut self, cx: &mut DriveContext) {
         let acked = self
             .twin
@@ -245,7 +247,7 @@ impl SimDevice {
             let mut op = HistoryOp::new(self.plan.subject, SimOpKind::Message, cx.tally.counts.messages);
             (op.intended_us, op.sent_us, op.done_us) = (cx.now_us, cx.now_us, cx.now_us);
             op.digest = history::digest(payload);
-            // Tells a repetition from another message of the same content.
+            // The message ID distinguishes a redelivery from another message with the same payload.
             op.version = u64::from(history::digest(id.as_bytes()));
             cx.record(op);
         }
@@ -253,7 +255,7 @@ impl SimDevice {
 
     fn on_twin_response(&mut self, rid: &str, payload: &[u8], cx: &mut DriveContext) {
         let Ok(response) = serde_json::from_slice::<Map<String, Value>>(payload) else {
-            cx.tally.error("twin answer that is no JSON".into());
+            cx.tally.error("twin response is not valid JSON".into());
             return;
         };
         let status = response.get("status").and_then(Value::as_u64).unwrap_or(0);
@@ -270,7 +272,7 @@ impl SimDevice {
             .as_ref()
             .map(|report| format!("{}-{}", cx.run, report.k));
         if expected.as_deref() != Some(rid) {
-            return; // of a report that was recorded without its answer
+            return; // response to a report that was already recorded
         }
         let version = response.get("version").and_then(Value::as_u64).unwrap_or(0);
         match status {
@@ -299,14 +301,14 @@ impl SimDevice {
 
     fn on_desired_patch(&mut self, payload: &[u8], cx: &mut DriveContext) {
         let Ok(patch) = serde_json::from_slice::<Map<String, Value>>(payload) else {
-            cx.tally.error("desired patch that is no JSON".into());
+            cx.tally.error("desired patch is not valid JSON".into());
             return;
         };
         let version = patch.get("$version").and_then(Value::as_u64).unwrap_or(0);
         self.apply_desired(&patch, version, cx);
     }
 
-    /// The device learns of desired properties, by a patch or by asking.
+    /// Handles desired properties received in a patch or a twin read.
     fn apply_desired(&mut self, desired: &Map<String, Value>, version: u64, cx: &mut DriveContext) {
         let Some(twin) = &self.fleet.profile.twin else { return };
         let update = self.twin.obeyed.apply(twin, desired, version, cx.run);
@@ -336,15 +338,14 @@ impl SimDevice {
             cx.record(op);
         }
         let response = methods::respond(methods, rid, payload, cx.scenario_now_us(), &mut self.rng);
-        // More than the server allows to wait cannot be there; the bound is against a server that
-        // forgets its own.
+        // The server limits pending calls; this limit guards against a server that fails to enforce its own.
         if self.behaviors.pending_responses.len() < 64 {
             self.behaviors.pending_responses.extend(response);
         }
     }
 }
 
-/// What the simulator's own operator sends along.
+/// The payload of a method call from the simulator's operator.
 #[derive(serde::Deserialize)]
 struct SimMethodPayload {
     k: u64,

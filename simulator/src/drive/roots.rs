@@ -1,5 +1,5 @@
-//! The roots that may vouch for servers, as their file has them now: a fleet goes on while its
-//! root is rotated.
+//! Server certificate verifier that reloads its CA file when it changes, so that a fleet keeps running during a CA
+//! rotation.
 
 use std::fs;
 use std::io::Read;
@@ -15,12 +15,13 @@ use rustls::crypto::{verify_tls12_signature, verify_tls13_signature, CryptoProvi
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-/// Bytes of a file of roots.
+/// Maximum size of the CA file, in bytes.
 const ROOTS_BYTES_MAX: u64 = 1 << 20;
-/// How often the file is looked at, at most; only when somebody connects.
+/// Minimum interval between checks of the file. It is checked only when a device connects.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Trusts the roots in a file. One that cannot be read any more, or holds none, changes nothing.
+/// Trusts the CA certificates in a file. If the file becomes unreadable or empty, the previous certificates stay in
+/// effect.
 #[derive(Debug)]
 pub struct ReloadingCaVerifier {
     path: PathBuf,
@@ -35,7 +36,7 @@ struct LoadedRoots {
     file_version: Option<CaFileVersion>,
 }
 
-/// Tells one content of a file from the next: inode, bytes, and when it was changed.
+/// Identifies a version of a file by inode, size and modification time.
 type CaFileVersion = (u64, u64, Option<SystemTime>);
 
 fn file_version(path: &Path) -> Option<CaFileVersion> {
@@ -45,9 +46,9 @@ fn file_version(path: &Path) -> Option<CaFileVersion> {
 
 impl ReloadingCaVerifier {
     /// # Errors
-    /// It cannot be read, or holds no roots.
+    /// Fails if the file cannot be read or contains no CA certificates.
     pub fn read(path: &Path, provider: Arc<CryptoProvider>) -> Result<Self, String> {
-        // Looked at before it is read: a change in between is seen the next time.
+        // Stat the file before reading it, so that a change in between is detected by the next check.
         let version = file_version(path);
         let loaded = LoadedRoots {
             verifier: verifier(path, provider.clone())?,
@@ -125,17 +126,17 @@ fn roots(path: &Path) -> Result<RootCertStore, String> {
     if bytes.len() as u64 > ROOTS_BYTES_MAX {
         return Err(format!("is larger than {ROOTS_BYTES_MAX} bytes"));
     }
-    let text = text::decode(&bytes).map_err(|_| "holds no certificate in PEM form".to_owned())?;
-    let blocks = pem::blocks(&text).map_err(|bad| format!("is damaged at {bad}"))?;
+    let text = text::decode(&bytes).map_err(|_| "contains no PEM certificate".to_owned())?;
+    let blocks = pem::blocks(&text).map_err(|bad| format!("is malformed at {bad}"))?;
     let mut roots = RootCertStore::empty();
     for block in blocks.into_iter().filter(|block| block.label == "CERTIFICATE") {
         let certificate = CertificateDer::from(block.der);
         roots
             .add(certificate)
-            .map_err(|error| format!("holds a certificate that cannot be a root: {error}"))?;
+            .map_err(|error| format!("contains a certificate that cannot be used as a root: {error}"))?;
     }
     match roots.is_empty() {
-        true => Err("holds no certificate in PEM form".into()),
+        true => Err("contains no PEM certificate".into()),
         false => Ok(roots),
     }
 }
@@ -146,7 +147,7 @@ mod tests {
 
     use super::*;
 
-    /// A root as text, and a certificate for `hub` that it signed.
+    /// Returns a PEM CA certificate and a certificate for `hub` that it signed.
     fn authority() -> (String, CertificateDer<'static>) {
         let (root_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
         let mut params = CertificateParams::new(Vec::new()).unwrap();

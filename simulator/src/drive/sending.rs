@@ -1,4 +1,4 @@
-//! What a device sends: telemetry when it is due, reports, and again what was not acknowledged.
+//! Outbound traffic of a simulated device: due telemetry, twin reports, and retransmission of unacknowledged publishes.
 
 use super::context::{DriveContext, DriveMode};
 use super::device::{InFlightReport, SimDevice, SimDeviceState, TWIN_RESPONSE_TIMEOUT_US};
@@ -13,17 +13,17 @@ use crate::plan::cursor::StreamSender;
 use crate::protocol::MESSAGE_ID_PROPERTY;
 use crate::scenario::{DeviceProtocol, WindowOverflow};
 
-/// Bytes waiting for a socket beyond which nothing more is handed to it.
+/// The device stops publishing while this many bytes are buffered for its socket.
 const PENDING_BYTES_MAX: usize = 256 * 1024;
-/// Dropped messages recorded for one device when it ends; more would only repeat themselves.
+/// Maximum number of dropped messages recorded at once for one device; more would add no information.
 const UNSENT_MAX: u32 = 100_000;
 
-/// Records a publish that never got an answer.
+/// Records a publish that was never acknowledged.
 pub fn record_unknown(flight: &InFlightPublish, subjects: &[SimSubject], cx: &mut DriveContext) {
     let kind = match flight.kind {
         SimPublishKind::Telemetry => SimOpKind::Telemetry,
         SimPublishKind::Repeat => SimOpKind::Repeat,
-        SimPublishKind::Report | SimPublishKind::Get => return, // the report's own flight tells
+        SimPublishKind::Report | SimPublishKind::Get => return, // reports are recorded separately
     };
     if kind == SimOpKind::Telemetry {
         cx.tally.counts.unknown += 1;
@@ -50,7 +50,7 @@ impl SimDevice {
         self.in_flight.len() < self.window && pending < PENDING_BYTES_MAX
     }
 
-    /// Sends everything that is due and finds room.
+    /// Sends the due messages for which the window has capacity.
     pub fn send_due(&mut self, cx: &mut DriveContext) {
         if cx.now_us < self.pause_until_us {
             return;
@@ -64,7 +64,7 @@ impl SimDevice {
         }
     }
 
-    /// Whether what finds no room is dropped, at once or after a while.
+    /// Whether the device drops messages, immediately or after a delay, when its window is full.
     pub fn drops_on_overflow(&self) -> bool {
         self.fleet.spec.overflow == WindowOverflow::Drop
     }
@@ -79,7 +79,7 @@ impl SimDevice {
                 break;
             }
             self.due.pop();
-            // In a tunnel nothing is meant to be sent; behind it everything is, at once.
+            // Messages that became due during an outage are intended to be sent as soon as it ends.
             let intended_us = self.offline_periods.intended_us(due_us).min(cx.now_us);
             let lag = cx.now_us - intended_us.max(self.ready_us).min(cx.now_us);
             let _ = cx.tally.lag.record(lag.max(1));
@@ -88,8 +88,8 @@ impl SimDevice {
         }
     }
 
-    /// Closed loop: something is always outstanding while the curve is above 0. Labelled as such
-    /// in every output, because it hides what a stalled server does to devices with a clock.
+    /// Closed-loop mode: keeps the window full while the load curve is above 0. Every output labels this mode, because
+    /// it hides the effect of a stalled server on devices that send on a schedule.
     fn fill_window(&mut self, cx: &mut DriveContext) {
         if cx.mode != DriveMode::Run || cx.plan.curve.factor(cx.scenario_now_us()) <= 0.0 {
             return;
@@ -106,7 +106,7 @@ impl SimDevice {
         }
     }
 
-    /// Goes on to the next message of a stream.
+    /// Advances a stream to its next message.
     fn advance_stream(&mut self, subject: u16, cursor: u8, timed: bool, cx: &DriveContext) {
         let SimSubject { id, cursors, .. } = &mut self.subjects[usize::from(subject)];
         let sender = sender(&self.fleet.spec.name, id, self.plan.at, self.plan.habits.clock_skew_ms);
@@ -195,13 +195,13 @@ impl SimDevice {
         }
     }
 
-    /// Whether messages of this device can be told apart by the server. Over 3.1.1 an id travels in
-    /// the topic, which only Holdfast understands.
+    /// Whether this device's messages carry an ID. With MQTT 3.1.1 the ID is part of the topic, which only Holdfast
+    /// understands.
     fn carries_id(&self, cx: &DriveContext) -> bool {
         self.fleet.message_ids && (self.plan.protocol.is_v5() || cx.is_holdfast())
     }
 
-    /// The packet or request of one message.
+    /// Encodes one message as an MQTT packet or HTTP request.
     fn encode_message(
         &self,
         subject: u16,
@@ -266,7 +266,7 @@ impl SimDevice {
         bytes
     }
 
-    /// Everything outstanding leaves again, oldest first, marked as sent before.
+    /// Resends all in-flight publishes, oldest first, with the DUP flag set.
     pub fn resend(&mut self, cx: &mut DriveContext) {
         let Some(wire) = &mut self.socket else { return };
         let is_http = self.plan.protocol == DeviceProtocol::Http;
@@ -280,7 +280,7 @@ impl SimDevice {
         }
     }
 
-    /// Sends the next report when its time has come; one at a time.
+    /// Sends the next report if it is due and no report is in flight.
     pub fn send_report(&mut self, cx: &mut DriveContext) {
         let due = cx.clock.real_us(self.twin.report_due_us);
         let urgent = self.twin.obeyed.has_reports() || !self.twin.to_report.is_empty();
@@ -296,12 +296,12 @@ impl SimDevice {
         }
         patch.append(&mut self.twin.to_report);
         patch.insert("sim".into(), serde_json::json!({ "run": cx.run, "k": k }));
-        let payload = serde_json::to_vec(&patch).expect("a map of texts and numbers is JSON");
+        let payload = serde_json::to_vec(&patch).expect("a map of strings and numbers serializes to JSON");
         let topic = format!("devices/{}/twin/reported/{}-{k}", self.plan.id, cx.run);
         self.publish(SimPublishKind::Report, k, topic.as_bytes(), &payload, cx);
         self.twin.flight = Some(InFlightReport {
             k,
-            // As with telemetry: what fell due in a tunnel is meant to be sent behind it.
+            // As with telemetry, a report that became due during an outage is intended to be sent when it ends.
             intended_us: if urgent {
                 cx.now_us
             } else {
@@ -318,7 +318,7 @@ impl SimDevice {
         }
     }
 
-    /// Asks for the twin.
+    /// Sends a twin read request.
     pub fn request_twin(&mut self, cx: &mut DriveContext) {
         self.twin.gets += 1;
         let topic = format!("devices/{}/twin/get/g{}-{}", self.plan.id, cx.run, self.twin.gets);
@@ -326,7 +326,7 @@ impl SimDevice {
         self.twin.read_sent_us = Some(cx.now_us);
     }
 
-    /// A QoS 1 publish that is no telemetry.
+    /// Sends a QoS 1 publish other than telemetry.
     fn publish(&mut self, kind: SimPublishKind, n: u64, topic: &[u8], payload: &[u8], cx: &mut DriveContext) {
         let Some(wire) = &mut self.socket else { return };
         let packet_id = self.in_flight.packet_id();
@@ -356,7 +356,7 @@ impl SimDevice {
         self.waiting_us.get_or_insert(cx.now_us);
     }
 
-    /// Hands what is ready to the socket.
+    /// Writes buffered output to the socket.
     pub fn write(&mut self, cx: &mut DriveContext) {
         if let Some(wire) = &mut self.socket {
             if let Err(error) = wire.write() {
@@ -365,7 +365,7 @@ impl SimDevice {
         }
     }
 
-    /// Deadlines and keep-alive of a connection that lives.
+    /// Checks the timeouts of an open connection and sends keep-alive pings.
     pub fn check_liveness(&mut self, cx: &mut DriveContext) {
         let timeout_us = cx.plan.loaded.scenario.run.ack_timeout.micros();
         let late = |since: Option<u64>| since.is_some_and(|since| cx.now_us >= since + timeout_us);
@@ -389,7 +389,7 @@ impl SimDevice {
         }
     }
 
-    /// From now on messages that fall due are counted against the device's queue.
+    /// Starts counting due messages against the device's offline queue.
     pub fn start_backlog(&mut self, cx: &DriveContext) {
         if self.backlog.is_none() && !self.due.is_empty() && !cx.is_closed_loop() {
             self.backlog = Some(Box::new(OfflineBacklog {
@@ -400,7 +400,7 @@ impl SimDevice {
         }
     }
 
-    /// Counts what fell due while the device is away; beyond its queue the oldest are dropped.
+    /// Counts the messages that became due while disconnected, and drops the oldest when the offline queue overflows.
     pub fn advance_backlog(&mut self, cx: &mut DriveContext) {
         let now = cx.scenario_now_us();
         let Some(mut backlog) = self.backlog.take() else { return };
@@ -425,15 +425,15 @@ impl SimDevice {
             backlog.due.push(ahead.at_us, subject, cursor);
             if backlog.pending > self.fleet.offline_queue {
                 backlog.pending -= 1;
-                // In a tunnel it is the device that is not there.
+                // During a deliberate outage the device is not waiting for the server.
                 self.drop_oldest(!matches!(self.state, SimDeviceState::Offline { .. }), cx);
             }
         }
         self.backlog = Some(backlog);
     }
 
-    /// The oldest message that is due is never sent. `is_awaited`: it waited for the server, and that is how long it
-    /// took at least; otherwise nobody was asked, and it is counted only.
+    /// Drops the oldest due message. If `is_awaited`, it was waiting for the server, and the wait is recorded as a
+    /// lower bound of its latency; otherwise it is only counted.
     fn drop_oldest(&mut self, is_awaited: bool, cx: &mut DriveContext) {
         let Some((at_us, subject, cursor)) = self.due.peek() else {
             return;
@@ -456,7 +456,7 @@ impl SimDevice {
         self.advance_stream(subject, cursor, true, cx);
     }
 
-    /// The run is over: what is due and was never sent is dropped.
+    /// Drops the messages that are due but unsent at the end of the run.
     pub fn drop_unsent(&mut self, is_awaited: bool, cx: &mut DriveContext) {
         if cx.is_closed_loop() {
             return;
@@ -464,7 +464,7 @@ impl SimDevice {
         self.drop_due_by(cx.scenario_now_us(), is_awaited, cx);
     }
 
-    /// What has waited for room as long as it may is never sent.
+    /// Drops the messages that have waited for window capacity longer than `stale_after`.
     pub fn drop_stale(&mut self, cx: &mut DriveContext) {
         let stale_after_us = self.fleet.spec.stale_after.map_or(0, |stale| stale.micros());
         if let Some(by_us) = cx.now_us.checked_sub(stale_after_us) {

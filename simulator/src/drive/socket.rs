@@ -1,6 +1,6 @@
-//! One socket of one device: connecting without waiting, and its bytes in and out.
+//! A simulated device's non-blocking socket and its buffers.
 //!
-//! Bytes pass the framing (WebSocket or none) and, where there is one, the cipher.
+//! Bytes pass through the framing (WebSocket or none) and, if enabled, the TLS session.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,7 +14,7 @@ use super::errors::SimConnectionError;
 use super::framing::MqttFraming;
 use super::tls_session::{TlsHandshakeKind, TlsSession};
 
-/// Buffers that grew beyond this are given back when empty. Unit: bytes.
+/// Empty buffers with a larger capacity than this many bytes are released.
 const RETAINED_BUFFER_BYTES_MAX: usize = 4 * 1024;
 
 pub struct DeviceSocket {
@@ -25,24 +25,24 @@ pub struct DeviceSocket {
     pub out: Vec<u8>,
     /// MQTT (or HTTP) bytes received.
     pub input: BytesMut,
-    /// Framed bytes that the cipher has not taken yet.
+    /// Framed bytes that have not been encrypted yet.
     plain: Vec<u8>,
-    /// Bytes for the socket; from `sent` on.
+    /// Bytes for the socket; those before offset `sent` are already written.
     outbound: Vec<u8>,
     sent: usize,
     raw: BytesMut,
     /// Waiting for the socket to become writable.
     blocked: bool,
     pub is_connected: bool,
-    /// Not read from: the device is a slow reader just now.
+    /// Reading is paused to simulate a slow consumer.
     pub is_read_paused: bool,
 }
 
 impl DeviceSocket {
-    /// Begins to connect; readiness for writing tells the end.
+    /// Starts connecting. The socket becomes writable when the attempt completes.
     ///
     /// # Errors
-    /// No descriptor, no port, or refused at once.
+    /// Fails if no descriptor or port is available, or the connection is refused immediately.
     pub fn connect(
         to: SocketAddr,
         from: Option<Ipv4Addr>,
@@ -54,7 +54,7 @@ impl DeviceSocket {
         socket.set_nonblocking(true)?;
         socket.set_tcp_nodelay(true)?;
         if let (Some(from), true) = (from, to.is_ipv4()) {
-            // The port is chosen at connect, so that one address serves as many targets as it can.
+            // Defer port selection to connect, so that one address can reuse ports for different targets.
             let _ = nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::IpBindAddressNoPort, &true);
             socket.bind(&SocketAddr::new(IpAddr::V4(from), 0).into())?;
         }
@@ -89,10 +89,10 @@ impl DeviceSocket {
         })
     }
 
-    /// Whether the TCP connection stands; `false`: not yet.
+    /// Returns whether the TCP connection is established yet.
     ///
     /// # Errors
-    /// It failed.
+    /// Fails if the connection attempt failed.
     pub fn finish_connect(&mut self) -> Result<bool, SimConnectionError> {
         if self.is_connected {
             return Ok(true);
@@ -111,7 +111,7 @@ impl DeviceSocket {
         }
     }
 
-    /// Whether what is written now is on its way to the server: TCP stands, and so does TLS.
+    /// Whether the TCP connection and the TLS handshake, if any, are complete.
     pub fn is_open(&self) -> bool {
         self.is_connected
             && self
@@ -120,25 +120,25 @@ impl DeviceSocket {
                 .is_none_or(|tls_session| tls_session.handshake().is_some())
     }
 
-    /// `None` without TLS, or before its handshake is over.
+    /// `None` without TLS or before the handshake completes.
     pub fn handshake(&self) -> Option<TlsHandshakeKind> {
         self.tls_session.as_ref()?.handshake()
     }
 
-    /// The socket said that it takes bytes again.
+    /// Marks the socket as writable again.
     pub fn unblock(&mut self) {
         self.blocked = false;
     }
 
-    /// Bytes that were not handed to the kernel yet.
+    /// Number of bytes not yet written to the socket.
     pub fn pending(&self) -> usize {
         self.out.len() + self.plain.len() + self.outbound.len() - self.sent
     }
 
-    /// Writes what the socket takes.
+    /// Writes as much as the socket accepts.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// Fails if the connection is lost.
     pub fn write(&mut self) -> Result<(), SimConnectionError> {
         if !self.is_connected {
             return Ok(());
@@ -175,10 +175,10 @@ impl DeviceSocket {
         Ok(())
     }
 
-    /// Reads until the socket has no more, through the thread's buffer.
+    /// Reads all available bytes, using the thread's shared buffer.
     ///
     /// # Errors
-    /// The connection is gone; what came before is in `input`.
+    /// Fails if the connection is lost. Bytes received before that are in `input`.
     pub fn read(&mut self, scratch: &mut [u8]) -> Result<(), SimConnectionError> {
         if self.is_read_paused || !self.is_connected {
             return Ok(());
@@ -194,7 +194,7 @@ impl DeviceSocket {
                     } else {
                         self.raw.extend_from_slice(&scratch[..count]);
                     }
-                    // Less than there was room for: the rest will be announced.
+                    // A short read means that the socket is drained; more data triggers a new event.
                     if count < scratch.len() {
                         break Ok(());
                     }
@@ -212,13 +212,13 @@ impl DeviceSocket {
             self.framing.unwrap(&mut self.raw, &mut self.input, replies)?;
         }
         if matches!(result, Err(SimConnectionError::Tls(_))) {
-            // The server is told what is wrong, if it listens.
+            // Best effort: send the TLS alert to the server.
             let _ = self.write();
         }
         result
     }
 
-    /// Gives large empty buffers back.
+    /// Releases large empty buffers.
     pub fn shrink_buffers(&mut self) {
         for buffer in [&mut self.input, &mut self.raw] {
             if buffer.is_empty() && buffer.capacity() > RETAINED_BUFFER_BYTES_MAX {
@@ -229,6 +229,6 @@ impl DeviceSocket {
 
     pub fn close(mut self, registry: &Registry) {
         let _ = registry.deregister(&mut self.stream);
-        // Dropping closes; a farewell was written before if there was one.
+        // Dropping the stream closes it. Any DISCONNECT was already written.
     }
 }

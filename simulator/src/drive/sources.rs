@@ -1,17 +1,17 @@
-//! Source addresses to connect from: single ones, ranges such as `127.0.1.0/24`, or those of an
+//! Source addresses for outgoing connections: single addresses, ranges such as `127.0.1.0/24`, or the addresses of an
 //! interface.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
 use super::endpoints::{Endpoint, Endpoints};
 
-/// Addresses all ranges together may hold.
+/// Maximum total number of addresses in all ranges.
 pub const ADDRESSES_MAX: u64 = 1 << 24;
-/// Connections of one source address to one endpoint that cost no time: when half of all ports are
-/// taken, the kernel looks for the next free one for milliseconds.
+/// Number of connections from one source address to one endpoint that can be opened without delay. Once half of the
+/// ports are in use, the kernel takes milliseconds to find a free one.
 const CONNECTIONS_PER_ADDRESS: u32 = 10_000;
 
-/// Ranges of addresses; empty: the system chooses.
+/// Source address ranges. If empty, the operating system chooses the address.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SourceAddresses {
     ranges: Vec<(u32, u32)>,
@@ -19,7 +19,7 @@ pub struct SourceAddresses {
 }
 
 impl SourceAddresses {
-    /// The address of connection `number`; round and round.
+    /// Returns the address for connection `number`, round-robin.
     pub fn of(&self, number: u32) -> Option<Ipv4Addr> {
         let mut offset = number.checked_rem(self.total)?;
         for (first, count) in &self.ranges {
@@ -31,8 +31,8 @@ impl SourceAddresses {
         None
     }
 
-    /// The first one found that nobody can connect from here, if there is one: both ends of each
-    /// range are tried.
+    /// Returns the first address found that cannot be bound on this machine. Only the two ends of each range are
+    /// tested.
     pub fn first_non_local(&self) -> Option<Ipv4Addr> {
         let ends = self
             .ranges
@@ -51,11 +51,11 @@ impl SourceAddresses {
     }
 }
 
-/// What the scenario says; where it says nothing and all endpoints are on this machine, as many
-/// addresses of 127.0.0.0/8 as `devices` connections need.
+/// Returns the configured source addresses. If there are none and all endpoints are local, uses as many addresses from
+/// 127.0.0.0/8 as `devices` connections need.
 ///
 /// # Errors
-/// As [`parse`].
+/// Same as [`parse`].
 pub fn of(texts: &[String], devices: u32, endpoints: &Endpoints) -> Result<SourceAddresses, String> {
     let mut all = endpoints.mqtt.iter().chain(&endpoints.ws).chain(&endpoints.http);
     let is_local = |endpoint: &Endpoint| matches!(endpoint.address.ip(), IpAddr::V4(ip) if ip.is_loopback());
@@ -70,7 +70,7 @@ pub fn of(texts: &[String], devices: u32, endpoints: &Endpoints) -> Result<Sourc
 }
 
 /// # Errors
-/// What is wrong, as text after the key.
+/// Returns a message to show after the key name if an entry is invalid or there are too many addresses.
 pub fn parse(texts: &[String]) -> Result<SourceAddresses, String> {
     let (mut ranges, mut total) = (Vec::new(), 0u64);
     for text in texts {
@@ -90,18 +90,19 @@ pub fn parse(texts: &[String]) -> Result<SourceAddresses, String> {
             .zip(bits.filter(|bits| (8..=32).contains(bits)));
         let Some((address, bits)) = parsed else {
             return Err(format!(
-                "{text:?} is no IPv4 address, no range such as 127.0.1.0/24 (/8 to /32), and no interface of this machine that has one"
+                "{text:?} is not an IPv4 address, a range such as 127.0.1.0/24 (/8 to /32), or a local interface with \
+                 an IPv4 address"
             ));
         };
         let size = 1u64 << (32 - bits);
         let base = u32::from(address) & !((size - 1) as u32);
-        // Network and broadcast address of a larger range are nobody's to connect from.
+        // Exclude the network and broadcast addresses of larger ranges.
         let (first, count) = if size > 2 { (base + 1, size - 2) } else { (base, size) };
         total += count;
         ranges.push((first, count as u32));
     }
     if total > ADDRESSES_MAX {
-        return Err(format!("hold {total} addresses, allowed is up to {ADDRESSES_MAX}"));
+        return Err(format!("contain {total} addresses, but the maximum is {ADDRESSES_MAX}"));
     }
     Ok(SourceAddresses {
         ranges,
@@ -109,7 +110,7 @@ pub fn parse(texts: &[String]) -> Result<SourceAddresses, String> {
     })
 }
 
-/// The IPv4 addresses of the interface with this name; none: there is no such interface.
+/// Returns the IPv4 addresses of the named interface; empty if it does not exist.
 fn of_interface(name: &str) -> Vec<Ipv4Addr> {
     let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let matching = all.filter(|interface| interface.interface_name == name);
@@ -135,7 +136,7 @@ mod tests {
         assert_eq!(count(&["127.0.0.9".to_owned()], 20_000, "127.0.0.1:1"), 1);
     }
 
-    /// 192.0.2.0/24 is for documentation, and nobody's.
+    /// 192.0.2.0/24 is reserved for documentation and is never assigned.
     #[test]
     fn detects_non_local_addresses() {
         let first_non_local = |text: &str| parse(&[text.into()]).unwrap().first_non_local();

@@ -1,4 +1,4 @@
-//! What a thread counts, in windows that whoever watches takes away.
+//! Per-thread load statistics. Each event loop accumulates them and publishes them for the run loop to collect.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -6,30 +6,30 @@ use std::sync::Mutex;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-/// Latencies count up to this; longer ones as this. One hour, in µs.
+/// Upper limit of the latency histograms: one hour, in µs. Longer latencies are recorded as this value.
 const LATENCY_MAX_US: u64 = 3_600_000_000;
 
-/// An empty histogram of µs, three significant digits.
+/// Creates an empty histogram of µs values with three significant digits.
 pub fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_MAX_US, 3).expect("the bounds are constants in range")
 }
 
-/// Counts of one stretch of time; they add up.
+/// Counters for one time interval. Intervals can be added together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadCounters {
     /// Telemetry published for the first time.
     pub sent: u64,
     pub acked: u64,
     pub refused: u64,
-    /// Without an answer when the run ended.
+    /// Unanswered at the end of the run.
     pub unknown: u64,
-    /// Never sent: no room in the device's queue while it was away.
+    /// Never sent, because the device's queue was full.
     pub dropped: u64,
-    /// QoS 0: nothing will be known of them; part of `sent`.
+    /// QoS 0 messages, whose outcome is never known; included in `sent`.
     pub unconfirmed: u64,
-    /// Publishes sent again after a lost connection.
+    /// Publishes resent after a lost connection.
     pub resent: u64,
-    /// Deliberate second publishes, and those of them that were acknowledged.
+    /// Deliberate duplicate publishes; `repeats_acked` counts those that were acknowledged.
     pub repeats: u64,
     pub repeats_acked: u64,
     pub payload_bytes: u64,
@@ -41,26 +41,25 @@ pub struct LoadCounters {
     pub desired_seen: u64,
     pub method_calls: u64,
     pub messages: u64,
-    /// Acknowledgements of what was not outstanding, and those that overtook an earlier one.
+    /// Acknowledgements that matched no in-flight publish; `acks_disordered` counts those that arrived out of order.
     pub acks_foreign: u64,
     pub acks_disordered: u64,
     pub connects: u64,
     pub connects_failed: u64,
-    /// Of `connects` those over TLS: with a whole handshake, or with a session resumed; of
-    /// `connects_failed` those that TLS ended.
+    /// Connections with a full TLS handshake. This and `tls_resumed` are included in `connects`; `tls_failed` is
+    /// included in `connects_failed`.
     #[serde(default)]
     pub tls_full: u64,
     #[serde(default)]
     pub tls_resumed: u64,
     #[serde(default)]
     pub tls_failed: u64,
-    /// Connections lost that nobody asked for …
+    /// Connections lost unexpectedly.
     pub lost: u64,
-    /// … and those given up on purpose.
+    /// Connections closed deliberately.
     pub left: u64,
     pub malformed: u64,
-    /// How long the generator's threads had something to do, all together; beside the time that passed it says how
-    /// much room they had. µs.
+    /// Total busy time of the generator's threads, in µs. Compared with the elapsed time, it shows their headroom.
     #[serde(default)]
     pub busy_us: u64,
 }
@@ -104,19 +103,19 @@ impl LoadCounters {
     }
 }
 
-/// How many devices are in which state now. Gauges: the newest counts.
+/// Gauges: the current number of devices in each state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceStateCounts {
-    /// Their time to connect has not come.
+    /// Not yet scheduled to connect.
     pub waiting: u32,
     pub connecting: u32,
     pub connected: u32,
-    /// Between two attempts.
+    /// Waiting between connection attempts.
     pub backing_off: u32,
-    /// Away on purpose.
+    /// Deliberately offline.
     pub away: u32,
     pub done: u32,
-    /// Publishes without an answer yet.
+    /// Unacknowledged publishes.
     pub outstanding: u64,
 }
 
@@ -132,19 +131,19 @@ impl DeviceStateCounts {
     }
 }
 
-/// Everything counted in a stretch of time.
+/// Counters, histograms and errors of one time interval.
 #[derive(Clone, Debug)]
 pub struct LoadStats {
     pub counts: LoadCounters,
-    /// Latency of acknowledged telemetry from its intended time. µs.
+    /// Latency of acknowledged telemetry, measured from the intended send time, in µs.
     pub latency: Histogram<u64>,
-    /// How long messages had waited for the server when they were given up: never sent, or without an answer. µs.
+    /// Time that unsent or unanswered messages had waited for the server when they were abandoned, in µs.
     pub waited: Histogram<u64>,
-    /// From when a message could have been sent to when it was: the generator's own delay. µs.
+    /// Send lag: the generator's own delay between being able to send a message and sending it, in µs.
     pub lag: Histogram<u64>,
-    /// Latency of acknowledged reports. µs.
+    /// Latency of acknowledged reports, in µs.
     pub report_latency: Histogram<u64>,
-    /// From connect to CONNACK. µs.
+    /// Time from connect to CONNACK, in µs.
     pub connect_time: Histogram<u64>,
     pub errors: BTreeMap<String, u64>,
 }
@@ -165,7 +164,7 @@ impl Default for LoadStats {
 
 impl LoadStats {
     pub fn error(&mut self, text: String) {
-        // Kinds are few; a server that invents texts cannot fill memory through them.
+        // Limit the number of distinct errors so that a server cannot exhaust memory with varying messages.
         if self.errors.len() < 64 || self.errors.contains_key(&text) {
             *self.errors.entry(text).or_default() += 1;
         } else {
@@ -191,7 +190,7 @@ impl LoadStats {
         }
     }
 
-    /// Empties it and keeps its memory.
+    /// Clears the statistics and keeps the allocations.
     pub fn reset(&mut self) {
         self.counts = LoadCounters::default();
         self.errors.clear();
@@ -209,21 +208,21 @@ impl LoadStats {
     }
 }
 
-/// State of a thread, a process or a whole fleet, reported beside its counts.
+/// State of a thread, a process or the entire fleet, reported together with its statistics.
 #[derive(Clone, Debug, Default)]
 pub struct GeneratorSnapshot {
-    /// Up to when the counts go that were taken with it, the mean over all threads: rates are over the time between
-    /// two of these, and not between two looks. Real µs since the run began.
+    /// End of the interval that the accompanying statistics cover, averaged over all threads, in real µs since the
+    /// start of the run. Rates are computed between these times, not between polls.
     pub until_us: u64,
     pub states: DeviceStateCounts,
     pub records: u64,
-    /// Why a thread cannot go on, if one cannot.
+    /// The error that stopped a thread, if any.
     pub failure: Option<String>,
     pub is_finished: bool,
 }
 
 impl GeneratorSnapshot {
-    /// Several as one; over when all are.
+    /// Merges snapshots. The result is finished when all parts are.
     pub fn merge(parts: impl ExactSizeIterator<Item = GeneratorSnapshot>) -> Self {
         let count = parts.len().max(1) as u64;
         let mut merged = Self {
@@ -242,7 +241,7 @@ impl GeneratorSnapshot {
     }
 }
 
-/// Where a thread leaves what it counted, and others take it.
+/// Shared slot where a thread publishes its statistics for collection.
 #[derive(Default)]
 pub struct SharedLoadStats {
     published: Mutex<PublishedLoadStats>,
@@ -251,16 +250,16 @@ pub struct SharedLoadStats {
 #[derive(Default)]
 struct PublishedLoadStats {
     tally: LoadStats,
-    /// Up to when it counts. Real µs since the run began.
+    /// End of the covered interval, in real µs since the start of the run.
     until_us: u64,
     states: DeviceStateCounts,
-    /// Why the thread stopped recording or ended, if it did.
+    /// The error that stopped the thread or its recording, if any.
     failure: Option<String>,
     records: u64,
 }
 
 impl SharedLoadStats {
-    /// Adds what was counted since the last time, up to `until_us`, and empties it.
+    /// Publishes the statistics accumulated up to `until_us` and resets `tally`.
     pub fn publish(&self, tally: &mut LoadStats, until_us: u64, states: DeviceStateCounts, records: u64) {
         let mut published = self.lock();
         published.until_us = until_us;
@@ -273,7 +272,7 @@ impl SharedLoadStats {
         self.lock().failure.get_or_insert_with(|| reason.to_owned());
     }
 
-    /// Moves what was posted since the last time into `into`, and tells the rest.
+    /// Moves the statistics published since the last call into `into` and returns the thread's state.
     pub fn take(&self, into: &mut LoadStats) -> GeneratorSnapshot {
         let mut published = self.lock();
         into.add(&published.tally);
@@ -288,7 +287,7 @@ impl SharedLoadStats {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, PublishedLoadStats> {
-        // A panic while counting leaves numbers that are a little old, never torn ones.
+        // After a panic the statistics may be slightly stale, but they are still usable.
         self.published.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }

@@ -1,4 +1,5 @@
-//! Whoever has messages of their own: a device, or a child behind a gateway.
+//! Subjects and their send schedules. A subject is a sender with its own messages: a device, or a child behind a
+//! gateway.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -9,7 +10,7 @@ use crate::plan::curve::LoadCurve;
 use crate::profiles::desired::AppliedDesiredState;
 
 pub struct SimSubject {
-    /// Number over all fleets; histories know it by this.
+    /// Index across all fleets; identifies the subject in histories.
     pub number: u32,
     pub id: Box<str>,
     /// Messages sent or dropped so far.
@@ -17,7 +18,7 @@ pub struct SimSubject {
     pub cursors: Vec<MessageCursor>,
 }
 
-/// Which message is due next, over all streams of all subjects of a device. Scenario µs.
+/// Priority queue of the next due message of every stream of a device's subjects. Times are scenario µs.
 #[derive(Clone, Debug, Default)]
 pub struct DueMessageQueue(BinaryHeap<Reverse<(u64, u16, u8)>>);
 
@@ -28,7 +29,7 @@ impl DueMessageQueue {
         }
     }
 
-    /// When, and whose.
+    /// Returns the due time, subject and cursor of the next message.
     pub fn peek(&self) -> Option<(u64, u16, u8)> {
         self.0.peek().map(|Reverse(due)| *due)
     }
@@ -42,7 +43,7 @@ impl DueMessageQueue {
     }
 }
 
-/// What a cursor of a subject is stepped and written with.
+/// Calls `then` with the context needed to advance a subject's cursor and render its message.
 pub fn with_setting<R>(
     fleet: &FleetContext,
     curve: &LoadCurve,
@@ -60,8 +61,8 @@ pub fn with_setting<R>(
     })
 }
 
-/// Messages that fell due while a device was away, counted without being kept: copies of its
-/// cursors run ahead, and the originals go back for what is sent later.
+/// Counts the messages that became due while a device was disconnected, without storing them. Copies of the cursors run
+/// ahead, and the originals generate the messages when they are sent.
 #[derive(Clone, Debug)]
 pub struct OfflineBacklog {
     pub ahead: Vec<Vec<MessageCursor>>,

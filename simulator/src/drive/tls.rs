@@ -1,7 +1,7 @@
-//! Whom a fleet trusts, what its devices remember of former connections, and how a handshake fails.
+//! TLS client configuration for a fleet: trusted roots, session resumption and error descriptions.
 //!
-//! Certificates are verified unless the scenario says in so many words that any will do. Sessions
-//! are remembered per device, as by devices that share nothing with one another.
+//! Server certificates are verified unless the scenario explicitly disables verification. Each device has its own
+//! session cache, as real devices do.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -20,35 +20,35 @@ use serde::{Deserialize, Serialize};
 use super::roots::ReloadingCaVerifier;
 use super::tls_session;
 
-/// Servers whose sessions one device remembers: the one it spoke with last.
+/// Size of each device's session cache: only the last server.
 const SESSION_CACHE_SERVERS: usize = 1;
 
-/// What the scenario says about TLS, with what a cluster.json adds.
+/// TLS settings from the scenario, supplemented from `cluster.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TlsSpec {
     pub roots_file: Option<PathBuf>,
-    /// The certificate's name is not looked at, and nobody has to vouch for it.
+    /// Skips verification of the certificate's name and issuer.
     pub any_certificate: bool,
     pub resume: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsTrustError {
-    #[error("nobody says whose certificates to trust: name a file with target.tls.roots_file or --roots")]
+    #[error("no trusted CA certificates are configured: set target.tls.roots_file or --ca-file")]
     NoRoots,
     #[error("{path}: {reason}")]
     Roots { path: PathBuf, reason: String },
-    #[error("TLS cannot be set up: {0}")]
+    #[error("failed to set up TLS: {0}")]
     Tls(#[from] Error),
 }
 
-/// A chain and its key, as a device shows them.
+/// A device's client certificate chain and private key.
 pub struct SimClientIdentity {
     pub chain: Vec<CertificateDer<'static>>,
     pub key: PrivateKeyDer<'static>,
 }
 
-/// Makes the configurations of TLS clients, all of which trust the same roots.
+/// Creates TLS client configurations that all trust the same roots.
 pub struct TlsClientFactory {
     provider: Arc<CryptoProvider>,
     verifier: Arc<dyn ServerCertVerifier>,
@@ -57,7 +57,7 @@ pub struct TlsClientFactory {
 
 impl TlsClientFactory {
     /// # Errors
-    /// The roots cannot be read, or there are none.
+    /// Fails if no roots are configured or they cannot be read.
     pub fn new(spec: &TlsSpec) -> Result<Self, TlsTrustError> {
         let provider = Arc::new(ring::default_provider());
         let verifier: Arc<dyn ServerCertVerifier> = match (&spec.roots_file, spec.any_certificate) {
@@ -78,10 +78,10 @@ impl TlsClientFactory {
         })
     }
 
-    /// The configuration of one device, which remembers its own sessions.
+    /// Creates the configuration of one device, with its own session cache.
     ///
     /// # Errors
-    /// Its certificate and key are of no use.
+    /// Fails if the client certificate or key is invalid.
     pub fn device(&self, identity: Option<SimClientIdentity>) -> Result<Arc<ClientConfig>, Error> {
         let mut config = self.client(self.verifier.clone(), identity)?;
         config.resumption = match self.resume {
@@ -91,10 +91,10 @@ impl TlsClientFactory {
         Ok(Arc::new(config))
     }
 
-    /// For an HTTP client that dials an address and expects the certificate of `name`.
+    /// Creates the configuration for an HTTP client that connects to an address and expects a certificate for `name`.
     ///
     /// # Errors
-    /// `name` is none.
+    /// Fails if `name` is not a valid server name.
     pub fn http(&self, name: &str) -> Result<ClientConfig, Error> {
         let verifier = Arc::new(FixedNameVerifier {
             name: server_name(name)?,
@@ -120,10 +120,10 @@ impl TlsClientFactory {
         }
     }
 
-    /// One handshake with a server, to see whether it would be trusted.
+    /// Performs one handshake to check whether the server is trusted.
     ///
     /// # Errors
-    /// Nobody answers in time, or not with a certificate that is trusted.
+    /// Fails if the server does not respond in time or its certificate is not trusted.
     pub fn try_handshake(&self, address: &SocketAddr, name: &str, timeout: Duration) -> Result<(), EndpointProbeError> {
         let mut socket = TcpStream::connect_timeout(address, timeout)?;
         socket.set_read_timeout(Some(timeout))?;
@@ -171,35 +171,35 @@ impl fmt::Display for EndpointProbeError {
 }
 
 /// # Errors
-/// It is neither a DNS name nor an address.
+/// Fails if `name` is neither a DNS name nor an IP address.
 pub fn server_name(name: &str) -> Result<ServerName<'static>, Error> {
     let parsed = ServerName::try_from(name.to_owned());
-    parsed.map_err(|_| Error::General(format!("{name:?} is no name of a server")))
+    parsed.map_err(|_| Error::General(format!("{name:?} is not a valid server name")))
 }
 
-/// In a few words that are the same each time, for counters and for people.
+/// Returns a short, stable description of a TLS error, for counters and messages.
 pub fn describe_error(error: &Error) -> String {
     use CertificateError as Bad;
     let certificate = |text: &str| format!("TLS: the server's certificate {text}");
     match error {
         Error::InvalidCertificate(bad) => match bad {
-            // The latter where a root of the same name has another key.
-            Bad::UnknownIssuer | Bad::BadSignature => certificate("is by none of the trusted roots"),
+            // `BadSignature` occurs when a trusted root has the same name but a different key.
+            Bad::UnknownIssuer | Bad::BadSignature => certificate("is not signed by a trusted root"),
             Bad::NotValidForName | Bad::NotValidForNameContext { .. } => certificate("is for another name"),
             Bad::Expired | Bad::ExpiredContext { .. } => certificate("is expired"),
             Bad::NotValidYet | Bad::NotValidYetContext { .. } => certificate("is not valid yet"),
             Bad::Revoked => certificate("is revoked"),
             _ => certificate("is not accepted"),
         },
-        Error::AlertReceived(alert) => format!("TLS: the server refuses with {alert:?}"),
-        Error::InvalidMessage(_) | Error::InappropriateMessage { .. } => "TLS: what the server says is no TLS".into(),
-        Error::PeerIncompatible(_) => "TLS: no version or suite in common".into(),
-        Error::DecryptError => "TLS: a record that was changed on the way".into(),
+        Error::AlertReceived(alert) => format!("TLS: the server sent the alert {alert:?}"),
+        Error::InvalidMessage(_) | Error::InappropriateMessage { .. } => "TLS: the server's response is not TLS".into(),
+        Error::PeerIncompatible(_) => "TLS: no common protocol version or cipher suite".into(),
+        Error::DecryptError => "TLS: failed to decrypt a record".into(),
         _ => "TLS: the handshake failed".into(),
     }
 }
 
-/// Looks at the certificate with another name than was dialled.
+/// Verifies the certificate against a fixed name instead of the dialed host.
 #[derive(Debug)]
 struct FixedNameVerifier {
     name: ServerName<'static>,
@@ -242,7 +242,7 @@ impl ServerCertVerifier for FixedNameVerifier {
     }
 }
 
-/// Takes every certificate; the server still has to hold its key.
+/// Accepts any certificate. The server must still prove possession of its key.
 #[derive(Debug)]
 struct AcceptAnyCertVerifier(Arc<CryptoProvider>);
 

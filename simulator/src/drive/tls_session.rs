@@ -1,6 +1,7 @@
-//! TLS between the framing and the socket: plain bytes in, records out, and back.
+//! TLS layer between the framing and the socket: converts plaintext to TLS records and back.
 //!
-//! No socket here. What a device writes in one turn leaves as one record, or as few as it takes.
+//! This module performs no I/O. Everything that a device writes in one event loop iteration is sent in as few records
+//! as possible.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -11,11 +12,11 @@ use rustls::{ClientConfig, ClientConnection, HandshakeKind};
 use super::errors::SimConnectionError;
 use super::tls;
 
-/// How a connection came to be secure.
+/// The kind of TLS handshake that a connection used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsHandshakeKind {
     Full,
-    /// With a ticket of an earlier connection.
+    /// Resumed with a session ticket from an earlier connection.
     Resumed,
 }
 
@@ -25,13 +26,13 @@ pub struct TlsSession {
 
 impl TlsSession {
     /// # Errors
-    /// `name` is no name of a server.
+    /// Fails if `name` is not a valid server name.
     pub fn new(config: Arc<ClientConfig>, name: &str) -> Result<Self, SimConnectionError> {
         let connection = ClientConnection::new(config, tls::server_name(name)?)?;
         Ok(Self { connection })
     }
 
-    /// `None`: it is still going on.
+    /// Returns `None` while the handshake is in progress.
     pub fn handshake(&self) -> Option<TlsHandshakeKind> {
         if self.connection.is_handshaking() {
             return None;
@@ -42,11 +43,10 @@ impl TlsSession {
         })
     }
 
-    /// Moves plain bytes into records, once the handshake is over, and what the handshake has to
-    /// say in any case.
+    /// Appends pending handshake records to `records` and, once the handshake is complete, encrypts `plain`.
     ///
     /// # Errors
-    /// TLS has broken off.
+    /// Fails if the TLS session has failed.
     pub fn encrypt(&mut self, plain: &mut Vec<u8>, records: &mut Vec<u8>) -> Result<(), SimConnectionError> {
         let mut taken = 0;
         while !self.connection.is_handshaking() && taken < plain.len() {
@@ -64,11 +64,11 @@ impl TlsSession {
         Ok(())
     }
 
-    /// Moves what came from the socket to `plain`.
+    /// Decrypts bytes received from the socket into `plain`.
     ///
     /// # Errors
-    /// It is no TLS, or not of whom it should be; or the server has closed. What there is to be
-    /// said about it is in the next [`TlsSession::encrypt`].
+    /// Fails if the data is not TLS, the server cannot be authenticated, or the server closed the session. The next
+    /// [`TlsSession::encrypt`] emits any resulting alert.
     pub fn decrypt(&mut self, mut received: &[u8], plain: &mut BytesMut) -> Result<(), SimConnectionError> {
         while !received.is_empty() {
             self.connection.read_tls(&mut received)?;
@@ -93,7 +93,7 @@ impl From<rustls::Error> for SimConnectionError {
     }
 }
 
-/// What rustls wraps into an I/O error, unwrapped.
+/// Returns the rustls error that is wrapped in an I/O error, if any.
 pub fn rustls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
@@ -109,7 +109,7 @@ mod tests {
     use super::super::tls::{TlsClientFactory, TlsSpec};
     use super::*;
 
-    /// A server of `name`, and the file of the root that vouches for it.
+    /// A server configuration and the directory that contains its CA certificate.
     struct TlsTestServer {
         config: Arc<ServerConfig>,
         dir: tempfile::TempDir,
@@ -151,7 +151,7 @@ mod tests {
         TlsClientFactory::new(&spec).unwrap()
     }
 
-    /// One connection: `hello` goes there and comes back.
+    /// Opens one connection and echoes `hello` through it.
     fn echo(
         test_server: &TlsTestServer,
         config: Arc<ClientConfig>,
@@ -179,7 +179,7 @@ mod tests {
             while server.wants_write() {
                 server.write_tls(&mut back).unwrap();
             }
-            // In pieces, as a network does.
+            // Deliver in chunks, as a network would.
             for chunk in back.chunks(1_000) {
                 session.decrypt(chunk, &mut echoed)?;
             }
@@ -188,7 +188,7 @@ mod tests {
                 return Ok(session.handshake().unwrap());
             }
         }
-        panic!("{} bytes came back", echoed.len());
+        panic!("only {} bytes were echoed", echoed.len());
     }
 
     #[test]
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(connect(&own, &own, "hub.example"), Ok(TlsHandshakeKind::Full));
         let (code, text) = connect(&own, &other, "hub.example").unwrap_err();
         assert!(
-            code == 1_009 && text.contains("none of the trusted roots"),
+            code == 1_009 && text.contains("not signed by a trusted root"),
             "{code} {text}"
         );
         let (code, text) = connect(&own, &own, "other.example").unwrap_err();
@@ -233,7 +233,7 @@ mod tests {
         assert!(echo(&own, config, "other.example").is_ok());
         assert!(
             TlsClientFactory::new(&TlsSpec::default()).is_err(),
-            "nobody to trust, and nobody said so"
+            "a configuration without trusted roots must be rejected"
         );
     }
 
@@ -243,6 +243,9 @@ mod tests {
         let mut session = TlsSession::new(trust(&tls_fixture, true).device(None).unwrap(), "hub.example").unwrap();
         let fault = session.decrypt(b"HTTP/1.1 400 Bad Request\r\n\r\n", &mut BytesMut::new());
         let fault = fault.unwrap_err();
-        assert!(fault.code() == 1_010 && fault.to_string().contains("no TLS"), "{fault}");
+        assert!(
+            fault.code() == 1_010 && fault.to_string().contains("not TLS"),
+            "{fault}"
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! All lanes of one process: started, watched, stopped. A run with one worker is one of these; a
-//! larger one has several, each in a process of its own (see `coordinate`).
+//! A worker: starts, monitors and stops the event loops of one process. A larger run has several workers, each in its
+//! own process.
 
 use std::io;
 use std::path::PathBuf;
@@ -17,21 +17,21 @@ use super::sources;
 use super::stats::{GeneratorSnapshot, LoadStats, SharedLoadStats};
 use crate::plan::LoadPlan;
 
-/// What a worker is told beside the scenario.
+/// Parameters that a worker receives in addition to the scenario.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WorkerSpec {
-    /// Place among the workers, and their number.
+    /// This worker's index, and the total number of workers.
     pub index: u16,
     pub of: u16,
-    /// Names this run in message ids.
+    /// Run ID used in message IDs.
     pub run: u32,
-    /// µs since 1970.
+    /// Start of the run, in µs since the Unix epoch.
     pub begin_unix_us: u64,
-    /// Where a run that was broken off goes on; what was due before is over. Real µs, 0: at the beginning.
+    /// Time at which an interrupted run resumes, in real µs; 0 for a new run. Messages due earlier are skipped.
     pub resume_us: u64,
     pub endpoints: Endpoints,
     pub history_dir: PathBuf,
-    /// Prefix of this worker's parts of the history.
+    /// Name prefix of this worker's history parts.
     pub part: String,
 }
 
@@ -43,7 +43,7 @@ pub struct FleetWorker {
 
 impl FleetWorker {
     /// # Errors
-    /// A thread could not be started.
+    /// Fails if a thread cannot be started.
     pub fn start(plan: &LoadPlan, spec: &WorkerSpec) -> io::Result<Self> {
         let run = &plan.loaded.scenario.run;
         let threads = u32::from(run.threads);
@@ -90,7 +90,7 @@ impl FleetWorker {
         self.mode.store(mode as u8, Ordering::Relaxed);
     }
 
-    /// Moves what was counted since the last time into `into`.
+    /// Moves the statistics collected since the last call into `into`.
     pub fn take(&self, into: &mut LoadStats) -> GeneratorSnapshot {
         let is_finished = self.event_loops.iter().all(JoinHandle::is_finished);
         let snapshots = self.shared_stats.iter().map(|board| board.take(into));
@@ -100,16 +100,16 @@ impl FleetWorker {
         }
     }
 
-    /// Waits for the lanes, which must have been told to end. Returns the records written.
+    /// Waits for the event loops, which must already have been stopped. Returns the number of records written.
     ///
     /// # Errors
-    /// A lane failed; its part of the history ends early.
+    /// Fails if an event loop failed; its history part then ends early.
     pub fn join(mut self) -> io::Result<u64> {
         let mut records = 0;
         for handle in self.event_loops.drain(..) {
             records += handle
                 .join()
-                .map_err(|_| io::Error::other("a thread of the fleet panicked"))??;
+                .map_err(|_| io::Error::other("a simulator thread panicked"))??;
         }
         Ok(records)
     }

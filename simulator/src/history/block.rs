@@ -1,18 +1,18 @@
-//! A block: a header with length and checksum, and what it holds.
+//! History block format: a header with length and checksum, followed by the payload.
 
-/// Bytes of a header: magic, kind, records, length, base time, checksum.
+/// Header size in bytes: magic, kind, record count, length, base time and checksum.
 pub const HEADER_BYTES: usize = 28;
 const MAGIC: u32 = 0x4248_4648; // "HFHB"
-/// Bytes a block may say it holds; beyond, it is damaged.
+/// Maximum payload size. A block that declares more is corrupt.
 pub const PAYLOAD_BYTES_MAX: u32 = 4 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum BlockKind {
-    /// JSON about the run; the first of each segment.
+    /// Run metadata as JSON; the first block of each segment.
     Header = 1,
     Records = 2,
-    /// The part was closed in order. JSON with its counts.
+    /// Marks a part as closed cleanly. Contains its counts as JSON.
     End = 3,
 }
 
@@ -25,7 +25,7 @@ pub struct BlockHeader {
     checksum: u32,
 }
 
-/// The bytes of a block.
+/// Encodes a block and appends it to `out`.
 pub fn encode_block(kind: BlockKind, records: u32, base_us: u64, payload: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&MAGIC.to_le_bytes());
@@ -39,7 +39,7 @@ pub fn encode_block(kind: BlockKind, records: u32, base_us: u64, payload: &[u8],
 }
 
 impl BlockHeader {
-    /// `None`: these bytes are no header.
+    /// Returns `None` if the bytes are not a valid header.
     pub fn read(bytes: &[u8; HEADER_BYTES]) -> Option<Self> {
         let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         let kind = match bytes[4] {

@@ -1,4 +1,4 @@
-//! A record as JSON, for whoever judges a run by other means than ours.
+//! Exports history records as JSON for analysis with external tools.
 
 use actors::id::ShardId;
 use actors::wire::receipt::Receipt;
@@ -6,8 +6,8 @@ use serde_json::{json, Value};
 
 use super::op::{ConnectionEventKind, HistoryOp, HistoryRecord, SimOpKind, SimOpOutcome};
 
-/// One line of an export; `device` is the id of the record's subject. Times are µs since the run
-/// began, members that say nothing are left out.
+/// Returns one line of an export. `device` is the ID of the record's subject. Times are µs since the start of the run,
+/// and empty fields are omitted.
 pub fn entry(record: &HistoryRecord, device: &str) -> Value {
     match record {
         HistoryRecord::ConnectionEventRecord(note) => {

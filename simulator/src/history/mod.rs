@@ -1,9 +1,8 @@
-//! The record of a run: every operation, who, when, and what came of it.
+//! The history of a run: every operation with its subject, timing and outcome.
 //!
-//! A history is a directory of *parts*, one per thread that recorded, each a chain of segments.
-//! A segment is a file of checksummed blocks that is only ever appended to: a crash of the
-//! simulator loses at most the last blocks that were not written yet, and a reader stops at the
-//! first damaged one and says so. Writing needs one block of memory, reading one block.
+//! A history is a directory of *parts*, one per recording thread, and each part is a sequence of segments. A segment is
+//! an append-only file of checksummed blocks. A simulator crash loses at most the blocks that were not yet written, and
+//! a reader stops at the first corrupt block and reports it. Writing and reading each need one block of memory.
 
 mod block;
 pub mod export;
@@ -19,7 +18,7 @@ pub use op::{
 pub use reader::{parts, read, read_part, HistoryPartEnd, HistoryPartFiles, HistoryPartStatus, HistoryReadError};
 pub use writer::{HistorySegmentHeader, HistoryWriter};
 
-/// Version of the format; a reader refuses another.
+/// Format version. Readers reject any other version.
 pub const FORMAT: u32 = 1;
-/// Ending of segment files.
+/// File extension of segments.
 pub const EXTENSION: &str = "hfh";

@@ -1,33 +1,32 @@
-//! One line of a history, and its bytes.
+//! History records and their binary encoding.
 //!
-//! Numbers are LEB128; times are relative to the record before. A record of telemetry with its
-//! receipt is about 25 bytes.
+//! Numbers are LEB128, and times are relative to the previous record. A telemetry record with its receipt takes about
+//! 25 bytes.
 
-/// Sort of operation.
+/// The kind of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 #[repr(u8)]
 pub enum SimOpKind {
-    /// A telemetry message; `n` counts per subject in the order of sending.
+    /// A telemetry message; `n` numbers a subject's messages in send order.
     Telemetry = 0,
-    /// A deliberate second publish of message `n`.
+    /// A deliberate duplicate publish of message `n`.
     Repeat = 1,
-    /// A patch of reported properties; `version` is that of the section.
+    /// A reported-properties patch; `version` is the section's version.
     Report = 2,
-    /// A device read its twin: `version` desired, `other` reported.
+    /// A device read its twin; `version` is the desired version and `other` the reported version.
     DeviceRead = 3,
-    /// A device saw desired properties of `version`; `n` is the operator's mark, 0 for none.
+    /// A device received desired properties at `version`; `n` is the operator's marker, or 0.
     DesiredSeen = 4,
-    /// The operator changed desired properties; `n` is its mark.
+    /// The operator changed desired properties; `n` is its marker.
     DesiredWrite = 5,
-    /// The operator read a twin: `version` desired, `other` reported.
+    /// The operator read a twin; `version` is the desired version and `other` the reported version.
     OperatorRead = 6,
-    /// The operator called a method; `version` is the device's status, `other` the number of the call
-    /// that the answer belongs to.
+    /// The operator called a method; `version` is the device's status and `other` the call number in the response.
     Method = 7,
-    /// A device got a message from its queue; `version` is the digest of its id.
+    /// A device received a queued message; `version` is the digest of the message ID.
     Message = 8,
-    /// A device was called; `n` is the number of the operator's call.
+    /// A device received a method call; `n` is the operator's call number.
     Called = 9,
 }
 
@@ -65,15 +64,15 @@ impl SimOpKind {
 #[serde(rename_all = "snake_case")]
 pub enum SimOpOutcome {
     Ok,
-    /// With the protocol's code: MQTT reason, HTTP status.
+    /// Rejected with this MQTT reason code or HTTP status.
     Refused(u16),
-    /// No answer: it may have happened. Neither success nor loss.
+    /// No response arrived. The operation may have been committed, so it is neither a success nor a loss.
     Unknown,
-    /// Never sent: no room in the device's queue while it was away.
+    /// Never sent, because the device's queue was full.
     Dropped,
 }
 
-/// Where an acknowledged write stands in its shard's log.
+/// Position of an acknowledged write in its shard's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct ReceiptPosition {
     pub shard: u16,
@@ -81,34 +80,33 @@ pub struct ReceiptPosition {
     pub index: u64,
 }
 
-/// One operation. Times are real µs since the run began.
+/// One operation. Times are real µs since the start of the run.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct HistoryOp {
     pub subject: u32,
     pub kind: SimOpKind,
     pub n: u64,
-    /// When it should have begun. Later than it was sent where the device then was away on purpose,
-    /// by the time of its absence.
+    /// Intended start time. It is shifted by any deliberate offline period, so it can be later than `sent_us`.
     pub intended_us: u64,
-    /// When it was first sent.
+    /// Time of the first send.
     pub sent_us: u64,
-    /// When its outcome was known.
+    /// Time at which the outcome was known.
     pub done_us: u64,
-    /// 1 for what was sent once, 0 for what never was.
+    /// Number of send attempts; 0 if never sent.
     pub sends: u32,
     pub outcome: SimOpOutcome,
-    /// Telemetry: `seq` of the receipt. Twins: a version. 0: none was told.
+    /// The receipt's `seq` for telemetry, or a version for twins; 0 if none was returned.
     pub version: u64,
-    /// Reads: the version of reported properties.
+    /// For reads, the version of the reported properties.
     pub other: u64,
     pub position: Option<ReceiptPosition>,
-    /// See [`digest`]; 0 where there is no payload.
+    /// See [`digest`]; 0 if there is no payload.
     pub digest: u32,
-    /// The message carried an id.
+    /// The message carried an ID.
     pub has_id: bool,
-    /// The acknowledgement overtook that of an earlier publish of the connection.
+    /// The acknowledgement arrived before that of an earlier publish on the connection.
     pub acked_out_of_order: bool,
-    /// QoS 0: nothing will ever be known of it.
+    /// Sent with QoS 0, so the outcome is never known.
     pub unconfirmed: bool,
 }
 
@@ -138,32 +136,32 @@ impl HistoryOp {
     }
 }
 
-/// crc32c of a payload without the white space around it: the API shows JSON without it.
+/// CRC-32C of a payload without surrounding whitespace, which the API strips from JSON.
 pub fn digest(payload: &[u8]) -> u32 {
     crc32c::crc32c(payload.trim_ascii())
 }
 
-/// Codes of [`ConnectionEventKind::Connected`]: after a whole TLS handshake, or one that resumed a session; 0 without TLS.
+/// Codes of [`ConnectionEventKind::Connected`] for a full and a resumed TLS handshake. The code is 0 without TLS.
 pub const HANDSHAKE_FULL: u16 = 1;
 pub const HANDSHAKE_RESUMED: u16 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ConnectionEventKind {
-    /// `code` says how, see [`HANDSHAKE_FULL`].
+    /// `code` is the handshake kind; see [`HANDSHAKE_FULL`].
     Connected = 0,
-    /// Lost without anybody of the fleet having asked for it; `code` as in `drive::errors`.
+    /// Lost unexpectedly; `code` is defined in `drive::errors`.
     Lost = 1,
-    /// Given up on purpose: outage, storm, reboot, flapping.
+    /// Closed deliberately: outage, storm, reboot or flapping.
     Left = 2,
     ConnectFailed = 3,
-    /// Another device of the same id asks for a session …
+    /// Another client with the same ID sent CONNECT.
     RivalAsked = 4,
-    /// … and has been told that it has one.
+    /// Another client with the same ID received a successful CONNACK.
     RivalConnected = 5,
 }
 
-/// Something that happened to a connection.
+/// A connection event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionEventRecord {
     pub subject: u32,
@@ -179,7 +177,7 @@ pub enum HistoryRecord {
 }
 
 impl HistoryRecord {
-    /// The device or child that it is about.
+    /// The device or child that the record refers to.
     pub fn subject(&self) -> u32 {
         match self {
             Self::HistoryOp(op) => op.subject,
@@ -194,7 +192,7 @@ const HAS_ID: u8 = 2;
 const DISORDERED: u8 = 4;
 const UNCONFIRMED: u8 = 8;
 const HAS_OTHER: u8 = 16;
-/// Bits 5 and 6: the outcome.
+/// Shift of the outcome, which occupies bits 5 and 6.
 const OUTCOME_SHIFT: u8 = 5;
 
 fn put_varint(mut value: u64, out: &mut Vec<u8>) {
@@ -213,7 +211,7 @@ fn unzigzag(value: u64) -> i64 {
     (value >> 1) as i64 ^ -((value & 1) as i64)
 }
 
-/// Appends a record. `before` is the time of the one before in this block.
+/// Appends a record. `previous_us` is the time of the previous record in the block.
 pub fn encode(record: &HistoryRecord, previous_us: &mut u64, out: &mut Vec<u8>) {
     let mut time = |at: u64, out: &mut Vec<u8>| {
         put_varint(zigzag(at.wrapping_sub(*previous_us) as i64), out);
@@ -265,7 +263,7 @@ pub fn encode(record: &HistoryRecord, previous_us: &mut u64, out: &mut Vec<u8>) 
     }
 }
 
-/// Takes bytes from the front; `None` when they do not suffice or say nonsense.
+/// Reads from the front of a byte slice. Methods return `None` on truncated or invalid input.
 struct HistoryDecoder<'a>(&'a [u8]);
 
 impl HistoryDecoder<'_> {
@@ -292,7 +290,7 @@ impl HistoryDecoder<'_> {
     }
 }
 
-/// Takes a record from the front of `bytes`.
+/// Decodes one record from the front of `bytes`.
 pub fn decode(bytes: &mut &[u8], previous_us: &mut u64) -> Option<HistoryRecord> {
     let mut cursor = HistoryDecoder(bytes);
     let record = decode_one(&mut cursor, previous_us)?;
@@ -414,7 +412,7 @@ mod tests {
         assert!(rest.is_empty());
     }
 
-    /// Bytes of all kinds give a record or nothing, and never a panic.
+    /// Decoding arbitrary bytes never panics.
     #[test]
     fn decoding_random_bytes_never_panics() {
         let mut rng = SeededRng::new(12);

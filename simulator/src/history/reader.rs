@@ -1,4 +1,4 @@
-//! Reads histories back, block by block.
+//! Reads a history block by block and detects torn or corrupt segments.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
@@ -13,27 +13,27 @@ use super::{EXTENSION, FORMAT};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HistoryPartEnd {
-    /// In order.
+    /// The part was closed cleanly.
     Closed,
-    /// The recorder was killed, or still records: what was in flight is not in it.
+    /// The writer was killed or is still running. In-flight operations are missing.
     Open,
-    /// The last bytes are no whole block; everything before them was read.
+    /// The last block is incomplete. All earlier blocks were read.
     Torn,
 }
 
-/// What came after the last record of a part.
+/// The result of reading one part.
 #[derive(Clone, Debug)]
 pub struct HistoryPartStatus {
     pub ending: HistoryPartEnd,
     pub records: u64,
-    /// Segments at the beginning that were deleted to save room.
+    /// Number of leading segments that were deleted to save disk space.
     pub missing_segments: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HistoryPartFiles {
     pub part: String,
-    /// In order.
+    /// Segment files, in order.
     pub segments: Vec<PathBuf>,
 }
 
@@ -45,17 +45,17 @@ pub enum HistoryReadError {
         #[source]
         source: io::Error,
     },
-    #[error("{path} is no history: {reason}")]
+    #[error("{path} is not a history: {reason}")]
     NotAHistory { path: PathBuf, reason: String },
-    /// A damaged block with whole ones behind it: not the torn end of a crash.
-    #[error("{path} is damaged at byte {offset}")]
+    /// A corrupt block followed by further blocks, so it is not a torn write from a crash.
+    #[error("{path} is corrupt at byte {offset}")]
     Corrupt { path: PathBuf, offset: u64 },
 }
 
-/// The parts of a history directory, by name.
+/// Lists the parts of a history directory, sorted by name.
 ///
 /// # Errors
-/// The directory cannot be read, or holds no history.
+/// Fails if the directory cannot be read or contains no history.
 pub fn parts(dir: &Path) -> Result<Vec<HistoryPartFiles>, HistoryReadError> {
     let io = |source| HistoryReadError::Io {
         path: dir.to_owned(),
@@ -84,7 +84,7 @@ pub fn parts(dir: &Path) -> Result<Vec<HistoryPartFiles>, HistoryReadError> {
     if found.is_empty() {
         return Err(HistoryReadError::NotAHistory {
             path: dir.to_owned(),
-            reason: format!("there is no *.{EXTENSION} in it"),
+            reason: format!("it contains no *.{EXTENSION} files"),
         });
     }
     Ok(found)
@@ -93,15 +93,15 @@ pub fn parts(dir: &Path) -> Result<Vec<HistoryPartFiles>, HistoryReadError> {
 /// Reads every record of every part.
 ///
 /// # Errors
-/// A file cannot be read, is none of ours, or is damaged in the middle.
+/// Fails if a file cannot be read, is not a history segment, or is corrupt before its end.
 pub fn read(dir: &Path, mut each: impl FnMut(HistoryRecord)) -> Result<Vec<HistoryPartStatus>, HistoryReadError> {
     parts(dir)?.iter().map(|part| read_part(part, &mut each)).collect()
 }
 
-/// Reads every record of one part, in the order of recording.
+/// Reads every record of one part, in recorded order.
 ///
 /// # Errors
-/// As [`read`].
+/// Same as [`read`].
 pub fn read_part(
     part: &HistoryPartFiles,
     each: &mut impl FnMut(HistoryRecord),
@@ -116,7 +116,7 @@ pub fn read_part(
         let mut segment = HistorySegmentReader::open(path)?;
         let header = match segment.header()? {
             Some(header) => header,
-            // Just begun, or cut off before it began.
+            // The segment was just created, or was truncated before its header.
             None if at == last => break,
             None => return Err(segment.corruption_error()),
         };
@@ -171,7 +171,7 @@ impl<'a> HistorySegmentReader<'a> {
         })
     }
 
-    /// `None`: the file ends before its first block does.
+    /// Returns `None` if the file ends within its first block.
     fn header(&mut self) -> Result<Option<HistorySegmentHeader>, HistoryReadError> {
         let not_a_history = |path: &Path, reason: String| HistoryReadError::NotAHistory {
             path: path.to_owned(),
@@ -182,23 +182,31 @@ impl<'a> HistorySegmentReader<'a> {
             Ok(None) if self.offset < HEADER_BYTES as u64 || self.block.is_none() && self.has_valid_header() => {
                 return Ok(None)
             }
-            _ => return Err(not_a_history(self.path, "it does not begin as one".into())),
+            _ => {
+                return Err(not_a_history(
+                    self.path,
+                    "it does not start with a history header".into(),
+                ))
+            }
         }
         let header: HistorySegmentHeader =
             serde_json::from_slice(&self.payload).map_err(|error| not_a_history(self.path, error.to_string()))?;
         if header.format != FORMAT {
-            let reason = format!("format {} is not {FORMAT}, which this version reads", header.format);
+            let reason = format!(
+                "unsupported format {}; this version reads format {FORMAT}",
+                header.format
+            );
             return Err(not_a_history(self.path, reason));
         }
         Ok(Some(header))
     }
 
-    /// Whether what was read begins as a block of ours does.
+    /// Whether the last bytes read are a valid block header.
     fn has_valid_header(&self) -> bool {
         BlockHeader::read(&self.header).is_some()
     }
 
-    /// Reads the next block; `None` at the end, or where the end is torn.
+    /// Reads the next block. Returns `None` at the end of the file or at a torn block.
     fn block(&mut self) -> Result<Option<BlockKind>, HistoryReadError> {
         let start = self.offset;
         let filled = self.fill_header()?;
@@ -224,11 +232,11 @@ impl<'a> HistorySegmentReader<'a> {
         Ok(Some(block.kind))
     }
 
-    /// A block that is not whole: torn when nothing follows it, damage otherwise.
+    /// Classifies an invalid block: torn if no block follows it, otherwise corrupt.
     fn on_invalid_block(&mut self, start: u64) -> Result<Option<BlockKind>, HistoryReadError> {
         let mut rest = Vec::new();
         self.file.read_to_end(&mut rest).map_err(|source| self.io(source))?;
-        // Whatever a crash left behind the last whole block holds no further one.
+        // The remains of a torn write contain no further block magic.
         let magic = [0x48, 0x46, 0x48, 0x42];
         if rest.windows(4).any(|bytes| bytes == magic) {
             self.offset = start;
@@ -325,10 +333,10 @@ mod tests {
         assert_eq!(found, (1..=20_000).map(op).collect::<Vec<_>>());
         assert_eq!((tails[0].ending, tails[0].records), (HistoryPartEnd::Closed, 20_000));
         let bytes = fs::metadata(segment(dir.path())).unwrap().len();
-        assert!(bytes < 20_000 * 20, "{bytes} bytes are not compact");
+        assert!(bytes < 20_000 * 20, "the encoding is too large: {bytes} bytes");
     }
 
-    /// Cut anywhere, a history gives back a beginning of what was recorded, and tells its end.
+    /// A history truncated at any offset yields a prefix of the records and is reported as torn.
     #[test]
     fn truncation_loses_only_the_tail() {
         let dir = tempfile::tempdir().unwrap();

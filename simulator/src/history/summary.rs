@@ -1,4 +1,4 @@
-//! The numbers of a run, computed from its history alone.
+//! Computes the statistics of a run from its history alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,33 +15,34 @@ use crate::drive::stats::{histogram, LoadCounters};
 use crate::plan::curve::PhaseSpan;
 use crate::plan::roster::FleetRoster;
 
-/// Stretches that messages without service are counted in, by when they were due.
+/// Number of time buckets in which unserved messages are counted, by due time.
 const TIME_BUCKETS: usize = 240;
-/// Connections in a row that the server closed soon after they were opened, before they are called strange: more than
-/// a restart of one node after the other takes.
+/// A subject is flagged after this many consecutive connections that the server closed soon after they opened. A
+/// rolling restart causes fewer.
 const EARLY_CLOSES_MAX: u8 = 5;
 const EARLY_CLOSE_US: u64 = 10_000_000;
 
-/// What a history is held against.
+/// Run metadata needed to interpret a history.
 #[derive(Default)]
 pub struct SummaryContext<'a> {
-    /// When the run ended, or what is known of it: who waited, waited until then. Real µs.
+    /// End of the run, or the last known time, in real µs. Unserved messages count as waiting until then.
     pub end_us: u64,
-    /// Whose messages are whose; `None`: not told by fleet.
+    /// Maps subjects to fleets; `None` disables the per-fleet breakdown.
     pub roster: Option<&'a FleetRoster>,
     pub phases: &'a [PhaseSpan],
-    /// What was dropped earlier than this may have waited for nobody: histories that were recorded before runs had a
-    /// [`prepared_unix_us`](crate::run::directory::RunFile) do not tell. Real µs.
+    /// Messages dropped before this time (real µs) do not count as unserved. Histories recorded before runs had a
+    /// [`prepared_unix_us`](crate::run::directory::RunFile) do not show whether a dropped message waited for the
+    /// server.
     pub dropped_from_us: u64,
 }
 
-/// A fleet, or what was due in a phase.
+/// Statistics of one fleet, or of the messages due in one phase.
 pub struct SummaryBreakdown {
     pub counts: LoadCounters,
     pub latency: Histogram<u64>,
     /// Messages that waited for the server and were not served.
     pub unserved: u64,
-    /// Acknowledgements that came while the phase lasted.
+    /// Acknowledgements received during the phase.
     pub acks_received: u64,
 }
 
@@ -56,39 +57,38 @@ impl Default for SummaryBreakdown {
     }
 }
 
-/// What a history says in numbers.
+/// Statistics computed from a history.
 pub struct HistorySummary {
     pub counts: LoadCounters,
-    /// Latency of telemetry from its intended time; what was never sent or answered counts with the time that it
-    /// waited, to the end of the run. µs.
+    /// Telemetry latency from the intended send time, in µs. Unserved messages count with their wait until the end of
+    /// the run.
     pub latency: Histogram<u64>,
-    /// The same of what was acknowledged alone.
+    /// Latency of acknowledged telemetry only.
     pub acked_latency: Histogram<u64>,
-    /// Messages that waited for the server and were not served, by when they were due: in equal stretches of the run.
+    /// Unserved messages by due time, in equal time buckets.
     pub unserved: Vec<u64>,
     pub fleets: Vec<SummaryBreakdown>,
     pub phases: Vec<SummaryBreakdown>,
-    /// When the last message was acknowledged. µs.
+    /// Time of the last acknowledgement, in µs.
     pub last_acked_us: u64,
-    /// Subjects whose connections the server closed soon after it had taken them, again and again.
+    /// Subjects whose connections the server repeatedly closed soon after accepting them.
     pub repeatedly_closed: BTreeSet<u32>,
     connections: BTreeMap<u32, (u64, u8)>,
     rivals: BTreeSet<u32>,
     pub report_latency: Histogram<u64>,
-    /// The longest that one device waited for an answer, while something that it had sent was
-    /// without one. µs.
+    /// The longest time that a device with in-flight messages waited for a response, in µs.
     pub longest_wait_us: u64,
-    /// When each subject last got an answer. µs.
+    /// Time of each subject's last response, in µs.
     answered_us: Vec<u64>,
-    /// Operator's deeds by kind: done, refused, unknown.
+    /// Operator actions by kind: succeeded, rejected, unknown.
     pub operator: BTreeMap<&'static str, [u64; 3]>,
-    /// Records of all parts, and how each part ends.
+    /// Number of records in all parts; `tails` has the status of each part.
     pub records: u64,
     pub tails: Vec<HistoryPartStatus>,
 }
 
 /// # Errors
-/// The history cannot be read.
+/// Fails if the history cannot be read.
 pub fn summarise(dir: &Path, context: &SummaryContext<'_>) -> Result<HistorySummary, HistoryReadError> {
     let fleets = context.roster.map_or(0, FleetRoster::fleets);
     let mut summary = HistorySummary {
@@ -113,25 +113,25 @@ pub fn summarise(dir: &Path, context: &SummaryContext<'_>) -> Result<HistorySumm
         summary.add(&record);
         summary.add_to_breakdowns(&record, context);
     })?;
-    // Who has a rival by the scenario's own will is no riddle.
+    // Disconnects are expected for subjects that have a rival in the scenario.
     let rivals = std::mem::take(&mut summary.rivals);
     summary.repeatedly_closed.retain(|subject| !rivals.contains(subject));
     Ok(summary)
 }
 
 impl HistorySummary {
-    /// Messages that waited for the server and were not served.
+    /// Number of messages that waited for the server and were not served.
     pub fn unserved(&self) -> u64 {
         self.unserved.iter().sum()
     }
 
-    /// Those of them that fell due after the last acknowledgement of all.
+    /// Number of unserved messages that became due after the run's last acknowledgement.
     pub fn unserved_after_last_ack(&self, end_us: u64) -> u64 {
         let last = time_bucket(self.last_acked_us, end_us);
         self.unserved.iter().skip(last + 1).sum()
     }
 
-    /// Puts a message into its fleet, its phase and the latencies.
+    /// Adds a record to the statistics of its fleet and phase, and to the latency histogram.
     fn add_to_breakdowns(&mut self, record: &HistoryRecord, context: &SummaryContext<'_>) {
         let op = match record {
             HistoryRecord::HistoryOp(op) if op.kind == SimOpKind::Telemetry => op,
@@ -229,7 +229,7 @@ impl HistorySummary {
                         counts.connects_failed += 1;
                         counts.tls_failed += u64::from(matches!(note.code, UNTRUSTED | TLS_FAILED));
                     }
-                    // Told of the device whose id it has; its own connections are not in a history.
+                    // Recorded under the device whose ID the rival uses; a rival's own connections are not counted.
                     ConnectionEventKind::RivalAsked | ConnectionEventKind::RivalConnected => {}
                 }
                 return;
@@ -287,8 +287,8 @@ impl HistorySummary {
         }
     }
 
-    /// A wait begins with the last answer, or with the send or its intended time if that is later. What is never
-    /// answered ends one too.
+    /// Tracks the longest wait. A wait starts at the latest of the previous response, the send time and the intended
+    /// time. It also ends when a message is abandoned.
     fn track_wait(&mut self, op: &HistoryOp) {
         let awaited = matches!(op.kind, SimOpKind::Telemetry) && op.sends > 0 && !op.unconfirmed;
         if !awaited {
@@ -308,13 +308,13 @@ impl HistorySummary {
     }
 }
 
-/// The stretch of the run in which something was.
+/// Returns the time bucket that contains `at_us`.
 fn time_bucket(at_us: u64, end_us: u64) -> usize {
     let index = u128::from(at_us) * TIME_BUCKETS as u128 / u128::from(end_us.max(1));
     usize::try_from(index).unwrap_or(TIME_BUCKETS).min(TIME_BUCKETS - 1)
 }
 
-/// The last phase that had begun then.
+/// Returns the last phase that had started at `at_us`.
 fn phase_at(phases: &[PhaseSpan], at_us: u64) -> Option<usize> {
     phases.partition_point(|phase| phase.start_us <= at_us).checked_sub(1)
 }
@@ -325,7 +325,7 @@ mod tests {
     use super::super::HistoryWriter;
     use super::*;
 
-    /// Rows: subject, sent, done, outcome. Time without anything outstanding is no wait.
+    /// Each row is subject, send time, completion time and outcome. Time without in-flight messages is not a wait.
     #[test]
     fn waits_count_only_with_messages_in_flight() {
         let dir = tempfile::tempdir().unwrap();
@@ -333,7 +333,7 @@ mod tests {
         let rows = [
             (1, 10, 12, SimOpOutcome::Ok),
             (1, 5_000, 5_003, SimOpOutcome::Ok),         // idle for five seconds
-            (1, 5_001, 5_415, SimOpOutcome::Refused(1)), // waits since the last answer, not since its own send
+            (1, 5_001, 5_415, SimOpOutcome::Refused(1)), // the wait starts at the previous response, not at this send
             (2, 5_000, 5_300, SimOpOutcome::Ok),
             (1, 5_100, 6_415, SimOpOutcome::Unknown), // never answered
         ];
@@ -351,14 +351,14 @@ mod tests {
         );
     }
 
-    /// A run of 10 s. Rows: intended, done (ms), outcome; and which latencies that makes.
+    /// A 10 s run. Each row is intended time and completion time (ms), outcome, and expected latency.
     #[test]
     fn unserved_messages_count_with_their_full_wait() {
         let rows = [
             (1_000, 1_002, SimOpOutcome::Ok, Some(2)),
             (4_000, 9_000, SimOpOutcome::Unknown, Some(6_000)),
             (6_000, 6_500, SimOpOutcome::Dropped, Some(4_000)),
-            (6_000, 6_000, SimOpOutcome::Dropped, None), // in a tunnel: nobody was asked
+            (6_000, 6_000, SimOpOutcome::Dropped, None), // dropped during an outage, without waiting for the server
             (7_000, 7_004, SimOpOutcome::Refused(0x97), None),
         ];
         let dir = tempfile::tempdir().unwrap();

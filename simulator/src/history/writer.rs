@@ -1,9 +1,8 @@
-//! Writes one part of a history: one thread, one block of memory.
+//! Writes one part of a history from one thread, using one block of memory.
 //!
-//! What is recorded reaches the operating system within a block or a call of `flush`, and so
-//! survives the end of this process; segments are synced to disk when they are closed. After a
-//! failed write the writer takes nothing more and says so: a history with a hole would accuse the
-//! product of losses that nobody saw.
+//! Records reach the operating system when a block fills or `flush` is called, and then survive a process crash.
+//! Segments are synced to disk when closed. After a failed write, the writer discards further records and reports the
+//! failure, because a gap in the history would cause false violations.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -15,18 +14,18 @@ use super::block::{encode_block, BlockKind};
 use super::op::{encode, HistoryRecord};
 use super::{EXTENSION, FORMAT};
 
-/// Records are written when so many bytes are there.
+/// A block is written when it reaches this many bytes.
 const BLOCK_BYTES: usize = 64 * 1024;
-/// Segments are closed at this size. Unit: bytes.
+/// A segment is closed when it reaches this many bytes.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// What the first block of each segment says.
+/// Contents of the first block of each segment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HistorySegmentHeader {
     pub format: u32,
     pub run: u32,
     pub part: String,
-    /// Number of the segment within its part, from 0.
+    /// Index of the segment within its part, starting at 0.
     pub segment: u32,
     pub scenario: String,
     pub seed: u64,
@@ -55,7 +54,7 @@ pub struct HistoryWriter {
     previous_us: u64,
     in_block: u32,
     records: u64,
-    /// Segments closed and still there, oldest first, with their sizes.
+    /// Closed segments that are still on disk, oldest first, with their sizes.
     closed: Vec<(PathBuf, u64)>,
     bytes_max: Option<u64>,
     failed: Option<String>,
@@ -63,10 +62,10 @@ pub struct HistoryWriter {
 }
 
 impl HistoryWriter {
-    /// Begins a part. `bytes_max` bounds its segments; beyond, the oldest are deleted.
+    /// Creates a part. When its segments exceed `bytes_max`, the oldest are deleted.
     ///
     /// # Errors
-    /// The first segment cannot be made.
+    /// Fails if the first segment cannot be created.
     pub fn create(dir: &Path, header: HistorySegmentHeader, bytes_max: Option<u64>) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         let mut writer = Self {
@@ -88,7 +87,7 @@ impl HistoryWriter {
         Ok(writer)
     }
 
-    /// Takes a record. After a failure it is let go of; see [`HistoryWriter::failure`].
+    /// Appends a record. After a write failure, records are discarded; see [`HistoryWriter::failure`].
     pub fn record(&mut self, record: &HistoryRecord) {
         if self.failed.is_some() {
             return;
@@ -107,7 +106,7 @@ impl HistoryWriter {
         }
     }
 
-    /// Hands what is there to the operating system.
+    /// Writes the buffered records to the operating system.
     pub fn flush(&mut self) {
         if self.in_block == 0 || self.failed.is_some() {
             return;
@@ -131,15 +130,15 @@ impl HistoryWriter {
         self.records
     }
 
-    /// Why nothing more is recorded, if that is so.
+    /// The write error that stopped recording, if any.
     pub fn failure(&self) -> Option<&str> {
         self.failed.as_deref()
     }
 
-    /// Ends the part in order.
+    /// Closes the part cleanly.
     ///
     /// # Errors
-    /// Something could not be written, now or before.
+    /// Fails if this or any earlier write failed.
     pub fn close(mut self) -> io::Result<u64> {
         self.flush();
         if let Some(failed) = self.failed {

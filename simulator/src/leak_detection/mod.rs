@@ -1,4 +1,5 @@
-//! Runs of hours to weeks: samples of every node, and whether anything grows.
+//! Leak detection for soak tests of hours to weeks: samples each node's metrics and checks whether resource usage
+//! grows.
 
 pub mod scrape;
 pub mod slope;

@@ -1,4 +1,4 @@
-//! What each node says of itself at `/metrics`, sample by sample.
+//! Periodically scrapes `/metrics` on each node and records the samples.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,18 +12,18 @@ use crate::drive::{Endpoints, RunClock};
 use crate::run::api::{nodes, runtime};
 use crate::run::directory::JsonLinesWriter;
 
-/// One node at one time. Times are real µs since the run began.
+/// One sample of one node. Times are real µs since the start of the run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeSample {
     pub at_us: u64,
-    /// Its id where the cluster file told, else its place in the list, from 1.
+    /// The node ID from the cluster file, or else the node's 1-based position in the endpoint list.
     pub node: u64,
-    /// Whether it answered.
+    /// Whether the scrape succeeded.
     pub up: bool,
-    /// Figures by name: `memory`, `descriptors`, `threads`, `cpu`, `disk_free`, `connections`, …
+    /// Metrics by name: `memory`, `descriptors`, `threads`, `cpu`, `disk_free`, `connections`, …
     #[serde(default)]
     pub figures: BTreeMap<String, f64>,
-    /// Stages of a write since the last sample: mean and 99th percentile, seconds.
+    /// Mean and p99 of each write stage since the previous sample, in seconds.
     #[serde(default)]
     pub stages: BTreeMap<String, (f64, f64)>,
 }
@@ -45,10 +45,10 @@ const STAGES: &str = "holdfast_stage_seconds";
 
 /// Bucket bounds with cumulative counts, and the sum.
 type ScrapedHistogram = (Vec<(f64, f64)>, f64);
-/// Those of each stage.
+/// Histograms by write stage.
 type StageHistograms = BTreeMap<String, ScrapedHistogram>;
 
-/// Reads the text format. Lines that make no sense are passed over: the figures are for charts.
+/// Parses the Prometheus text format. Malformed lines are skipped, because the values are only used for charts.
 pub fn parse(text: &str) -> (BTreeMap<String, f64>, StageHistograms) {
     let (mut metrics, mut stages) = (BTreeMap::new(), StageHistograms::new());
     for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -76,7 +76,7 @@ pub fn parse(text: &str) -> (BTreeMap<String, f64>, StageHistograms) {
     (metrics, stages)
 }
 
-/// Mean and 99th percentile of what was added between two samples.
+/// Mean and p99 of the observations added between two samples.
 fn delta_mean_and_p99(before: Option<&ScrapedHistogram>, now: &ScrapedHistogram) -> Option<(f64, f64)> {
     let old = |at: usize| {
         before
@@ -97,7 +97,7 @@ fn delta_mean_and_p99(before: Option<&ScrapedHistogram>, now: &ScrapedHistogram)
     let mut below = (0.0, 0.0);
     for (le, count) in added {
         if count >= total * 0.99 {
-            // Within a bucket, as if evenly spread.
+            // Interpolate linearly within the bucket.
             let upper = if le.is_finite() { le } else { below.0 };
             let part = (total * 0.99 - below.1) / (count - below.1).max(1e-9);
             return Some((mean, below.0 + (upper - below.0) * part));
@@ -107,17 +107,17 @@ fn delta_mean_and_p99(before: Option<&ScrapedHistogram>, now: &ScrapedHistogram)
     None
 }
 
-/// A running scraper; dropping it ends it.
+/// A running scraper. Dropping it stops the thread.
 pub struct Scraper {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
 impl Scraper {
-    /// Appends samples of every node to `path` until it is stopped.
+    /// Starts appending samples of every node to `path`.
     ///
     /// # Errors
-    /// The file or the thread cannot be made.
+    /// Fails if the file or the thread cannot be created.
     pub fn start(endpoints: &Endpoints, clock: RunClock, interval: Duration, path: &Path) -> std::io::Result<Self> {
         let lines = JsonLinesWriter::append(path)?;
         let stop = Arc::new(AtomicBool::new(false));
@@ -193,7 +193,12 @@ async fn scrape(
 mod tests {
     use super::*;
 
-    const TEXT: &str = "# HELP x y\nprocess_resident_memory_bytes 1000\nholdfast_log_fsyncs_total 7\nother 3\nholdfast_stage_seconds_bucket{stage=\"fsync\",le=\"0.001\"} 90\nholdfast_stage_seconds_bucket{stage=\"fsync\",le=\"0.01\"} 100\nholdfast_stage_seconds_bucket{stage=\"fsync\",le=\"+Inf\"} 100\nholdfast_stage_seconds_sum{stage=\"fsync\"} 0.2\nholdfast_stage_seconds_count{stage=\"fsync\"} 100\nnonsense\n";
+    const TEXT: &str = "# HELP x y\nprocess_resident_memory_bytes 1000\nholdfast_log_fsyncs_total 7\nother 3\n\
+         holdfast_stage_seconds_bucket{stage=\"fsync\",le=\"0.001\"} 90\n\
+         holdfast_stage_seconds_bucket{stage=\"fsync\",le=\"0.01\"} 100\n\
+         holdfast_stage_seconds_bucket{stage=\"fsync\",le=\"+Inf\"} 100\n\
+         holdfast_stage_seconds_sum{stage=\"fsync\"} 0.2\nholdfast_stage_seconds_count{stage=\"fsync\"} 100\n\
+         nonsense\n";
 
     #[test]
     fn parses_metrics_and_stages() {

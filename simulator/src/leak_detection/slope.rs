@@ -1,28 +1,27 @@
-//! Whether a figure grows, how fast, and how sure that is.
+//! Estimates the growth rate of a metric, with a confidence interval.
 //!
-//! Samples of a process are not independent: memory goes up and down in waves of minutes. So they
-//! are first averaged over blocks, a straight line is fitted through the blocks, and the interval
-//! is Student's for as many blocks as there are, widened by how much neighbours still agree. The
-//! first part, when caches fill, is left out.
+//! Samples of a process are autocorrelated: memory oscillates over minutes. The samples are therefore averaged in
+//! blocks, and a line is fitted through the block means. The interval is Student's t for the number of blocks, widened
+//! by the remaining autocorrelation. The warm-up period, in which caches fill, is excluded.
 
 use serde::{Deserialize, Serialize};
 
-/// Part of the samples at the beginning that is warm-up.
+/// Fraction of the run that is excluded as warm-up.
 const WARM_UP: f64 = 0.25;
 const BLOCKS: usize = 24;
-/// Blocks below which nothing is said.
+/// Minimum number of blocks for an estimate.
 const BLOCKS_MIN: usize = 8;
-/// Hours behind the warm-up below which nothing is said: a process that has just begun always grows.
+/// Minimum hours after warm-up for an estimate, because a new process always grows.
 const HOURS_MIN: f64 = 0.5;
 
-/// A line through the samples. Units are the figure's, per hour of real time.
+/// A line fitted to the samples, in the metric's unit per hour of real time.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Slope {
     pub per_hour: f64,
-    /// Bounds of the 95 % interval.
+    /// Bounds of the 95% confidence interval.
     pub low: f64,
     pub high: f64,
-    /// Where the line stands at the end.
+    /// The fitted value at the last sample.
     pub last: f64,
     pub hours: f64,
 }
@@ -30,15 +29,15 @@ pub struct Slope {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Trend {
-    /// Too few samples or too short.
+    /// Too few samples, or too short a run.
     Unknown,
-    /// No growth that matters, or none that can be told from chance.
+    /// The change is negligible or not statistically significant.
     Flat,
     Grows,
     Falls,
 }
 
-/// Fits samples of (µs, value); `None`: too few to say anything.
+/// Fits a line to (µs, value) samples. Returns `None` if there is too little data.
 pub fn fit(samples: &[(u64, f64)]) -> Option<Slope> {
     let start = samples.first()?.0;
     let end = samples.last()?.0;
@@ -92,7 +91,7 @@ fn blocks(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     full_blocks.map(average).collect()
 }
 
-/// How much neighbours agree: the correlation of the residuals at distance one.
+/// Lag-1 autocorrelation of the residuals.
 fn correlation(residuals: &[f64]) -> f64 {
     let all: f64 = residuals.iter().map(|r| r * r).sum();
     match all > 0.0 {
@@ -101,7 +100,7 @@ fn correlation(residuals: &[f64]) -> f64 {
     }
 }
 
-/// Student's t, 97.5 %, by degrees of freedom.
+/// The 97.5% quantile of Student's t distribution, by degrees of freedom.
 fn student_t(freedom: usize) -> f64 {
     const TABLE: [f64; 23] = [
         12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228, 2.201, 2.179, 2.160, 2.145, 2.131,
@@ -111,7 +110,7 @@ fn student_t(freedom: usize) -> f64 {
 }
 
 impl Slope {
-    /// `matters`: growth per hour below which it is called flat.
+    /// `threshold` is the change per hour below which the trend is flat.
     pub fn trend(&self, threshold: f64) -> Trend {
         match self {
             _ if self.low > 0.0 && self.per_hour > threshold => Trend::Grows,
@@ -120,7 +119,7 @@ impl Slope {
         }
     }
 
-    /// Hours until the line reaches a bound; `None`: never.
+    /// Hours until the line reaches `limit`; `None` if it never does.
     pub fn hours_until(&self, limit: f64) -> Option<f64> {
         let hours = (limit - self.last) / self.per_hour;
         (hours.is_finite() && hours >= 0.0).then_some(hours)
@@ -132,7 +131,7 @@ mod tests {
     use super::*;
     use crate::payloads::SeededRng;
 
-    /// `hours` of samples each 5 s: a line with noise in waves, and a warm-up at the beginning.
+    /// Generates `hours` of samples at 5 s intervals: a line with autocorrelated noise and an initial warm-up.
     fn samples(per_hour: f64, noise: f64, hours: f64, seed: u64) -> Vec<(u64, f64)> {
         let mut rng = SeededRng::new(seed);
         let mut wave = 0.0;
@@ -157,7 +156,7 @@ mod tests {
         }
     }
 
-    /// Waves alone are called growth in at most a few of a hundred runs.
+    /// Noise alone is classified as growth in only a few percent of runs.
     #[test]
     fn oscillation_is_not_a_leak() {
         let grows = (0..200).filter(|seed| {
@@ -165,7 +164,7 @@ mod tests {
             slope.trend(0.05) == Trend::Grows
         });
         let count = grows.count();
-        assert!(count <= 14, "{count} of 200 flat runs were called growing");
+        assert!(count <= 14, "{count} of 200 flat runs were classified as growing");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What the slopes mean: one sentence per node and figure.
+//! Interprets the fitted slopes and produces one finding per node and metric.
 
 use std::collections::BTreeMap;
 
@@ -8,25 +8,25 @@ use super::scrape::NodeSample;
 use super::slope::{fit, Slope, Trend};
 use crate::run::window::StatsWindow;
 
-/// A figure, what counts as growth of it per hour, its bound if it has one, and how it is written.
+/// A metric that is checked for leaks, with its growth threshold, limit and display format.
 struct LeakMetric {
     name: &'static str,
     title: &'static str,
     unit: &'static str,
     scale: f64,
-    /// Growth per hour below which it is flat, in `unit`.
+    /// Change per hour, in `unit`, below which the metric is flat.
     threshold: f64,
     bound: LeakMetricLimit,
-    /// A figure that shrinks towards 0 is the worry.
+    /// The problem is a decrease toward 0 instead of growth.
     falls: bool,
 }
 
-/// Where it ends badly.
+/// The value at which the resource is exhausted.
 enum LeakMetricLimit {
     None,
     Fixed(f64),
-    /// What the node tells of its own limit, under this name and in the same unit; a node that
-    /// tells none is held to nothing.
+    /// The limit that the node reports under this metric name, in the same unit. If the node reports none, there is no
+    /// limit.
     Reported(&'static str),
 }
 
@@ -72,18 +72,18 @@ const METRICS: [LeakMetric; 4] = [
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GrowthFinding {
-    /// `None`: of the fleet, not of a node.
+    /// `None` for a fleet-wide metric.
     pub node: Option<u64>,
     pub figure: String,
     pub unit: String,
     pub trend: Trend,
     pub slope: Option<Slope>,
-    /// Until its bound is reached at this rate.
+    /// Hours until the limit is reached at this rate.
     pub hours_left: Option<f64>,
     pub text: String,
 }
 
-/// Judges every figure of every node, and the fleet's latency.
+/// Evaluates every metric of every node, and the fleet's latency.
 pub fn findings(samples: &[NodeSample], windows: &[StatsWindow]) -> Vec<GrowthFinding> {
     let mut nodes: BTreeMap<u64, Vec<&NodeSample>> = BTreeMap::new();
     for sample in samples.iter().filter(|sample| sample.up) {
@@ -104,7 +104,7 @@ pub fn findings(samples: &[NodeSample], windows: &[StatsWindow]) -> Vec<GrowthFi
     }
     let latency = LeakMetric {
         name: "latency",
-        title: "median latency",
+        title: "p50 latency",
         unit: "ms",
         scale: 1.0,
         threshold: 0.05,
@@ -127,7 +127,7 @@ pub fn findings(samples: &[NodeSample], windows: &[StatsWindow]) -> Vec<GrowthFi
     found
 }
 
-/// The bound of a figure in its unit; of a node's own limits the newest that it told.
+/// Returns the metric's limit in its display unit. For node-reported limits, uses the latest sample.
 fn bound(metric: &LeakMetric, samples: &[&NodeSample]) -> Option<f64> {
     match metric.bound {
         LeakMetricLimit::None => None,
@@ -139,8 +139,7 @@ fn bound(metric: &LeakMetric, samples: &[&NodeSample]) -> Option<f64> {
     }
 }
 
-/// A node that began anew has another memory: only what it did since then is one series. CPU time
-/// that falls tells.
+/// Keeps only the samples since the node's last restart, which is detected by a drop in CPU time.
 fn since_restart(samples: &[&NodeSample], series: Vec<(u64, f64)>) -> Vec<(u64, f64)> {
     let cpu = |sample: &NodeSample| sample.figures.get("cpu").copied().unwrap_or(0.0);
     let restart = samples.windows(2).rev().find(|pair| cpu(pair[1]) + 1e-6 < cpu(pair[0]));
@@ -164,7 +163,7 @@ fn evaluate(node: Option<u64>, metric: &LeakMetric, bound: Option<f64>, series: 
     let space = if metric.unit.is_empty() { "" } else { " " };
     let unit = metric.unit;
     let text = match (trend, slope) {
-        (Trend::Unknown, _) | (_, None) => format!("{label}: too short to tell"),
+        (Trend::Unknown, _) | (_, None) => format!("{label}: the run is too short to estimate a trend"),
         (Trend::Flat, Some(s)) => format!(
             "{label} is flat ({:+.2}{space}{unit}/h, 95 %: {:+.2} to {:+.2})",
             s.per_hour, s.low, s.high
@@ -213,7 +212,7 @@ mod tests {
         }
     }
 
-    /// The sentence of the issue: which node, how fast, and for how long that goes well.
+    /// The finding names the node, the growth rate and the time until the limit is reached.
     #[test]
     fn leak_finding_names_node_and_time_to_limit() {
         let mut samples = Vec::new();
@@ -239,8 +238,8 @@ mod tests {
         );
     }
 
-    /// The limit is the node's own: half of it is reached in half of the time, and a node that tells
-    /// none is said to grow and no more.
+    /// The estimate uses the node's reported limit: half the headroom lasts half as long. Without a limit, only the
+    /// growth is reported.
     #[test]
     fn time_to_limit_uses_the_reported_limit() {
         let hours_left = |limit_mb: Option<f64>| {
@@ -263,7 +262,7 @@ mod tests {
         assert_eq!(hours_left(None), None);
     }
 
-    /// A node that was restarted is judged by what it did since.
+    /// Only the samples after a restart are evaluated.
     #[test]
     fn a_restart_is_not_a_leak() {
         let samples: Vec<NodeSample> = (0..2_000u64)

@@ -1,11 +1,11 @@
-//! A distribution of numbers, as a scenario writes it.
+//! Random number distributions as specified in a scenario.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::seeded_rng::SeededRng;
 
-/// Where a number comes from: `5`, or a table with one of the names below.
+/// A distribution: a constant such as `5`, or a table with one of the keys below.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, deny_unknown_fields)]
 pub enum Dist {
@@ -13,7 +13,7 @@ pub enum Dist {
     Uniform {
         uniform: [f64; 2],
     },
-    /// Mean and deviation.
+    /// Mean and standard deviation.
     Normal {
         normal: [f64; 2],
     },
@@ -21,7 +21,7 @@ pub enum Dist {
     Exponential {
         exponential: f64,
     },
-    /// Median, and the factor within which two thirds lie.
+    /// Median, and the factor around it within which two thirds of the values lie.
     LogNormal {
         log_normal: [f64; 2],
     },
@@ -73,7 +73,7 @@ impl Dist {
         }
     }
 
-    /// Why it makes no sense, if it makes none.
+    /// Returns the reason if the parameters are invalid.
     pub fn validation_error(&self) -> Option<String> {
         let numbers: Vec<f64> = match self {
             Self::Fixed(value) => vec![*value],
@@ -87,12 +87,16 @@ impl Dist {
             return Some("is not a finite number".into());
         }
         match self {
-            Self::Uniform { uniform: [low, high] } if low > high => Some(format!("{low} is above {high}")),
-            Self::Normal { normal: [_, deviation] } if *deviation < 0.0 => Some("a deviation is not below 0".into()),
-            Self::Exponential { exponential } if *exponential < 0.0 => Some("a mean is not below 0 here".into()),
+            Self::Uniform { uniform: [low, high] } if low > high => {
+                Some(format!("the lower bound {low} is above the upper bound {high}"))
+            }
+            Self::Normal { normal: [_, deviation] } if *deviation < 0.0 => {
+                Some("the standard deviation must not be negative".into())
+            }
+            Self::Exponential { exponential } if *exponential < 0.0 => Some("the mean must not be negative".into()),
             Self::LogNormal {
                 log_normal: [median, factor],
-            } if *median <= 0.0 || *factor < 1.0 => Some("needs a median above 0 and a factor from 1".into()),
+            } if *median <= 0.0 || *factor < 1.0 => Some("needs a median above 0 and a factor of at least 1".into()),
             Self::Of { of, .. } if of.is_empty() => Some("is empty".into()),
             Self::Of { of, weights } if !weights.is_empty() && weights.len() != of.len() => {
                 Some(format!("has {} weights for {} values", weights.len(), of.len()))
@@ -100,7 +104,7 @@ impl Dist {
             Self::Of { weights, .. } if !weights.is_empty() && weights.iter().sum::<f64>() <= 0.0 => {
                 Some("needs a weight above 0".into())
             }
-            Self::Of { weights, .. } if weights.iter().any(|w| *w < 0.0) => Some("a weight is not below 0".into()),
+            Self::Of { weights, .. } if weights.iter().any(|w| *w < 0.0) => Some("weights must not be negative".into()),
             _ => None,
         }
     }

@@ -1,6 +1,6 @@
-//! What messages hold: templates, variables that move, and distributions.
+//! Payload generation: templates, variables and random distributions.
 //!
-//! Everything comes from the seed; nothing here looks at a clock.
+//! All output is derived from the seed; this module never reads a clock.
 
 pub mod dist;
 pub mod seeded_rng;

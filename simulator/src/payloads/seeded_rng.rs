@@ -1,8 +1,8 @@
-//! Random numbers from a seed, the same for ever: plans must not change with a library's version.
+//! A seeded random number generator with a stable sequence, so that plans do not change with library versions.
 
 use rand::RngCore;
 
-/// SplitMix64. Small, quick, and good enough for loads; not for secrets.
+/// SplitMix64: small, fast and sufficient for load generation. Not cryptographically secure.
 #[derive(Clone, Debug)]
 pub struct SeededRng(u64);
 
@@ -19,13 +19,13 @@ impl SeededRng {
         Self(mix(seed.wrapping_add(STEP)))
     }
 
-    /// A source of its own for what `salt` names.
+    /// Derives an independent generator for the purpose that `salt` identifies.
     pub fn fork(seed: u64, salt: &[u64]) -> Self {
         let mixed = salt.iter().fold(seed, |acc, part| mix(acc ^ part.wrapping_mul(STEP)));
         Self::new(mixed)
     }
 
-    /// 0 ≤ x < 1.
+    /// Uniform in 0 ≤ x < 1.
     pub fn unit(&mut self) -> f64 {
         (self.next_u64() >> 11) as f64 / (1u64 << 53) as f64
     }
@@ -34,7 +34,7 @@ impl SeededRng {
         low + (high - low) * self.unit()
     }
 
-    /// 0 ≤ x < `end`; 0 when `end` is 0.
+    /// Uniform in 0 ≤ x < `end`; 0 if `end` is 0.
     pub fn below(&mut self, end: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(end)) >> 64) as u64
     }
@@ -43,18 +43,18 @@ impl SeededRng {
         probability > 0.0 && self.unit() < probability
     }
 
-    /// Mean 0, deviation 1.
+    /// Normal distribution with mean 0 and standard deviation 1.
     pub fn normal(&mut self) -> f64 {
         let radius = (-2.0 * (1.0 - self.unit()).ln()).sqrt();
         radius * (std::f64::consts::TAU * self.unit()).cos()
     }
 
-    /// Mean 1.
+    /// Exponential distribution with mean 1.
     pub fn exponential(&mut self) -> f64 {
         -(1.0 - self.unit()).ln()
     }
 
-    /// A place in `weights`, by weight; 0 when all are 0.
+    /// Draws an index into `weights`, by weight; 0 if all weights are 0.
     pub fn weighted(&mut self, weights: &[f64]) -> usize {
         let mut remaining = self.unit() * weights.iter().sum::<f64>();
         for (at, weight) in weights.iter().enumerate() {
@@ -85,7 +85,7 @@ impl RngCore for SeededRng {
     }
 }
 
-/// A number that stands for a text, for [`SeededRng::fork`].
+/// Hashes a string into a salt for [`SeededRng::fork`].
 pub fn salt(text: &str) -> u64 {
     xxhash_rust::xxh3::xxh3_64(text.as_bytes())
 }
@@ -94,7 +94,7 @@ pub fn salt(text: &str) -> u64 {
 mod tests {
     use super::*;
 
-    /// The first numbers are part of the format: a plan of today must be that of next year.
+    /// The sequence is part of the format: a seed must produce the same plan in future versions.
     #[test]
     fn the_sequence_never_changes() {
         let mut rng = SeededRng::new(1);

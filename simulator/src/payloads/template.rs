@@ -1,13 +1,13 @@
-//! A payload as text with `${name}` in it, compiled once and written many times.
+//! Payload templates: text with `${name}` placeholders, compiled once and rendered many times.
 //!
-//! `$` alone stands for itself, so that JSON needs no escapes. `${name:2}` writes two decimals of
-//! a number, or pads `${n:5}` with zeros.
+//! A lone `$` is literal, so JSON needs no escaping. `${name:2}` writes a number with two decimals, and `${n:5}` pads
+//! with zeros.
 
 use std::collections::BTreeMap;
 
 use super::value::{PayloadVariable, VariableValue};
 
-/// Names that every template knows, beside its variables.
+/// Placeholders that are available in every template, in addition to its variables.
 pub const BUILT_IN: [&str; 8] = ["device", "fleet", "stream", "n", "time", "time_ms", "pad", "clock_ms"];
 
 #[derive(Clone, Debug, PartialEq)]
@@ -16,15 +16,15 @@ enum PayloadTemplatePart {
     Device,
     Fleet,
     Stream,
-    /// Number of the message, of the device and stream, from 1.
+    /// Message number within the device's stream, starting at 1.
     Number {
         width: usize,
     },
     Time,
     TimeMillis,
-    /// Filled so that the whole reaches the wanted size.
+    /// Padding that brings the payload to the target size.
     Pad,
-    /// A variable, by its place in the stream's list.
+    /// A variable, by its index in the stream's list.
     Variable {
         at: usize,
         decimals: usize,
@@ -46,33 +46,33 @@ pub struct PayloadTemplate {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PayloadTemplateError {
-    #[error("${{{name}}} is no variable; there are {known}")]
+    #[error("unknown variable ${{{name}}}; available: {known}")]
     Unknown { name: String, known: String },
     #[error("`${{` is not closed by `}}`")]
     Unclosed,
-    #[error("{0:?} is no number of decimals from 0 to 9")]
+    #[error("{0:?} is not a number of decimals from 0 to 9")]
     Format(String),
     #[error("more than one ${{pad}}")]
     MultiplePads,
 }
 
-/// What a template is written from.
+/// The values used to render a template.
 pub struct PayloadInputs<'a> {
     pub device: &'a str,
     pub fleet: &'a str,
     pub stream: &'a str,
     pub n: u64,
-    /// Milliseconds since 1970 by the device's own clock.
+    /// Milliseconds since the Unix epoch, by the device's clock.
     pub time_ms: i64,
     pub variables: &'a [PayloadVariable],
     pub values: &'a [VariableValue],
-    /// The whole payload is padded to this where it has a `${pad}`. Unit: bytes.
+    /// Target payload size in bytes, if the template has a `${pad}`.
     pub size: usize,
 }
 
 impl PayloadTemplate {
     /// # Errors
-    /// The text names something that is not there, or is not well formed.
+    /// Fails if the template is malformed or uses an unknown variable.
     pub fn parse(text: &str, variables: &BTreeMap<String, PayloadVariable>) -> Result<Self, PayloadTemplateError> {
         let mut parts = Vec::new();
         let mut rest = text;
@@ -216,7 +216,7 @@ fn write_part(part: &PayloadTemplatePart, inputs: &PayloadInputs<'_>, out: &mut 
     }
 }
 
-/// Decimal digits, at least `width` of them.
+/// Writes `value` in decimal, zero-padded to `width` digits.
 pub fn put_unsigned(mut value: u64, width: usize, out: &mut Vec<u8>) {
     let mut digits = [b'0'; 20];
     let mut at = digits.len();
@@ -231,7 +231,7 @@ pub fn put_unsigned(mut value: u64, width: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&digits[at..]);
 }
 
-/// A number with fixed decimals; much quicker than `format!`, which the hot path would feel.
+/// Writes a number with a fixed number of decimals. This is on the hot path and is much faster than `format!`.
 fn put_number(value: f64, decimals: usize, out: &mut Vec<u8>) {
     const POWERS: [u64; 10] = [
         1,
@@ -248,7 +248,7 @@ fn put_number(value: f64, decimals: usize, out: &mut Vec<u8>) {
     let power = POWERS[decimals.min(9)];
     let scaled = (value.abs() * power as f64).round();
     if !scaled.is_finite() || scaled >= 9e18 {
-        out.push(b'0'); // no sensor means this, and JSON has no word for it
+        out.push(b'0'); // JSON cannot represent non-finite values, and no sensor reports values this large
         return;
     }
     let scaled = scaled as u64;
@@ -290,7 +290,7 @@ fn put_time(millis: i64, out: &mut Vec<u8>) {
     out.push(b'Z');
 }
 
-/// Days since 1970 as year, month, day (Howard Hinnant's `civil_from_days`).
+/// Converts days since 1970 to year, month and day (Howard Hinnant's `civil_from_days`).
 fn civil(days: i64) -> (i64, u64, u64) {
     let shifted = days + 719_468;
     let era = shifted.div_euclid(146_097);

@@ -1,4 +1,4 @@
-//! A variable of a payload: how its next value comes from the one before.
+//! Payload variables: generators that compute each value from the previous one.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -6,16 +6,16 @@ use serde::{Deserialize, Serialize};
 use super::dist::Dist;
 use super::seeded_rng::SeededRng;
 
-/// How a variable behaves from message to message.
+/// How a variable changes from message to message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
 #[schemars(rename = "Variable")]
 pub enum PayloadVariable {
-    /// Always the same number.
+    /// A constant number.
     Constant {
         value: f64,
     },
-    /// Starts somewhere in `start` ± `spread` and moves by up to `step`, drawn back to `start`.
+    /// A random walk. Starts within `start` ± `spread`, moves by up to `step`, and is pulled back toward `start`.
     Walk {
         start: f64,
         #[serde(default)]
@@ -25,11 +25,11 @@ pub enum PayloadVariable {
         min: Option<f64>,
         #[serde(default)]
         max: Option<f64>,
-        /// Part of the way back to the start taken each time. 0..=1.
+        /// Fraction of the distance to `start` that is recovered in each step. 0..=1.
         #[serde(default)]
         pull: f64,
     },
-    /// A walk drawn towards a desired property, where the device was told one.
+    /// A random walk that is pulled toward a desired property, once the device has received it.
     Follow {
         property: String,
         start: f64,
@@ -37,7 +37,7 @@ pub enum PayloadVariable {
         #[serde(default = "default_pull")]
         pull: f64,
     },
-    /// Only grows, by a draw.
+    /// A counter that increases by a random amount.
     Rising {
         #[serde(default)]
         start: f64,
@@ -55,17 +55,17 @@ pub enum PayloadVariable {
         #[serde(default)]
         noise: f64,
     },
-    /// One of several texts, by weight.
+    /// One of several strings, chosen by weight.
     Choice {
         of: Vec<String>,
         #[serde(default)]
         weights: Vec<f64>,
     },
-    /// One text after the other, from the beginning again.
+    /// Cycles through the strings in order.
     Sequence {
         of: Vec<String>,
     },
-    /// States and how likely each goes to the next; rows follow `states`.
+    /// A Markov chain: states and their transition probabilities. The rows are in the order of `states`.
     Markov {
         states: Vec<String>,
         next: Vec<Vec<f64>>,
@@ -74,8 +74,8 @@ pub enum PayloadVariable {
     Hex {
         bytes: Dist,
     },
-    /// Latitude and longitude by `${name.lat}` and `${name.lon}`: steps of up to `step_m` metres
-    /// around a place.
+    /// A position, available as `${name.lat}` and `${name.lon}`, that moves in steps of up to `step_m` metres around a
+    /// location.
     Place {
         lat: f64,
         lon: f64,
@@ -91,11 +91,11 @@ fn day_secs() -> f64 {
     86_400.0
 }
 
-/// The present value of a variable.
+/// The current value of a variable.
 #[derive(Clone, Debug, PartialEq)]
 pub enum VariableValue {
     Number(f64),
-    /// A place in the variable's texts.
+    /// An index into the variable's strings.
     Text(u32),
     Bytes(Vec<u8>),
     Position {
@@ -126,7 +126,8 @@ impl PayloadVariable {
         }
     }
 
-    /// `told`: the desired property that a `follow` goes after, if the device knows one.
+    /// Advances `value`. `desired` is the desired property that a `follow` variable tracks, if the device has received
+    /// it.
     pub fn step(&self, value: &mut VariableValue, at_secs: f64, desired: Option<f64>, rng: &mut SeededRng) {
         match (self, value) {
             (
@@ -187,7 +188,7 @@ impl PayloadVariable {
         }
     }
 
-    /// The texts that a [`VariableValue::Text`] is a place in.
+    /// The strings that a [`VariableValue::Text`] indexes.
     pub fn texts(&self) -> &[String] {
         match self {
             Self::Choice { of, .. } | Self::Sequence { of } => of,
@@ -196,14 +197,14 @@ impl PayloadVariable {
         }
     }
 
-    /// What makes no sense, as key and reason.
+    /// Returns validation errors as key and reason.
     pub fn problems(&self) -> Vec<(&'static str, String)> {
         let mut found = Vec::new();
         let mut weights = |key, weights: &[f64], expected: usize| {
             if weights.iter().any(|w| !w.is_finite() || *w < 0.0) || weights.iter().sum::<f64>() <= 0.0 {
-                found.push((key, "weights are numbers from 0, not all 0".to_owned()));
+                found.push((key, "weights must be non-negative numbers and not all 0".to_owned()));
             } else if weights.len() != expected {
-                found.push((key, format!("has {} weights for {expected} texts", weights.len())));
+                found.push((key, format!("has {} weights for {expected} values", weights.len())));
             }
         };
         match self {
@@ -226,7 +227,7 @@ impl PayloadVariable {
                 found.push(("period_secs", "must be above 0".to_owned()));
             }
             Self::Place { lat, lon, .. } if lat.abs() > 90.0 || lon.abs() > 180.0 => {
-                found.push(("lat", "is no place on Earth".to_owned()));
+                found.push(("lat", "is not a valid latitude and longitude".to_owned()));
             }
             _ => {}
         }
@@ -237,5 +238,5 @@ impl PayloadVariable {
     }
 }
 
-/// Bytes of one `hex` variable.
+/// Maximum size of a `hex` variable, in bytes.
 pub const HEX_BYTES_MAX: usize = 131_072;

@@ -1,7 +1,7 @@
-//! One stream of one device: when its next message is due, and what that message holds.
+//! A cursor over one stream of one device: the due time and payload of its next message.
 //!
-//! Everything follows from the seed. A message that cannot be sent is stepped over all the same,
-//! so that what comes after it does not change.
+//! Everything is derived from the seed. The cursor also advances past messages that cannot be sent, so later messages
+//! are unaffected.
 
 use super::curve::LoadCurve;
 use super::stream::{PayloadSource, StreamPlan};
@@ -10,50 +10,49 @@ use crate::payloads::{SeededRng, VariableValue};
 use crate::profiles::IntervalSpread;
 use crate::scenario::limits::PAYLOAD_BYTES_MAX;
 
-/// Midnight of 1 January 2026, UTC: where the scenario's clock begins. Unit: ms since 1970.
+/// Start of the scenario clock, 2026-01-01T00:00:00Z, in ms since the Unix epoch.
 pub const SCENARIO_EPOCH_MS: i64 = 1_767_225_600_000;
 
-/// A stream's place in its plan. The pending message is number `k`.
+/// A stream's position in its plan. The pending message is number `k`.
 #[derive(Clone, Debug)]
 pub struct MessageCursor {
     pub stream: u8,
-    /// Scenario µs; `u64::MAX` when nothing more is due in this run.
+    /// Due time in scenario µs; `u64::MAX` if no more messages are due in this run.
     pub at_us: u64,
-    /// From 1.
+    /// Starts at 1.
     pub k: u64,
-    /// Operational time of the pending message, or for aligned and replayed ones the place in their
-    /// own series.
+    /// Operational time of the pending message or, for aligned and replayed streams, the position in their own series.
     x: f64,
     interval_us: f64,
     rng: SeededRng,
     values: Vec<VariableValue>,
     size: usize,
-    /// A payload that changes places with the one before it.
+    /// A payload that is held back to swap it with the next one.
     held: Option<Vec<u8>>,
     swapped: bool,
 }
 
-/// Who sends it.
+/// The subject that sends a stream.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamSender<'a> {
     pub device: &'a str,
     pub fleet: &'a str,
-    /// Place in the fleet; chooses a lane of a replayed trace.
+    /// Index within the fleet; selects the series of a replayed trace.
     pub at: u32,
     pub clock_skew_ms: i64,
 }
 
-/// What is needed to step a cursor.
+/// The inputs needed to advance a cursor.
 pub struct CursorContext<'a> {
     pub plan: &'a StreamPlan,
     pub curve: &'a LoadCurve,
     pub sender: StreamSender<'a>,
-    /// Desired numbers the device was told, by variable name.
+    /// Looks up a numeric desired property that the device has received.
     pub desired: &'a dyn Fn(&str) -> Option<f64>,
 }
 
 impl MessageCursor {
-    /// The first message of a stream that begins at `start_us`.
+    /// Creates a cursor at the first message of a stream that starts at `start_us`.
     pub fn start(stream: u8, context: &CursorContext<'_>, start_us: u64, mut rng: SeededRng) -> Self {
         let plan = context.plan;
         let interval_us = plan.interval_us(context.sender.at);
@@ -76,7 +75,7 @@ impl MessageCursor {
         };
         cursor.x = match (&plan.source, plan.align) {
             (PayloadSource::Replay { .. }, _) => -1.0,
-            // The first multiple not before the start; every device scatters by its own place.
+            // The first multiple of the interval at or after the start, plus the device's own jitter.
             (_, true) => {
                 (start_us as f64 / interval_us).ceil() * interval_us + phase * plan.jitter * interval_us - interval_us
             }
@@ -86,12 +85,12 @@ impl MessageCursor {
         cursor
     }
 
-    /// Operational µs between two messages from now on, as the device was told.
+    /// Sets the interval between messages, in operational µs, as requested by a desired property.
     pub fn set_interval(&mut self, interval_us: f64) {
         self.interval_us = interval_us.max(1.0);
     }
 
-    /// Goes on to the next message.
+    /// Advances to the next message.
     pub fn advance(&mut self, context: &CursorContext<'_>) {
         if self.at_us == u64::MAX {
             return;
@@ -118,7 +117,7 @@ impl MessageCursor {
         }
     }
 
-    /// Goes on to the next message whatever the time: for closed loops, which have no times.
+    /// Advances to the next message without computing a due time, for closed-loop runs.
     pub fn advance_untimed(&mut self, context: &CursorContext<'_>) {
         if matches!(context.plan.source, PayloadSource::Template(_)) {
             self.k += 1;
@@ -135,7 +134,7 @@ impl MessageCursor {
             self.x += self.interval_us;
             let at = self.x.max(0.0) as u64;
             let end = context.curve.end_us();
-            // A drain in the middle of a run stops a meter, and it goes on afterwards.
+            // An aligned stream pauses during a drain phase and resumes afterwards.
             while self.x < end as f64 && context.curve.factor(self.x as u64) <= 0.0 {
                 self.x += self.interval_us;
             }
@@ -148,17 +147,17 @@ impl MessageCursor {
         }
         let interval = match self.k {
             1 => self.interval_us,
-            // Who was told another interval keeps the proportions of its states.
+            // If the interval was changed, scale the per-state intervals proportionally.
             _ => self.by_state(plan).map_or(self.interval_us, |state| {
                 state * (self.interval_us / plan.interval_us(context.sender.at))
             }),
         };
-        // The first one has its place within the interval already.
+        // The first message already has a random offset within the interval.
         let factor = match (plan.spread, self.k) {
             (_, 1) => 1.0,
             (IntervalSpread::Fixed, _) => 1.0 + plan.jitter * self.rng.between(-1.0, 1.0),
             (IntervalSpread::Exponential, _) => self.rng.exponential(),
-            // Median below the mean, so that the mean stays 1.
+            // Shift the median below the mean so that the mean stays 1.
             (IntervalSpread::Bursty, _) => (std::f64::consts::LN_2 * self.rng.normal() - 0.2402).exp(),
         };
         self.x += interval * factor.max(0.0);
@@ -178,7 +177,7 @@ impl MessageCursor {
 
     fn next_payload(&mut self, context: &CursorContext<'_>) {
         if self.swapped {
-            self.swapped = false; // what was held comes now
+            self.swapped = false; // the held payload is sent next
             return;
         }
         self.held = None;

@@ -1,37 +1,37 @@
-//! The load over time: phases as one curve of factors, and its integral.
+//! The load curve: the phases as one piecewise linear rate factor over time, and its integral.
 //!
-//! A device counts *operational* time, in which its intervals are as the profile says; the curve
-//! turns it into scenario time. At factor 2 operational time runs twice as fast, so everything
-//! comes twice as often, and every intended time stays exact and repeatable.
+//! A device schedules messages in *operational* time, in which its intervals are those of its profile. The curve maps
+//! operational time to scenario time. At factor 2, operational time runs twice as fast, so the message rate doubles
+//! while every intended time stays exact and reproducible.
 
 use crate::scenario::{HumanDuration, LoadPhase, LoadPhaseKind};
 
-/// Pieces of one phase; a long diurnal curve gets coarser rather than larger.
+/// Maximum number of segments per phase. A long diurnal curve becomes coarser instead of larger.
 const SEGMENTS_MAX: usize = 20_000;
-/// Pieces of one period of a diurnal curve.
+/// Number of segments per period of a diurnal curve.
 const SEGMENTS_PER_PERIOD: usize = 96;
 
-/// A stretch over which the factor changes evenly. Times in scenario µs.
+/// An interval over which the factor changes linearly. Times are scenario µs.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct LoadCurveSegment {
     start: f64,
     length: f64,
     from: f64,
     to: f64,
-    /// Operational time before it.
+    /// Operational time at the start of the segment.
     before: f64,
 }
 
 #[derive(Clone, Debug)]
 pub struct LoadCurve {
     segments: Vec<LoadCurveSegment>,
-    /// Operational time of the whole run.
+    /// Total operational time of the run.
     total: f64,
     end_us: u64,
     spans: Vec<PhaseSpan>,
 }
 
-/// When a phase is. Scenario µs.
+/// The time range of a phase, in scenario µs.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct PhaseSpan {
     pub title: String,
@@ -70,13 +70,13 @@ impl LoadCurve {
         &self.spans
     }
 
-    /// The place of the phase at a time; the last one's after the end.
+    /// Index of the phase at `at_us`; the last phase after the end of the run.
     pub fn phase_at(&self, at_us: u64) -> usize {
         let later = self.spans.iter().position(|span| at_us < span.end_us);
         later.unwrap_or(self.spans.len().saturating_sub(1))
     }
 
-    /// 0 after the end.
+    /// The rate factor at `at_us`; 0 after the end of the run.
     pub fn factor(&self, at_us: u64) -> f64 {
         let at = at_us as f64;
         match self.segment(|segment| segment.start <= at) {
@@ -87,7 +87,7 @@ impl LoadCurve {
         }
     }
 
-    /// Operational time that has passed at a scenario time.
+    /// Converts scenario time to operational time.
     pub fn operational(&self, at_us: u64) -> f64 {
         let at = at_us as f64;
         let Some(segment) = self.segment(|segment| segment.start <= at) else {
@@ -98,7 +98,7 @@ impl LoadCurve {
         segment.before + segment.from * inside + slope * inside * inside / 2.0
     }
 
-    /// The scenario time at which so much operational time has passed; `None`: never in this run.
+    /// Converts operational time to scenario time; `None` if it is not reached in this run.
     pub fn at(&self, operational: f64) -> Option<u64> {
         if operational >= self.total {
             return None;
@@ -114,7 +114,7 @@ impl LoadCurve {
         Some((segment.start + inside.min(segment.length)) as u64)
     }
 
-    /// The last piece for which `before` holds.
+    /// Returns the last segment that satisfies `before`.
     fn segment(&self, before: impl Fn(&LoadCurveSegment) -> bool) -> Option<&LoadCurveSegment> {
         self.segments
             .partition_point(before)
@@ -207,7 +207,7 @@ mod tests {
         { kind = "drain", duration = "5s" },
     ]"#;
 
-    /// Turning operational time into scenario time and back is the identity wherever anything is sent.
+    /// Converting operational time to scenario time and back is the identity wherever the factor is above 0.
     #[test]
     fn time_conversion_round_trips() {
         let curve = LoadCurve::new(&phases(ALL));
@@ -247,7 +247,7 @@ mod tests {
         assert_eq!(curve.phase_at(999_000_000), 5);
     }
 
-    /// The integral of a day's curve is its mean times its length.
+    /// The integral of a diurnal curve equals its mean times its length.
     #[test]
     fn diurnal_curve_has_expected_mean() {
         let curve = LoadCurve::new(&phases(
@@ -258,7 +258,7 @@ mod tests {
         assert!((curve.factor(64_800_000_000) - 1.0).abs() < 1e-6);
     }
 
-    /// A very long phase of short bursts stays within bounds.
+    /// A very long phase of short bursts stays within the segment limit.
     #[test]
     fn segment_count_is_bounded() {
         let text = r#"phase = [{ kind = "burst", duration = "365d", factor = 5, length = "1s", every = "2s" }]"#;

@@ -1,5 +1,5 @@
-//! Phases, fleets and seed as devices and intended times. Nothing here looks at a clock, and the
-//! same scenario gives the same plan for ever.
+//! Turns a scenario's phases, fleets and seed into devices and intended send times. Planning never reads a clock, and
+//! the same scenario always produces the same plan.
 
 pub mod cursor;
 pub mod curve;
@@ -18,7 +18,7 @@ use curve::LoadCurve;
 use roster::{DevicePlan, FleetRoster};
 use stream::StreamPlan;
 
-/// A scenario, ready to be driven.
+/// A scenario prepared for execution.
 #[derive(Clone)]
 pub struct LoadPlan {
     pub loaded: Arc<LoadedScenario>,
@@ -47,14 +47,14 @@ impl LoadPlan {
         self.roster.device(&self.loaded, &self.curve, device)
     }
 
-    /// The tenant of a fleet's devices; `None`: the cluster's default.
+    /// The tenant of a fleet's devices; `None` means the default tenant.
     pub fn tenant(&self, fleet: usize) -> Option<&str> {
         let scenario = &self.loaded.scenario;
         scenario.tenant(&scenario.fleet[fleet])
     }
 
-    /// The streams of one subject of a device: `child` 0 is the device itself. A gateway with
-    /// children sends nothing of its own.
+    /// Returns the stream cursors of one subject of a device; `child` 0 is the device itself. A gateway with children
+    /// sends no messages of its own.
     pub fn cursors(&self, device: &DevicePlan, child: u32, sender: StreamSender<'_>) -> Vec<MessageCursor> {
         if device.children > 0 && child == 0 {
             return Vec::new();
@@ -74,9 +74,9 @@ impl LoadPlan {
         self.streams[device.fleet].iter().enumerate().map(begin).collect()
     }
 
-    /// As [`LoadPlan::cursors`], at the first messages that are due from `from_us` on: what was due
-    /// before is stepped over, so that what follows is what the plan says. Each step is taken from
-    /// `budget`; a subject for which it does not suffice begins all its streams anew at `from_us`.
+    /// Like [`LoadPlan::cursors`], but advanced to the first messages due at or after `from_us`, so that later messages
+    /// match the plan. Each skipped message consumes one unit of `budget`. If the budget runs out, the subject restarts
+    /// all its streams at `from_us`.
     pub fn cursors_from(
         &self,
         device: &DevicePlan,
@@ -106,8 +106,7 @@ impl LoadPlan {
         self.cursors(&restarted, child, sender)
     }
 
-    /// Everything that distinguishes one plan from another, over the first `messages` of every
-    /// stream of up to `devices` devices.
+    /// Returns a digest of the plan, covering the first `messages` messages of every stream of up to `devices` devices.
     pub fn digest(&self, devices: u32, messages: u64) -> String {
         let mut hash = Xxh3::new();
         let mut payload = Vec::new();
@@ -173,7 +172,8 @@ mod tests {
         for name in crate::profiles::NAMES {
             text += &format!("[[fleet]]\nname = \"{name}\"\nprofile = \"{name}\"\ncount = 7\n");
         }
-        text + "[[phase]]\nkind = \"ramp\"\nduration = \"1m\"\n[[phase]]\nkind = \"reconnect-storm\"\nshare = 0.5\nduration = \"2h\"\n"
+        text + "[[phase]]\nkind = \"ramp\"\nduration = \"1m\"\n[[phase]]\nkind = \"reconnect-storm\"\nshare = 0.5\n\
+             duration = \"2h\"\n"
     }
 
     /// Same seed, same plan; another seed, another one.
@@ -184,7 +184,7 @@ mod tests {
         assert_ne!(digest(7), digest(8));
     }
 
-    /// All intended times of one device within the run.
+    /// Returns all intended send times of one device within the run.
     fn times(plan: &LoadPlan, device: u32) -> Vec<u64> {
         let device = plan.device(device);
         let sender = StreamSender {
@@ -211,7 +211,7 @@ mod tests {
         found
     }
 
-    /// A fleet's rate is what the scenario says, whatever the spread of its intervals.
+    /// A fleet sends at the scenario's rate regardless of the distribution of its intervals.
     #[test]
     fn rates_are_met_in_every_phase() {
         for (profile, tolerance) in [
@@ -221,7 +221,10 @@ mod tests {
             ("gateway", 0.05),
         ] {
             let text = format!(
-                "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\n[[fleet]]\nname = \"a\"\nprofile = \"{profile}\"\ncount = 50\nrate = 100\n[[phase]]\nkind = \"steady\"\nduration = \"100s\"\n[[phase]]\nkind = \"steady\"\nfactor = 3\nduration = \"100s\"\n[[phase]]\nkind = \"drain\"\nduration = \"10s\"\n[run]\nconnect_rate = 1000000\n"
+                "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\n[[fleet]]\nname = \"a\"\nprofile = \"{profile}\"\n\
+                 count = 50\nrate = 100\n[[phase]]\nkind = \"steady\"\nduration = \"100s\"\n[[phase]]\n\
+                 kind = \"steady\"\nfactor = 3\nduration = \"100s\"\n[[phase]]\nkind = \"drain\"\nduration = \"10s\"\n\
+                 [run]\nconnect_rate = 1000000\n"
             );
             let plan = plan(&text);
             let children = plan.device(0).children.max(1) as usize;
@@ -240,10 +243,12 @@ mod tests {
         }
     }
 
-    /// Meters send at the quarter of the hour, all within their scatter, and not in a drain.
+    /// Meters send every quarter hour within their jitter, and not during a drain phase.
     #[test]
     fn meters_are_aligned() {
-        let text = "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\n[[fleet]]\nname = \"m\"\nprofile = \"smart-meter\"\ncount = 20\n[[phase]]\nkind = \"ramp\"\nduration = \"10m\"\n[[phase]]\nkind = \"steady\"\nduration = \"110m\"\n";
+        let text = "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\n[[fleet]]\nname = \"m\"\nprofile = \"smart-meter\"\n\
+             count = 20\n[[phase]]\nkind = \"ramp\"\nduration = \"10m\"\n[[phase]]\nkind = \"steady\"\n\
+             duration = \"110m\"\n";
         let plan = plan(text);
         for device in 0..20 {
             let times = times(&plan, device);
@@ -252,7 +257,7 @@ mod tests {
         }
     }
 
-    /// A run that is gone on with sends what the plan says from there on, and not something else.
+    /// A resumed run sends the same messages as the original plan from that point on.
     #[test]
     fn resumed_plan_matches_the_original() {
         let plan = plan(&every_profile(7));
@@ -289,16 +294,19 @@ mod tests {
             let original = rest(plan.cursors(&device, child, sender));
             let resumed = rest(plan.cursors_from(&device, child, sender, from_us, &mut 1_000_000));
             assert_eq!(resumed, original, "{}", device.id);
-            // Where that would take too long, a stream begins anew, and not before.
+            // Without budget, a stream restarts, but never before the resume time.
             let restarted = plan.cursors_from(&device, child, sender, from_us, &mut 0);
             assert!(restarted.iter().all(|cursor| cursor.at_us >= from_us), "{}", device.id);
         }
     }
 
-    /// Reordered messages change places and nothing is lost or invented.
+    /// Reordering swaps adjacent messages without losing or adding any.
     #[test]
     fn reordering_swaps_neighbours() {
-        let text = "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\n[profile.p]\ntitle = \"x\"\n[[profile.p.stream]]\ninterval = \"1s\"\nreorder_every = 3\nduplicate_every = 4\npayload = \"${n}\"\n[[fleet]]\nname = \"m\"\nprofile = \"p\"\ncount = 1\n[[phase]]\nkind = \"steady\"\nduration = \"10s\"\n[run]\nconnect_rate = 1000000\n";
+        let text = "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\n[profile.p]\ntitle = \"x\"\n[[profile.p.stream]]\n\
+             interval = \"1s\"\nreorder_every = 3\nduplicate_every = 4\npayload = \"${n}\"\n[[fleet]]\nname = \"m\"\n\
+             profile = \"p\"\ncount = 1\n[[phase]]\nkind = \"steady\"\nduration = \"10s\"\n[run]\n\
+             connect_rate = 1000000\n";
         let plan = plan(text);
         let device = plan.device(0);
         let sender = StreamSender {
@@ -336,10 +344,12 @@ mod tests {
         }
     }
 
-    /// Storms hit their share, protocols have theirs.
+    /// Storms and protocols apply to the configured fractions of the fleet.
     #[test]
     fn storm_and_protocol_fractions_are_met() {
-        let text = "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\nws = [\"h:2\"]\n[[fleet]]\nname = \"m\"\nprofile = \"idle\"\ncount = 1000\nprotocols = { mqtt5 = 3, mqtt311 = 1 }\n[[phase]]\nkind = \"reconnect-storm\"\nshare = 0.3\nover = \"1s\"\nduration = \"10s\"\n";
+        let text = "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\nws = [\"h:2\"]\n[[fleet]]\nname = \"m\"\n\
+             profile = \"idle\"\ncount = 1000\nprotocols = { mqtt5 = 3, mqtt311 = 1 }\n[[phase]]\n\
+             kind = \"reconnect-storm\"\nshare = 0.3\nover = \"1s\"\nduration = \"10s\"\n";
         let plan = plan(text);
         let hit = (0..1_000).filter(|device| !plan.roster.storms(&plan.loaded, &plan.curve, *device).is_empty());
         assert!((250..350).contains(&hit.count()));
@@ -357,7 +367,9 @@ mod tests {
             "device,time,payload\na,0,x1\nb,1,y1\na,4,x2\n",
         )
         .unwrap();
-        let text = "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\n[[fleet]]\nname = \"m\"\nprofile = \"idle\"\ncount = 3\nreplay = { file = \"t.csv\", speed = 2, repeat = true }\n[[phase]]\nkind = \"steady\"\nduration = \"5s\"\n";
+        let text = "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\n[[fleet]]\nname = \"m\"\nprofile = \"idle\"\ncount = 3\n\
+             replay = { file = \"t.csv\", speed = 2, repeat = true }\n[[phase]]\nkind = \"steady\"\n\
+             duration = \"5s\"\n";
         let loaded = crate::scenario::parse(&dir.path().join("s.toml"), text.to_owned()).unwrap();
         let plan = LoadPlan::new(Arc::new(loaded));
         assert_eq!(times(&plan, 0), [0, 2_000_000, 2_000_000, 4_000_000, 4_000_000]);

@@ -1,19 +1,19 @@
-//! Device ids out of a pattern: `meter-${n:5}` and 42 make `meter-00042`.
+//! Generates device IDs from a pattern: `meter-${n:5}` with 42 gives `meter-00042`.
 
 use crate::payloads::template::put_unsigned;
 use crate::scenario::ScenarioFleet;
 
-/// The fleet's pattern, or the default made from its name.
+/// The fleet's ID pattern, or the default derived from its name.
 pub fn pattern(fleet: &ScenarioFleet) -> String {
     fleet.id.clone().unwrap_or_else(|| format!("{}-${{n}}", fleet.name))
 }
 
-/// The id of the fleet's device `number`.
+/// The ID of the fleet's device `number`.
 pub fn device(fleet: &ScenarioFleet, number: u32) -> String {
     fill(&pattern(fleet), number)
 }
 
-/// The id of the `child`-th child, from 1, of a gateway.
+/// The ID of a gateway's child. `child` starts at 1.
 pub fn child(gateway: &str, child: u32) -> String {
     format!("{gateway}-c{child}")
 }
@@ -30,7 +30,7 @@ fn fill(pattern: &str, number: u32) -> String {
         rest = &rest[at + end + 1..];
     }
     out.extend_from_slice(rest.as_bytes());
-    String::from_utf8(out).expect("whole characters and digits were copied")
+    String::from_utf8(out).expect("only complete characters and digits were copied")
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! Who is in the fleets: each device by its place, without a list of all of them.
+//! Maps indexes to the devices of the fleets, without materializing a list.
 //!
-//! A *device* has a connection. A *subject* has messages of its own: every device, and behind a
-//! gateway each child. Both are numbered over all fleets; histories name subjects.
+//! A *device* has a connection. A *subject* has its own messages: every device, and every child behind a gateway. Both
+//! are numbered across all fleets, and histories refer to subjects.
 
 use super::curve::LoadCurve;
 use super::names;
@@ -15,7 +15,7 @@ struct FleetSpan {
     subjects_before: u32,
     count: u32,
     children: u32,
-    /// Each protocol as often as its weight says, in parts of 1.
+    /// Cumulative protocol weights, normalized to 1.
     protocols: Vec<(f64, DeviceProtocol)>,
 }
 
@@ -25,20 +25,20 @@ pub struct FleetRoster {
     seed: u64,
 }
 
-/// One device, as planned.
+/// The plan of one device.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DevicePlan {
     pub device: u32,
     pub fleet: usize,
-    /// Place in the fleet, from 0.
+    /// Index within the fleet, starting at 0.
     pub at: u32,
-    /// Its own subject; those of its children follow.
+    /// The device's own subject number; those of its children follow.
     pub subject: u32,
     pub children: u32,
     pub id: String,
     pub protocol: DeviceProtocol,
     pub habits: Habits,
-    /// Scenario µs.
+    /// Time of the first connection, in scenario µs.
     pub connect_us: u64,
 }
 
@@ -91,7 +91,7 @@ impl FleetRoster {
         self.fleets.len()
     }
 
-    /// The fleet of a subject, if there is such a subject.
+    /// The fleet of a subject; `None` if the subject does not exist.
     pub fn known_fleet(&self, subject: u32) -> Option<usize> {
         (subject < self.subjects()).then(|| self.fleet_of_subject(subject))
     }
@@ -101,7 +101,7 @@ impl FleetRoster {
         self.fleets.partition_point(|span| span.subjects_before <= subject) - 1
     }
 
-    /// The id of a subject, and for a child its gateway's.
+    /// Returns the ID of a subject and, for a child, the ID of its gateway.
     pub fn subject_id(&self, loaded: &LoadedScenario, subject: u32) -> (String, Option<String>) {
         let fleet = self.fleet_of_subject(subject);
         let span = &self.fleets[fleet];
@@ -144,7 +144,7 @@ impl FleetRoster {
         }
     }
 
-    /// Evenly over a ramp the run begins with, else at the connect rate.
+    /// Spreads connections evenly over an initial ramp phase, or otherwise at the connect rate.
     fn connect_us(&self, loaded: &LoadedScenario, curve: &LoadCurve, device: u32) -> u64 {
         let scenario = &loaded.scenario;
         let connect_duration_us =
@@ -162,7 +162,7 @@ impl FleetRoster {
         ((golden_ratio_fraction(device.wrapping_mul(7)) * ramp_us) as u64).min(curve.end_us())
     }
 
-    /// When a device loses its connection to the storms of the phases. Scenario µs, in order.
+    /// The times at which reconnect storms disconnect a device, in scenario µs, in order.
     pub fn storms(&self, loaded: &LoadedScenario, curve: &LoadCurve, device: u32) -> Vec<u64> {
         let phases = loaded.scenario.phase.iter().zip(curve.spans()).enumerate();
         let storms = phases.filter(|(_, (phase, _))| phase.kind == LoadPhaseKind::ReconnectStorm);
@@ -176,7 +176,7 @@ impl FleetRoster {
     }
 }
 
-/// A place in 0..1 that spreads numbers evenly, however many there are.
+/// Golden-ratio sequence: maps consecutive numbers to evenly spread values in 0..1.
 pub fn golden_ratio_fraction(number: u32) -> f64 {
     (f64::from(number) * 0.618_033_988_749_894_9 + 0.5).fract()
 }

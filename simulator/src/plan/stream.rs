@@ -1,4 +1,4 @@
-//! What the streams of a fleet have in common, prepared once.
+//! Per-fleet stream settings, prepared once and shared by all devices of the fleet.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::trace::ReplayTrace;
 pub struct StreamPlan {
     pub name: String,
     pub source: PayloadSource,
-    /// Factor on all intervals, from the fleet's `rate` or `interval`.
+    /// Factor applied to all intervals, derived from the fleet's `rate` or `interval`.
     scale: f64,
     interval_us: f64,
     intervals_us: Vec<f64>,
@@ -37,11 +37,11 @@ pub enum PayloadSource {
 #[derive(Clone, Debug)]
 pub struct TemplateSource {
     pub template: PayloadTemplate,
-    /// Only those the payload or the intervals need, by name.
+    /// The variables that the payload or the intervals use, sorted by name.
     pub variables: Vec<PayloadVariable>,
     pub names: Vec<String>,
     pub size: Dist,
-    /// The variable that decides intervals, and the interval of each of its states (µs).
+    /// Index of the variable that selects the interval, and the interval of each of its states in µs.
     pub by: Option<(usize, Vec<Option<f64>>)>,
 }
 
@@ -68,7 +68,7 @@ impl StreamPlan {
     }
 }
 
-/// The streams of a fleet whose scenario was checked.
+/// Prepares the streams of a fleet. The scenario must have been validated.
 pub fn prepare(fleet: &ScenarioFleet, profile: &DeviceProfile, trace: Option<&ReplayTrace>) -> Arc<[StreamPlan]> {
     if let (Some(trace), Some(replay)) = (trace, &fleet.replay) {
         let mut plan = default_plan(String::new(), 1.0);
@@ -87,7 +87,7 @@ pub fn prepare(fleet: &ScenarioFleet, profile: &DeviceProfile, trace: Option<&Re
         .collect()
 }
 
-/// A rate fixes the sum over all streams, an interval that of the first one.
+/// A fleet's `rate` sets the total over all streams; its `interval` sets that of the first stream.
 fn scale(fleet: &ScenarioFleet, profile: &DeviceProfile) -> f64 {
     let seconds = |stream: &StreamProfile| stream.interval.as_secs_f64();
     if let Some(interval) = fleet.interval {
@@ -146,7 +146,7 @@ fn prepare_stream(stream: &StreamProfile, fleet: &ScenarioFleet, profile: &Devic
         let micros = |state: &String| by.intervals.get(state).map(|span| span.micros() as f64);
         Some((at, states.map(micros).collect()))
     });
-    let template = PayloadTemplate::parse(&payload, &used).expect("the scenario was checked");
+    let template = PayloadTemplate::parse(&payload, &used).expect("the scenario was validated");
     let size = fleet.payload_bytes.map(|bytes| Dist::Fixed(f64::from(bytes)));
     StreamPlan {
         source: PayloadSource::Template(Box::new(TemplateSource {
@@ -167,7 +167,7 @@ fn prepare_stream(stream: &StreamProfile, fleet: &ScenarioFleet, profile: &Devic
     }
 }
 
-/// A fleet that asks for a size gets room for it in any JSON object.
+/// Adds a `${pad}` placeholder if the fleet sets a payload size. A JSON object gets a `pad` field.
 fn padded(payload: &str, wants_size: bool) -> String {
     if !wants_size || payload.contains("${pad}") {
         return payload.to_owned();

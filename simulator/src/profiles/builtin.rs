@@ -1,4 +1,4 @@
-//! The profiles that ship, as files anybody can read and copy.
+//! The built-in profiles, embedded as TOML files that users can read and copy.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ const FILES: [(&str, &str); 13] = [
     ("vibration-sensor", include_str!("../../profiles/vibration-sensor.toml")),
 ];
 
-/// Their names, in order.
+/// Names of the built-in profiles, in order.
 pub const NAMES: [&str; FILES.len()] = {
     let mut names = [""; FILES.len()];
     let mut at = 0;
@@ -31,15 +31,15 @@ pub const NAMES: [&str; FILES.len()] = {
     names
 };
 
-/// The text of a shipped profile.
+/// Returns the TOML source of a built-in profile.
 pub fn source(name: &str) -> Option<&'static str> {
     FILES.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
 }
 
-/// All of them, by name.
+/// Returns all built-in profiles by name.
 pub fn builtin_profiles() -> BTreeMap<String, DeviceProfile> {
     let read = |(name, text): &(&str, &str)| {
-        let profile = toml::from_str(text).expect("a test reads every shipped profile");
+        let profile = toml::from_str(text).expect("a test parses every built-in profile");
         ((*name).to_owned(), profile)
     };
     FILES.iter().map(read).collect()
@@ -49,7 +49,7 @@ pub fn builtin_profiles() -> BTreeMap<String, DeviceProfile> {
 mod tests {
     use super::*;
 
-    /// But for those that are only a load.
+    /// Profiles that only generate load are exempt.
     #[test]
     fn builtin_profiles_apply_desired_and_answer_methods() {
         for (name, profile) in builtin_profiles() {
@@ -67,7 +67,7 @@ mod tests {
             assert!(!profile.title.is_empty() && profile.title.len() < 80, "{name}");
             assert!(
                 source(&name).unwrap().starts_with('#'),
-                "{name} does not say what it is for"
+                "{name} does not start with a description comment"
             );
         }
     }

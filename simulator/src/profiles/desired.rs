@@ -1,31 +1,31 @@
-//! What a device does with its desired properties: it takes over what it obeys, and reports it.
+//! Applies desired properties on a simulated device and tracks which of them must be reported back.
 
 use serde_json::{Map, Value};
 
 use super::firmware::SimFirmwareRequest;
 use super::TwinProfile;
 
-/// The part of the twin that a device lives by.
+/// The desired properties that a device has applied.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AppliedDesiredState {
-    /// The highest version of desired properties seen; 0 before the first.
+    /// The highest desired version received; 0 before the first.
     pub version: u64,
     numbers: Vec<(String, f64)>,
     changed: Vec<String>,
 }
 
-/// What a patch or a whole section told.
+/// The relevant contents of a desired patch or section.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SimDesiredUpdate {
-    /// Of the desired section; 0 when the message names none.
+    /// Version of the desired section; 0 if the message has none.
     pub version: u64,
-    /// The simulator's own mark `sim.k`, if this run's operator wrote it.
+    /// The simulator's marker `sim.k`, if this run's operator wrote it.
     pub mark: Option<u64>,
     pub firmware: Option<SimFirmwareRequest>,
 }
 
 impl AppliedDesiredState {
-    /// A desired number that the device was told.
+    /// Returns the value of an applied numeric property.
     pub fn number(&self, name: &str) -> Option<f64> {
         self.numbers
             .iter()
@@ -33,8 +33,8 @@ impl AppliedDesiredState {
             .map(|(_, value)| *value)
     }
 
-    /// Takes over a desired patch, or the whole section. What is older than what is known changes
-    /// nothing: a patch may come after the section that already held it.
+    /// Applies a desired patch or a full section. Stale versions are ignored, because a patch can arrive after a
+    /// section that already includes it.
     pub fn apply(
         &mut self,
         twin: &TwinProfile,
@@ -62,14 +62,14 @@ impl AppliedDesiredState {
         update
     }
 
-    /// What has to be reported back since the last time, as members of a patch.
+    /// Returns the properties changed since the last call, as a reported patch.
     pub fn reports(&mut self) -> Map<String, Value> {
         let changed = std::mem::take(&mut self.changed);
         let number = |name: &String| Some((name.clone(), Value::from(self.number(name)?)));
         changed.iter().filter_map(number).collect()
     }
 
-    /// Every obeyed property, as members of a patch.
+    /// Returns all applied properties as a reported patch.
     pub fn full_state(&self) -> Map<String, Value> {
         let member = |(name, value): &(String, f64)| (name.clone(), Value::from(*value));
         self.numbers.iter().map(member).collect()
@@ -118,7 +118,7 @@ mod tests {
         assert_eq!(applied.reports(), object(r#"{"setpoint":19.5}"#));
         assert_eq!(applied.reports(), Map::new());
         assert_eq!(applied.full_state(), object(r#"{"setpoint":19.5}"#));
-        // An older version and another run's mark change nothing.
+        // An older version and another run's marker are ignored.
         let old = object(r#"{"setpoint":5,"sim":{"run":6,"k":9},"firmware":"1.9"}"#);
         let old = applied.apply(&twin, &old, 3, 7);
         assert_eq!(

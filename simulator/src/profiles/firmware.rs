@@ -1,31 +1,30 @@
-//! A firmware update from the device's side: download, verify, install, reboot, report.
+//! Device-side firmware update state machine: download, verify, install, reboot and report.
 //!
-//! How an update will end is drawn when it begins, so that the ending does not depend on when
-//! anybody looks.
+//! The outcome is drawn when the update starts, so it does not depend on polling times.
 
 use serde_json::{json, Map, Value};
 
 use super::FirmwareProfile;
 use crate::payloads::SeededRng;
 
-/// Between the last report and the reboot. Scenario µs.
+/// Delay between the last report and the reboot, in scenario µs.
 const REBOOT_DELAY_US: u64 = 500_000;
-/// A reboot waits so long for the answer to that report.
+/// Maximum time that a reboot waits for the response to the last report.
 const REPORT_TIMEOUT_US: u64 = 10_000_000;
 const POLL_INTERVAL_US: u64 = 200_000;
 
-/// The version that is desired, and the job that wants it.
+/// The desired firmware version and the job that requested it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SimFirmwareRequest {
     pub version: String,
-    /// Empty: no job.
+    /// Empty if no job requested the update.
     pub job: String,
-    /// Where its image is; empty: nobody said. A new link to the same image is no new order.
+    /// URL of the image; empty if none was given. A new URL for the same image is not a new request.
     pub url: String,
 }
 
 impl SimFirmwareRequest {
-    /// Of the desired property `firmware`: a version, or an object that names one.
+    /// Parses the desired property `firmware`: a version string, or an object with a version.
     pub fn read(desired: &Value) -> Option<Self> {
         let text = |value: &Value| value.as_str().map(str::to_owned);
         Some(Self {
@@ -42,10 +41,10 @@ pub enum SimUpdateStep {
     Downloading,
     Verifying,
     Installing,
-    /// It has said that it will reboot.
+    /// The device has reported that it will reboot.
     PreparingReboot,
     Rebooting,
-    /// It will never come back.
+    /// The device is permanently offline.
     Bricked,
 }
 
@@ -63,22 +62,22 @@ enum SimUpdateOutcome {
 pub struct SimFirmwareUpdater {
     pub step: SimUpdateStep,
     pub version: String,
-    /// What it took up last: it is not tried again by itself.
+    /// The last accepted request. It is not retried automatically.
     current: SimFirmwareRequest,
-    /// What came while it was busy.
+    /// A request that arrived during an update.
     next: Option<SimFirmwareRequest>,
-    /// When the present step is over. Scenario µs.
+    /// End of the current step, in scenario µs.
     until_us: u64,
     reboot_deadline_us: u64,
     outcome: SimUpdateOutcome,
 }
 
-/// What the device does next.
+/// An action for the device to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum UpdaterAction {
-    /// Members of a reported patch.
+    /// Report these properties.
     Report(Map<String, Value>),
-    /// Away until then (scenario µs); `u64::MAX`: for ever.
+    /// Go offline until this time in scenario µs; `u64::MAX` means permanently.
     Offline(u64),
 }
 
@@ -95,17 +94,17 @@ impl SimFirmwareUpdater {
         }
     }
 
-    /// What a device says when it connects first: by its version it is found.
+    /// The properties reported on the first connection, so that the device can be queried by version.
     pub fn initial_report(&self) -> Map<String, Value> {
         Map::from_iter([("firmware".to_owned(), json!({ "version": self.version }))])
     }
 
-    /// When there is something to do again.
+    /// Time at which the updater must be polled next.
     pub fn due_us(&self) -> u64 {
         self.until_us
     }
 
-    /// A version is desired. An update under way goes on; this one comes after it.
+    /// Handles a desired version. If an update is in progress, the request is queued behind it.
     pub fn on_request(
         &mut self,
         request: SimFirmwareRequest,
@@ -140,22 +139,23 @@ impl SimFirmwareUpdater {
         Some(self.report("downloading", 0, None))
     }
 
-    /// Where the image is that it downloads now.
+    /// The URL of the current download, if any.
     pub fn download_url(&self) -> Option<&str> {
         (self.step == SimUpdateStep::Downloading && !self.current.url.is_empty()).then_some(self.current.url.as_str())
     }
 
-    /// The download takes longer than was planned.
+    /// Extends the download step because the real download is still running.
     pub fn wait(&mut self, now_us: u64) {
         self.until_us = now_us + POLL_INTERVAL_US;
     }
 
-    /// The download has failed.
+    /// Marks the download as failed.
     pub fn fail_download(&mut self) {
         self.outcome = SimUpdateOutcome::Download;
     }
 
-    /// The present step is over. A device that `is_reporting` does not reboot before it was heard.
+    /// Advances the update if the current step has ended. While `is_reporting`, the reboot waits for the report's
+    /// response.
     pub fn poll(
         &mut self,
         plan: &FirmwareProfile,
@@ -167,22 +167,20 @@ impl SimFirmwareUpdater {
             return Vec::new();
         }
         match (self.step, self.outcome) {
-            (SimUpdateStep::Downloading, SimUpdateOutcome::Download) => {
-                vec![self.fail("the download broke off", now_us)]
-            }
+            (SimUpdateStep::Downloading, SimUpdateOutcome::Download) => vec![self.fail("the download failed", now_us)],
             (SimUpdateStep::Downloading, _) => {
                 self.enter(SimUpdateStep::Verifying, now_us, 0.2);
                 Vec::new()
             }
             (SimUpdateStep::Verifying, SimUpdateOutcome::Verify) => {
-                vec![self.fail("the image has another digest", now_us)]
+                vec![self.fail("the image digest does not match", now_us)]
             }
             (SimUpdateStep::Verifying, _) => {
                 self.enter(SimUpdateStep::Installing, now_us, plan.install_secs.draw(rng));
                 vec![self.report("installing", 50, None)]
             }
             (SimUpdateStep::Installing, SimUpdateOutcome::Install) => {
-                vec![self.fail("the image cannot be installed", now_us)]
+                vec![self.fail("the image installation failed", now_us)]
             }
             (SimUpdateStep::Installing, _) => {
                 self.step = SimUpdateStep::PreparingReboot;
@@ -203,7 +201,7 @@ impl SimFirmwareUpdater {
                 self.enter(SimUpdateStep::Rebooting, now_us, plan.reboot_secs.draw(rng));
                 vec![UpdaterAction::Offline(self.until_us)]
             }
-            // It does not know that it should run another version: all is well, it says.
+            // The device is unaware of the rollback and reports success with the old version.
             (SimUpdateStep::Rebooting, SimUpdateOutcome::Rollback) => {
                 self.become_idle(now_us);
                 vec![self.report("done", 100, None)]
@@ -232,7 +230,7 @@ impl SimFirmwareUpdater {
         self.until_us = now_us + (secs.max(0.0) * 1e6) as u64;
     }
 
-    /// Until something new is desired, or at once to what came meanwhile.
+    /// Becomes idle, or immediately continues with a queued request.
     fn become_idle(&mut self, now_us: u64) {
         self.step = SimUpdateStep::Idle;
         self.until_us = if self.next.is_some() { now_us } else { u64::MAX };
@@ -303,7 +301,7 @@ mod tests {
         }
     }
 
-    /// Runs an update to its end and tells what was done.
+    /// Runs an update to completion and returns its actions and the final version.
     fn run(fail: usize) -> (Vec<String>, String) {
         let (plan, mut rng) = (plan(fail), SeededRng::new(1));
         let mut updater = SimFirmwareUpdater::new(&plan);
@@ -335,7 +333,7 @@ mod tests {
         }
     }
 
-    /// The same job is not tried twice; another one is, also when it came in the middle.
+    /// The same job is not retried. A different job is accepted, even if it arrives during an update.
     #[test]
     fn a_request_is_processed_once() {
         let (plan, mut rng) = (plan(1), SeededRng::new(1));

@@ -1,26 +1,26 @@
-//! What a device answers to a method call, and when.
+//! Computes a device's response to a method call, and its delay.
 
 use super::MethodProfile;
 use crate::payloads::SeededRng;
 
-/// An answer, to be sent at a time.
+/// A method response scheduled for sending.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScheduledMethodResponse {
-    /// Scenario µs.
+    /// Send time, in scenario µs.
     pub at_us: u64,
-    /// The last part of the call's topic.
+    /// Request ID: the last level of the call's topic.
     pub rid: String,
     pub payload: Vec<u8>,
 }
 
-/// The name and request id of a call, from its topic; `None` when it is no call.
+/// Parses the method name and request ID from a topic; `None` if it is not a method call.
 pub fn parse_call<'a>(device: &str, topic: &'a str) -> Option<(&'a str, &'a str)> {
     let suffix = topic.strip_prefix("devices/")?.strip_prefix(device)?;
     let (name, rid) = suffix.strip_prefix("/methods/")?.split_once('/')?;
     (name != "res" && !rid.contains('/')).then_some((name, rid))
 }
 
-/// `None`: the device stays silent.
+/// Returns `None` if the device does not respond.
 pub fn respond(
     methods: &MethodProfile,
     rid: &str,
@@ -28,7 +28,7 @@ pub fn respond(
     now_us: u64,
     rng: &mut SeededRng,
 ) -> Option<ScheduledMethodResponse> {
-    // All three are drawn each time, so that one call's luck does not shift the next one's.
+    // Always draw all three values, so that one call's outcome does not shift the random sequence of the next.
     let (silent, failed) = (rng.hit(methods.silent_share), rng.hit(methods.fail_share));
     let delay = methods.delay_secs.draw(rng).max(0.0);
     if silent {

@@ -1,27 +1,27 @@
-//! Which misbehaviours a bad citizen has, drawn once, and the garbage it sends.
+//! Misbehavior of a device, drawn once from its profile, and the malformed packets that it sends.
 
 use super::MisbehaviorProfile;
 use crate::payloads::SeededRng;
 
-/// What one device does that none should.
+/// The misbehaviors of one device. The `Debug` output is part of the plan digest.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Habits {
-    /// Mean µs between two losses of its connection.
+    /// Mean time between connection drops, in µs.
     pub flap_us: Option<u64>,
     pub clock_skew_ms: i64,
     pub has_rival: bool,
     pub never_acks: bool,
-    /// µs without reading, and with.
+    /// Length of the alternating periods with and without reading, in µs.
     pub slow_us: Option<u64>,
-    /// Mean µs between two malformed packets.
+    /// Mean time between malformed packets, in µs.
     pub malformed_us: Option<u64>,
-    /// µs after it connected first, when it leaves for good.
+    /// Time after the first connection at which the device disconnects permanently, in µs.
     pub gone_us: Option<u64>,
 }
 
 impl Habits {
     pub fn draw(plan: &MisbehaviorProfile, rng: &mut SeededRng) -> Self {
-        // Everything is drawn, whatever comes out, so that one share does not shift the others.
+        // Always draw every value, so that changing one fraction does not affect the others.
         let (flaps, has_wrong_clock, rival) = (
             rng.hit(plan.flapping),
             rng.hit(plan.wrong_clock),
@@ -49,14 +49,14 @@ impl Habits {
     }
 }
 
-/// A packet that is none, of one of several kinds. All but the last end the connection; a server
-/// may wait for the rest of that one.
+/// Returns a random malformed packet. All but the last kind close the connection; for the last, a server may wait for
+/// the remaining bytes.
 pub fn malformed_packet(rng: &mut SeededRng) -> &'static [u8] {
     const KINDS: [&[u8]; 6] = [
         &[0x00, 0x00],                               // reserved type
         &[0x36, 0x02, 0x00, 0x00],                   // QoS 3
         &[0x82, 0x03, 0x00, 0x00, 0x00],             // SUBSCRIBE with packet id 0
-        &[0x32, 0xff, 0xff, 0xff, 0xff, 0x01],       // length of five bytes
+        &[0x32, 0xff, 0xff, 0xff, 0xff, 0x01],       // five-byte remaining length
         &[0x30, 0x04, 0x00, 0x05, b'a', b'b'],       // topic longer than the packet
         &[0x30, 0x7f, 0x00, 0x03, b'a', b'/', b'b'], // never completed
     ];

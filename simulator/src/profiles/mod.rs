@@ -1,7 +1,6 @@
-//! The kinds of devices: what a file says of them, those that ship, and the machines that obey.
+//! Device profiles: the file format, the built-in profiles, and the state machines that implement their behavior.
 //!
-//! A machine takes what it is told and the time, and says what to do; it opens no socket and
-//! looks at no clock.
+//! Each state machine takes inputs and the current time and returns actions. It performs no I/O and reads no clock.
 
 mod builtin;
 pub mod desired;

@@ -1,4 +1,4 @@
-//! How one kind of device behaves, as a file may describe it. The machines beside it carry it out.
+//! The file format of device profiles. The state machines in the sibling modules implement the behavior.
 
 use std::collections::BTreeMap;
 
@@ -8,93 +8,93 @@ use serde::{Deserialize, Serialize};
 use crate::payloads::{Dist, PayloadVariable};
 use crate::scenario::HumanDuration;
 
-/// One kind of device. Ships as TOML; a scenario may bring its own under `[profile.NAME]`.
+/// The behavior of one kind of device. Built-in profiles are TOML files; a scenario can define its own under
+/// `[profile.NAME]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Profile")]
 pub struct DeviceProfile {
-    /// One line for `sim profiles`.
+    /// One-line description shown by `sim profiles`.
     pub title: String,
-    /// 0 or 1.
+    /// MQTT QoS: 0 or 1.
     #[serde(default = "one")]
     pub qos: u8,
-    /// Whether messages carry ids, so that repetitions are stored once. Without, possible
-    /// duplicates are counted apart.
+    /// Whether messages carry IDs, so that retransmissions are stored only once. Without IDs, possible duplicates are
+    /// counted separately.
     #[serde(default = "yes")]
     pub message_ids: bool,
-    /// Messages kept while offline and sent in order when back; beyond, the oldest are dropped and
-    /// counted. 0: what is due while offline is dropped. 0..=1000000.
+    /// Number of messages queued while offline and sent in order after reconnecting. On overflow, the oldest are
+    /// dropped and counted. With 0, messages due while offline are dropped. 0..=1000000.
     #[serde(default = "thousand")]
     pub offline_queue: u32,
     /// Whether `${time}` starts at the real start of the run instead of 1 January 2026. Needed for rules that use
     /// event time. Payloads then differ between runs.
     #[serde(default)]
     pub real_time: bool,
-    /// Variables of the payloads, by name.
+    /// Payload variables, by name.
     #[serde(default, rename = "var")]
     pub variables: BTreeMap<String, PayloadVariable>,
-    /// What the device sends. Up to 8.
+    /// The device's telemetry streams. Up to 8.
     #[serde(default)]
     pub stream: Vec<StreamProfile>,
-    /// When it is out of reach.
+    /// Alternating online and offline periods.
     #[serde(default)]
     pub connectivity: Option<ConnectivityProfile>,
-    /// Its twin: what it reports and what it obeys.
+    /// Twin behavior: what the device reports and which desired properties it applies.
     #[serde(default)]
     pub twin: Option<TwinProfile>,
-    /// Answers method calls.
+    /// Responds to method calls.
     #[serde(default)]
     pub methods: Option<MethodProfile>,
-    /// Takes messages from its queue and acknowledges them.
+    /// Receives and acknowledges cloud-to-device messages.
     #[serde(default)]
     pub messages: bool,
-    /// Updates its firmware when the desired property `firmware` asks for another version.
+    /// Updates its firmware when the desired property `firmware` requests another version.
     #[serde(default)]
     pub firmware: Option<FirmwareProfile>,
-    /// Speaks for children of its own.
+    /// Acts as a gateway for child devices.
     #[serde(default)]
     pub gateway: Option<GatewayProfile>,
-    /// What it does that no device should.
+    /// Deliberate misbehavior.
     #[serde(default)]
     pub misbehave: Option<MisbehaviorProfile>,
 }
 
-/// A series of messages.
+/// A stream of telemetry messages.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Stream")]
 pub struct StreamProfile {
-    /// Empty: the stream without a name.
+    /// Stream name. Empty for the default stream.
     #[serde(default)]
     pub name: String,
-    /// Mean time between two messages. From 1ms.
+    /// Mean time between messages. At least 1ms.
     pub interval: HumanDuration,
-    /// How intervals vary.
+    /// Distribution of the intervals.
     #[serde(default)]
     pub spread: IntervalSpread,
-    /// Share of the interval by which `fixed` intervals vary, or over which aligned devices
-    /// scatter. 0..=1.
+    /// Fraction of the interval by which `fixed` intervals vary, or over which aligned devices are spread. 0..=1.
     #[serde(default)]
     pub jitter: f64,
-    /// Intervals of single devices, in turn, instead of `interval`.
+    /// Per-device intervals, assigned round-robin. Replaces `interval`.
     #[serde(default)]
     pub intervals: Vec<HumanDuration>,
-    /// At multiples of the interval by the scenario's clock, as meters do: at the top of the hour.
-    /// Phases do not change its rate, but a drain stops it.
+    /// Send at multiples of the interval on the scenario clock, like meters that report on the hour. Phases do not
+    /// change the rate, but a drain phase stops the stream.
     #[serde(default)]
     pub align: bool,
-    /// The interval depends on a variable with states.
+    /// Selects the interval by the state of a variable.
     #[serde(default)]
     pub by: Option<IntervalsByState>,
-    /// The payload: text with `${…}`.
+    /// Payload template: text with `${…}` placeholders.
     pub payload: String,
-    /// Size to which `${pad}` fills.
+    /// Payload size in bytes that `${pad}` pads to.
     #[serde(default)]
     pub size: Option<Dist>,
-    /// Every so many messages, one is published twice under its id. 0: never.
+    /// Publish every Nth message twice with the same ID. 0 disables this.
     #[serde(default)]
     pub duplicate_every: u32,
-    /// Every so many messages, one changes places with the next. 0: never.
+    /// Swap every Nth message with the next one. 0 disables this.
     #[serde(default)]
     pub reorder_every: u32,
 }
@@ -103,16 +103,16 @@ pub struct StreamProfile {
 #[serde(rename_all = "kebab-case")]
 #[schemars(rename = "Spread")]
 pub enum IntervalSpread {
-    /// With `jitter`.
+    /// A fixed interval, varied by `jitter`.
     #[default]
     Fixed,
     /// A Poisson process.
     Exponential,
-    /// Two thirds within a factor of two, a few much longer.
+    /// Two thirds of the intervals are within a factor of two, and a few are much longer.
     Bursty,
 }
 
-/// Intervals by state.
+/// Message intervals for each state of a variable.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ByState")]
@@ -121,14 +121,14 @@ pub struct IntervalsByState {
     pub intervals: BTreeMap<String, HumanDuration>,
 }
 
-/// Times within reach and out of it, in seconds of scenario time.
+/// Durations of online and offline periods, in seconds of scenario time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Connectivity")]
 pub struct ConnectivityProfile {
     pub online_secs: Dist,
     pub offline_secs: Dist,
-    /// With a DISCONNECT.
+    /// Send DISCONNECT before going offline.
     #[serde(default)]
     pub graceful: bool,
 }
@@ -137,14 +137,14 @@ pub struct ConnectivityProfile {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Twin")]
 pub struct TwinProfile {
-    /// Between two reports; a report waits for the answer to the one before. From 1ms.
+    /// Time between reports. A report waits for the response to the previous one. At least 1ms.
     #[serde(default)]
     pub report_interval: Option<HumanDuration>,
-    /// Desired numbers that are taken over and reported back. `interval_secs` changes how often
-    /// the device sends; others are for variables that follow.
+    /// Numeric desired properties that the device applies and reports back. `interval_secs` changes the send interval;
+    /// the others drive `follow` variables.
     #[serde(default)]
     pub obey: Vec<String>,
-    /// Whether every report repeats all obeyed properties, and not only those that changed.
+    /// Whether every report includes all applied properties instead of only the changed ones.
     #[serde(default)]
     pub full_state: bool,
 }
@@ -153,18 +153,18 @@ pub struct TwinProfile {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Methods")]
 pub struct MethodProfile {
-    /// Seconds until it answers.
+    /// Response delay in seconds.
     #[serde(default)]
     pub delay_secs: Dist,
-    /// Share answered with 500.
+    /// Fraction of calls that get status 500.
     #[serde(default)]
     pub fail_share: f64,
-    /// Share never answered.
+    /// Fraction of calls that get no response.
     #[serde(default)]
     pub silent_share: f64,
 }
 
-/// Seconds of each step, and the share of updates that end in each way.
+/// Duration of each update step in seconds, and the fraction of updates that fail in each way.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Firmware")]
@@ -174,22 +174,22 @@ pub struct FirmwareProfile {
     pub download_secs: Dist,
     pub install_secs: Dist,
     pub reboot_secs: Dist,
-    /// Bytes of the image that are really downloaded, from its beginning. 0: none. 0..=1048576.
+    /// Number of bytes actually downloaded from the start of the image. 0 disables the download. 0..=1048576.
     #[serde(default)]
     pub download_bytes: u32,
-    /// The download breaks off.
+    /// Fraction of updates whose download fails.
     #[serde(default)]
     pub fail_download: f64,
-    /// What came is not what was promised.
+    /// Fraction of updates whose image fails verification.
     #[serde(default)]
     pub fail_verify: f64,
-    /// It cannot be installed.
+    /// Fraction of updates whose installation fails.
     #[serde(default)]
     pub fail_install: f64,
-    /// It comes back with the old version.
+    /// Fraction of updates after which the device reboots with the old version.
     #[serde(default)]
     pub fail_rollback: f64,
-    /// It never comes back.
+    /// Fraction of updates after which the device never reconnects.
     #[serde(default)]
     pub fail_brick: f64,
 }
@@ -198,38 +198,38 @@ pub struct FirmwareProfile {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Gateway")]
 pub struct GatewayProfile {
-    /// Children of each gateway. 1..=1000.
+    /// Number of children per gateway. 1..=1000.
     pub children: u32,
 }
 
-/// Shares are of the fleet's devices, each drawn by itself.
+/// Fractions refer to the fleet's devices and are drawn independently.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Misbehave")]
 pub struct MisbehaviorProfile {
-    /// Drops its connection without a word, again and again …
+    /// Fraction of devices that repeatedly drop their connection without DISCONNECT.
     pub flapping: f64,
-    /// … this often.
+    /// Mean time between connection drops of a flapping device.
     pub flap_every: Option<HumanDuration>,
-    /// Its clock is wrong …
+    /// Fraction of devices whose clock is wrong.
     pub wrong_clock: f64,
-    /// … by so many seconds.
+    /// Offset of a wrong clock, in seconds.
     pub clock_skew_secs: Dist,
-    /// Shares its id with another device, so that they throw each other out.
+    /// Fraction of devices that share their ID with another client, so that the two disconnect each other.
     pub duplicate_id: f64,
-    /// Never acknowledges what it is sent.
+    /// Fraction of devices that never acknowledge messages.
     pub never_acks: f64,
-    /// Stops reading …
+    /// Fraction of devices that periodically stop reading.
     pub slow_reader: f64,
-    /// … this long, as often.
+    /// Length of a slow reader's pauses, and of the time between them.
     pub slow_for: Option<HumanDuration>,
-    /// Sends packets that are none …
+    /// Fraction of devices that send malformed packets.
     pub malformed: f64,
-    /// … this often.
+    /// Mean time between malformed packets.
     pub malformed_every: Option<HumanDuration>,
-    /// Leaves without a word and never returns …
+    /// Fraction of devices that disconnect without DISCONNECT and never reconnect.
     pub gone: f64,
-    /// … so long after it connected first.
+    /// Time after the first connection at which those devices disconnect.
     pub gone_after: Option<HumanDuration>,
 }
 

@@ -1,9 +1,9 @@
-//! When a device is out of reach: times within reach and out of it, one after the other.
+//! Generates a device's alternating online and offline periods.
 
 use super::ConnectivityProfile;
 use crate::payloads::SeededRng;
 
-/// The next outage of a device. Times are scenario time in µs.
+/// A device's next outage. Times are scenario µs.
 #[derive(Clone, Debug)]
 pub struct OutageSchedule {
     pub start_us: u64,
@@ -17,7 +17,7 @@ impl OutageSchedule {
         first
     }
 
-    /// Cuts the outage off at `until_us`; one that would begin later never begins.
+    /// Truncates the outage at `until_us`. An outage that would start later is cancelled.
     pub fn limit(&mut self, until_us: u64) {
         self.end_us = self.end_us.min(until_us);
         if self.start_us >= until_us {
@@ -25,7 +25,7 @@ impl OutageSchedule {
         }
     }
 
-    /// Moves on to the outage after this one.
+    /// Advances to the next outage.
     pub fn next(&mut self, plan: &ConnectivityProfile, rng: &mut SeededRng) {
         let micros = |secs: f64| (secs.max(0.1) * 1e6) as u64;
         self.start_us = self.end_us.saturating_add(micros(plan.online_secs.draw(rng)));

@@ -1,4 +1,5 @@
-//! Whose doing something was, as far as this run can tell.
+//! Attributes a problem in a run to the server, the load generator or an external client, as far as the run's data
+//! allows.
 
 use std::fmt;
 
@@ -11,9 +12,9 @@ use super::numbers::{format_duration, grouped, LatencyPercentiles};
 pub enum ProblemCause {
     /// The server under test.
     Product,
-    /// The simulator, or the machine it ran on.
+    /// The simulator or its machine.
     Generator,
-    /// Another run, real devices, a person.
+    /// Another run, real devices or a user.
     SomebodyElse,
     #[default]
     Unclear,
@@ -22,31 +23,32 @@ pub enum ProblemCause {
 impl fmt::Display for ProblemCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Product => "the product's doing",
-            Self::Generator => "the generator's doing",
-            Self::SomebodyElse => "somebody else's doing",
-            Self::Unclear => "whose doing, this run cannot tell",
+            Self::Product => "caused by the server",
+            Self::Generator => "caused by the load generator",
+            Self::SomebodyElse => "caused by an external client",
+            Self::Unclear => "cause unknown",
         })
     }
 }
 
-/// What disturbed a run, so that its figures say less about the server.
+/// Conditions that disturbed a run and make its results less representative of the server.
 #[derive(Clone, Debug, Default)]
 pub struct RunConditions {
-    /// Connections that another client with the same id took.
+    /// Connections taken over by another client with the same ID.
     pub taken_over: u64,
-    /// Devices that the server threw out again and again, soon after it had taken them.
+    /// Devices that the server repeatedly disconnected soon after accepting them.
     pub repeatedly_closed: u64,
-    /// Share of the time of sending in which the generator's threads had no room left.
+    /// Fraction of the sending time in which the generator's threads were saturated.
     pub saturated_share: f64,
-    /// The generator's own delay.
+    /// Send lag: the generator's own delay.
     pub lag: LatencyPercentiles,
-    /// Since when nothing was acknowledged although messages were due, and how many; µs.
+    /// If the server stopped acknowledging: the time of the last acknowledgement in µs, and the number of messages due
+    /// after it.
     pub silent: Option<(u64, u64)>,
     pub ended_us: u64,
 }
 
-/// Beyond this share of a run its generator was too slow.
+/// The generator is too slow if it is saturated for more than this fraction of a run.
 const SATURATED: f64 = 0.1;
 
 impl RunConditions {
@@ -54,7 +56,7 @@ impl RunConditions {
         self.saturated_share > SATURATED
     }
 
-    /// Who made the fleet wait, lose connections or get less through.
+    /// The likely cause of waits, lost connections or reduced throughput.
     pub fn likely_cause(&self) -> ProblemCause {
         if self.taken_over > 0 {
             ProblemCause::SomebodyElse
@@ -67,8 +69,8 @@ impl RunConditions {
         }
     }
 
-    /// Why a latency above its limit is no fault of the server's, if it is none. `own_ms`: the generator's delay at
-    /// the same percentile.
+    /// Returns the cause and an explanation if a latency above its limit is not attributable to the server. `own_ms` is
+    /// the send lag at the same percentile.
     pub fn non_server_cause(&self, ms: f64, own_ms: f64, limit_ms: f64) -> Option<(ProblemCause, String)> {
         if self.taken_over > 0 {
             return Some((ProblemCause::SomebodyElse, self.takeover_message()));
@@ -81,41 +83,45 @@ impl RunConditions {
             let own = super::numbers::millis(own_ms);
             (
                 ProblemCause::Generator,
-                format!("the generator itself was late by {own}, without which the limit would hold"),
+                format!("the generator's own send lag was {own}; without it, the limit would be met"),
             )
         })
     }
 
     pub fn takeover_message(&self) -> String {
         format!(
-            "another client connected with the ids of this fleet and took {} of its connections: a second run of this scenario, or real devices",
+            "another client connected with this fleet's IDs and took over {} of its connections: probably a second \
+             run of this scenario, or real devices",
             grouped(self.taken_over)
         )
     }
 
     pub fn saturation_message(&self) -> String {
         format!(
-            "the generator was the bottleneck: for {:.0} % of the time of sending its threads had no room left; use more threads or workers, another machine, or less load",
+            "the generator was the bottleneck: its threads were saturated for {:.0} % of the sending time; use more \
+             threads or workers, another machine, or less load",
             self.saturated_share * 100.0
         )
     }
 
-    /// Some devices do not keep a connection.
+    /// Describes devices that were repeatedly disconnected, if any.
     pub fn repeated_close_message(&self) -> Option<String> {
         (self.repeatedly_closed > 0).then(|| {
             format!(
-                "{} devices lost their connection again and again soon after it was opened: perhaps another client has the same id, perhaps the server ends them ({})",
+                "{} devices were repeatedly disconnected soon after connecting: another client may use the same ID, \
+                 or the server closes their connections ({})",
                 grouped(self.repeatedly_closed),
                 ProblemCause::Unclear
             )
         })
     }
 
-    /// The server answered nothing any more when the run ended.
+    /// Describes a server that had stopped responding by the end of the run, if so.
     pub fn unresponsive_message(&self) -> Option<String> {
         let (since_us, messages) = self.silent?;
         Some(format!(
-            "nothing was acknowledged after {} of {}, although {} messages were due: the server ended, was ended, or was out of reach ({})",
+            "nothing was acknowledged after {} of {}, although {} messages were due: the server crashed, was stopped, \
+             or was unreachable ({})",
             format_duration(since_us),
             format_duration(self.ended_us),
             grouped(messages),

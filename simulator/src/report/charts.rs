@@ -1,14 +1,14 @@
-//! Charts as HTML and inline SVG: shapes stretch with the page, text stays text.
+//! Renders responsive charts as HTML and inline SVG.
 //!
-//! The plot is an SVG without any words in it, drawn in a box of 1000 by 100 units that the browser
-//! stretches; labels are HTML beside it. So a chart reads as well on a phone as on a wall.
+//! The plot is an SVG without text, drawn in a 1000 by 100 box that the browser scales. Labels are HTML elements, so
+//! they stay readable at any size.
 
 use std::fmt::Write;
 
 use super::junit::escape;
 use super::numbers::format_duration;
 
-/// A line or an area over time. Times are µs, `None`: nothing was measured there.
+/// A line or area over time. Times are µs; `None` marks a missing measurement.
 pub struct ChartLine {
     pub name: String,
     /// A CSS class: `c1` to `c6`, `good`, `bad`, `soft`.
@@ -17,7 +17,7 @@ pub struct ChartLine {
     pub fill: bool,
 }
 
-/// A stretch of time behind the lines.
+/// A shaded time range behind the lines.
 pub struct ChartBand {
     pub from_us: u64,
     pub to_us: u64,
@@ -31,7 +31,7 @@ pub struct Chart<'a> {
     pub end_us: u64,
     pub lines: Vec<ChartLine>,
     pub bands: &'a [ChartBand],
-    /// Points in time worth a mark.
+    /// Annotated points in time.
     pub marks: &'a [(u64, String)],
     pub logarithmic: bool,
     pub unit: fn(f64) -> String,
@@ -39,7 +39,7 @@ pub struct Chart<'a> {
 
 const WIDTH: f64 = 1_000.0;
 const HEIGHT: f64 = 100.0;
-/// Columns that tell their values when pointed at.
+/// Number of tooltip columns.
 const COLUMNS: usize = 120;
 
 struct ChartScale {
@@ -75,7 +75,7 @@ impl ChartScale {
         }
     }
 
-    /// From the top, in units of the box.
+    /// The y coordinate of `value`, from the top of the box.
     fn y(&self, value: f64) -> f64 {
         let value = if self.logarithmic {
             value.max(1e-9).log10()
@@ -86,7 +86,7 @@ impl ChartScale {
         HEIGHT * (1.0 - part.clamp(0.0, 1.0))
     }
 
-    /// Values worth a line, lowest first.
+    /// Grid line values in ascending order.
     fn ticks(&self) -> Vec<f64> {
         if self.logarithmic {
             let decades = (self.high - self.low).round() as i32;
@@ -100,7 +100,7 @@ impl ChartScale {
     }
 }
 
-/// The next number above that people like to read, divisible by four.
+/// Rounds up to a round axis maximum that divides evenly into four ticks.
 fn axis_maximum(value: f64) -> f64 {
     if value <= 0.0 {
         return 1.0;
@@ -147,7 +147,7 @@ pub fn chart(chart: &Chart<'_>) -> String {
 }
 
 fn draw(line: &ChartLine, scale: &ChartScale, x: &impl Fn(u64) -> f64, svg: &mut String) {
-    // A gap in the measurements is a gap in the line.
+    // Missing measurements leave a gap in the line.
     let runs = line.points.split(|point| point.1.is_none());
     for run in runs.filter(|run| !run.is_empty()) {
         let mut path = String::new();
@@ -170,7 +170,7 @@ fn draw(line: &ChartLine, scale: &ChartScale, x: &impl Fn(u64) -> f64, svg: &mut
     }
 }
 
-/// Columns that say what is there.
+/// Adds the tooltip columns.
 fn hover(chart: &Chart<'_>, svg: &mut String) {
     let step = chart.end_us / COLUMNS as u64 + 1;
     for column in 0..COLUMNS as u64 {
@@ -192,7 +192,8 @@ fn hover(chart: &Chart<'_>, svg: &mut String) {
             let wide = WIDTH / COLUMNS as f64;
             let _ = write!(
                 svg,
-                "<rect class=\"hover\" x=\"{:.1}\" y=\"0\" width=\"{wide:.1}\" height=\"100\"><title>{}{}</title></rect>",
+                "<rect class=\"hover\" x=\"{:.1}\" y=\"0\" width=\"{wide:.1}\" \
+                 height=\"100\"><title>{}{}</title></rect>",
                 column as f64 * wide,
                 format_duration(from),
                 escape(&text)
@@ -207,7 +208,7 @@ fn legend(lines: &[ChartLine]) -> String {
     items.collect()
 }
 
-/// What is shaded in red.
+/// Legend entries for the red fault bands.
 fn faults(bands: &[ChartBand]) -> String {
     let mut titles: Vec<&str> = bands
         .iter()
@@ -236,7 +237,7 @@ fn frame(chart: &Chart<'_>, scale: &ChartScale, svg: &str, legend: String) -> St
     figure(chart.title, chart.hint, chart.end_us, &(labels + &strip), svg, &legend)
 }
 
-/// Names of the phases above the plot, where there is room for them.
+/// Phase names above the plot, for the phases that are wide enough.
 fn strip(bands: &[ChartBand], end_us: u64) -> String {
     let part = |at: u64| at as f64 / end_us.max(1) as f64 * 100.0;
     let wide = bands
@@ -276,10 +277,10 @@ fn figure(title: &str, hint: &str, end_us: u64, labels: &str, svg: &str, legend:
     )
 }
 
-/// From, to, and (value, count) pairs.
+/// Start time, end time, and (value, count) pairs.
 pub type HeatColumn = (u64, u64, Vec<(f64, u64)>);
 
-/// A heat map: for each column, how many fell into each bucket of a logarithmic scale.
+/// A heat map: for each column, the count in each bucket of a logarithmic scale.
 pub struct HeatMap<'a> {
     pub title: &'a str,
     pub hint: &'a str,
@@ -288,7 +289,7 @@ pub struct HeatMap<'a> {
     pub unit: fn(f64) -> String,
 }
 
-/// Buckets of a decade.
+/// Buckets per decade.
 const BUCKETS: f64 = 4.0;
 
 pub fn heat_map(map: &HeatMap<'_>) -> String {
@@ -316,7 +317,7 @@ pub fn heat_map(map: &HeatMap<'_>) -> String {
         let x = *from as f64 / map.end_us.max(1) as f64 * WIDTH;
         let wide = (to - from) as f64 / map.end_us.max(1) as f64 * WIDTH;
         for (row, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {
-            // Shares from a ten-thousandth to all, so that a rare slow message is seen.
+            // Map fractions from 1/10,000 to 1 logarithmically, so that rare slow messages are visible.
             let share = *count as f64 / total as f64;
             let strength = (1.0 + share.log10() / 4.0).clamp(0.12, 1.0);
             let (floor, ceiling) = (
@@ -325,7 +326,8 @@ pub fn heat_map(map: &HeatMap<'_>) -> String {
             );
             let _ = write!(
                 svg,
-                "<rect class=\"heat\" x=\"{x:.1}\" y=\"{:.2}\" width=\"{:.1}\" height=\"{:.2}\" fill-opacity=\"{strength:.2}\"><title>{}\n{} to {}: {count} ({:.2} %)</title></rect>",
+                "<rect class=\"heat\" x=\"{x:.1}\" y=\"{:.2}\" width=\"{:.1}\" height=\"{:.2}\" \
+                 fill-opacity=\"{strength:.2}\"><title>{}\n{} to {}: {count} ({:.2} %)</title></rect>",
                 HEIGHT - (row + 1) as f64 * tall,
                 wide + 0.4,
                 tall + 0.2,
@@ -345,7 +347,7 @@ pub fn heat_map(map: &HeatMap<'_>) -> String {
             (map.unit)(10f64.powi(low as i32 + decade))
         );
     }
-    let legend = "<span class=\"key heat\">darker: a larger share of the messages of that moment</span>";
+    let legend = "<span class=\"key heat\">darker: a larger fraction of the messages at that time</span>";
     figure(map.title, map.hint, map.end_us, &labels, &svg, legend)
 }
 
@@ -364,7 +366,7 @@ mod tests {
         }
     }
 
-    /// Names from outside are text and nothing else.
+    /// External names are escaped.
     #[test]
     fn external_text_is_escaped() {
         let markup = "<script>\"'&".to_owned();
@@ -390,6 +392,6 @@ mod tests {
             unit: |v| format!("{v}"),
         });
         assert!(!text.contains("<script"), "{text}");
-        assert_eq!(text.matches("class=\"line c1\"").count(), 2, "a gap parts the line");
+        assert_eq!(text.matches("class=\"line c1\"").count(), 2, "a gap splits the line");
     }
 }

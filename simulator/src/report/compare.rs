@@ -1,8 +1,7 @@
-//! Two runs side by side: what differs in what was done, and whether what came out differs by more than chance.
+//! Compares two runs: how their configurations differ, and whether their results differ significantly.
 //!
-//! Chance is what the figures of a run do by themselves: each run is cut into stretches of equal length, and a
-//! difference stands out if it is large beside how much the stretches differ among themselves. That knows nothing of
-//! what differs between one day and the next.
+//! Each run is divided into intervals of equal length. A difference is significant if it is large compared with the
+//! variance between the intervals. This does not account for variation between runs, such as from day to day.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,12 +14,12 @@ use super::{compute, sending, ReportError, ReportSeries, SimulatorReport};
 use crate::drive::stats::{histogram, LoadStats};
 use crate::run::directory::RunDir;
 
-/// Stretches that a run is cut into at most, and fewer than this say nothing.
+/// Maximum number of intervals per run. With fewer than `INTERVALS_MIN`, significance is not evaluated.
 const INTERVALS_MAX: usize = 20;
 const INTERVALS_MIN: usize = 5;
-/// Standard errors beyond which a difference is no chance: about one in a thousand is.
+/// Number of standard errors above which a difference is significant; about one false positive in a thousand.
 const SIGNIFICANT_STANDARD_ERRORS: f64 = 3.5;
-/// A smaller part of the larger figure is nothing that anybody would notice.
+/// Differences below this fraction of the larger value are negligible.
 const MIN_RELATIVE_DIFFERENCE: f64 = 0.01;
 
 #[derive(Debug, thiserror::Error)]
@@ -31,11 +30,11 @@ pub enum CompareError {
         #[source]
         source: ReportError,
     },
-    #[error("they cannot be compared: {0}")]
+    #[error("the runs cannot be compared: {0}")]
     Incomparable(String),
 }
 
-/// Something that was not the same.
+/// A setting that differs between the runs.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct SettingDifference {
     pub what: String,
@@ -46,30 +45,30 @@ pub struct SettingDifference {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Significance {
-    /// By more than the stretches of each run differ among themselves.
+    /// The difference exceeds the variation within each run.
     StandsOut,
     WithinTheSpread,
-    /// Too few stretches, or a count, which has none.
+    /// Too few intervals, or a total count, which has no intervals.
     Unknown,
 }
 
 impl Significance {
     pub fn text(self) -> &'static str {
         match self {
-            Self::StandsOut => "stands out",
-            Self::WithinTheSpread => "within the spread",
+            Self::StandsOut => "significant",
+            Self::WithinTheSpread => "not significant",
             Self::Unknown => "",
         }
     }
 }
 
-/// One figure of both runs.
+/// One metric of both runs.
 #[derive(Clone, Debug, Serialize)]
 pub struct RunComparisonRow {
     pub figure: String,
     /// `per_second`, `ms` or `count`.
     pub unit: &'static str,
-    /// `None`: not measured.
+    /// `None` if not measured.
     pub a: Option<f64>,
     pub b: Option<f64>,
     pub word: Significance,
@@ -85,7 +84,7 @@ impl RunComparisonRow {
         }
     }
 
-    /// `+12 %`, of the first.
+    /// The change relative to the first run, such as `+12 %`.
     pub fn change(&self) -> String {
         match (self.a, self.b) {
             (Some(a), Some(b)) if a == b => "same".into(),
@@ -100,7 +99,7 @@ pub struct RunComparison {
     pub a: String,
     pub b: String,
     pub verdicts: [String; 2],
-    /// Why the figures say less than they seem to.
+    /// Caveats about the comparison.
     pub warnings: Vec<String>,
     pub scenario: Vec<SettingDifference>,
     pub build: Vec<SettingDifference>,
@@ -112,7 +111,7 @@ pub struct RunComparison {
 /// Compares the runs in two directories.
 ///
 /// # Errors
-/// One is no run, or their figures mean different things.
+/// Fails if a directory does not contain a run, or if the runs are not comparable.
 pub fn compare(a: &Path, b: &Path) -> Result<RunComparison, CompareError> {
     let read = |dir: &Path| {
         let failed = |source| CompareError::Run {
@@ -156,18 +155,19 @@ pub fn compare(a: &Path, b: &Path) -> Result<RunComparison, CompareError> {
     })
 }
 
-/// Figures that mean different things are not put side by side.
+/// Rejects runs whose metrics have different meanings.
 fn check_comparable(a: &SimulatorReport, b: &SimulatorReport) -> Result<(), CompareError> {
     if a.run.loop_mode != b.run.loop_mode {
         return Err(CompareError::Incomparable(format!(
-            "one ran in an {} loop, the other in a {} loop, and their rates and latencies mean different things",
+            "one run used {} loop mode and the other {} loop mode, so their rates and latencies have different \
+             meanings",
             a.run.loop_mode, b.run.loop_mode
         )));
     }
     for (name, report) in [("first", a), ("second", b)] {
         if report.counts.acked + report.counts.unconfirmed == 0 {
             return Err(CompareError::Incomparable(format!(
-                "in the {name} nothing was acknowledged"
+                "nothing was acknowledged in the {name} run"
             )));
         }
     }
@@ -179,8 +179,8 @@ fn warnings(a: &SimulatorReport, b: &SimulatorReport, scenario: &[SettingDiffere
     for (name, report) in [("first", a), ("second", b)] {
         if !report.run.is_complete() {
             let reason = report.run.incomplete.clone().or(report.run.aborted.clone());
-            let reason = reason.unwrap_or_else(|| "it was broken off, or still goes on".into());
-            found.push(format!("the {name} run did not come to its end: {reason}"));
+            let reason = reason.unwrap_or_else(|| "it was interrupted or is still running".into());
+            found.push(format!("the {name} run did not complete: {reason}"));
         }
         let slow = report.warnings.iter().find(|warning| warning.contains("bottleneck"));
         found.extend(slow.map(|warning| format!("in the {name} run {warning}")));
@@ -191,7 +191,7 @@ fn warnings(a: &SimulatorReport, b: &SimulatorReport, scenario: &[SettingDiffere
             .any(|key| what.starts_with(key))
     };
     if scenario.iter().any(|difference| is_load(&difference.what)) {
-        found.push("the load was not the same, so a difference need not be the server's".into());
+        found.push("the load differed, so differences may not be caused by the server".into());
     }
     if a.run.target != b.run.target {
         found.push("the targets are of different kinds".into());
@@ -205,7 +205,7 @@ fn warnings(a: &SimulatorReport, b: &SimulatorReport, scenario: &[SettingDiffere
 fn differing<const N: usize>(pairs: [(&str, &String, &String); N]) -> Vec<SettingDifference> {
     let known = |text: &String| {
         if text.is_empty() {
-            "not known".into()
+            "unknown".into()
         } else {
             text.clone()
         }
@@ -220,7 +220,7 @@ fn differing<const N: usize>(pairs: [(&str, &String, &String); N]) -> Vec<Settin
         .collect()
 }
 
-/// Keys with different values, as `fleet[0].rate`. Where the server is says nothing about the load.
+/// Lists the scenario keys whose values differ, such as `fleet[0].rate`. Tokens and passwords are omitted.
 fn differences(a: &str, b: &str) -> Vec<SettingDifference> {
     let flat = |text: &str| {
         let mut found = BTreeMap::new();
@@ -264,7 +264,7 @@ fn flatten(key: &str, value: &toml::Value, into: &mut BTreeMap<String, String>) 
     }
 }
 
-/// A run in stretches of equal length, as far as it sent.
+/// The sending time of a run, divided into intervals of equal length.
 struct RunIntervals(Vec<(f64, LoadStats)>);
 
 impl RunIntervals {
@@ -273,7 +273,7 @@ impl RunIntervals {
             .windows
             .iter()
             .filter(|window| sending::sending_within_us(&report.run, &[], window.from_us, window.to_us) > 0)
-            // The first has the connecting in it.
+            // The first window includes connection setup.
             .skip(1)
             .collect();
         let size = sending.len().div_ceil(INTERVALS_MAX).max(1);
@@ -294,7 +294,7 @@ impl RunIntervals {
     }
 }
 
-/// Whether two means differ by more than their stretches explain.
+/// Whether two means differ by more than the variance of their intervals explains.
 fn word(a: &[f64], b: &[f64]) -> Significance {
     if a.len() < INTERVALS_MIN || b.len() < INTERVALS_MIN {
         return Significance::Unknown;
@@ -315,7 +315,7 @@ fn word(a: &[f64], b: &[f64]) -> Significance {
     }
 }
 
-/// One value out of a report or a part of it.
+/// Extracts one value from a report or a part of it.
 type MetricGetter<S, T> = fn(&S) -> T;
 
 fn rows(
@@ -384,7 +384,7 @@ fn rows(
     found
 }
 
-/// What was given up in a stretch had waited, too. ms.
+/// Latency of an interval at `quantile` in ms, including the waits of abandoned messages.
 fn at_quantile(tally: &LoadStats, quantile: f64) -> Option<f64> {
     let mut combined: Histogram<u64> = histogram();
     for part in [&tally.latency, &tally.waited] {

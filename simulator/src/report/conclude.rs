@@ -1,7 +1,6 @@
-//! After a run: reads the cluster back if that was asked for, judges, writes the reports.
+//! Finalizes a run: audits the cluster if requested, computes the verdict and writes the reports.
 //!
-//! Works on a directory, right after the run or years later; `sim audit` and `sim report` are the
-//! same thing again.
+//! It needs only the run directory, so `sim audit` and `sim report` can repeat it at any time.
 
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
@@ -21,7 +20,7 @@ use crate::scenario::{self, LoadScenario, ScenarioLoadError, TargetKind};
 pub enum ConcludeError {
     #[error(transparent)]
     Report(#[from] ReportError),
-    #[error("the scenario of the run: {0}")]
+    #[error("failed to load the run's scenario: {0}")]
     Scenario(#[from] ScenarioLoadError),
     #[error(transparent)]
     Endpoints(#[from] EndpointsError),
@@ -31,37 +30,37 @@ pub enum ConcludeError {
     Disk(#[from] std::io::Error),
 }
 
-const CANCELLED: &str = "it was given up; `holdfast sim audit DIR` does it again";
-const NOT_DONE: &str = "it broke off, or never began; `holdfast sim audit DIR` does it";
-const NO_HTTP: &str = "the target names no HTTP endpoint to read back from";
+const CANCELLED: &str = "it was cancelled; run `holdfast sim audit DIR` to repeat it";
+const NOT_DONE: &str = "it was interrupted or never started; run `holdfast sim audit DIR`";
+const NO_HTTP: &str = "the target has no HTTP endpoint to read back from";
 
-/// What becomes of the audit.
+/// How the audit result is obtained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditMode {
-    /// Read the cluster back now, if the scenario wants it. `read` counts.
+    /// Audit now if the scenario enables it. Progress is counted in `read`.
     Now,
-    /// The same whatever the scenario wants: somebody asks for it.
+    /// Audit now on explicit request, regardless of the scenario.
     Requested,
-    /// Take what an earlier audit of this run found.
+    /// Use the findings of an earlier audit of this run.
     Earlier,
-    /// Somebody did not want to wait for it.
+    /// The user cancelled the audit.
     Cancelled,
 }
 
-/// What there is of an audit.
+/// The result of the audit step.
 enum AuditStepResult {
     Completed(AuditFindings),
-    /// Nobody wanted it, or there is nothing to read back.
+    /// The audit is disabled, or there is nothing to read back.
     Skipped(String),
-    /// There should be one: without it nobody knows whether the run passed.
+    /// A required audit is missing, so it is unknown whether the run passed.
     Missing(String),
 }
 
-/// Audits, judges and writes. An audit that fails is told in the report, which is written all the
-/// same; then the error is returned beside it.
+/// Audits the run, computes the verdict and writes the reports. If the audit fails, the report is still written and
+/// mentions the failure, and the error is returned with it.
 ///
 /// # Errors
-/// The directory holds no run, or something cannot be read or written.
+/// Fails if the directory contains no run, or a file cannot be read or written.
 pub fn conclude(
     dir: &Path,
     mode: AuditMode,
@@ -103,10 +102,10 @@ fn load_earlier_audit(files: &RunDir, run: &RunFile) -> Result<AuditStepResult, 
     })
 }
 
-/// Why a scenario has no audit, if it has none.
+/// Returns the reason if the scenario is not audited.
 fn skip_reason(scenario: &LoadScenario) -> Option<&'static str> {
     if !scenario.audit.enabled {
-        return Some("the scenario does not want it");
+        return Some("the scenario disables the audit");
     }
     match scenario.target.kind {
         TargetKind::Mqtt => Some("the target is a plain MQTT broker, which cannot be read back"),
@@ -122,7 +121,7 @@ fn audit_now(
 ) -> Result<AuditStepResult, ConcludeError> {
     let mut loaded = scenario::load_without_files(&files.file("scenario.toml"))?;
     loaded.scenario.audit.enabled |= mode == AuditMode::Requested;
-    // Who asks for an audit and gets none has not been told that all is well.
+    // An explicitly requested audit that cannot run must not count as a pass.
     let not_audited = |reason: &str| match mode {
         AuditMode::Requested => AuditStepResult::Missing(reason.into()),
         _ => AuditStepResult::Skipped(reason.into()),
@@ -150,14 +149,14 @@ fn audit_now(
     };
     let runtime = runtime()?;
     let mut findings = runtime.block_on(audit(&input, &source))?;
-    // Without the file there were none.
+    // A missing file means that the run had no jobs.
     let notes: Vec<SimJobRecord> = files.read_json(begun::FILE).unwrap_or_default();
     if !notes.is_empty() {
         let api = SimApiClient::new(&endpoints).map_err(AuditError::from)?;
         findings.add(runtime.block_on(jobs(&input, &source, &api, &notes))?);
     }
     if let Some(samples) = &run.samples {
-        // What a sample saw broken is broken, even if it looks well now.
+        // Keep violations found by sampled audits, even if the final audit no longer sees them.
         for violation in &samples.violations {
             if !findings.violations.contains(violation) {
                 findings.record_violation(violation.clone());
@@ -169,12 +168,12 @@ fn audit_now(
 }
 
 impl SimulatorReport {
-    /// A pass that could not be audited is none.
+    /// Turns a pass into a harness failure, because the audit did not complete.
     fn audit_failed(&mut self, reason: &str) {
-        self.warnings.push(format!("the audit could not be finished: {reason}"));
+        self.warnings.push(format!("the audit did not complete: {reason}"));
         if self.verdict == super::SimulatorVerdict::Pass {
             self.verdict = super::SimulatorVerdict::HarnessFailure;
-            self.reasons = vec![format!("the audit could not be finished: {reason}")];
+            self.reasons = vec![format!("the audit did not complete: {reason}")];
         }
     }
 }

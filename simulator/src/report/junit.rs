@@ -1,10 +1,10 @@
-//! The verdict as JUnit XML: a case per threshold and per fact of the audit.
+//! Renders the verdict as JUnit XML, with one test case per threshold and per audit invariant.
 
 use std::fmt::Write;
 
 use super::{SimulatorReport, SimulatorVerdict};
 
-/// Violations told in one case.
+/// Maximum number of violations listed in one test case.
 const LISTED_VIOLATIONS_MAX: usize = 20;
 
 pub fn xml(report: &SimulatorReport) -> String {
@@ -37,8 +37,8 @@ pub fn xml(report: &SimulatorReport) -> String {
     };
     for check in &report.checks {
         let failure = match &check.not_judged {
-            Some(reason) => Some(("error", format!("could not be judged: {reason}"))),
-            None => (!check.holds).then(|| ("failure", format!("{}, allowed is {}", check.value, check.limit))),
+            Some(reason) => Some(("error", format!("could not be evaluated: {reason}"))),
+            None => (!check.holds).then(|| ("failure", format!("{}, but must be {}", check.value, check.limit))),
         };
         case(&check.name, "thresholds", failure);
     }
@@ -75,7 +75,7 @@ pub fn xml(report: &SimulatorReport) -> String {
     format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{head}{properties}{cases}</testsuite>\n")
 }
 
-/// For text and attributes. Characters that XML cannot hold become spaces.
+/// Escapes text and attribute values. Control characters that XML cannot represent become spaces.
 pub fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {

@@ -1,10 +1,10 @@
-//! A running fleet in a few lines of text, for a terminal and for logs.
+//! Live status of a running fleet, as text for terminals and logs.
 
 use super::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
 use crate::run::RunProgress;
 use crate::scenario::LoopMode;
 
-/// One line, for where there is no terminal.
+/// A one-line status for non-interactive output.
 pub fn line(view: &RunProgress<'_>) -> String {
     let seconds = view.trailing_us as f64 / 1e6;
     let latency = LatencyPercentiles::from(&view.trailing.latency);
@@ -36,7 +36,7 @@ pub fn line(view: &RunProgress<'_>) -> String {
     text
 }
 
-/// The dashboard: at most `width` columns, a fixed number of lines but for the errors.
+/// The terminal dashboard: at most `width` columns, and a fixed number of lines apart from errors and notes.
 pub fn screen(view: &RunProgress<'_>, width: usize) -> Vec<String> {
     let seconds = view.trailing_us as f64 / 1e6;
     let counts = &view.total.counts;
@@ -62,7 +62,7 @@ pub fn screen(view: &RunProgress<'_>, width: usize) -> Vec<String> {
         ),
         String::new(),
         format!(
-            "devices   {} of {} connected   {} connecting   {} backing off   {} away   {} waiting",
+            "devices   {} of {} connected   {} connecting   {} backing off   {} offline   {} waiting",
             grouped(u64::from(states.connected)),
             grouped(u64::from(view.devices)),
             states.connecting,

@@ -1,4 +1,4 @@
-//! Figures of a running fleet for Prometheus, served by one small thread.
+//! Serves Prometheus metrics of a running fleet from a dedicated thread.
 
 use std::fmt::Write as _;
 use std::io::{self, Read, Write};
@@ -9,15 +9,15 @@ use std::time::Duration;
 use super::numbers::LatencyPercentiles;
 use crate::run::RunProgress;
 
-/// The page as it is served now.
+/// Holds the current metrics page.
 #[derive(Clone, Default)]
 pub struct SimMetricsExporter(Arc<Mutex<String>>);
 
 impl SimMetricsExporter {
-    /// Serves what was last set, at any path, until the process ends.
+    /// Serves the latest page on every path until the process exits.
     ///
     /// # Errors
-    /// The address is taken.
+    /// Fails if the address cannot be bound.
     pub fn serve(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let listener = TcpListener::bind(address)?;
         let bound = listener.local_addr()?;
@@ -31,10 +31,13 @@ impl SimMetricsExporter {
                 let _ = stream.read(&mut request);
                 let body = page.lock().map(|page| page.clone()).unwrap_or_default();
                 let head = format!(
-                    "HTTP/1.1 200 OK\r\nContent-Type: text/plain; version=0.0.4\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
+                    "HTTP/1.1 200 OK\r\nContent-Type: text/plain; version=0.0.4\r\nContent-Length: {}\r\n\
+                     Connection: close\r\n\r\n",
                     body.len()
                 );
-                let _ = stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(body.as_bytes()));
+                let _ = stream
+                    .write_all(head.as_bytes())
+                    .and_then(|()| stream.write_all(body.as_bytes()));
             }
         })?;
         Ok(bound)
@@ -47,53 +50,50 @@ impl SimMetricsExporter {
     }
 }
 
-/// The page.
+/// Renders the metrics in the Prometheus text format.
 pub fn text(view: &RunProgress<'_>) -> String {
     let counts = &view.total.counts;
     let states = &view.states;
     let mut out = format!(
-        "# HELP holdfast_sim_run What runs, and how. In a closed loop latencies hide stalls.\n# TYPE holdfast_sim_run gauge\nholdfast_sim_run{{name=\"{}\",loop=\"{}\"}} 1\n",
+        "# HELP holdfast_sim_run Name and loop mode of the run. Closed-loop latencies hide server stalls.\n\
+         # TYPE holdfast_sim_run gauge\nholdfast_sim_run{{name=\"{}\",loop=\"{}\"}} 1\n",
         label_value(view.name),
         view.loop_mode.name()
     );
     let counters = [
         ("sent", "Telemetry messages published for the first time.", counts.sent),
         ("acked", "Telemetry messages acknowledged.", counts.acked),
-        ("refused", "Telemetry messages refused.", counts.refused),
+        ("refused", "Telemetry messages rejected.", counts.refused),
         (
             "unknown",
-            "Telemetry messages without an answer at the end.",
+            "Telemetry messages unanswered at the end of the run.",
             counts.unknown,
         ),
         (
             "dropped",
-            "Telemetry messages that fell due and were never sent.",
+            "Telemetry messages that were due but never sent.",
             counts.dropped,
         ),
-        ("resent", "Publishes sent again.", counts.resent),
+        ("resent", "Publishes resent.", counts.resent),
         ("reports_acked", "Twin reports acknowledged.", counts.reports_acked),
         ("connects", "Connections opened.", counts.connects),
-        (
-            "connects_failed",
-            "Attempts to connect that failed.",
-            counts.connects_failed,
-        ),
+        ("connects_failed", "Failed connection attempts.", counts.connects_failed),
         (
             "tls_handshakes",
-            "Connections over TLS that were opened with a whole handshake.",
+            "TLS connections opened with a full handshake.",
             counts.tls_full,
         ),
         (
             "tls_resumed",
-            "Connections over TLS that were opened by resuming a session.",
+            "TLS connections opened by resuming a session.",
             counts.tls_resumed,
         ),
-        ("tls_failed", "Attempts to connect that TLS ended.", counts.tls_failed),
         (
-            "connections_lost",
-            "Connections lost that nobody asked for.",
-            counts.lost,
+            "tls_failed",
+            "Connection attempts that failed in TLS.",
+            counts.tls_failed,
         ),
+        ("connections_lost", "Connections lost unexpectedly.", counts.lost),
     ];
     for (name, help, value) in counters {
         let name = format!("holdfast_sim_{name}_total");
@@ -116,10 +116,10 @@ pub fn text(view: &RunProgress<'_>) -> String {
     for (name, help, latency) in [
         (
             "latency",
-            "Latency of acknowledged telemetry from its intended time.",
+            "Latency of acknowledged telemetry, measured from the intended send time.",
             &view.total.latency,
         ),
-        ("send_lag", "Delay of the generator itself.", &view.total.lag),
+        ("send_lag", "Send delay caused by the load generator.", &view.total.lag),
     ] {
         let percentiles = LatencyPercentiles::from(latency);
         let name = format!("holdfast_sim_{name}_seconds");
@@ -153,7 +153,7 @@ pub fn text(view: &RunProgress<'_>) -> String {
     out
 }
 
-/// For the value of a label.
+/// Sanitizes a label value.
 fn label_value(text: &str) -> String {
     text.replace(['"', '\\', '\n'], " ")
 }

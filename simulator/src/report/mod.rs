@@ -1,7 +1,7 @@
-//! What a run says in the end: for people, machines and continuous integration.
+//! The final report of a run, in formats for people, programs and CI.
 //!
-//! Everything is computed from the run's directory, so that it can be made again at any time, and
-//! every total from the history; from the figures over time where a part of that was deleted.
+//! The report is computed from the run directory, so it can be regenerated at any time. Totals come from the history,
+//! or from the live metrics if part of the history was deleted.
 
 mod attribution;
 pub mod charts;
@@ -39,18 +39,18 @@ use numbers::LatencyPercentiles;
 pub use attribution::ProblemCause;
 pub use verdict::{abort_reason, SimulatorVerdict, ThresholdCheck};
 
-/// Send lag beyond which the generator is called the bottleneck, where it is also so large a part of
-/// the latencies. Unit: ms.
+/// Send lag, in ms, above which the generator is reported as the bottleneck, provided that the lag also exceeds
+/// `LAG_WARNING_PART` of the latency.
 const LAG_WARNING_MS: f64 = 20.0;
 const LAG_WARNING_PART: f64 = 0.1;
-/// A thread that has something to do for more of the time than this has no room left.
+/// A thread that is busy for more than this fraction of the time is saturated.
 const SATURATED_BUSY_FRACTION: f64 = 0.95;
-/// The server is gone if it acknowledges nothing for so long before the end, although this many messages, or a
-/// hundredth of all, fall due meanwhile.
+/// The server counts as unresponsive if it acknowledges nothing for this long before the end of the run, while at least
+/// `SILENT_MESSAGES` messages, or 1% of all messages, become due.
 const SILENT_US: u64 = 1_000_000;
 const SILENT_MESSAGES: u64 = 20;
 
-/// Whether the generator's own delay says more about it than the latencies about the server.
+/// Whether send lag is large enough to distort the measured latency.
 fn is_bottleneck(lag: &LatencyPercentiles, latency: &LatencyPercentiles) -> bool {
     lag.p99 > LAG_WARNING_MS && lag.p99 > latency.p99 * LAG_WARNING_PART
 }
@@ -63,7 +63,7 @@ pub enum ReportError {
     History(#[from] HistoryReadError),
 }
 
-/// What happened in one phase.
+/// Results of one phase.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PhaseResults {
     pub title: String,
@@ -72,14 +72,14 @@ pub struct PhaseResults {
     pub end_us: u64,
     pub counts: LoadCounters,
     pub acked_per_second: f64,
-    /// Of what fell due in it.
+    /// Latency of the messages due in this phase.
     pub latency: LatencyPercentiles,
-    /// Messages that fell due in it, waited for the server, and were not served.
+    /// Messages due in this phase that waited for the server and were not served.
     #[serde(default)]
     pub unserved: u64,
 }
 
-/// What one fleet did.
+/// Results of one fleet.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct FleetResults {
     pub name: String,
@@ -90,59 +90,58 @@ pub struct FleetResults {
     pub unserved: u64,
 }
 
-/// `report.json`.
+/// The contents of `report.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SimulatorReport {
     pub verdict: SimulatorVerdict,
     pub reasons: Vec<String>,
     pub warnings: Vec<String>,
     pub run: RunFile,
-    /// From the history, if it is whole; as the latencies.
+    /// Taken from the history if it is complete, as are the latencies.
     pub counts: LoadCounters,
     /// Messages that waited for the server and were never sent or never answered.
     #[serde(default)]
     pub unserved: u64,
-    /// Of telemetry from its intended time; what was not served counts with the time that it waited.
+    /// Telemetry latency from the intended send time. Unserved messages count with the time that they waited.
     pub latency_ms: LatencyPercentiles,
-    /// The same of what was acknowledged alone.
+    /// Latency of acknowledged telemetry only.
     #[serde(default)]
     pub acked_latency_ms: LatencyPercentiles,
     pub report_latency_ms: LatencyPercentiles,
     pub connect_ms: LatencyPercentiles,
-    /// The generator's own delay.
+    /// Send lag: the generator's own delay.
     pub send_lag_ms: LatencyPercentiles,
-    /// Mean over the phases that send.
+    /// Mean over the phases that send messages.
     pub acked_per_second: f64,
-    /// The longest that one device waited for an answer to something it had sent, in what there is of
-    /// the history.
+    /// The longest time that a device waited for a response, within the retained history.
     #[serde(default)]
     pub longest_wait_ms: f64,
     pub operations: u64,
     pub operator: std::collections::BTreeMap<String, [u64; 3]>,
     pub errors: std::collections::BTreeMap<String, u64>,
-    /// Empty where the beginning of the history was deleted.
+    /// Empty if the start of the history was deleted.
     #[serde(default)]
     pub fleets: Vec<FleetResults>,
     pub phases: Vec<PhaseResults>,
     pub checks: Vec<ThresholdCheck>,
     pub audit: Option<AuditFindings>,
-    /// Why there is no audit, if there is none.
+    /// The reason why the run was not audited, if so.
     pub not_audited: Option<String>,
     pub growth: Vec<GrowthFinding>,
 }
 
-/// What charts are drawn from, beside the report.
+/// Time series for the charts.
 pub struct ReportSeries {
     pub windows: Vec<StatsWindow>,
     pub nodes: Vec<NodeSample>,
-    /// Messages that were not served, by when they were due: in equal stretches of the run.
+    /// Unserved messages by due time, in equal time buckets.
     pub unserved: Vec<u64>,
 }
 
 /// Computes the report of a run.
 ///
 /// # Errors
-/// Its files or its history cannot be read.
+/// Fails if the run's files or history cannot be read.
 pub fn compute(
     dir: &Path,
     audit: Option<AuditFindings>,
@@ -156,7 +155,7 @@ pub fn compute(
         nodes: read_lines(&files.file("nodes.jsonl"))?,
         unserved: Vec::new(),
     };
-    // Profiles tell how many children a device has, and so whose a message is.
+    // The profiles give the number of children per device, which is needed to map subjects to fleets.
     let loaded = scenario::load_without_files(&files.file("scenario.toml")).ok();
     let roster = loaded.as_ref().map(FleetRoster::new);
     let end_us = run.ended_us.or(series.windows.last().map(|window| window.to_us));
@@ -188,13 +187,13 @@ pub fn compute(
     Ok((report, series))
 }
 
-/// What a run was to be and to reach; traces and names need not be there any more.
+/// Reads the run's scenario without resolving traces or host names, which may no longer exist.
 fn scenario_of(files: &RunDir) -> io::Result<LoadScenario> {
     let text = std::fs::read_to_string(files.file("scenario.toml"))?;
     toml::from_str(&text).map_err(io::Error::other)
 }
 
-/// What a report is made of.
+/// The inputs from which a report is built.
 struct SimReportBuilder<'a> {
     scenario: &'a LoadScenario,
     series: &'a ReportSeries,
@@ -273,7 +272,7 @@ impl SimReportBuilder<'_> {
         }
     }
 
-    /// Everything that was counted while the run went on. What was given up then has waited on since.
+    /// Sums the live metrics. The wait of each abandoned message is extended to the end of the run.
     fn live(&self) -> LoadStats {
         let mut live = LoadStats::default();
         for window in &self.series.windows {
@@ -285,13 +284,13 @@ impl SimReportBuilder<'_> {
         live
     }
 
-    /// A history whose beginning was deleted says nothing about the whole.
+    /// Whether the start of the history was deleted, so that it cannot provide totals.
     fn is_truncated(&self) -> bool {
         self.summary.tails.iter().any(|tail| tail.missing_segments > 0)
     }
 
-    /// The history's counts, and from the live ones what a history does not hold. Of one that is cut everything is
-    /// from the live figures.
+    /// Combines the history's counts with the live counts that a history does not record. If the history is truncated,
+    /// all totals come from the live metrics.
     fn totals(&self, live: &LoadStats) -> RunTotals {
         let summary = self.summary;
         if self.is_truncated() {
@@ -332,7 +331,7 @@ impl SimReportBuilder<'_> {
         let sending_ended_us = run.sending_ended_us.unwrap_or(self.end_us);
         let last_us = self.summary.last_acked_us;
         let late = match run.loop_mode.as_str() {
-            // Each device has sent what its window holds, and waits.
+            // Each device has filled its window and is waiting.
             "closed" => totals.unserved,
             _ => self.summary.unserved_after_last_ack(self.end_us),
         };
@@ -392,7 +391,7 @@ impl SimReportBuilder<'_> {
         results.collect()
     }
 
-    /// Fleets and phases that have limits of their own.
+    /// Checks the fleets and phases that have their own thresholds.
     fn check_fleets_and_phases(
         &self,
         run: &RunFile,
@@ -418,7 +417,7 @@ impl SimReportBuilder<'_> {
             if self.is_truncated() {
                 checks.iter_mut().for_each(|check| {
                     check.mark_not_evaluated(
-                        "the beginning of the history was deleted to save room, which alone tells fleets apart",
+                        "the start of the history was deleted to save disk space, so per-fleet results are unavailable",
                     )
                 });
             }
@@ -448,7 +447,7 @@ struct RunTotals {
     report_latency: Histogram<u64>,
 }
 
-/// Share of the time of sending in which all threads of the generator together had next to no room left.
+/// Fraction of the sending time in which the generator's threads, taken together, were saturated.
 fn saturated_share(run: &RunFile, windows: &[StatsWindow]) -> f64 {
     let threads = (u64::from(run.workers) * u64::from(run.threads)).max(1);
     let sending_ended_us = run.sending_ended_us.unwrap_or(u64::MAX);
@@ -463,7 +462,7 @@ fn saturated_share(run: &RunFile, windows: &[StatsWindow]) -> f64 {
     full as f64 / all.max(1) as f64
 }
 
-/// Live figures and history must agree where both know everything.
+/// Reports mismatches between the live metrics and the history, which must agree if both are complete.
 fn count_mismatches(run: &RunFile, summary: &HistorySummary, live: &LoadStats) -> Vec<String> {
     if run.incomplete.is_some()
         || summary
@@ -483,19 +482,19 @@ fn count_mismatches(run: &RunFile, summary: &HistorySummary, live: &LoadStats) -
         ("reports acknowledged", a.reports_acked, b.reports_acked),
         ("connections opened", a.connects, b.connects),
         ("connections lost", a.lost, b.lost),
-        ("connections left", a.left, b.left),
+        ("connections closed deliberately", a.left, b.left),
         ("failed connects", a.connects_failed, b.connects_failed),
         ("latencies", summary.acked_latency.len(), live.latency.len()),
     ];
     let differ = pairs.into_iter().filter(|(_, history, live)| history != live);
     differ
         .map(|(counter, history, live)| {
-            format!("{counter}: the history says {history}, the live figures {live}: a fault of the simulator")
+            format!("{counter}: the history has {history}, but the live metrics have {live}; this is a simulator bug")
         })
         .collect()
 }
 
-/// Where the history is cut: by when things happened.
+/// Computes phase results from the live metrics, by event time, when the history is truncated.
 fn phases_of_windows(run: &RunFile, windows: &[StatsWindow]) -> Vec<PhaseResults> {
     let results = run.phases.iter().map(|span| {
         let mut tally = LoadStats::default();
@@ -528,10 +527,10 @@ fn phases_of_windows(run: &RunFile, windows: &[StatsWindow]) -> Vec<PhaseResults
 }
 
 impl SimulatorReport {
-    /// Writes `report.json`, `report.html` and `junit.xml` into the run's directory.
+    /// Writes `report.json`, `report.html` and `junit.xml` to the run directory.
     ///
     /// # Errors
-    /// One of them cannot be written.
+    /// Fails if a file cannot be written.
     pub fn write(&self, dir: &Path, series: &ReportSeries) -> io::Result<()> {
         let files = RunDir(dir.to_owned());
         files.write_json("report.json", self)?;

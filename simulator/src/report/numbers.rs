@@ -1,4 +1,4 @@
-//! The figures of a report, as machines read them.
+//! Latency percentiles and number formatting for reports.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,7 @@ impl From<&Histogram<u64>> for LatencyPercentiles {
 }
 
 impl LatencyPercentiles {
-    /// Name and value, for tables.
+    /// Name and value pairs for tables.
     pub fn rows(&self) -> [(&'static str, f64); 9] {
         [
             ("mean", self.mean),
@@ -57,7 +57,7 @@ impl LatencyPercentiles {
     }
 }
 
-/// `61204` as `61,204`.
+/// Formats `61204` as `61,204`.
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
@@ -70,7 +70,7 @@ pub fn grouped(number: u64) -> String {
     out
 }
 
-/// Milliseconds as people read them: three digits, and no zeros that say nothing.
+/// Formats milliseconds with a suitable unit, about three significant digits and no trailing zeros.
 pub fn millis(ms: f64) -> String {
     let digits = |value: f64| {
         let text = match value {
@@ -91,7 +91,7 @@ pub fn millis(ms: f64) -> String {
     }
 }
 
-/// µs as a length of time.
+/// Formats a duration given in µs.
 pub fn format_duration(us: u64) -> String {
     let secs = us / 1_000_000;
     match secs {
@@ -102,7 +102,7 @@ pub fn format_duration(us: u64) -> String {
     }
 }
 
-/// A rate a second.
+/// Formats a per-second rate.
 pub fn rate(per_second: f64) -> String {
     match per_second {
         rate if rate >= 100.0 || rate.fract() == 0.0 => grouped(rate.round() as u64),

@@ -1,16 +1,16 @@
-//! How long a run meant to send something: what rates are divided by.
+//! Computes the time during which a run was scheduled to send, which is the denominator of its rates.
 
 use crate::run::directory::RunFile;
 use crate::run::window::StatsWindow;
 use crate::scenario::LoadPhaseKind;
 
-/// Real µs of the phases that send, up to the end of sending. The time between a run that was broken
-/// off and its resumption, when there was no simulator, is in no window and does not count.
+/// Real µs spent in sending phases, up to the end of sending. The gap between an interruption and the resumption is in
+/// no window and is excluded.
 pub fn sending_us(run: &RunFile, windows: &[StatsWindow]) -> u64 {
     sending_within_us(run, windows, 0, u64::MAX)
 }
 
-/// The part of it between two times of the run.
+/// The sending time between two points in the run.
 pub fn sending_within_us(run: &RunFile, windows: &[StatsWindow], begin_us: u64, end_us: u64) -> u64 {
     let ended_us = run.sending_ended_us.or(windows.last().map(|window| window.to_us));
     let ended_us = ended_us.unwrap_or(run.planned_us).min(end_us);
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
     use crate::plan::curve::PhaseSpan;
 
-    /// Seconds that count of a run of 10 s connecting, 60 s sending and 30 s draining.
+    /// Sending time in seconds of a run with 10 s of connecting, 60 s of sending and 30 s of draining.
     fn seconds(sending_ended: Option<u64>, windows: &[(u64, u64)]) -> f64 {
         let span = |kind: LoadPhaseKind, start: u64, end: u64| PhaseSpan {
             title: String::new(),
@@ -67,9 +67,9 @@ mod tests {
             ("whole", Some(100), &[(0, 50), (50, 100)][..], 60.0),
             ("stopped", Some(30), &[(0, 31)], 20.0),
             ("killed", None, &[(0, 15), (15, 30)], 20.0),
-            ("gone on with after 25 s", Some(100), &[(0, 20), (45, 100)], 35.0),
-            ("gone on with in the drain", Some(100), &[(0, 60), (90, 100)], 50.0),
-            ("without figures", Some(100), &[], 60.0),
+            ("resumed after 25 s", Some(100), &[(0, 20), (45, 100)], 35.0),
+            ("resumed in the drain phase", Some(100), &[(0, 60), (90, 100)], 50.0),
+            ("without windows", Some(100), &[], 60.0),
         ] {
             assert_eq!(seconds(sending_ended, windows), expected, "{name}");
         }

@@ -1,4 +1,4 @@
-//! The verdict: what was promised by the scenario and by the product, against what happened.
+//! Computes the verdict of a run from the scenario's thresholds and the audit's invariants.
 
 use std::fmt;
 
@@ -12,18 +12,18 @@ use crate::leak_detection::{GrowthFinding, Trend};
 use crate::run::directory::RunFile;
 use crate::scenario::{AbortOn, HumanDuration, RunThresholds, ScopedThresholds};
 
-/// One threshold, and whether it held.
+/// The result of one threshold check.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ThresholdCheck {
     pub name: String,
     pub limit: String,
     pub value: String,
-    /// `false` also where nothing could be judged.
+    /// Also `false` if the threshold could not be evaluated.
     pub holds: bool,
-    /// Why it says nothing about the server: nothing was measured, or something else decided it.
+    /// Why the result says nothing about the server: nothing was measured, or something else caused it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_judged: Option<String>,
-    /// Whose doing it was, where it does not hold.
+    /// The likely cause if the check failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub who: Option<ProblemCause>,
 }
@@ -59,12 +59,12 @@ impl ThresholdCheck {
         !self.holds && self.not_judged.is_none()
     }
 
-    /// For a table.
+    /// The status label for tables.
     pub fn status_label(&self) -> &'static str {
         match (self.holds, &self.not_judged) {
-            (true, _) => "holds",
-            (false, None) => "BROKEN",
-            (false, Some(_)) => "NOT JUDGED",
+            (true, _) => "passed",
+            (false, None) => "FAILED",
+            (false, Some(_)) => "NOT EVALUATED",
         }
     }
 }
@@ -73,9 +73,9 @@ impl ThresholdCheck {
 #[serde(rename_all = "snake_case")]
 pub enum SimulatorVerdict {
     Pass,
-    /// A promise or a threshold was broken.
+    /// An invariant or a threshold was violated.
     Violation,
-    /// The test itself failed, or was stopped; says nothing about the product.
+    /// The test itself failed or was stopped, so it says nothing about the server.
     HarnessFailure,
 }
 
@@ -99,19 +99,19 @@ impl fmt::Display for SimulatorVerdict {
     }
 }
 
-/// What a fleet, a phase or the whole run did.
+/// Measurements of a fleet, a phase or the entire run.
 pub struct ThresholdMeasurements<'a> {
-    /// ` of the fleet meters`, or nothing.
+    /// Suffix for check names, such as ` of the fleet meters`; empty for the entire run.
     pub of: &'a str,
     pub counts: &'a LoadCounters,
     /// Messages that waited for the server and were not served.
     pub unserved: u64,
     pub latency: &'a LatencyPercentiles,
-    /// Acknowledged a second; `None`: nothing was to be sent, or only a whole run can be held to it.
+    /// Acknowledged messages per second. `None` if nothing was to be sent or the run is incomplete.
     pub per_second: Option<f64>,
 }
 
-/// What only the run as a whole is held against.
+/// Inputs for the thresholds that apply only to the entire run.
 pub struct RunLevelInputs<'a> {
     pub run: &'a RunFile,
     pub lag: &'a LatencyPercentiles,
@@ -119,7 +119,7 @@ pub struct RunLevelInputs<'a> {
     pub conditions: &'a RunConditions,
 }
 
-/// Limits of a fleet, a phase or the whole run.
+/// Checks the thresholds of a fleet, a phase or the entire run.
 pub fn limits(
     limits: &ScopedThresholds,
     measured: &ThresholdMeasurements<'_>,
@@ -129,7 +129,7 @@ pub fn limits(
     let (counts, latency) = (measured.counts, measured.latency);
     let no_data_reason = match counts.unconfirmed {
         0 => "nothing was acknowledged",
-        _ => "with QoS 0 nothing is ever acknowledged, so there is no latency",
+        _ => "QoS 0 messages are not acknowledged, so latency cannot be measured",
     };
     for (name, limit, ms, own_ms) in [
         ("latency p50", limits.latency_p50, latency.p50, conditions.lag.p50),
@@ -181,7 +181,7 @@ pub fn limits(
     if let (Some(limit), Some(reached)) = (limits.throughput_min, measured.per_second) {
         let name = format!("throughput{}", measured.of);
         let allowed = format!("at least {}/s", rate(limit));
-        // Everything that was due came through: there was no more.
+        // Every due message was acknowledged, so the offered load was too low.
         let all_acked = counts.refused + measured.unserved == 0 && !conditions.is_saturated();
         let who = if all_acked {
             ProblemCause::Generator
@@ -199,7 +199,7 @@ pub fn limits(
     found
 }
 
-/// Limits that only the run as a whole has.
+/// Checks the thresholds that apply only to the entire run.
 pub fn check_run_thresholds(
     thresholds: &RunThresholds,
     counts: &LoadCounters,
@@ -211,7 +211,7 @@ pub fn check_run_thresholds(
         let (limit_ms, ms) = (limit.as_secs_f64() * 1e3, inputs.lag.p99);
         let allowed = format!("at most {}", millis(limit_ms));
         found.push(match inputs.lag.count {
-            0 => ThresholdCheck::not_evaluated("send lag p99", allowed, "nothing was sent at a time that was planned"),
+            0 => ThresholdCheck::not_evaluated("send lag p99", allowed, "no message was sent on a schedule"),
             _ => ThresholdCheck::new(
                 "send lag p99",
                 allowed,
@@ -256,7 +256,7 @@ fn memory(limit: f64, growth: &[GrowthFinding]) -> Vec<ThresholdCheck> {
             return ThresholdCheck::not_evaluated(
                 &name,
                 allowed.clone(),
-                "the run was too short to tell growth from chance",
+                "the run was too short to distinguish growth from noise",
             );
         }
         let holds = growth.slope.is_none_or(|slope| slope.low <= limit);
@@ -273,18 +273,18 @@ fn memory(limit: f64, growth: &[GrowthFinding]) -> Vec<ThresholdCheck> {
         true => vec![ThresholdCheck::not_evaluated(
             "memory growth",
             allowed,
-            "no node told its memory",
+            "no node reported its memory usage",
         )],
         false => found,
     }
 }
 
-/// A limit that shall end the run and is broken by what there is so far.
+/// Returns a description if a threshold in `abort_on` is already exceeded.
 pub fn abort_reason(thresholds: &RunThresholds, total: &LoadStats) -> Option<String> {
     let latency = LatencyPercentiles::from(&total.latency);
     let late = |name: &str, limit: Option<HumanDuration>, ms: f64| {
         let limit_ms = limit?.as_secs_f64() * 1e3;
-        (ms > limit_ms).then(|| format!("{name} is {}, allowed is at most {}", millis(ms), millis(limit_ms)))
+        (ms > limit_ms).then(|| format!("{name} is {}, but must be at most {}", millis(ms), millis(limit_ms)))
     };
     let counts = &total.counts;
     thresholds.abort_on.iter().find_map(|on| match on {
@@ -297,7 +297,7 @@ pub fn abort_reason(thresholds: &RunThresholds, total: &LoadStats) -> Option<Str
             let share = counts.refused as f64 / (counts.acked + counts.refused).max(1) as f64;
             let is = || {
                 format!(
-                    "share refused is {:.3} %, allowed is at most {:.3} %",
+                    "share refused is {:.3} %, but must be at most {:.3} %",
                     share * 100.0,
                     limit * 100.0
                 )
@@ -306,12 +306,12 @@ pub fn abort_reason(thresholds: &RunThresholds, total: &LoadStats) -> Option<Str
         }
         AbortOn::DisconnectsMax => {
             let limit = thresholds.disconnects_max?;
-            (counts.lost > limit).then(|| format!("connections lost is {}, allowed is at most {limit}", counts.lost))
+            (counts.lost > limit).then(|| format!("connections lost is {}, but must be at most {limit}", counts.lost))
         }
     })
 }
 
-/// What the verdict rests on.
+/// The inputs of the verdict.
 pub struct VerdictInputs<'a> {
     pub run: &'a RunFile,
     pub counts: &'a LoadCounters,
@@ -319,13 +319,13 @@ pub struct VerdictInputs<'a> {
     pub checks: &'a [ThresholdCheck],
     pub audit: Option<&'a AuditFindings>,
     pub conditions: &'a RunConditions,
-    /// Faults of the simulator.
+    /// Failures of the simulator itself.
     pub harness_failures: &'a [String],
-    /// The scenario has something to send.
+    /// Whether the scenario sends any messages.
     pub sends: bool,
 }
 
-/// The verdict and the reasons for it, the weightiest first.
+/// Returns the verdict and its reasons, most important first.
 pub fn verdict(case: &VerdictInputs<'_>) -> (SimulatorVerdict, Vec<String>) {
     let violations = violation_reasons(case);
     if !violations.is_empty() {
@@ -335,10 +335,13 @@ pub fn verdict(case: &VerdictInputs<'_>) -> (SimulatorVerdict, Vec<String>) {
     if !reasons.is_empty() {
         return (SimulatorVerdict::HarnessFailure, reasons);
     }
-    let mut summary = format!("held for {}", format_duration(case.run.ended_us.unwrap_or(0)));
+    let mut summary = format!(
+        "all checks passed in a run of {}",
+        format_duration(case.run.ended_us.unwrap_or(0))
+    );
     if case.unserved > 0 {
         summary += &format!(
-            "; {} messages that were due were never served, and no threshold forbids that",
+            "; {} due messages were never served, which no threshold forbids",
             grouped(case.unserved)
         );
     }
@@ -350,7 +353,7 @@ fn violation_reasons(case: &VerdictInputs<'_>) -> Vec<String> {
     if let Some(audit) = case.audit {
         let violations = audit.counts.iter().map(|(fact, count)| {
             let who = violation_cause(*fact, audit);
-            format!("{fact} is broken {count} times ({who})")
+            format!("{fact} was violated {count} times ({who})")
         });
         reasons.extend(violations);
     }
@@ -359,12 +362,12 @@ fn violation_reasons(case: &VerdictInputs<'_>) -> Vec<String> {
     let failed = case.checks.iter().filter(|check| check.is_failed());
     reasons.extend(failed.map(|check| {
         let who = check.who.unwrap_or_default();
-        format!("{} is {}, allowed is {} ({who})", check.name, check.value, check.limit)
+        format!("{} is {}, but must be {} ({who})", check.name, check.value, check.limit)
     }));
     reasons
 }
 
-/// Who breaks a promise about what is stored: the product, unless somebody deleted what is missing.
+/// Attributes a storage invariant violation to the server, unless the missing devices may have been deleted.
 fn violation_cause(fact: AuditInvariant, audit: &AuditFindings) -> String {
     let is_about_loss = matches!(
         fact,
@@ -373,13 +376,17 @@ fn violation_cause(fact: AuditInvariant, audit: &AuditFindings) -> String {
     match audit.deleted.first() {
         Some(device) if is_about_loss => {
             let count = audit.deleted.len();
-            format!("{count} devices are not registered any more, or anew, such as {device}: somebody deleted them, or the product lost them; {}", ProblemCause::Unclear)
+            format!(
+                "{count} devices are no longer registered or were recreated, such as {device}: they were deleted, \
+                 or the server lost them; {}",
+                ProblemCause::Unclear
+            )
         }
         _ => ProblemCause::Product.to_string(),
     }
 }
 
-/// Why nobody can say that everything held.
+/// Returns the reasons why the run cannot be declared a pass.
 fn inconclusive_reasons(case: &VerdictInputs<'_>) -> Vec<String> {
     let (run, counts, conditions) = (case.run, case.counts, case.conditions);
     let mut reasons = case.harness_failures.to_vec();
@@ -388,7 +395,7 @@ fn inconclusive_reasons(case: &VerdictInputs<'_>) -> Vec<String> {
     }
     if run.ended_us.is_none() {
         reasons
-            .push("the run was broken off, or still goes on; `holdfast sim run DIR --resume` goes on with it".into());
+            .push("the run was interrupted or is still running; resume it with `holdfast sim run DIR --resume`".into());
     }
     if counts.sent > 0 && counts.acked == 0 && counts.unconfirmed < counts.sent {
         reasons.push("nothing was acknowledged, so nothing was tested".into());
@@ -405,21 +412,21 @@ fn inconclusive_reasons(case: &VerdictInputs<'_>) -> Vec<String> {
             ProblemCause::SomebodyElse
         ));
     }
-    // A few that misbehave say nothing about the rest.
+    // A few misbehaving devices do not invalidate the run.
     let are_many = conditions.repeatedly_closed * 10 >= u64::from(run.devices);
     reasons.extend(conditions.repeated_close_message().filter(|_| are_many));
     reasons.extend(conditions.unresponsive_message().filter(|_| counts.acked > 0));
     for check in case.checks {
         if let Some(reason) = &check.not_judged {
             let cause_suffix = check.who.map_or(String::new(), |who| format!(" ({who})"));
-            reasons.push(format!("{} could not be judged: {reason}{cause_suffix}", check.name));
+            reasons.push(format!("{} could not be evaluated: {reason}{cause_suffix}", check.name));
         }
     }
     reasons.extend(case.audit.and_then(|audit| empty_audit_reason(audit, counts)));
     reasons
 }
 
-/// An audit that had nothing in its hands proves nothing.
+/// Returns a reason if the audit checked no acknowledged message and therefore proves nothing.
 fn empty_audit_reason(audit: &AuditFindings, counts: &LoadCounters) -> Option<String> {
     let checked = audit.acked - audit.expired.min(audit.acked);
     if counts.acked == 0 || checked > 0 {
@@ -427,10 +434,11 @@ fn empty_audit_reason(audit: &AuditFindings, counts: &LoadCounters) -> Option<St
     }
     Some(match audit.expired {
         0 => {
-            "the audit looked at none of the acknowledged messages: the scenario or the history is not that of this run"
-                .into()
+            "the audit checked none of the acknowledged messages: the scenario or the history does not belong to this \
+             run"
+            .into()
         }
-        _ => "the audit found nothing to judge: retention has removed every acknowledged message since".into(),
+        _ => "the audit had nothing to check: retention has removed every acknowledged message".into(),
     })
 }
 
@@ -464,7 +472,7 @@ mod tests {
         limits(&LIMIT, &measured, conditions)
     }
 
-    /// Nothing was acknowledged: neither limit holds, and neither is broken.
+    /// Without acknowledgements, both limits neither pass nor fail.
     #[test]
     fn limit_without_data_is_not_evaluated() {
         let counts = LoadCounters {
@@ -478,7 +486,7 @@ mod tests {
         }
     }
 
-    /// Rows: latency, the generator's own delay, connections taken over; and whose doing it is, if it is judged.
+    /// Each case gives latency, send lag and takeovers, then whether the check fails and the expected cause.
     #[test]
     fn failed_limit_names_its_cause() {
         let counts = LoadCounters {

@@ -1,4 +1,4 @@
-//! What whoever reads a report has to know beside the figures.
+//! Warnings that a reader needs in order to interpret a report's results.
 
 use super::attribution::{ProblemCause, RunConditions};
 use super::is_bottleneck;
@@ -19,13 +19,18 @@ pub fn for_run(
 ) -> Vec<String> {
     let mut found = Vec::new();
     if run.loop_mode == "closed" {
-        found.push("closed loop: devices wait for answers before they send, so a stalled server is asked less and its stalls hardly show in these latencies".to_owned());
+        found.push(
+            "closed loop: devices wait for responses before they send, so a stalled server receives less load \
+             and its stalls barely affect these latencies"
+                .to_owned(),
+        );
     }
     if conditions.is_saturated() {
         found.push(conditions.saturation_message());
     } else if run.loop_mode != "closed" && is_bottleneck(&conditions.lag, latency) {
         found.push(format!(
-            "the generator was the bottleneck: its own delay had a 99th percentile of {}, which is part of the latencies here; use more threads or workers, or less load",
+            "the generator was the bottleneck: its p99 send lag was {}, which is included in these latencies; use \
+             more threads or workers, or less load",
             millis(conditions.lag.p99)
         ));
     }
@@ -35,16 +40,21 @@ pub fn for_run(
     found.extend(conditions.repeated_close_message());
     if counts.unconfirmed > 0 {
         found.push(format!(
-            "{} messages were sent with QoS 0: nobody knows what became of them, and they are in no latency",
+            "{} messages were sent with QoS 0: their outcome is unknown, and they are not included in the latencies",
             grouped(counts.unconfirmed)
         ));
     }
     if counts.dropped > 0 {
-        found.push(format!("{} messages fell due and were never sent: no room in a queue or window, or still waiting when the run ended; those that waited for the server count in the latencies with the time that they waited", grouped(counts.dropped)));
+        found.push(format!(
+            "{} messages were due but never sent because a queue or window was full or the run ended; \
+             those that waited for the server are included in the latencies with their waiting time",
+            grouped(counts.dropped)
+        ));
     }
     if counts.connects_failed > 0 && run.connected_at_end < run.devices {
         found.push(format!(
-            "{} of {} devices were not connected when sending ended, after {} failed attempts; the errors say why",
+            "{} of {} devices were not connected when sending ended, after {} failed attempts; see the errors for the \
+             cause",
             grouped(u64::from(run.devices - run.connected_at_end)),
             grouped(u64::from(run.devices)),
             grouped(counts.connects_failed)
@@ -54,26 +64,27 @@ pub fn for_run(
         found.push(format!("this run is incomplete: {reason}"));
     }
     if !run.is_complete() && (thresholds.throughput_min.is_some() || thresholds.connected_share_min.is_some()) {
-        found.push("throughput and devices connected at the end are judged of whole runs only".to_owned());
+        found.push("throughput and devices connected at the end are evaluated only for complete runs".to_owned());
     }
     let growing = growth.iter().filter(|growth| growth.hours_left.is_some());
     found.extend(growing.map(|growth| growth.text.clone()));
     found
 }
 
-/// What an audit saw of others.
+/// Warnings about other senders and expired messages that the audit found.
 pub fn for_audit(audit: &AuditFindings) -> Vec<String> {
     let mut found = Vec::new();
     if audit.meanwhile > 0 {
         found.push(format!(
-            "{} messages of another sender were stored for devices of this fleet while it ran: a second run with the same ids, or real devices ({})",
+            "{} messages from another sender were stored for this fleet's devices during the run: probably a second \
+             run with the same IDs, or real devices ({})",
             grouped(audit.meanwhile),
             ProblemCause::SomebodyElse
         ));
     }
     if audit.expired > 0 {
         found.push(format!(
-            "{} of {} acknowledged messages were removed by retention before they were read back, and are not judged",
+            "{} of {} acknowledged messages were removed by retention before they were read back, and were not checked",
             grouped(audit.expired),
             grouped(audit.acked)
         ));

@@ -1,4 +1,4 @@
-//! The operator's side of a Holdfast: requests to whichever node answers.
+//! HTTP API client of the simulator, with failover between nodes.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -8,70 +8,70 @@ use serde::de::DeserializeOwned;
 use crate::drive::tls::TlsTrustError;
 use crate::drive::Endpoints;
 
-/// Pause before the next node is asked.
+/// Pause before retrying on the next node.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// One request, as it ended.
+/// The outcome of one request.
 #[derive(Clone, Debug)]
 pub enum SimApiReply<T> {
     Ok(T),
-    /// The server said no; nothing was done.
+    /// The request was rejected and had no effect.
     Refused(u16),
-    /// It may have been done.
+    /// The request may have taken effect.
     Unknown(String),
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum SimApiError {
-    #[error("the HTTP client cannot be built: {0}")]
+    #[error("failed to build the HTTP client: {0}")]
     Client(reqwest::Error),
     #[error(transparent)]
     Trust(#[from] TlsTrustError),
-    #[error("{path} could not be read from any node within {waited:?}: {last}")]
+    #[error("request for {path} failed on all nodes after {waited:?}: {last}")]
     Deadline {
         path: String,
         waited: Duration,
         last: String,
     },
-    #[error("{path} was refused with status {status}: the token is wrong or has no right to it")]
+    #[error("request for {path} was rejected with status {status}: the token is invalid or lacks permission")]
     Forbidden { path: String, status: u16 },
     #[error("the cluster has no tenant {0:?}")]
     NoTenant(String),
-    #[error("a device cannot be registered: {0}")]
+    #[error("failed to register a device: {0}")]
     Credentials(String),
-    #[error("the target names no HTTP endpoint")]
+    #[error("the target has no HTTP endpoint")]
     NoEndpoint,
 }
 
-/// Goes round the nodes, and past those that hang.
+/// Sends requests to the nodes round-robin and skips unresponsive ones.
 pub struct SimApiClient {
     nodes: Vec<SimApiNode>,
     token: Option<String>,
     next: AtomicUsize,
     started: Instant,
-    /// Until when each node is asked only if no other is left; ms since `began`.
+    /// Per node, the time until which it is used only as a last resort, in ms since `started`.
     avoided_ms: Vec<AtomicU64>,
 }
 
-/// The API for the devices of one tenant; `None`: the default tenant.
+/// The API scoped to one tenant; `None` means the default tenant.
 #[derive(Clone, Copy)]
 pub struct TenantApi<'a> {
     api: &'a SimApiClient,
     tenant: Option<&'a str>,
 }
 
-/// A node's HTTP API and whoever speaks with it.
+/// The HTTP client and base URL for one node.
 #[derive(Clone)]
 pub struct SimApiNode {
     pub client: reqwest::Client,
-    /// `http://127.0.0.1:8080`
+    /// For example `http://127.0.0.1:8080`.
     pub base: String,
 }
 
-/// A client for each HTTP endpoint; over TLS it expects the certificate of that endpoint's name.
+/// Creates a client for each HTTP endpoint. With TLS, each expects a certificate for its endpoint's name.
 ///
 /// # Errors
-/// A client cannot be built.
+/// Fails if a client cannot be built.
 pub fn nodes(endpoints: &Endpoints, request_timeout: Duration) -> Result<Vec<SimApiNode>, SimApiError> {
     let trust = endpoints.trust()?;
     let builder = || reqwest::Client::builder().timeout(request_timeout).no_proxy();
@@ -95,16 +95,16 @@ pub fn nodes(endpoints: &Endpoints, request_timeout: Duration) -> Result<Vec<Sim
     endpoints.http.iter().map(node).collect()
 }
 
-/// How long a request waits for its answer; longer than the nodes' own deadline. Unknown after that.
+/// Request timeout, longer than the nodes' own deadline. After it, the outcome is unknown.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// What may be asked again is asked of the next node after this, and after twice this when all were asked, and so on.
+/// Initial timeout of a retryable request. It doubles each time all nodes have been tried.
 const INITIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a node is avoided that did not answer.
+/// How long an unresponsive node is avoided.
 const AVOID_DURATION: Duration = Duration::from_secs(20);
 
 impl SimApiClient {
     /// # Errors
-    /// There is nobody to ask.
+    /// Fails if there is no HTTP endpoint or a client cannot be built.
     pub fn new(endpoints: &Endpoints) -> Result<Self, SimApiError> {
         if endpoints.http.is_empty() {
             return Err(SimApiError::NoEndpoint);
@@ -123,7 +123,7 @@ impl SimApiClient {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The next node's place: of those that answer, or of all if none does.
+    /// Index of the next responsive node, or of the next node if all are being avoided.
     fn next_node(&self) -> usize {
         let (first, now_ms) = (self.next.fetch_add(1, Ordering::Relaxed), self.now_ms());
         let mut all = (0..self.nodes.len()).map(|step| first.wrapping_add(step) % self.nodes.len());
@@ -142,7 +142,7 @@ impl SimApiClient {
 }
 
 impl TenantApi<'_> {
-    /// One request to one node, not tried again.
+    /// Sends one request to one node, without retries.
     pub async fn send_once(
         &self,
         method: reqwest::Method,
@@ -152,7 +152,7 @@ impl TenantApi<'_> {
         self.send_with_timeout(REQUEST_TIMEOUT, method, path, body).await
     }
 
-    /// One request to one node. Without an answer in time the node is avoided for a while.
+    /// Sends one request to one node. On a timeout, the node is avoided for a while.
     async fn send_with_timeout(
         &self,
         request_timeout: Duration,
@@ -171,7 +171,7 @@ impl TenantApi<'_> {
             Err(_) => {
                 self.api.avoid(at);
                 SimApiReply::Unknown(format!(
-                    "{} gave no answer within {request_timeout:?}",
+                    "{} did not respond within {request_timeout:?}",
                     self.api.nodes[at].base
                 ))
             }
@@ -205,7 +205,7 @@ impl TenantApi<'_> {
         request
     }
 
-    /// Sends a file to one node, not tried again.
+    /// Uploads a file to one node, without retries.
     pub async fn upload(&self, path: &str, bytes: Vec<u8>) -> SimApiReply<Vec<u8>> {
         let at = self.api.next_node();
         let request = self.request(at, reqwest::Method::POST, path);
@@ -216,7 +216,7 @@ impl TenantApi<'_> {
     async fn execute(&self, at: usize, request: reqwest::RequestBuilder) -> SimApiReply<Vec<u8>> {
         let response = match request.send().await {
             Ok(response) => response,
-            // Nothing was sent where nobody listens.
+            // The connection failed, so the request was not sent.
             Err(error) if error.is_connect() => return SimApiReply::Refused(0),
             Err(error) => {
                 if error.is_timeout() {
@@ -234,22 +234,21 @@ impl TenantApi<'_> {
         }
     }
 
-    /// Reads until some node answers. `None`: 404.
+    /// Sends a GET request, retrying on other nodes. Returns `None` for 404.
     ///
     /// # Errors
-    /// None does within `deadline`, or the token is refused.
+    /// Fails if no node responds within `deadline`, or the token is rejected.
     pub async fn get<T: DeserializeOwned>(&self, path: &str, deadline: Duration) -> Result<Option<T>, SimApiError> {
-        let read = |bytes: Vec<u8>| {
-            serde_json::from_slice(&bytes).map_err(|error| format!("an answer that cannot be read: {error}"))
-        };
+        let read =
+            |bytes: Vec<u8>| serde_json::from_slice(&bytes).map_err(|error| format!("invalid response body: {error}"));
         self.send_with_retries(reqwest::Method::GET, path, None, deadline, read)
             .await
     }
 
-    /// Asks one node after the other until one has done it; for what may be done twice. `None`: 404.
+    /// Retries an idempotent request on successive nodes until one succeeds. Returns `None` for 404.
     ///
     /// # Errors
-    /// None does within `deadline`, or the token is refused.
+    /// Fails if no node succeeds within `deadline`, or the token is rejected.
     pub async fn send_with_retries<T>(
         &self,
         method: reqwest::Method,
@@ -278,7 +277,7 @@ impl TenantApi<'_> {
                         status,
                     })
                 }
-                SimApiReply::Refused(0) => "nobody listens".to_owned(),
+                SimApiReply::Refused(0) => "connection failed".to_owned(),
                 SimApiReply::Refused(status) => format!("status {status}"),
                 SimApiReply::Unknown(reason) => {
                     unanswered += 1;
@@ -297,10 +296,10 @@ impl TenantApi<'_> {
     }
 }
 
-/// A runtime of its own for whoever has no other.
+/// Creates a single-threaded runtime for callers that have none.
 ///
 /// # Errors
-/// It cannot be built.
+/// Fails if the runtime cannot be built.
 pub fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
@@ -313,7 +312,7 @@ mod tests {
 
     use super::*;
 
-    /// A node that counts who connects; `answer`: what it says to each request, `None`: nothing, for ever.
+    /// Starts a mock node that counts connections. It responds with `response_body`, or hangs if that is `None`.
     fn node(response_body: Option<&'static str>) -> (SocketAddr, Arc<AtomicUsize>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
@@ -339,7 +338,7 @@ mod tests {
         (address, connections)
     }
 
-    /// One of three nodes hangs: it is asked once, and everything comes from the others.
+    /// One of three nodes hangs. It receives one request, and the others serve the rest.
     #[test]
     fn unresponsive_node_is_skipped() {
         let (hung, connections) = node(None);

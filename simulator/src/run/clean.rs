@@ -1,5 +1,5 @@
-//! Takes away the devices that a run made, with twin and telemetry, and leaves those that were there before, that came
-//! afterwards, or that somebody uses now.
+//! Deletes the devices that a run created, with their twins and telemetry. Devices created before or after the run, and
+//! connected devices, are kept.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,21 +19,21 @@ use crate::plan::LoadPlan;
 use crate::scenario::{self, ScenarioLoadError, TargetKind};
 
 const CONCURRENCY: usize = 16;
-/// For one request over all nodes.
+/// Deadline of one request across all nodes.
 const DEADLINE: Duration = Duration::from_secs(30);
-/// The clocks of a node and of the simulator may differ by this at the end of a run. µs.
+/// Allowed clock skew between a node and the simulator at the end of a run, in µs.
 const CLOCK_SKEW_US: i128 = 5_000_000;
 
-/// What became of the devices of a run.
+/// Device counts by cleanup outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct RunCleanupCounts {
-    /// Deleted, or found to be the run's when nothing was to be deleted.
+    /// Deleted, or would be deleted in a dry run.
     pub deleted: u64,
-    /// Registered before the run began or after it had ended.
+    /// Registered before the run started or after it ended.
     pub not_of_the_run: u64,
-    /// Connected at this moment.
+    /// Currently connected.
     pub in_use: u64,
-    /// Not registered any more.
+    /// No longer registered.
     pub missing: u64,
 }
 
@@ -41,15 +41,15 @@ pub struct RunCleanupCounts {
 pub enum CleanError {
     #[error("{0}")]
     Disk(#[from] std::io::Error),
-    #[error("the scenario of the run: {0}")]
+    #[error("failed to load the run's scenario: {0}")]
     Scenario(#[from] ScenarioLoadError),
     #[error(transparent)]
     Endpoints(#[from] EndpointsError),
     #[error(transparent)]
     Cluster(#[from] SimApiError),
-    #[error("the target is a plain MQTT broker, which keeps no devices")]
+    #[error("the target is a plain MQTT broker, which stores no devices")]
     Broker,
-    #[error("the run goes on, or was broken off and may be gone on with")]
+    #[error("the run is still running, or was interrupted and can be resumed")]
     NotFinished,
 }
 
@@ -66,10 +66,10 @@ struct CleanupConnectionBody {
     state: String,
 }
 
-/// Deletes what the run in `dir` made; with `is_rehearsal` it only counts.
+/// Deletes the devices created by the run in `dir`. With `is_dry_run`, only counts them.
 ///
 /// # Errors
-/// `dir` holds no run that is over, or no node answers.
+/// Fails if `dir` does not contain a finished run, or no node responds.
 pub fn clean(dir: &Path, is_dry_run: bool) -> Result<RunCleanupCounts, CleanError> {
     let files = RunDir(dir.to_owned());
     let run: RunFile = files.read_json("run.json")?;
@@ -97,7 +97,7 @@ pub fn clean(dir: &Path, is_dry_run: bool) -> Result<RunCleanupCounts, CleanErro
 struct RunCleanup<'a> {
     plan: &'a LoadPlan,
     api: &'a SimApiClient,
-    /// µs since 1970.
+    /// Devices created in this range belong to the run. µs since the Unix epoch.
     creation_window: std::ops::Range<i128>,
     is_dry_run: bool,
 }
@@ -117,7 +117,7 @@ impl RunCleanup<'_> {
         Ok(total)
     }
 
-    /// A device and its children, which go before their gateway.
+    /// Cleans up a device and its children. Children are deleted before their gateway.
     async fn clean_device(&self, number: u32) -> Result<RunCleanupCounts, CleanError> {
         let device = self.plan.device(number);
         let tenant_api = self.api.for_tenant(self.plan.tenant(device.fleet));
@@ -129,7 +129,7 @@ impl RunCleanup<'_> {
         Ok(counts)
     }
 
-    /// The count that it belongs to.
+    /// Cleans up one device and returns the counter for its outcome.
     async fn clean_one<'a>(
         &self,
         tenant_api: TenantApi<'_>,

@@ -1,14 +1,14 @@
-//! The directory of a run: what lies where.
+//! The layout of a run directory.
 //!
 //! ```text
-//! DIR/scenario.toml   as it was run
-//!     run.json        who, when, against what, what happened; rewritten as the run goes on
-//!     windows.jsonl   counts and latencies per window of time
-//!     nodes.jsonl     what /metrics of each node said
+//! DIR/scenario.toml   the scenario as it was run
+//!     run.json        run metadata and events; rewritten during the run
+//!     windows.jsonl   counts and latencies per time window
+//!     nodes.jsonl     samples of each node's /metrics
 //!     history/        every operation
-//!     jobs.json       jobs that were begun, and what was seen of them
-//!     restored.jsonl  returns of the cluster to a former moment, if somebody noted any
-//!     audit.json      what reading back found; not there before it came to its end
+//!     jobs.json       started jobs and their observed state
+//!     restored.jsonl  restores of the cluster, if any were recorded
+//!     audit.json      audit findings; written when the audit completes
 //!     report.html report.json junit.xml
 //! ```
 
@@ -28,13 +28,13 @@ use crate::plan::curve::PhaseSpan;
 #[derive(Clone, Debug)]
 pub struct RunDir(pub PathBuf);
 
-/// About a run as a whole. Times are real µs since it began.
+/// The contents of `run.json`. Times are real µs since the start of the run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RunFile {
     pub name: String,
     pub description: String,
     pub version: String,
-    /// Names the run in message ids; each resumption adds one.
+    /// Run IDs used in message IDs; each resumption adds one.
     pub runs: Vec<u32>,
     pub seed: u64,
     /// `open` or `closed`.
@@ -42,41 +42,41 @@ pub struct RunFile {
     pub target: String,
     pub endpoints: Endpoints,
     pub begin_unix_us: u64,
-    /// When the first device may have been registered for it; 0: not known.
+    /// Earliest time at which a device may have been registered for the run; 0 if unknown.
     #[serde(default)]
     pub prepared_unix_us: u64,
     pub compression: f64,
     pub planned_us: u64,
-    /// When sending ended, and when the last answer was in or given up.
+    /// Time at which sending ended. `ended_us` is when the last response arrived or was abandoned.
     pub sending_ended_us: Option<u64>,
     pub ended_us: Option<u64>,
     pub phases: Vec<PhaseSpan>,
     pub devices: u32,
     pub workers: u16,
     pub threads: u16,
-    /// How many were connected when sending ended.
+    /// Number of devices connected when sending ended.
     pub connected_at_end: u32,
-    /// What happened meanwhile: stops, failures, faults that somebody told of.
+    /// Events during the run: stops, failures and reported faults.
     pub notes: Vec<RunNote>,
-    /// Why the run says less than it should, if it does.
+    /// The reason why the run is incomplete, if so.
     pub incomplete: Option<String>,
-    /// The threshold that ended it before its time.
+    /// The threshold that aborted the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aborted: Option<String>,
-    /// Where the generator ran.
+    /// The machine on which the generator ran.
     #[serde(default)]
     pub machine: GeneratorMachine,
-    /// What the target said of its build, where it says so.
+    /// The version that the target reported, if any.
     #[serde(default)]
     pub target_version: String,
-    /// CPU time of the generator, all workers. µs.
+    /// CPU time of all generator workers, in µs.
     pub cpu_us: u64,
-    /// What samples during the run found, if there were any.
+    /// Findings of sampled audits during the run, if any.
     #[serde(default)]
     pub samples: Option<AuditFindings>,
 }
 
-/// A machine in a few words; empty where nothing is known.
+/// A short description of a machine; empty if unknown.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct GeneratorMachine {
     pub host: String,
@@ -115,14 +115,14 @@ impl GeneratorMachine {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunNote {
     pub at_us: u64,
-    /// For stretches, such as a fault, its end.
+    /// End time, for events with a duration such as faults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until_us: Option<u64>,
     pub text: String,
 }
 
 impl RunFile {
-    /// Whether the run came to its planned end.
+    /// Whether the run reached its planned end.
     pub fn is_complete(&self) -> bool {
         self.ended_us.is_some() && self.incomplete.is_none() && self.aborted.is_none()
     }
@@ -137,14 +137,14 @@ impl RunDir {
         self.0.join(name)
     }
 
-    /// Makes the directory for a new run.
+    /// Creates the directory for a new run.
     ///
     /// # Errors
-    /// It holds a run already, or cannot be made.
+    /// Fails if it already contains a run or cannot be created.
     pub fn create(&self, scenario: &str) -> io::Result<()> {
         if self.file("run.json").exists() {
             let message = format!(
-                "{} holds a run already; name another --out, or resume it",
+                "{} already contains a run; use another --out, or resume it",
                 self.0.display()
             );
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
@@ -153,10 +153,10 @@ impl RunDir {
         fs::write(self.file("scenario.toml"), scenario)
     }
 
-    /// Replaces a file as a whole, so that a reader never sees half of it.
+    /// Replaces a file atomically.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// Fails if the file cannot be written.
     pub fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let next = self.file(&format!("{name}.new"));
         fs::write(&next, bytes)?;
@@ -164,17 +164,17 @@ impl RunDir {
     }
 
     /// # Errors
-    /// As [`RunDir::write`].
+    /// Same as [`RunDir::write`].
     pub fn write_json(&self, name: &str, value: &impl Serialize) -> io::Result<()> {
         let mut bytes = serde_json::to_vec_pretty(value).map_err(io::Error::other)?;
         bytes.push(b'\n');
         self.write(name, &bytes)
     }
 
-    /// Removes a file, if it is there.
+    /// Removes a file if it exists.
     ///
     /// # Errors
-    /// It stays.
+    /// Fails if the file cannot be removed.
     pub fn remove(&self, name: &str) -> io::Result<()> {
         match fs::remove_file(self.file(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -183,33 +183,33 @@ impl RunDir {
     }
 
     /// # Errors
-    /// It is not there, or holds something else.
+    /// Fails if the file is missing or cannot be parsed.
     pub fn read_json<T: DeserializeOwned>(&self, name: &str) -> io::Result<T> {
         let bytes = fs::read(self.file(name))?;
         serde_json::from_slice(&bytes).map_err(io::Error::other)
     }
 
-    /// The windows written so far. A torn last line is left out.
+    /// Reads the windows written so far, skipping a torn last line.
     ///
     /// # Errors
-    /// The file cannot be read.
+    /// Fails if the file cannot be read.
     pub fn windows(&self) -> io::Result<Vec<StatsWindow>> {
         read_lines(&self.file("windows.jsonl"))
     }
 }
 
-/// Appends JSON, a line at a time.
+/// Appends JSON values to a file, one per line.
 pub struct JsonLinesWriter(File);
 
 impl JsonLinesWriter {
     /// # Errors
-    /// The file cannot be opened.
+    /// Fails if the file cannot be opened.
     pub fn append(path: &Path) -> io::Result<Self> {
         Ok(Self(File::options().create(true).append(true).open(path)?))
     }
 
     /// # Errors
-    /// The line cannot be written.
+    /// Fails if the line cannot be written.
     pub fn write_line(&mut self, value: &impl Serialize) -> io::Result<()> {
         let mut line = serde_json::to_vec(value).map_err(io::Error::other)?;
         line.push(b'\n');
@@ -217,10 +217,10 @@ impl JsonLinesWriter {
     }
 }
 
-/// Every line that is whole. One that is not, at the end of a crash, is left out.
+/// Reads a JSON Lines file, skipping invalid lines such as one torn by a crash.
 ///
 /// # Errors
-/// The file cannot be read.
+/// Fails if the file cannot be read.
 pub fn read_lines<T: DeserializeOwned>(path: &Path) -> io::Result<Vec<T>> {
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -1,6 +1,6 @@
-//! Jobs that the operator begins: ordered once each, looked at all the time.
+//! Starts each of a scenario's jobs exactly once and polls its state during the run.
 //!
-//! What was seen goes into `jobs.json`. Whether it was right is the audit's to say.
+//! Observations are written to `jobs.json`, and the audit evaluates them.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,37 +22,38 @@ use crate::plan::LoadPlan;
 use crate::scenario::{ScenarioJob, TargetKind};
 
 pub const FILE: &str = "jobs.json";
-/// Calls by jobs are numbered from here, behind those of the operator himself.
+/// Method calls made by jobs are numbered from this value, above the operator's own calls.
 pub const JOB_CALL_NUMBER_BASE: u64 = 1 << 40;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A cluster that is being broken takes an order late.
+/// Timeout for creating a job. It is long because the cluster may be under fault injection.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(90);
-/// After this an order without an answer was not taken: longer than any request lives within the cluster.
+/// After this time, an unanswered create request is known to have failed. It exceeds the lifetime of any request in the
+/// cluster.
 const UNKNOWN_OUTCOME_WAIT: Duration = Duration::from_secs(20);
-/// Size of an image that is made up for a job that names none.
+/// Size of the firmware image generated for a job that specifies none.
 const IMAGE_BYTES: usize = 64 * 1024;
-/// Sums that were wrong, told of each job.
+/// Maximum number of count mismatches recorded per job.
 const RECORDED_MISMATCHES_MAX: usize = 20;
 
-/// A job of this run, and what was seen of it.
+/// A job of this run and its observed state.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SimJobRecord {
-    /// Its place in the scenario, from 0.
+    /// Index of the job in the scenario.
     pub number: usize,
-    /// As the cluster calls it.
+    /// The job ID assigned by the cluster.
     pub id: String,
     #[serde(default)]
     pub tenant: Option<String>,
-    /// When it was begun; real µs since the run began.
+    /// Start time, in real µs since the start of the run.
     pub at_us: u64,
-    /// Devices that it addresses, once all of them were told; `None`: they were not yet.
+    /// Number of targeted devices; `None` until targeting has completed.
     #[serde(default)]
     pub addressed: Option<u64>,
-    /// How often its counts were read …
+    /// Number of times that the counts were polled.
     pub looks: u64,
-    /// … and how often they did not add up.
+    /// Number of polls in which the counts did not add up.
     pub wrong: u64,
-    /// When, and how; the first ones.
+    /// Time and description of the first mismatches.
     pub sums: Vec<(u64, String)>,
     /// The devices of the fleets in `must_finish`.
     #[serde(default)]
@@ -69,36 +70,37 @@ impl SimJobRecord {
     }
 }
 
-/// Says what is wrong with the counts of a job, if something is. `before`: how many devices it addressed earlier.
+/// Returns a description if a job's counts are inconsistent. `before` is the previously observed number of targeted
+/// devices.
 pub fn count_mismatch(job: &Value, before: Option<u64>) -> Option<String> {
     let counts = job["counts"].as_object()?;
     let total: u64 = counts.values().filter_map(Value::as_u64).sum();
     let addressed = job["addressed"].as_u64()?;
     if let Some(before) = before.filter(|before| *before != addressed) {
         return Some(format!(
-            "{before} devices were addressed, and now there are {addressed}: {}",
+            "the number of targeted devices changed from {before} to {addressed}: {}",
             job["counts"]
         ));
     }
     (total != addressed).then(|| {
         format!(
-            "{addressed} devices are addressed, and the states have {total}: {}",
+            "the job targets {addressed} devices, but the states add up to {total}: {}",
             job["counts"]
         )
     })
 }
 
-/// A thread that begins the jobs of a scenario; dropping it ends it.
+/// The thread that starts a scenario's jobs. Dropping the handle stops it.
 pub struct SimJobRunner {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<io::Result<()>>>,
 }
 
 impl SimJobRunner {
-    /// `None` when the scenario has none. `from_us`: what was due before is over; real µs.
+    /// Returns `None` if the scenario has no jobs. Jobs due before `from_us` (real µs) are skipped.
     ///
     /// # Errors
-    /// The thread or its client cannot be made.
+    /// Fails if the thread or its API client cannot be created.
     pub fn start(
         plan: &LoadPlan,
         endpoints: &Endpoints,
@@ -130,16 +132,14 @@ impl SimJobRunner {
         }))
     }
 
-    /// Looks no more; the jobs go on.
+    /// Stops polling. The jobs keep running in the cluster.
     ///
     /// # Errors
-    /// A job could not be begun, or what was seen could not be written.
+    /// Fails if a job could not be started or `jobs.json` could not be written.
     pub fn finish(mut self) -> io::Result<()> {
         self.stop.store(true, Ordering::Relaxed);
         match self.thread.take() {
-            Some(thread) => thread
-                .join()
-                .map_err(|_| io::Error::other("who begins jobs panicked"))?,
+            Some(thread) => thread.join().map_err(|_| io::Error::other("the job thread panicked"))?,
             None => Ok(()),
         }
     }
@@ -189,7 +189,7 @@ impl SimJobTask {
         self.plan.tenant(at).map(str::to_owned)
     }
 
-    /// Orders a job, once: without an answer it is looked for by its name before it is ordered again.
+    /// Creates a job exactly once. If the request is unanswered, looks the job up by name before retrying.
     async fn create_job(&self, number: usize) -> io::Result<SimJobRecord> {
         let job = &self.plan.loaded.scenario.job[number];
         let tenant = self.tenant(job);
@@ -206,16 +206,17 @@ impl SimJobTask {
         loop {
             let result = match api.send_once(Method::POST, "/api/v1/jobs", Some(&request)).await {
                 SimApiReply::Ok(bytes) => {
-                    id(&serde_json::from_slice(&bytes).unwrap_or_default()).ok_or("an answer without an id")
+                    id(&serde_json::from_slice(&bytes).unwrap_or_default()).ok_or("the response has no job ID")
                 }
-                SimApiReply::Refused(0 | 429 | 503) => Err("no node takes it"),
+                SimApiReply::Refused(0 | 429 | 503) => Err("no node accepted the request"),
                 SimApiReply::Refused(status) => {
                     let result = format!(
-                        "job[{number}] was refused with status {status}; `holdfast job run` tells why: {request}"
+                        "job[{number}] was rejected with status {status}; submit it with `holdfast job run` to see \
+                         the reason: {request}"
                     );
                     return Err(io::Error::other(result));
                 }
-                SimApiReply::Unknown(_) => find(api, name).await.ok_or("no answer came"),
+                SimApiReply::Unknown(_) => find(api, name).await.ok_or("the request was not answered"),
             };
             match result {
                 Ok(id) => {
@@ -232,14 +233,15 @@ impl SimJobTask {
                     })
                 }
                 Err(result) if started.elapsed() >= CREATE_TIMEOUT || self.stop.load(Ordering::Relaxed) => {
-                    return Err(io::Error::other(format!("job[{number}] could not be begun: {result}")));
+                    return Err(io::Error::other(format!("failed to start job[{number}]: {result}")));
                 }
                 Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
 
-    /// The job as the cluster wants it, with a name that no other has, and a number by which devices know its calls.
+    /// Builds the create request, with a unique name and a call number that lets devices identify the job's method
+    /// calls.
     fn build_request(&self, number: usize, job: &ScenarioJob) -> Value {
         let mut request = job.order.clone();
         let name = request.get("name").and_then(Value::as_str).unwrap_or("simulated");
@@ -304,7 +306,7 @@ impl SimJobTask {
         }
     }
 
-    /// Stores an image of its own, and returns how the cluster calls it.
+    /// Uploads a generated firmware image and returns its artifact ID.
     async fn upload_image(&self, number: usize, api: TenantApi<'_>) -> io::Result<String> {
         let mut image = vec![0; IMAGE_BYTES];
         SeededRng::fork(self.plan.loaded.scenario.seed, &[salt("image"), number as u64]).fill_bytes(&mut image);
@@ -314,14 +316,16 @@ impl SimJobTask {
                 SimApiReply::Ok(bytes) => {
                     let stored: Value = serde_json::from_slice(&bytes).unwrap_or_default();
                     let name = stored["artifact"].as_str().map(str::to_owned);
-                    return name.ok_or_else(|| io::Error::other("an image was stored, and nobody says as what"));
+                    return name.ok_or_else(|| {
+                        io::Error::other("the firmware image was uploaded, but the response has no artifact ID")
+                    });
                 }
                 SimApiReply::Refused(status) => format!("status {status}"),
                 SimApiReply::Unknown(reason) => reason,
             };
             if started.elapsed() >= CREATE_TIMEOUT || self.stop.load(Ordering::Relaxed) {
                 return Err(io::Error::other(format!(
-                    "job[{number}] needs an image, which nobody stores: {reason}"
+                    "failed to upload the firmware image for job[{number}]: {reason}"
                 )));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -331,7 +335,7 @@ impl SimJobTask {
     async fn poll(&mut self) {
         for note in &mut self.notes {
             let path = format!("/api/v1/jobs/{}", escape(&note.id));
-            // Whoever does not answer just now is asked again.
+            // A failed poll is retried in the next round.
             let SimApiReply::Ok(bytes) = self
                 .api
                 .for_tenant(note.tenant.as_deref())
@@ -364,7 +368,7 @@ fn id(job: &Value) -> Option<String> {
     job["id"].as_str().map(str::to_owned)
 }
 
-/// The job of that name, once it is there; `None`: it never came to be.
+/// Waits for the job with this name to appear. Returns `None` if it was never created.
 async fn find(api: TenantApi<'_>, name: &str) -> Option<String> {
     let since = Instant::now();
     while since.elapsed() < UNKNOWN_OUTCOME_WAIT {
@@ -391,7 +395,7 @@ mod tests {
     use crate::drive::clock::unix_us;
     use crate::scenario;
 
-    /// Line and body of a request.
+    /// Reads the request line and body of a request.
     fn read_request(stream: &TcpStream) -> (String, Value) {
         let mut reader = BufReader::new(stream);
         let (mut first, mut line, mut length) = (String::new(), String::new(), 0);
@@ -408,7 +412,8 @@ mod tests {
         (first, serde_json::from_slice(&body).unwrap_or_default())
     }
 
-    /// A node that takes a job and dies before it says so; its counts do not add up. Tells the jobs it took.
+    /// A mock node that creates a job but responds with 504, and reports inconsistent counts. Also returns the jobs
+    /// that it created.
     fn node() -> (SocketAddr, Arc<Mutex<Vec<Value>>>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
@@ -442,7 +447,8 @@ mod tests {
     #[test]
     fn unanswered_job_is_found_and_not_created_twice() {
         let text = "name = \"t\"\n[target]\nmqtt = [\"h:1\"]\n[[fleet]]\nname = \"a\"\nprofile = \"idle\"\ncount = 3\n\
-                    [[phase]]\nkind = \"steady\"\nduration = \"10s\"\n[[job]]\nat = \"0s\"\ndo = { method = { name = \"x\" } }\n";
+             [[phase]]\nkind = \"steady\"\nduration = \"10s\"\n[[job]]\nat = \"0s\"\n\
+             do = { method = { name = \"x\" } }\n";
         let plan = LoadPlan::new(Arc::new(scenario::parse(Path::new("t.toml"), text.into()).unwrap()));
         let (address, created) = node();
         let endpoints = Endpoints {
@@ -457,7 +463,7 @@ mod tests {
         let started = Instant::now();
         let notes = || files.read_json::<Vec<SimJobRecord>>(FILE).unwrap_or_default();
         while notes().is_empty() {
-            assert!(started.elapsed() < CREATE_TIMEOUT, "no job was begun");
+            assert!(started.elapsed() < CREATE_TIMEOUT, "no job was started");
             std::thread::sleep(Duration::from_millis(20));
         }
         jobs.finish().unwrap();
@@ -479,12 +485,12 @@ mod tests {
             (None, None)
         );
         let mismatch = |addressed, before| count_mismatch(&job(addressed), before).unwrap();
-        assert!(mismatch(8, None).starts_with("8 devices are addressed, and the states have 7"));
-        assert!(mismatch(7, Some(9)).starts_with("9 devices were addressed, and now there are 7"));
+        assert!(mismatch(8, None).starts_with("the job targets 8 devices, but the states add up to 7"));
+        assert!(mismatch(7, Some(9)).starts_with("the number of targeted devices changed from 9 to 7"));
         assert_eq!(
             count_mismatch(&json!({"state": "addressing"}), None),
             None,
-            "nothing was said"
+            "a job without counts has no mismatch"
         );
     }
 }

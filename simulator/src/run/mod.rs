@@ -1,4 +1,4 @@
-//! A run from beginning to end: prepare, drive, watch, stop. What it says in the end is `report`'s.
+//! Executes a run: prepares, drives, monitors and stops the fleet. The `report` module evaluates the results.
 
 pub mod api;
 pub mod clean;
@@ -27,18 +27,18 @@ use api::{SimApiClient, SimApiError};
 use directory::{GeneratorMachine, RunDir, RunFile, RunNote};
 use run_loop::RunLoop;
 
-/// How long a node may take to tell its version, which only a comparison wants.
+/// Timeout for querying a node's version, which is only used to compare runs.
 const VERSION_DEADLINE: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// What a run needs beside its scenario.
+/// Settings of a run that are not part of the scenario.
 pub struct SimRunOptions {
     pub out: PathBuf,
-    /// Names the run in message ids.
+    /// Run ID used in message IDs.
     pub run: u32,
-    /// Program and arguments of a worker process, where the scenario asks for several.
+    /// Binary and arguments of a worker process, for scenarios with several workers.
     pub worker: Vec<OsString>,
     pub version: String,
-    /// Goes on with the run in `out`.
+    /// Resume the run in `out`.
     pub resume: bool,
 }
 
@@ -48,18 +48,18 @@ pub enum SimRunError {
     Endpoints(#[from] EndpointsError),
     #[error(transparent)]
     Preflight(#[from] SimPreflightError),
-    #[error("the fleet could not be registered: {0}")]
+    #[error("failed to register the fleet: {0}")]
     Provision(SimApiError),
-    /// The directory of the run.
+    /// An I/O error in the run directory.
     #[error("{0}")]
     Disk(io::Error),
-    #[error("the fleet could not be started: {0}")]
+    #[error("failed to start the fleet: {0}")]
     Start(io::Error),
-    #[error("nothing is left to resume: the run in {0} is over")]
+    #[error("nothing to resume: the run in {0} has finished")]
     AlreadyFinished(PathBuf),
 }
 
-/// What a watcher sees a few times a second.
+/// The progress of a run, passed to the observer several times per second.
 pub struct RunProgress<'a> {
     pub name: &'a str,
     pub elapsed_us: u64,
@@ -69,10 +69,10 @@ pub struct RunProgress<'a> {
     pub loop_mode: LoopMode,
     pub devices: u32,
     pub states: DeviceStateCounts,
-    /// Since the last view.
+    /// Statistics since the previous update.
     pub recent: &'a LoadStats,
     pub recent_us: u64,
-    /// The last seconds, for whoever reads a rate.
+    /// Statistics of the last few seconds, for displaying rates.
     pub trailing: &'a LoadStats,
     pub trailing_us: u64,
     pub total: &'a LoadStats,
@@ -80,36 +80,36 @@ pub struct RunProgress<'a> {
     pub records: u64,
 }
 
-/// What the run shall do next, as decided by its caller.
+/// The caller's instruction to the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RunControl {
     Continue,
-    /// End early and in order: the run has shown what was needed.
+    /// Finish early and cleanly because the run has served its purpose.
     Finish,
-    /// Send nothing new; wait for outstanding answers.
+    /// Send nothing new and wait for outstanding responses.
     Stop,
-    /// End at once and wait for nothing.
+    /// Stop immediately without waiting.
     Abort,
 }
 
-/// Follows a run.
+/// Observes and controls a run.
 pub trait RunObserver {
     fn prepared(&mut self, step: &str);
     fn update(&mut self, view: &RunProgress<'_>);
-    /// Something that stays on the screen.
+    /// Shows a persistent message.
     fn note(&mut self, text: &str);
     fn control(&self) -> RunControl;
-    /// Notes from elsewhere since the last call, such as faults that somebody injected.
+    /// Returns external annotations added since the last call, such as injected faults.
     fn external_notes(&mut self) -> Vec<String> {
         Vec::new()
     }
 }
 
-/// Drives the scenario to its end, or until the watcher wants it to stop. What happened is in the
-/// directory afterwards, also when this fails in the middle.
+/// Runs the scenario until it ends or the observer stops it. The results are in the run directory afterwards, even if
+/// the run fails midway.
 ///
 /// # Errors
-/// It could not begin; see [`SimRunError`].
+/// Fails if the run cannot start; see [`SimRunError`].
 pub fn run(
     loaded: LoadedScenario,
     options: &SimRunOptions,
@@ -148,7 +148,7 @@ pub fn run(
             text: format!("unreachable at the start: {text}"),
         });
     }
-    // What was found of a run that now goes on says nothing about the rest.
+    // An earlier audit does not cover the rest of a resumed run.
     dir.remove("audit.json").map_err(SimRunError::Disk)?;
     Ok(RunLoop::start(&plan, options, dir, file, observer)?.monitor(observer))
 }
@@ -164,7 +164,7 @@ fn prepare(plan: &LoadPlan, endpoints: &Endpoints, observer: &mut dyn RunObserve
     let prepared = runtime.block_on(async {
         provision::check_tenants(plan, &api).await?;
         if provision::is_needed(plan) {
-            observer.prepared("registering devices that no CONNECT registers");
+            observer.prepared("registering devices that CONNECT does not register automatically");
             provision::provision(plan, &api, &done).await?;
         }
         Ok(())
@@ -172,7 +172,7 @@ fn prepare(plan: &LoadPlan, endpoints: &Endpoints, observer: &mut dyn RunObserve
     prepared.map_err(SimRunError::Provision)
 }
 
-/// What a node says of its build; empty when none says anything soon.
+/// Returns the version that a node reports; empty if no node responds in time.
 fn target_version(endpoints: &Endpoints) -> String {
     let (Ok(api), Ok(runtime)) = (SimApiClient::new(endpoints), api::runtime()) else {
         return String::new();
@@ -201,7 +201,7 @@ fn describe(plan: &LoadPlan, endpoints: &Endpoints, options: &SimRunOptions, pre
         TargetKind::Mqtt => "mqtt".into(),
     };
     file.endpoints = endpoints.clone();
-    // The token is nobody's business who reads a report.
+    // Keep the token out of reports.
     file.endpoints.token = None;
     file.compression = scenario.compression;
     file.planned_us = planned_us;

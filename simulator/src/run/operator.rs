@@ -1,7 +1,7 @@
-//! What an operator does meanwhile: changes desired properties, reads twins, calls methods.
+//! Simulated operator: changes desired properties, reads twins and calls methods during a run.
 //!
-//! Open loop and from the seed, as everything else: who is asked what, and when, is planned. What
-//! came of it goes into a part of the history of its own.
+//! Like the devices, it runs open-loop, and the seed determines the time and target of each request. Outcomes are
+//! recorded in a separate history part.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +19,7 @@ use crate::payloads::seeded_rng::{salt, SeededRng};
 use crate::plan::LoadPlan;
 use crate::profiles::DeviceProfile;
 
-/// Requests under way; what is due beyond waits, and its latency counts.
+/// Maximum number of concurrent requests. Further due requests wait, and the wait counts toward their latency.
 const CONCURRENCY: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,17 +30,17 @@ enum SimOperatorAction {
     Call,
 }
 
-/// A running operator; dropping it ends it.
+/// A running operator. Dropping it stops the thread.
 pub struct SimOperator {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<std::io::Result<u64>>>,
 }
 
 impl SimOperator {
-    /// `None` when the scenario asks for nothing. `from_us`: where the run begins or goes on, real µs.
+    /// Returns `None` if the scenario has no operator actions. `from_us` is the start or resume time, in real µs.
     ///
     /// # Errors
-    /// The thread, its client or its part of the history could not be made.
+    /// Fails if the thread, its API client or its history part cannot be created.
     pub fn start(
         plan: &LoadPlan,
         endpoints: &Endpoints,
@@ -71,11 +71,12 @@ impl SimOperator {
             let runtime = runtime()?;
             runtime.block_on(run_schedule(&context, schedule, &stopped));
             drop(runtime);
-            let context = Arc::into_inner(context).ok_or_else(|| std::io::Error::other("a request still runs"))?;
+            let context = Arc::into_inner(context)
+                .ok_or_else(|| std::io::Error::other("an operator request is still running"))?;
             let writer = context
                 .writer
                 .into_inner()
-                .map_err(|_| std::io::Error::other("a request panicked"))?;
+                .map_err(|_| std::io::Error::other("an operator request panicked"))?;
             writer.close()
         })?;
         Ok(Some(Self {
@@ -84,15 +85,15 @@ impl SimOperator {
         }))
     }
 
-    /// Begins nothing new.
+    /// Stops issuing new requests.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    /// Waits for what is under way. Returns the records written.
+    /// Waits for in-flight requests and returns the number of records written.
     ///
     /// # Errors
-    /// Its part of the history could not be written.
+    /// Fails if the operator's history part could not be written.
     pub fn finish(mut self) -> std::io::Result<u64> {
         self.stop();
         match self.thread.take() {
@@ -118,7 +119,7 @@ struct SimOperatorContext {
     writer: Mutex<HistoryWriter>,
 }
 
-/// What is due when: each kind of deed at its rate, for a device drawn among those it concerns.
+/// The operator's schedule: each kind of action at its rate, for a random device that supports it.
 struct OperatorSchedule {
     actions: Vec<(SimOperatorAction, f64, f64, Vec<std::ops::Range<u32>>)>,
     firmware: Vec<(u64, u32)>,
@@ -127,7 +128,7 @@ struct OperatorSchedule {
 }
 
 impl OperatorSchedule {
-    /// `from_us`: what was due before is over.
+    /// Actions due before `from_us` are skipped.
     fn new(plan: &LoadPlan, from_us: u64) -> Self {
         let scenario = &plan.loaded.scenario;
         let subjects_where = |predicate: &dyn Fn(&DeviceProfile) -> bool| {
@@ -169,7 +170,7 @@ impl OperatorSchedule {
             for subject in range {
                 let (hit, position) = (rng.hit(operator.firmware_share), rng.unit());
                 if hit {
-                    // Early enough to be seen through.
+                    // Schedule it early enough for the update to finish within the run.
                     firmware.push(((end_us as f64 * (0.15 + 0.4 * position)) as u64, subject));
                 }
             }
@@ -189,7 +190,7 @@ impl OperatorSchedule {
         self.actions.is_empty() && self.firmware.is_empty()
     }
 
-    /// The next deed, when (scenario µs), and to whom.
+    /// Returns the next action, its time in scenario µs, and the target subject.
     fn next(&mut self) -> Option<(SimOperatorAction, u64, u32)> {
         let first = self.actions.iter_mut().min_by(|a, b| a.2.total_cmp(&b.2));
         let at = first.as_ref().map_or(u64::MAX, |action| action.2 as u64);
@@ -292,7 +293,7 @@ impl SimOperatorContext {
         if action == SimOperatorAction::Firmware {
             patch["firmware"] = json!(format!("2.{}.0", number % 10));
         } else if let Some(twin) = &self.plan.loaded.profile(fleet).twin {
-            // How often a device sends is the plan's; only what follows is changed.
+            // The plan determines the send interval, so change only the properties that variables follow.
             let followed = twin.obey.iter().filter(|name| *name != "interval_secs");
             for name in followed {
                 patch[name] = json!((rng.between(15.0, 25.0) * 10.0).round() / 10.0);

@@ -1,8 +1,8 @@
-//! A worker in a process of its own: JSON lines over its standard input and output.
+//! Runs a worker in a child process, using JSON lines over its standard input and output.
 //!
-//! The first line tells it everything (the scenario as text, its place, when to begin); afterwards
-//! it hears modes and tells windows. Nothing else is shared but the history's directory, so that
-//! the same lines over a socket would serve a worker on another machine.
+//! The first line contains the scenario text, the worker's index and the start time. After that the worker receives
+//! mode changes and sends statistics windows. Only the history directory is shared, so the same protocol would also
+//! work over a socket to another machine.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Write};
@@ -21,9 +21,9 @@ use crate::drive::DriveMode;
 use crate::plan::LoadPlan;
 use crate::scenario;
 
-/// Version of the lines; both sides have to have the same.
+/// Protocol version; must be equal on both sides.
 const PROTOCOL: u32 = 1;
-/// How often a worker tells of itself.
+/// Interval at which a worker sends its statistics.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ enum ToWorker {
     Begin {
         protocol: u32,
         scenario: String,
-        /// Where the scenario stood, for the traces it names.
+        /// Path of the scenario file, for resolving its traces.
         path: PathBuf,
         spec: Box<WorkerSpec>,
     },
@@ -52,7 +52,7 @@ enum FromWorker {
     Failed(String),
 }
 
-/// The coordinator's side.
+/// The coordinator's handle to a worker process.
 pub struct WorkerProcess {
     child: Child,
     input: ChildStdin,
@@ -67,9 +67,11 @@ pub struct WorkerProcess {
 
 impl WorkerProcess {
     /// # Errors
-    /// The process cannot be started or told.
+    /// Fails if the process cannot be started or the first message cannot be sent.
     pub fn start(command: &[OsString], text: &str, path: &Path, spec: &WorkerSpec) -> io::Result<Self> {
-        let (binary, arguments) = command.split_first().ok_or_else(|| io::Error::other("no program"))?;
+        let (binary, arguments) = command
+            .split_first()
+            .ok_or_else(|| io::Error::other("the worker command is empty"))?;
         let mut child = Command::new(binary)
             .args(arguments)
             .stdin(Stdio::piped())
@@ -84,7 +86,8 @@ impl WorkerProcess {
             for line in BufReader::new(output).lines() {
                 let Ok(line) = line else { return };
                 let parsed = serde_json::from_str(&line);
-                let message = parsed.unwrap_or_else(|_| FromWorker::Failed(format!("said {line:?}")));
+                let message =
+                    parsed.unwrap_or_else(|_| FromWorker::Failed(format!("unexpected output from a worker: {line:?}")));
                 if sender.send(message).is_err() {
                     return;
                 }
@@ -120,11 +123,11 @@ impl WorkerProcess {
     pub fn set_mode(&mut self, mode: DriveMode) {
         if self.send_message(&ToWorker::Mode(mode as u8)).is_err() && !self.done {
             self.failure
-                .get_or_insert_with(|| "a worker does not listen any more".into());
+                .get_or_insert_with(|| "failed to send a mode change to a worker".into());
         }
     }
 
-    /// As [`FleetWorker::take`].
+    /// Same as [`FleetWorker::take`].
     pub fn take(&mut self, into: &mut LoadStats) -> GeneratorSnapshot {
         loop {
             match self.lines.try_recv() {
@@ -147,7 +150,7 @@ impl WorkerProcess {
                 Err(TryRecvError::Disconnected) => {
                     if !self.done {
                         self.failure
-                            .get_or_insert_with(|| "a worker process ended early".into());
+                            .get_or_insert_with(|| "a worker process exited early".into());
                     }
                     self.done = true;
                     break;
@@ -177,11 +180,11 @@ impl Drop for WorkerProcess {
     }
 }
 
-/// The worker's side: `holdfast sim worker`. Reads from `input`, tells `output`, until the run ends
-/// or the coordinator is gone.
+/// The worker side, run by `holdfast sim worker`. Reads from `input` and writes to `output` until the run ends or the
+/// coordinator exits.
 ///
 /// # Errors
-/// It was told nonsense, or could not go on; the coordinator was told as well, if it listens.
+/// Fails if the input is invalid or the run fails. The error is also sent to the coordinator, if possible.
 pub fn serve(input: impl BufRead + Send + 'static, mut output: impl Write) -> io::Result<()> {
     let result = serve_run(input, &mut output);
     if let Err(error) = &result {
@@ -208,11 +211,11 @@ fn serve_run(mut input: impl BufRead + Send + 'static, output: &mut impl Write) 
         spec,
     } = message
     else {
-        return Err(io::Error::other("the first line does not begin a run"));
+        return Err(io::Error::other("the first line is not a start message"));
     };
     if protocol != PROTOCOL {
         return Err(io::Error::other(format!(
-            "the coordinator speaks version {protocol}, this is {PROTOCOL}"
+            "the coordinator uses protocol version {protocol}, but this worker uses {PROTOCOL}"
         )));
     }
     let loaded = scenario::parse(&path, scenario).map_err(io::Error::other)?;
@@ -231,7 +234,7 @@ fn serve_run(mut input: impl BufRead + Send + 'static, output: &mut impl Write) 
             failure: snapshot.failure,
         };
         if send_message(output, &message).is_err() {
-            // Nobody is interested any more.
+            // The coordinator is gone.
             worker.set_mode(DriveMode::Abort);
         }
         if snapshot.is_finished {
@@ -251,7 +254,7 @@ fn serve_run(mut input: impl BufRead + Send + 'static, output: &mut impl Write) 
     send_message(output, &FromWorker::Done { records, cpu_us })
 }
 
-/// Modes as they are told; ends when the coordinator does.
+/// Forwards the coordinator's mode changes. The channel closes when the input ends.
 fn read_modes(input: impl BufRead + Send + 'static) -> Receiver<u8> {
     let (sender, modes) = channel();
     std::thread::spawn(move || {
@@ -267,7 +270,7 @@ fn read_modes(input: impl BufRead + Send + 'static) -> Receiver<u8> {
     modes
 }
 
-/// CPU time of this process so far, µs.
+/// CPU time of this process so far, in µs.
 pub fn cpu_us() -> u64 {
     use nix::sys::resource::{getrusage, UsageWho};
     let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else {

@@ -1,6 +1,5 @@
-//! What has to exist before the fleet speaks: children belong to their gateways, devices that only
-//! speak HTTP are registered, because no CONNECT does it for them, and where the scenario wants it
-//! the cluster is told what devices will prove who they are with.
+//! Registers what must exist before the fleet connects: gateways and their children, HTTP-only devices (which no
+//! CONNECT registers), and device credentials if the scenario requests it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,9 +15,9 @@ use crate::drive::ingest::escape;
 use crate::plan::LoadPlan;
 use crate::scenario::{DeviceProtocol, ScenarioFleet, TargetKind};
 
-/// Requests at the same time.
+/// Number of concurrent requests.
 const CONCURRENCY: usize = 16;
-/// For one of them, over all nodes.
+/// Deadline of one request across all nodes.
 const DEADLINE: Duration = Duration::from_secs(30);
 const TENANT_TRIES: u32 = 20;
 
@@ -33,15 +32,15 @@ pub fn is_needed(plan: &LoadPlan) -> bool {
         })
 }
 
-/// Its devices prove who they are, and the cluster does not know with what.
+/// Whether the fleet's credentials must be registered with the cluster.
 fn registers_credentials(fleet: &ScenarioFleet) -> bool {
     fleet.credentials.as_ref().is_some_and(|with| with.register)
 }
 
-/// Registers them; `done` counts. Registering what is registered changes nothing but the gateway.
+/// Registers the devices and counts progress in `done`. Registering an existing device changes only its gateway.
 ///
 /// # Errors
-/// A node refused one for good, or none answered.
+/// Fails if a registration is rejected permanently or no node responds.
 pub async fn provision(plan: &LoadPlan, api: &SimApiClient, done: &AtomicU64) -> Result<(), SimApiError> {
     let to_register = (0..plan.roster.devices()).flat_map(|number| {
         let device = plan.device(number);
@@ -58,21 +57,21 @@ pub async fn provision(plan: &LoadPlan, api: &SimApiClient, done: &AtomicU64) ->
     Ok(())
 }
 
-/// The tenants that fleets name.
+/// The tenants that the fleets use.
 pub fn tenants(plan: &LoadPlan) -> BTreeSet<&str> {
     let fleets = 0..plan.loaded.scenario.fleet.len();
     fleets.filter_map(|at| plan.tenant(at)).collect()
 }
 
-/// Whether each tenant that a fleet names is there, before anybody connects in its name.
+/// Checks that every tenant used by a fleet exists, before any device connects.
 ///
 /// # Errors
-/// One is not, the token has no right to it, or no node answers.
+/// Fails if a tenant does not exist, the token has no access to it, or no node responds.
 pub async fn check_tenants(plan: &LoadPlan, api: &SimApiClient) -> Result<(), SimApiError> {
     for tenant in tenants(plan) {
         let path = "/api/v1/devices?limit=1";
         let mut tries = 0;
-        // A node may hear of a new tenant a moment after the others.
+        // A new tenant may reach some nodes later than others.
         while api
             .for_tenant(Some(tenant))
             .get::<IgnoredAny>(path, REQUEST_TIMEOUT)
@@ -122,7 +121,7 @@ async fn register_subject(
 
 async fn put(tenant_api: TenantApi<'_>, path: &str, body: &serde_json::Value) -> Result<(), SimApiError> {
     let started = Instant::now();
-    // Not known: a child whose gateway another node has only just heard of.
+    // Retry on 404: a child's gateway may not have reached this node yet.
     while started.elapsed() < DEADLINE {
         let remaining = DEADLINE.saturating_sub(started.elapsed());
         let done = tenant_api

@@ -1,5 +1,5 @@
-//! A run under way: lanes here or in other processes, their figures in windows, and the mode that
-//! all of them follow.
+//! The main loop of a run: controls the mode of the local or remote workers and aggregates their statistics into
+//! windows.
 
 use std::io;
 use std::time::Duration;
@@ -20,20 +20,20 @@ use crate::plan::LoadPlan;
 use crate::report;
 use crate::scenario::TargetKind;
 
-/// How often a watcher is told.
+/// Interval for updating the observer.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
-/// Windows a run is divided into at most; longer runs have longer windows, so that a week's figures
-/// fit on a disk and into a report.
+/// Maximum number of windows per run. Longer runs use longer windows, so that a week of metrics fits on disk and in a
+/// report.
 const WINDOWS_MAX: u64 = 7_200;
-/// After the last deadline lanes only have to close their files. Unit: µs.
+/// Time allowed after the final deadline for event loops to close their files, in µs.
 const GRACE_US: u64 = 10_000_000;
 
-/// Limits are judged from here on where the scenario says nothing else.
+/// Default time after which `abort_on` thresholds are evaluated.
 const ABORT_AFTER_US: u64 = 10_000_000;
-/// What is shown as the present is from so long ago, at least and up to twice that.
+/// The displayed current rates cover between this duration and twice this duration.
 const TRAILING_US: u64 = 2_500_000;
 
-/// The last seconds: long enough for a rate, in two halves so that it moves on.
+/// Statistics of the last few seconds, kept in two overlapping halves so that the window slides.
 struct TrailingStats {
     older: LoadStats,
     older_from_us: u64,
@@ -70,7 +70,7 @@ enum WorkerSet {
     Processes(Vec<WorkerProcess>),
 }
 
-/// A run under way.
+/// A run in progress.
 pub struct RunLoop<'a> {
     plan: &'a LoadPlan,
     dir: RunDir,
@@ -88,9 +88,9 @@ pub struct RunLoop<'a> {
     window_from_us: u64,
     total: LoadStats,
     trailing: TrailingStats,
-    /// Somebody else uses the fleet's ids, and that was told.
+    /// Another client was detected using the fleet's IDs, and this was already reported.
     takeover_reported: bool,
-    /// When limits that end the run are looked at next.
+    /// Time of the next evaluation of `abort_on` thresholds.
     next_check_us: u64,
     mode: DriveMode,
     deadline_us: u64,
@@ -162,7 +162,7 @@ impl<'a> RunLoop<'a> {
         })
     }
 
-    /// Until everything is over.
+    /// Monitors the run until it has finished.
     pub fn monitor(mut self, observer: &mut dyn RunObserver) -> RunFile {
         let mut recent = LoadStats::default();
         let mut recent_from = self.clock.now_us();
@@ -171,7 +171,7 @@ impl<'a> RunLoop<'a> {
             let now = self.clock.now_us();
             recent.reset();
             self.snapshot = self.take(&mut recent);
-            // What was counted goes up to here, and not up to now.
+            // The statistics cover the time up to this point, not up to now.
             let until_us = self.snapshot.until_us.max(recent_from);
             self.window.add(&recent);
             self.total.add(&recent);
@@ -199,7 +199,7 @@ impl<'a> RunLoop<'a> {
         }
     }
 
-    /// Whether it is time for another mode.
+    /// Changes the mode if the time, a threshold, a failure or the observer requires it.
     fn update_mode(&mut self, now: u64, observer: &mut dyn RunObserver) {
         for text in observer.external_notes() {
             self.note(text, now, observer);
@@ -207,7 +207,8 @@ impl<'a> RunLoop<'a> {
         self.collect_samples(now, observer);
         if !self.takeover_reported && self.total.errors.contains_key(TAKEN_OVER_TEXT) {
             self.takeover_reported = true;
-            let text = "another client connects with the ids of this fleet, and they throw each other out: a second run of this scenario, or real devices";
+            let text = "another client is connecting with this fleet's IDs, and the two disconnect each other: \
+                 probably a second run of this scenario, or real devices";
             self.note(text.to_owned(), now, observer);
         }
         if let Some(reason) = self.exceeded_threshold(now) {
@@ -251,12 +252,12 @@ impl<'a> RunLoop<'a> {
         if self.mode == DriveMode::Abort && now >= self.deadline_us.saturating_add(GRACE_US) {
             self.file
                 .incomplete
-                .get_or_insert_with(|| "a part of the fleet did not end".into());
+                .get_or_insert_with(|| "part of the fleet failed to stop".into());
             self.snapshot.is_finished = true;
         }
     }
 
-    /// A limit that ends the run and is broken, once a second.
+    /// Returns an exceeded `abort_on` threshold. Evaluates at most once per second.
     fn exceeded_threshold(&mut self, now: u64) -> Option<String> {
         let thresholds = &self.plan.loaded.scenario.thresholds;
         let from_us = thresholds.abort_after.map_or(ABORT_AFTER_US, |after| after.micros());
@@ -272,7 +273,7 @@ impl<'a> RunLoop<'a> {
         let found = self.sampler.as_ref().map_or_else(Vec::new, AuditSampler::take);
         for findings in found {
             for violation in findings.violations.iter().take(5) {
-                self.note(format!("a sample found: {violation}"), now, observer);
+                self.note(format!("sampled audit found a violation: {violation}"), now, observer);
             }
             self.samples.add(findings);
         }
@@ -312,7 +313,7 @@ impl<'a> RunLoop<'a> {
         let window = StatsWindow::of(&self.window, self.snapshot.states, self.window_from_us, until_us);
         self.window.reset();
         self.window_from_us = until_us;
-        // A run that cannot write its figures any more still has its history.
+        // If the metrics cannot be written, the history is still usable.
         if let Err(error) = self
             .windows
             .write_line(&window)
@@ -320,7 +321,7 @@ impl<'a> RunLoop<'a> {
         {
             self.file
                 .incomplete
-                .get_or_insert(format!("figures cannot be written: {error}"));
+                .get_or_insert(format!("failed to write metrics: {error}"));
             if self.mode == DriveMode::Run {
                 self.set_mode(DriveMode::Stop, now);
             }
@@ -335,7 +336,7 @@ impl<'a> RunLoop<'a> {
             planned_us: self.file.planned_us,
             phase: match self.mode {
                 DriveMode::Run => self.file.phases.get(phase).map_or("", |span| span.title.as_str()),
-                DriveMode::Drain => "waiting for the last answers",
+                DriveMode::Drain => "waiting for outstanding responses",
                 DriveMode::Stop => "stopping",
                 DriveMode::Abort => "ending",
             },
@@ -378,11 +379,11 @@ impl<'a> RunLoop<'a> {
         self.file.cpu_us += cpu_us;
         self.file.ended_us = Some(self.clock.now_us());
         self.file.sending_ended_us = self.file.sending_ended_us.or(self.file.ended_us);
-        // Whoever called still has the file in hand.
+        // The caller still receives the metadata, even if writing it fails.
         if let Err(error) = self.dir.write_json("run.json", &self.file) {
             self.file
                 .incomplete
-                .get_or_insert(format!("run.json cannot be written: {error}"));
+                .get_or_insert(format!("failed to write run.json: {error}"));
         }
         self.file
     }
@@ -422,7 +423,8 @@ fn workers(
 mod tests {
     use super::*;
 
-    /// A fleet sends 1,000 a second and posts its counts every 200 ms; whoever looks every 250 ms sees one or two posts.
+    /// A fleet sends 1,000 messages per second and publishes its counts every 200 ms, so polling every 250 ms sees one
+    /// or two updates.
     #[test]
     fn rate_uses_the_counted_interval() {
         let (mut trailing, mut counted_us) = (TrailingStats::new(0), 0);
@@ -433,10 +435,10 @@ mod tests {
             trailing.add(&recent, until_us);
             counted_us = until_us;
             let duration_us = trailing.until_us - trailing.older_from_us;
-            assert_eq!(trailing.older.counts.sent * 1_000, duration_us, "look {poll}");
+            assert_eq!(trailing.older.counts.sent * 1_000, duration_us, "poll {poll}");
             assert!(
                 poll < 40 || (TRAILING_US..=3 * TRAILING_US).contains(&duration_us),
-                "look {poll}: {duration_us}"
+                "poll {poll}: {duration_us}"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! Audits of a few devices while the run goes on.
+//! Periodically audits a random sample of devices during a run.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use crate::drive::Endpoints;
 use crate::payloads::seeded_rng::{salt, SeededRng};
 use crate::plan::LoadPlan;
 
-/// A running sampler; dropping it ends it.
+/// A running sampler. Dropping it stops the thread.
 pub struct AuditSampler {
     stop: Arc<AtomicBool>,
     found: Arc<Mutex<Vec<AuditFindings>>>,
@@ -20,10 +20,10 @@ pub struct AuditSampler {
 }
 
 impl AuditSampler {
-    /// `None`: the scenario wants no samples.
+    /// Returns `None` if the scenario disables sampling.
     ///
     /// # Errors
-    /// The thread or its client cannot be made.
+    /// Fails if the thread or its API client cannot be created.
     pub fn start(
         plan: &LoadPlan,
         endpoints: &Endpoints,
@@ -55,7 +55,7 @@ impl AuditSampler {
                     scratch: history.join("scratch"),
                     read: &AtomicU64::new(0),
                 };
-                // A cluster that cannot be read just now is asked again next time.
+                // A failed read is ignored; the next sample tries again.
                 if let Ok(findings) = runtime.block_on(sample(&input, &source, &subjects)) {
                     if let Ok(mut shared) = shared.lock() {
                         shared.push(findings);
@@ -70,7 +70,7 @@ impl AuditSampler {
         }))
     }
 
-    /// What was found since the last time.
+    /// Returns the findings since the last call.
     pub fn take(&self) -> Vec<AuditFindings> {
         self.found
             .lock()
@@ -88,7 +88,7 @@ impl Drop for AuditSampler {
     }
 }
 
-/// `true`: it shall end.
+/// Sleeps for `duration`. Returns `true` if a stop was requested.
 fn wait(duration: Duration, stop: &AtomicBool) -> bool {
     let mut remaining = duration;
     while !remaining.is_zero() && !stop.load(Ordering::Relaxed) {

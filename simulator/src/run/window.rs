@@ -1,4 +1,4 @@
-//! A stretch of a run as it is stored and sent between processes: counts, and histograms as pairs.
+//! The serialized form of one time window of statistics, as stored on disk and sent between processes.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::drive::stats::{histogram, DeviceStateCounts, LoadCounters, LoadStats};
 
-/// A histogram of µs as (value, count) pairs; gives back the same histogram.
+/// A histogram of µs as (value, count) pairs. The conversion is lossless.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct HistogramPairs(pub Vec<(u64, u64)>);
@@ -37,7 +37,7 @@ impl HistogramPairs {
     }
 }
 
-/// What happened from `from_us` to `to_us`, real µs since the run began.
+/// Statistics from `from_us` to `to_us`, in real µs since the start of the run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StatsWindow {
     pub from_us: u64,
@@ -46,7 +46,7 @@ pub struct StatsWindow {
     pub states: DeviceStateCounts,
     pub latency: HistogramPairs,
     pub lag: HistogramPairs,
-    /// How long messages had waited when they were given up.
+    /// Time that abandoned messages had waited.
     #[serde(default)]
     pub waited: HistogramPairs,
     #[serde(default)]
@@ -73,7 +73,7 @@ impl StatsWindow {
         }
     }
 
-    /// Adds what was counted to `into`.
+    /// Adds this window's statistics to `into`.
     pub fn add_to(&self, into: &mut LoadStats) {
         into.counts.add(&self.counts);
         self.latency.add_to(&mut into.latency);
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
     use crate::payloads::SeededRng;
 
-    /// What goes through a file or another process gives the same percentiles.
+    /// Serialization preserves the percentiles.
     #[test]
     fn histograms_round_trip_as_pairs() {
         let mut rng = SeededRng::new(4);

@@ -1,5 +1,4 @@
-//! From a key to its line, and from a place in the text to its key. Keys are written as
-//! `fleet[1].count`.
+//! Maps keys of a TOML document to lines, and text offsets to keys. Keys are written as `fleet[1].count`.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -8,17 +7,17 @@ use toml_edit::{Document, DocumentMut, Item, Table, Value};
 use super::shape::ERRORS_MAX;
 use super::FileValidationError;
 
-/// No limit of a scenario is beyond this.
+/// Larger than any valid number in a scenario.
 const NUMBER_MAX: f64 = 1e15;
 
 pub struct TomlLocator<'a> {
     text: &'a str,
     entries: Vec<TomlKeyLocation>,
-    /// Places in `entries`.
+    /// Indexes into `entries`.
     by_path: HashMap<String, usize>,
 }
 
-/// One key of the document, with where it and its value stand.
+/// One key of the document, with the byte range of the key and its value.
 struct TomlKeyLocation {
     path: String,
     start: usize,
@@ -38,7 +37,7 @@ impl<'a> TomlLocator<'a> {
         Self { text, entries, by_path }
     }
 
-    /// The line of the key, or of the nearest one above it that exists; 1 when there is none.
+    /// Returns the line of the key or of its nearest existing ancestor; 1 if there is none.
     pub fn line(&self, path: &str) -> usize {
         let mut current = path;
         loop {
@@ -52,7 +51,7 @@ impl<'a> TomlLocator<'a> {
         }
     }
 
-    /// Keys and reasons with their lines, in the order of the file; of each key the first.
+    /// Attaches line numbers to errors and sorts them by line. Only the first error of each key is kept.
     pub fn problems(&self, found: Vec<(String, String)>) -> Vec<FileValidationError> {
         let mut seen = BTreeSet::new();
         let found = found.into_iter().filter(|(key, _)| seen.insert(key.clone()));
@@ -68,7 +67,7 @@ impl<'a> TomlLocator<'a> {
         problems
     }
 
-    /// The innermost key whose text holds `offset`.
+    /// Returns the innermost key whose text contains `offset`.
     pub fn key_at(&self, offset: usize) -> Option<String> {
         let containing = self
             .entries
@@ -78,7 +77,7 @@ impl<'a> TomlLocator<'a> {
         innermost.map(|entry| entry.path.clone())
     }
 
-    /// Keys directly below another.
+    /// Returns the direct child keys of `path`.
     pub fn children(&self, path: &str) -> Vec<String> {
         let inside = |entry: &TomlKeyLocation| {
             let name = entry.path.strip_prefix(path)?.strip_prefix('.')?;
@@ -87,7 +86,7 @@ impl<'a> TomlLocator<'a> {
         self.entries.iter().filter_map(inside).collect()
     }
 
-    /// Numbers that are none, or that no limit here allows, by key.
+    /// Returns errors for numbers that are not finite or exceed every limit.
     pub fn implausible_numbers(&self) -> Vec<(String, String)> {
         let mut found = Vec::new();
         for entry in self.entries.iter().filter(|entry| entry.path != "seed") {
@@ -97,7 +96,7 @@ impl<'a> TomlLocator<'a> {
             if number.is_ok_and(|number| !number.is_finite() || number.abs() > NUMBER_MAX) {
                 found.push((
                     entry.path.clone(),
-                    format!("is {value}, no number here is beyond {NUMBER_MAX:e}"),
+                    format!("is {value}, but numbers must be finite and at most {NUMBER_MAX:e}"),
                 ));
             }
         }
@@ -166,8 +165,7 @@ fn push(path: &str, spans: &[Option<std::ops::Range<usize>>], found: &mut Vec<To
     });
 }
 
-/// The key on the line of a place, where the text is no document: by its table's head and what stands
-/// before `=`.
+/// Finds the key at `offset` in text that does not parse, using the table header and the text before `=`.
 pub fn key_by_text(text: &str, offset: usize) -> Option<String> {
     let (mut head, mut rows) = (String::new(), Vec::<(String, usize)>::new());
     let line = line_of(text, offset);
@@ -188,7 +186,7 @@ pub fn key_by_text(text: &str, offset: usize) -> Option<String> {
     None
 }
 
-/// `fleet.credentials` below the second `[[fleet]]` is `fleet[1].credentials`.
+/// Adds array indexes to a table name: `fleet.credentials` under the second `[[fleet]]` is `fleet[1].credentials`.
 fn numbered(name: &str, rows: &[(String, usize)]) -> String {
     let last = rows.iter().rev().find(|(known, _)| {
         let rest = name.strip_prefix(known.as_str());
@@ -200,7 +198,7 @@ fn numbered(name: &str, rows: &[(String, usize)]) -> String {
     }
 }
 
-/// The text without a key; `None`: it is not there.
+/// Returns the text with a key removed; `None` if the key does not exist.
 pub fn without_key(text: &str, path: &str) -> Option<String> {
     let mut document: DocumentMut = text.parse().ok()?;
     let (parent, key) = path.rsplit_once('.').unwrap_or(("", path));
@@ -227,7 +225,8 @@ pub fn line_of(text: &str, offset: usize) -> usize {
 mod tests {
     use super::*;
 
-    const TEXT: &str = "name = \"x\"\n\n[run]\nthreads = 2\n\n[[fleet]]\nname = \"a\"\n[[fleet]]\nname = \"b\"\nprotocols = { mqtt5 = 1 }\n";
+    const TEXT: &str = "name = \"x\"\n\n[run]\nthreads = 2\n\n[[fleet]]\nname = \"a\"\n[[fleet]]\nname = \"b\"\n\
+         protocols = { mqtt5 = 1 }\n";
 
     #[test]
     fn maps_keys_to_lines() {

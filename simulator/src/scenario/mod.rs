@@ -1,4 +1,4 @@
-//! What a scenario file says, whether it makes sense, and where it does not.
+//! Loads and validates scenario files, and reports each error with its line and key.
 
 pub mod check;
 pub mod limits;
@@ -29,21 +29,21 @@ use crate::profiles::{self, DeviceProfile};
 use crate::trace::{self, ReplayTrace};
 use locate::TomlLocator;
 
-/// A scenario that makes sense, with everything it refers to.
+/// A validated scenario with all the files that it references.
 #[derive(Clone, Debug)]
 pub struct LoadedScenario {
     pub path: PathBuf,
     pub text: String,
     pub scenario: LoadScenario,
-    /// Every profile a fleet uses, shipped or its own.
+    /// Every profile that a fleet uses, built-in or custom.
     pub profiles: BTreeMap<String, DeviceProfile>,
-    /// Traces of the fleets that replay one, by fleet.
+    /// Replayed traces, by fleet index.
     pub traces: BTreeMap<usize, ReplayTrace>,
-    /// Secrets of the fleets that have some, by fleet.
+    /// Credentials, by fleet index.
     pub credentials: BTreeMap<usize, FleetCredentials>,
 }
 
-/// Something wrong in a file.
+/// A validation error in a file.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct FileValidationError {
     pub line: usize,
@@ -52,7 +52,7 @@ pub struct FileValidationError {
 }
 
 impl FileValidationError {
-    /// One of the file itself.
+    /// Creates an error that applies to the entire file.
     pub fn for_file(reason: String) -> Self {
         Self {
             line: 1,
@@ -74,13 +74,13 @@ impl fmt::Display for FileValidationError {
 #[derive(Debug, thiserror::Error)]
 pub enum ScenarioLoadError {
     /// The file cannot be read.
-    #[error("{path} cannot be read: {source}")]
+    #[error("failed to read {path}: {source}")]
     Unreadable {
         path: PathBuf,
         #[source]
         source: std::io::Error,
     },
-    /// It makes no sense; lines are those of the file.
+    /// The scenario is invalid. Line numbers refer to the file.
     #[error("{}", lines(path, problems))]
     Invalid {
         path: PathBuf,
@@ -92,12 +92,12 @@ fn lines(path: &Path, problems: &[FileValidationError]) -> String {
     let line = |problem: &FileValidationError| format!("{}:{problem}", path.display());
     let mut lines: Vec<String> = problems.iter().map(line).collect();
     if problems.len() >= shape::ERRORS_MAX {
-        lines.push("further mistakes are not told".to_owned());
+        lines.push("further errors are omitted".to_owned());
     }
     lines.join("\n")
 }
 
-/// Reads and checks a scenario, its own profiles, and the traces it replays.
+/// Reads and validates a scenario, its custom profiles and its traces.
 ///
 /// # Errors
 /// See [`ScenarioLoadError`].
@@ -105,7 +105,7 @@ pub fn load(path: &Path) -> Result<LoadedScenario, ScenarioLoadError> {
     parse(path, contents(path)?)
 }
 
-/// The same scenario with another text, whose traces and secrets are those that were read already.
+/// Reloads a scenario from new text, reusing the traces and credentials already read.
 ///
 /// # Errors
 /// See [`ScenarioLoadError`].
@@ -117,8 +117,7 @@ pub fn reload_with_text(loaded: LoadedScenario, text: String) -> Result<LoadedSc
     )
 }
 
-/// The scenario of a run that was driven: what its devices proved or replayed need not be there any
-/// more.
+/// Loads the scenario of a past run without its credentials and traces, which may no longer exist.
 ///
 /// # Errors
 /// See [`ScenarioLoadError`].
@@ -143,13 +142,13 @@ fn contents(path: &Path) -> Result<String, ScenarioLoadError> {
     })
 }
 
-/// What a scenario refers to.
+/// Whether the referenced files must be read or are already loaded.
 enum ReferencedFiles {
     Read,
     Known(BTreeMap<usize, ReplayTrace>, BTreeMap<usize, FleetCredentials>),
 }
 
-/// As [`load`], of a text; `path` is for messages, and where traces are looked for.
+/// Like [`load`], but from text. `path` is used in messages and to locate traces.
 ///
 /// # Errors
 /// See [`ScenarioLoadError`].
@@ -169,7 +168,7 @@ fn read(path: &Path, text: String, files: ReferencedFiles) -> Result<LoadedScena
     }
     let scenario: LoadScenario =
         toml::from_str(&text).map_err(|error| invalid(vec![syntax_error(&text, &locator, &error)]))?;
-    // Which limit a number breaks says more than that it is absurd.
+    // Range errors come first because they are more specific than the check for implausible values.
     let mut found = check::problems(&scenario);
     found.extend(locator.implausible_numbers());
     let (traces, credentials) = match files {
@@ -192,7 +191,7 @@ fn read(path: &Path, text: String, files: ReferencedFiles) -> Result<LoadedScena
     })
 }
 
-/// Traces and secrets of the fleets; a trace of several is read once.
+/// Reads the fleets' traces and credentials. A trace shared by several fleets is read once.
 fn read_referenced_files(
     path: &Path,
     scenario: &LoadScenario,
@@ -232,7 +231,7 @@ fn syntax_error(text: &str, locator: &TomlLocator<'_>, error: &toml::de::Error) 
     let key = offset.and_then(|at| locator.key_at(at).or_else(|| locate::key_by_text(text, at)));
     let message = error.message().lines().collect::<Vec<_>>().join("; ");
     let reason = match message.contains("as i128") {
-        true => "is a whole number far beyond every limit".to_owned(),
+        true => "is an integer far out of range".to_owned(),
         false => message + &offset.and_then(|at| suggest_fix(text, at)).unwrap_or_default(),
     };
     match key.as_ref().and_then(|key| offending_key(text, locator, key, error)) {
@@ -249,10 +248,10 @@ fn syntax_error(text: &str, locator: &TomlLocator<'_>, error: &toml::de::Error) 
     }
 }
 
-/// Of a table that is refused as a whole, as those with a `kind` are, the key without which it would
-/// not be refused for the same reason.
+/// When an entire table is rejected, as happens for tables with a `kind`, finds the key whose removal changes the
+/// error.
 fn offending_key(text: &str, locator: &TomlLocator<'_>, table: &str, error: &toml::de::Error) -> Option<String> {
-    // What is not there cannot be found by leaving something out; and the whole text is read for each key.
+    // Removing keys cannot locate a missing field. Large files are skipped because each key requires a full parse.
     if error.message().starts_with("missing field") || text.len() > 64 * 1024 {
         return None;
     }
@@ -264,7 +263,7 @@ fn offending_key(text: &str, locator: &TomlLocator<'_>, table: &str, error: &tom
     keys.filter(|key| !key.ends_with(".kind")).find(causes_error)
 }
 
-/// What stands at a place where TOML cannot be read, as it should be written.
+/// Suggests the correct spelling of the value at a TOML syntax error.
 fn suggest_fix(text: &str, offset: usize) -> Option<String> {
     let line = text.lines().nth(locate::line_of(text, offset) - 1)?;
     if line.contains(['“', '”', '„', '‘', '’']) {
@@ -277,7 +276,7 @@ fn suggest_fix(text: &str, offset: usize) -> Option<String> {
     suggestion.map(|suggestion| format!("; write {suggestion}"))
 }
 
-/// The JSON schema of a scenario file, for editors.
+/// The JSON schema of scenario files, for editors.
 pub fn schema() -> serde_json::Value {
     schemars::schema_for!(LoadScenario).to_value()
 }
@@ -289,12 +288,12 @@ impl LoadedScenario {
         &self.profiles[&self.scenario.fleet[fleet].profile]
     }
 
-    /// Scenario time to real time. Unit: µs.
+    /// Converts scenario time to real time, in µs.
     pub fn real_us(&self, scenario_us: u64) -> u64 {
         (scenario_us as f64 / self.scenario.compression) as u64
     }
 
-    /// Messages a second of real time that a fleet sends at factor 1.
+    /// A fleet's message rate per second of real time, at factor 1.
     pub fn rate(&self, fleet: usize) -> f64 {
         let spec = &self.scenario.fleet[fleet];
         let (Some(trace), Some(replay)) = (self.traces.get(&fleet), &spec.replay) else {
@@ -304,7 +303,7 @@ impl LoadedScenario {
         trace.rows_of(spec.count) as f64 / seconds * replay.speed * self.scenario.compression
     }
 
-    /// What is worth knowing of the traces before they are played.
+    /// Notes about the traces to show before they are replayed.
     pub fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         for (at, trace) in &self.traces {
@@ -313,7 +312,7 @@ impl LoadedScenario {
             notes.extend(trace.summary.notes.iter().map(|note| format!("{file}: {note}")));
             if (fleet.count as usize) < trace.series.len() {
                 notes.push(format!(
-                    "{file}: has {} devices, and the fleet {:?} plays the first {} of them",
+                    "{file}: has {} devices, but fleet {:?} replays only the first {}",
                     trace.series.len(),
                     fleet.name,
                     fleet.count
@@ -328,13 +327,15 @@ impl LoadedScenario {
             let speed = fleet.replay.as_ref().map_or(1.0, |replay| replay.speed);
             let seconds = trace.length_us as f64 / 1e6 / speed;
             if seconds > length {
-                notes.push(format!("{file}: lasts {seconds:.0} s, and the phases end after {length:.0} s; what comes later is not sent"));
+                notes.push(format!(
+                    "{file}: lasts {seconds:.0} s, but the phases end after {length:.0} s; later messages are not sent"
+                ));
             }
         }
         notes
     }
 
-    /// Real time to scenario time. Unit: µs.
+    /// Converts real time to scenario time, in µs.
     pub fn scenario_us(&self, real_us: u64) -> u64 {
         (real_us as f64 * self.scenario.compression) as u64
     }

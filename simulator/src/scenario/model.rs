@@ -1,8 +1,7 @@
-//! What a scenario file may say. One type per table; every key has a default or is required.
+//! The scenario file format, with one type per TOML table. Every key has a default or is required.
 //!
-//! Times are *scenario time*: with `compression = 60`, an hour of it passes in a minute. Only the
-//! deadlines under `[run]` are real time. Ranges are checked in `check`, because serde cannot say
-//! which limit a number breaks.
+//! Times are *scenario time*: with `compression = 60`, one hour passes in a minute. Only the timeouts under `[run]` are
+//! real time. Ranges are validated in `check`, because serde cannot report which limit a number exceeds.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +13,7 @@ use super::span::HumanDuration;
 use crate::profiles::DeviceProfile;
 use crate::trace::TraceTimeFormat;
 
-/// A fleet and its load over time, and what must hold in the end.
+/// A load test: fleets of devices, their load over time, and the thresholds for passing.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Scenario")]
@@ -24,17 +23,17 @@ pub struct LoadScenario {
     #[serde(default, alias = "title")]
     #[schemars(extend("aliases" = ["title"]))]
     pub description: String,
-    /// Same seed and scenario: same devices, payloads and intended times.
+    /// The same seed and scenario produce the same devices, payloads and intended send times.
     #[serde(default = "one")]
     pub seed: u64,
-    /// How much faster scenario time passes than real time. 1..=100000.
+    /// Time compression: how much faster scenario time passes than real time. 1..=100000.
     #[serde(default = "unit")]
     pub compression: f64,
     #[serde(default)]
     pub target: ScenarioTarget,
     #[serde(default)]
     pub run: GeneratorSettings,
-    /// Profiles of your own, or changed ones, by name; `sim profiles` lists those that ship.
+    /// Custom profiles, or replacements for built-in ones, by name. `sim profiles` lists the built-in profiles.
     #[serde(default)]
     pub profile: BTreeMap<String, DeviceProfile>,
     #[serde(default)]
@@ -57,25 +56,25 @@ pub struct LoadScenario {
 }
 
 impl LoadScenario {
-    /// The tenant of a fleet's devices; `None`: the cluster's default.
+    /// The tenant of a fleet's devices; `None` means the default tenant.
     pub fn tenant<'a>(&'a self, fleet: &'a ScenarioFleet) -> Option<&'a str> {
         fleet.tenant.as_deref().or(self.target.tenant.as_deref())
     }
 }
 
-/// What the fleet talks to.
+/// The server under test.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Target")]
 pub struct ScenarioTarget {
-    /// `holdfast`, or `mqtt` for any broker: telemetry only, no audit.
+    /// `holdfast`, or `mqtt` for any MQTT broker (telemetry only, no audit).
     #[serde(default)]
     pub kind: TargetKind,
-    /// Path of a `cluster.json`; fills the lists and the token below where they are empty.
+    /// Path of a `cluster.json`. It supplies the endpoint lists and the token where they are not set.
     #[serde(default)]
     pub cluster: Option<String>,
-    /// TLS. Where this table is, even an empty one, a `cluster.json` gives its TLS listeners and their
-    /// roots, and an endpoint without a scheme speaks TLS.
+    /// TLS settings. If this table is present, even empty, the TLS listeners and CA of the `cluster.json` are used, and
+    /// endpoints without a scheme use TLS.
     #[serde(default)]
     pub tls: Option<ScenarioTls>,
     /// MQTT over TCP or TLS: `host:port`, `mqtt://host:port` or `mqtts://host:port`.
@@ -84,37 +83,37 @@ pub struct ScenarioTarget {
     /// MQTT over WebSocket: `host:port`, `ws://…` or `wss://…`.
     #[serde(default)]
     pub ws: Vec<String>,
-    /// HTTP API: ingest, operator and audit. `host:port`, `http://…` or `https://…`.
+    /// HTTP API endpoints for ingest, operator requests and the audit: `host:port`, `http://…` or `https://…`.
     #[serde(default)]
     pub http: Vec<String>,
-    /// The operator's bearer token. Better: `token_env`.
+    /// The operator's bearer token. Prefer `token_env`.
     #[serde(default)]
     pub token: Option<String>,
-    /// Name of the environment variable that holds the token.
+    /// Name of the environment variable that contains the token.
     #[serde(default)]
     pub token_env: Option<String>,
-    /// Tenant of the fleets that name none; default: the cluster's `default`.
+    /// Tenant of fleets that do not set their own. Default: the cluster's `default` tenant.
     #[serde(default)]
     pub tenant: Option<String>,
-    /// Topic of telemetry where `kind` is `mqtt`; `${device}` and `${stream}` are replaced.
+    /// Telemetry topic if `kind` is `mqtt`. `${device}` and `${stream}` are substituted.
     #[serde(default = "broker_topic")]
     pub topic: String,
 }
 
-/// Whom TLS clients trust, and what they remember.
+/// Certificate verification and session resumption of TLS clients.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Tls")]
 pub struct ScenarioTls {
-    /// PEM file of the roots that may vouch for servers, relative to the scenario. Default: the
-    /// `ca` of the `cluster.json`; where there is none, this is required.
+    /// PEM file with the trusted CA certificates, relative to the scenario. Default: the `ca` of the `cluster.json`.
+    /// Required if there is none.
     pub roots_file: Option<String>,
-    /// The name that is asked for and that certificates must have. Default: the host of each endpoint.
+    /// The server name that is requested and that certificates must match. Default: the host of each endpoint.
     pub server_name: Option<String>,
-    /// Whether a device that comes back resumes its session, where the server gives tickets.
+    /// Whether a reconnecting device resumes its TLS session, if the server issues tickets.
     pub resume: bool,
-    /// Takes any certificate by anybody: whoever is on the way can read and change everything,
-    /// tokens included. For a server whose certificate nobody can check.
+    /// Disables certificate verification. Anyone on the network path can then read and modify all traffic, including
+    /// tokens. Use only if the server's certificate cannot be verified.
     pub insecure_accept_any_certificate: bool,
 }
 
@@ -137,39 +136,39 @@ pub enum TargetKind {
     Mqtt,
 }
 
-/// How the fleet is driven. These times are real time.
+/// Settings of the load generator. These times are real time.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Run")]
 pub struct GeneratorSettings {
-    /// `open`: every send has its intended time. `closed`: each device keeps its window full,
-    /// which hides stalls and is labelled as such.
+    /// `open`: every message has an intended send time. `closed`: each device keeps its window full, which hides server
+    /// stalls; reports label this mode.
     #[serde(rename = "loop")]
     pub mode: LoopMode,
-    /// Processes that share the fleet. 1..=64.
+    /// Number of processes that share the fleet. 1..=64.
     pub workers: u16,
-    /// Threads of each process. 1..=64.
+    /// Threads per process. 1..=64.
     pub threads: u16,
-    /// Connections opened a second, over all workers, outside ramps and storms.
+    /// Connections opened per second across all workers, outside ramps and storms.
     pub connect_rate: f64,
-    /// TCP connect, CONNECT and CONNACK together.
+    /// Timeout for TCP connect, CONNECT and CONNACK combined.
     pub connect_timeout: HumanDuration,
-    /// Silence on something awaited, after which a connection is given up and the rest sent again.
+    /// Time without an expected response after which the device reconnects and resends unacknowledged messages.
     pub ack_timeout: HumanDuration,
-    /// Full-jitter back-off: each wait is a random part of this, doubled per failure …
+    /// Initial limit of the reconnect backoff. Each wait is random up to the limit, which doubles after each failure.
     pub backoff: HumanDuration,
-    /// … up to this.
+    /// Maximum limit of the reconnect backoff.
     pub backoff_max: HumanDuration,
-    /// How long unanswered operations may take after the last phase.
+    /// How long to wait for unanswered operations after the last phase.
     pub drain: HumanDuration,
-    /// Source addresses to connect from, in turn: addresses, ranges such as `127.0.1.0/24`, or the
-    /// names of interfaces, which stand for their IPv4 addresses.
+    /// Source addresses to connect from, used round-robin: addresses, ranges such as `127.0.1.0/24`, or interface
+    /// names, which expand to their IPv4 addresses.
     pub source_addresses: Vec<String>,
-    /// Serves `/metrics` of the simulator here, e.g. `127.0.0.1:9464`.
+    /// Address at which the simulator serves its `/metrics`, e.g. `127.0.0.1:9464`.
     pub metrics: Option<String>,
-    /// How often `/metrics` of every node is read.
+    /// Interval for scraping each node's `/metrics`.
     pub scrape_interval: HumanDuration,
-    /// Scenario time from which devices with `[connectivity]` stay online. Default: they never do.
+    /// Scenario time from which devices with `[connectivity]` stay online. Default: outages continue until the end.
     pub outages_until: Option<HumanDuration>,
 }
 
@@ -210,114 +209,113 @@ impl Default for GeneratorSettings {
     }
 }
 
-/// Many devices of one profile.
+/// A group of devices with the same profile.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Fleet")]
 pub struct ScenarioFleet {
     pub name: String,
     pub profile: String,
-    /// 1..=1000000 over all fleets.
+    /// Number of devices. 1..=1000000 across all fleets.
     #[schemars(range(min = 1, max = DEVICES_MAX))]
     pub count: u32,
-    /// Device ids; `${n}` is the number, `${n:5}` padded with zeros. Default: the fleet's name.
+    /// Device ID pattern. `${n}` is the device number, and `${n:5}` pads it with zeros. Default: the fleet's name
+    /// followed by `-${n}`.
     #[serde(default)]
     pub id: Option<String>,
-    /// The first number.
+    /// The first device number.
     #[serde(default = "one_u32")]
     pub first: u32,
-    /// How they speak, with weights: `{ mqtt5 = 3, mqtt311 = 1, http = 1 }`.
+    /// Protocols with their weights: `{ mqtt5 = 3, mqtt311 = 1, http = 1 }`.
     #[serde(default = "mqtt5_only")]
     pub protocols: BTreeMap<DeviceProtocol, u32>,
-    /// Places in the target's lists, from 0, that these devices use; default all. A device begins at
-    /// its own and goes round when it fails.
+    /// Zero-based indexes into the target's endpoint lists that these devices use. Default: all. Each device starts at
+    /// its own endpoint and moves to the next after a failure.
     #[serde(default)]
     pub endpoints: Vec<usize>,
-    /// Tenant of its devices, instead of the target's. They say `DEVICE@TENANT` as user name; where
-    /// `username` is given that has to tell it.
+    /// Tenant of the fleet's devices; overrides the target's. Devices send `DEVICE@TENANT` as the user name. If
+    /// `username` is set, it must include the tenant.
     #[serde(default)]
     pub tenant: Option<String>,
-    /// `${device}` is replaced.
+    /// MQTT user name. `${device}` is substituted.
     #[serde(default)]
     pub username: Option<String>,
     #[serde(default)]
     pub password: Option<String>,
-    /// What the devices prove who they are with, instead of a password that is the same for all.
+    /// Per-device credentials, instead of a shared password.
     #[serde(default)]
     pub credentials: Option<CredentialsSpec>,
-    /// Messages a second over the whole fleet at factor 1; instead of the profile's intervals.
+    /// Messages per second for the entire fleet at factor 1. Overrides the profile's intervals.
     #[serde(default)]
     pub rate: Option<f64>,
-    /// Between two messages of a device; instead of the profile's.
+    /// Time between a device's messages. Overrides the profile.
     #[serde(default)]
     pub interval: Option<HumanDuration>,
-    /// Payloads are padded to this. Instead of the profile's size. 0..=262144.
+    /// Size in bytes to which payloads are padded. Overrides the profile. 0..=262144.
     #[serde(default)]
     #[schemars(range(max = PAYLOAD_BYTES_MAX))]
     pub payload_bytes: Option<u32>,
-    /// 0 or 1; instead of the profile's.
+    /// MQTT QoS: 0 or 1. Overrides the profile.
     #[serde(default)]
     pub qos: Option<u8>,
-    /// Unacknowledged publishes of a device. 1..=1024, and what the server allows.
+    /// Maximum unacknowledged publishes per device. 1..=1024, and at most what the server allows.
     #[serde(default = "window")]
     #[schemars(range(min = 1, max = WINDOW_MAX))]
     pub window: u16,
-    /// What becomes of a message that falls due while the window is full.
+    /// How to handle a message that becomes due while the window is full.
     #[serde(default)]
     pub overflow: WindowOverflow,
-    /// With `overflow = "drop"`: how long a message waits for room before it is dropped. 0s..=1h.
+    /// With `overflow = "drop"`: how long a message waits for window capacity before it is dropped. 0s..=1h.
     #[serde(default)]
     pub stale_after: Option<HumanDuration>,
-    /// Whether messages carry ids, so that repetitions are stored once. Instead of the profile's.
+    /// Whether messages carry IDs, so that retransmissions are stored only once. Overrides the profile.
     #[serde(default)]
     pub message_ids: Option<bool>,
-    /// Messages kept while offline; beyond, the oldest are dropped and counted. Instead of the profile's.
+    /// Number of messages queued while offline. On overflow, the oldest are dropped and counted. Overrides the profile.
     #[serde(default)]
     #[schemars(range(max = OFFLINE_QUEUE_MAX))]
     pub offline_queue: Option<u32>,
-    /// 2s..=18h.
+    /// MQTT keep-alive interval. 2s..=18h.
     #[serde(default = "keep_alive")]
     pub keep_alive: HumanDuration,
     #[serde(default = "session_expiry")]
     pub session_expiry: HumanDuration,
-    /// When its devices connect, from the beginning of the run, at the connect rate. Default: with
-    /// the others.
+    /// Time after the start of the run at which the fleet's devices begin connecting, at the connect rate. Default:
+    /// together with the other fleets.
     #[serde(default)]
     pub joins: Option<HumanDuration>,
-    /// When they say goodbye, from the beginning of the run. Default: at its end.
+    /// Time after the start of the run at which the devices disconnect. Default: at the end of the run.
     #[serde(default)]
     pub leaves: Option<HumanDuration>,
-    /// CSV of a recorded trace: `device,time,payload`; instead of the profile's streams. Relative
-    /// to the scenario file.
+    /// Replays a recorded CSV trace (`device,time,payload`) instead of the profile's streams. The path is relative to
+    /// the scenario file.
     #[serde(default)]
     pub replay: Option<ReplaySpec>,
-    /// What this fleet is held to by itself, beside the thresholds of the whole run.
+    /// Thresholds for this fleet, in addition to those of the entire run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub thresholds: Option<ScopedThresholds>,
 }
 
-/// Where the secrets of a fleet's devices come from: one of `group_key_file`, `group_key_env`,
-/// `keys_file` and `certificates`. Paths are relative to the scenario; a file with secrets that
-/// others may read is refused.
+/// The source of a fleet's device credentials: exactly one of `group_key_file`, `group_key_env`, `keys_file` and
+/// `certificates`. Paths are relative to the scenario. Secret files that other users can read are rejected.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct CredentialsSpec {
-    /// File with the base64 of a key; each device's own is HMAC-SHA256 of its id by this one, in
-    /// base64, as in enrollment groups.
+    /// File with a base64 group key. Each device's key is the base64 HMAC-SHA256 of its ID under the group key, as in
+    /// enrollment groups.
     pub group_key_file: Option<String>,
-    /// The same, from an environment variable.
+    /// Environment variable with a base64 group key.
     pub group_key_env: Option<String>,
-    /// CSV with the columns `device` and `key`, keys in base64.
+    /// CSV file with the columns `device` and `key`. Keys are base64.
     pub keys_file: Option<String>,
-    /// Directory with `device-ID.pem` and `device-ID.key`, as `holdfast cert issue --device` makes
-    /// them. Needs TLS.
+    /// Directory with `device-ID.pem` and `device-ID.key`, as created by `holdfast cert issue --device`. Requires TLS.
     pub certificates: Option<String>,
-    /// How a key is presented.
+    /// How a device authenticates with its key.
     #[serde(rename = "as")]
     pub present: KeyPresentation,
-    /// How long a token counts from when the device connects. 1m..=366d.
+    /// Lifetime of a token from the time the device connects. 1m..=366d.
     pub token_lifetime: HumanDuration,
-    /// Before the run, registers every device and tells the cluster its key or certificate over HTTP.
+    /// Register every device and its key or certificate over HTTP before the run.
     pub register: bool,
 }
 
@@ -339,40 +337,40 @@ impl Default for CredentialsSpec {
 #[serde(rename_all = "kebab-case")]
 #[schemars(rename = "Present")]
 pub enum KeyPresentation {
-    /// A shared access signature that the key has signed.
+    /// A shared access signature signed with the key.
     #[default]
     Token,
-    /// The key itself as password.
+    /// The key itself as the password.
     Key,
 }
 
-/// A device's way with more than the server takes.
+/// How a device handles messages when its window is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[schemars(rename = "Overflow")]
 pub enum WindowOverflow {
-    /// It is sent as soon as there is room, and its latency counts from when it was due. After a
-    /// refusal the device pauses.
+    /// Send the message as soon as the window has capacity; its latency counts from its due time. The device pauses
+    /// after a rejection.
     #[default]
     Wait,
-    /// It is dropped and counted, at once or `stale_after` later; refusals change nothing. For load
-    /// beyond what a server takes.
+    /// Drop and count the message, immediately or after `stale_after`. Rejections cause no pause. Use this for overload
+    /// tests.
     Drop,
 }
 
-/// A recorded trace and how fast it is played.
+/// A recorded trace and its replay settings.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Replay")]
 pub struct ReplaySpec {
     pub file: String,
-    /// Unit or form of the times, where the trace leaves it open.
+    /// Unit or format of the timestamps, if the trace is ambiguous.
     #[serde(default)]
     pub time: Option<TraceTimeFormat>,
-    /// 2 plays twice as fast. 0.001..=100000.
+    /// Replay speed: 2 is twice as fast. 0.001..=100000.
     #[serde(default = "unit")]
     pub speed: f64,
-    /// Begin again at the end.
+    /// Restart the trace when it ends.
     #[serde(default)]
     pub repeat: bool,
 }
@@ -401,7 +399,7 @@ impl DeviceProtocol {
         }
     }
 
-    /// The target's list of endpoints for it.
+    /// Name of the target's endpoint list for this protocol.
     pub fn list(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -419,8 +417,8 @@ impl DeviceProtocol {
     }
 }
 
-/// A stretch of the run. Factors multiply the rate of every fleet that is not aligned to a clock.
-/// Which of the optional keys belong to which kind is said beside them.
+/// One phase of the run. Factors multiply the rate of every fleet that is not aligned to the clock. Each optional key
+/// lists the phase kinds that it applies to.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Phase")]
@@ -429,43 +427,43 @@ pub struct LoadPhase {
     #[serde(alias = "for")]
     #[schemars(extend("aliases" = ["for"]))]
     pub duration: HumanDuration,
-    /// Shown in reports; default: the kind.
+    /// Shown in reports. Default: the kind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// ramp: factor at the beginning (0).
+    /// ramp: factor at the start (default 0).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<f64>,
-    /// ramp: factor at the end (1).
+    /// ramp: factor at the end (default 1).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<f64>,
-    /// steady, reconnect-storm: factor throughout (1); burst: within a burst (required).
+    /// steady, reconnect-storm: constant factor (default 1). burst: factor during a burst (required).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub factor: Option<f64>,
-    /// burst: how long each lasts (required).
+    /// burst: duration of each burst (required).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub length: Option<HumanDuration>,
-    /// burst: from one to the next (required).
+    /// burst: time from the start of one burst to the next (required).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub every: Option<HumanDuration>,
-    /// diurnal: the lowest factor (0.2).
+    /// diurnal: the lowest factor (default 0.2).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub low: Option<f64>,
-    /// diurnal: the highest factor (1).
+    /// diurnal: the highest factor (default 1).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub high: Option<f64>,
-    /// diurnal: from peak to peak (24h).
+    /// diurnal: time from peak to peak (default 24h).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub period: Option<HumanDuration>,
-    /// diurnal: when the first peak is, from the beginning of the phase (18h).
+    /// diurnal: time of the first peak after the start of the phase (default 18h).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peak: Option<HumanDuration>,
-    /// reconnect-storm: share of the devices that lose their connections (1).
+    /// reconnect-storm: fraction of devices that lose their connection (default 1).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share: Option<f64>,
-    /// reconnect-storm: within which time they lose them (0s).
+    /// reconnect-storm: period over which the disconnects are spread (default 0s).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub over: Option<HumanDuration>,
-    /// What the messages that fall due in this phase are held to, beside the thresholds of the whole run.
+    /// Thresholds for the messages due in this phase, in addition to those of the entire run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub thresholds: Option<ScopedThresholds>,
 }
@@ -474,17 +472,17 @@ pub struct LoadPhase {
 #[serde(rename_all = "kebab-case")]
 #[schemars(rename = "PhaseWord")]
 pub enum LoadPhaseKind {
-    /// The factor goes evenly from one value to another; devices that are not connected yet
-    /// connect evenly over it.
+    /// The factor changes linearly from one value to another. Devices that are not yet connected connect evenly during
+    /// the phase.
     Ramp,
     Steady,
-    /// `factor` for `length`, every `every`; 1 between.
+    /// Uses `factor` for `length` once per `every`, and factor 1 in between.
     Burst,
-    /// A day's curve between `low` and `high`.
+    /// A daily curve between `low` and `high`.
     Diurnal,
-    /// A share of the devices loses its connections without a farewell.
+    /// A fraction of the devices drop their connections without DISCONNECT.
     ReconnectStorm,
-    /// Nothing new is sent.
+    /// No new messages are sent.
     Drain,
 }
 
@@ -507,28 +505,28 @@ impl LoadPhase {
     }
 }
 
-/// What an operator does meanwhile over HTTP, a second, over all fleets that obey.
+/// Operator requests sent over HTTP during the run. Rates are per second, across all fleets that support the request.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Operator")]
 pub struct OperatorSettings {
-    /// Changes of desired properties.
+    /// Desired property changes per second.
     pub desired_rate: f64,
-    /// Reads of twins, at any node.
+    /// Twin reads per second, on any node.
     pub read_rate: f64,
-    /// Method calls.
+    /// Method calls per second.
     pub method_rate: f64,
-    /// Devices whose desired `firmware` is changed, once each, spread over the run. Share, 0..=1.
+    /// Fraction of devices whose desired `firmware` is changed once during the run. 0..=1.
     pub firmware_share: f64,
 }
 
-/// A job that the operator begins. Beside these keys it has those of a file for `holdfast job run`.
+/// A job that the operator starts. In addition to these keys, it takes those of a file for `holdfast job run`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Job")]
 pub struct ScenarioJob {
-    /// When it begins, from the beginning of the run.
+    /// Start time, after the start of the run.
     pub at: HumanDuration,
-    /// For the devices of this fleet. Default: for all of the run; `where` or `devices` say it otherwise.
+    /// Target the devices of this fleet. Default: all devices of the run, unless `where` or `devices` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fleet: Option<String>,
     /// Fleets on whose every device the job must be done; otherwise the audit fails.
@@ -538,13 +536,13 @@ pub struct ScenarioJob {
     pub order: serde_json::Map<String, serde_json::Value>,
 }
 
-/// What decides pass or fail; what is left out is not judged.
+/// Thresholds that decide whether the run passes. Omitted thresholds are not evaluated.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Thresholds")]
 pub struct RunThresholds {
-    /// Latency of telemetry from its intended time; what was never sent or answered counts with the time that
-    /// it waited.
+    /// Maximum p50 telemetry latency from the intended send time. Unsent and unanswered messages count with the time
+    /// that they waited.
     #[serde(alias = "latency_p50_max")]
     #[schemars(extend("aliases" = ["latency_p50_max"]))]
     pub latency_p50: Option<HumanDuration>,
@@ -555,31 +553,32 @@ pub struct RunThresholds {
     #[schemars(extend("aliases" = ["latency_p999_max"]))]
     pub latency_p999: Option<HumanDuration>,
     pub latency_max: Option<HumanDuration>,
-    /// Acknowledged messages a second, mean over the phases that send.
+    /// Minimum acknowledged messages per second, averaged over the sending phases.
     pub throughput_min: Option<f64>,
-    /// Share of telemetry that was refused.
+    /// Maximum fraction of telemetry that is rejected.
     pub refused_share_max: Option<f64>,
-    /// Share of telemetry that was never answered, or waited for the server and was never sent.
+    /// Maximum fraction of telemetry that is never answered, or that waits for the server and is never sent.
     pub unknown_share_max: Option<f64>,
-    /// Share of devices that were connected when sending ended.
+    /// Minimum fraction of devices that are connected when sending ends.
     pub connected_share_min: Option<f64>,
-    /// Connections lost that no phase or profile asked for.
+    /// Maximum number of lost connections, excluding those caused by a phase or profile.
     pub disconnects_max: Option<u64>,
-    /// The 99th percentile of the generator's own delay.
+    /// Maximum p99 send lag, the generator's own delay.
     #[serde(alias = "send_lag_p99_max")]
     #[schemars(extend("aliases" = ["send_lag_p99_max"]))]
     pub send_lag_p99: Option<HumanDuration>,
-    /// Growth of resident memory of any node, MiB an hour, where the confidence allows a verdict.
+    /// Maximum growth of any node's resident memory, in MiB per hour. Evaluated only if the estimate is statistically
+    /// reliable.
     pub memory_growth_max: Option<f64>,
-    /// Those of these limits that end the run as soon as they are broken. Judged once a second over everything so
-    /// far, from `abort_after` on.
+    /// Thresholds that abort the run as soon as they are exceeded. They are evaluated once per second on the cumulative
+    /// results, starting at `abort_after`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub abort_on: Vec<AbortOn>,
-    /// Real time.
+    /// Real time after which `abort_on` is evaluated.
     pub abort_after: Option<HumanDuration>,
 }
 
-/// What a fleet or a phase may be held to by itself; the keys mean what they mean for the whole run.
+/// Thresholds for a single fleet or phase. The keys have the same meaning as for the entire run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Limits")]
@@ -600,7 +599,7 @@ pub struct ScopedThresholds {
 }
 
 impl RunThresholds {
-    /// Those that a fleet or a phase may have as well.
+    /// The subset of thresholds that also exists for fleets and phases.
     pub fn limits(&self) -> ScopedThresholds {
         ScopedThresholds {
             latency_p50: self.latency_p50,
@@ -614,7 +613,7 @@ impl RunThresholds {
     }
 }
 
-/// A limit that can be judged while the run goes on.
+/// A threshold that can be evaluated during the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AbortOn {
@@ -626,19 +625,19 @@ pub enum AbortOn {
     DisconnectsMax,
 }
 
-/// Reading the cluster back.
+/// Settings of the audit, which reads data back from the cluster.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Audit")]
 pub struct ScenarioAudit {
     pub enabled: bool,
-    /// Samples during the run; `0s`: none.
+    /// Interval of sampled audits during the run; `0s` disables them.
     pub sample_interval: HumanDuration,
     /// Devices per sample. 1..=1000.
     pub sample_devices: u32,
-    /// For one request over all nodes.
+    /// Deadline of one read request across all nodes.
     pub read_deadline: HumanDuration,
-    /// How long a desired change may take to reach a connected device.
+    /// Time allowed for a desired property change to reach a connected device.
     pub desired_deadline: HumanDuration,
 }
 
@@ -654,13 +653,13 @@ impl Default for ScenarioAudit {
     }
 }
 
-/// What is kept of the history while the run goes on.
+/// Retention of the history during the run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "HistoryKeep")]
 pub struct HistoryRetention {
-    /// Bytes on disk, e.g. `10000000000`; beyond, the oldest segments are deleted and not audited.
-    /// Default: everything is kept.
+    /// Maximum bytes on disk, e.g. `10000000000`. Beyond this, the oldest segments are deleted and not audited.
+    /// Default: unlimited.
     pub bytes_max: Option<u64>,
 }
 

@@ -1,24 +1,24 @@
-//! What a command line changes in a scenario. The changed text is what is run, kept and sent to
-//! workers, so that a run can be repeated from its directory alone.
+//! Applies command-line overrides to a scenario. The modified text is run, stored and sent to workers, so a run can be
+//! repeated from its directory alone.
 
 use std::path::{Path, PathBuf};
 
 use toml_edit::{value, Array, DocumentMut, Item, Table};
 
-/// `None`, or empty: as the file says.
+/// Command-line overrides. `None` or empty keeps the file's value.
 #[derive(Clone, Debug, Default)]
 pub struct ScenarioOverrides {
     pub cluster: Option<PathBuf>,
     pub mqtt: Vec<String>,
     pub ws: Vec<String>,
     pub http: Vec<String>,
-    /// Of the fleets that name none.
+    /// Tenant of fleets that do not set their own.
     pub tenant: Option<String>,
-    /// Any broker: telemetry only.
+    /// Target a plain MQTT broker, with telemetry only.
     pub broker: bool,
-    /// TLS: the cluster's TLS listeners, and endpoints without a scheme.
+    /// Use the cluster's TLS listeners, and TLS for endpoints without a scheme.
     pub tls: bool,
-    /// Who may vouch for servers; TLS as well.
+    /// File with trusted CA certificates; implies TLS.
     pub roots: Option<PathBuf>,
     pub seed: Option<u64>,
     pub workers: Option<u16>,
@@ -30,10 +30,10 @@ pub struct ScenarioOverrides {
 }
 
 impl ScenarioOverrides {
-    /// The scenario with its changes, and with the paths in it made absolute.
+    /// Returns the scenario text with the overrides applied and its paths made absolute.
     ///
     /// # Errors
-    /// The text is not TOML.
+    /// Fails if the text is not valid TOML.
     pub fn apply(&self, text: &str, path: &Path) -> Result<String, toml_edit::TomlError> {
         let mut document: DocumentMut = text.parse()?;
         let base = path.parent().unwrap_or(Path::new("."));
@@ -92,7 +92,7 @@ impl ScenarioOverrides {
         if let Some(cluster) = &self.cluster {
             let absolute_path = std::path::absolute(cluster).unwrap_or_else(|_| cluster.clone());
             target["cluster"] = value(absolute_path.display().to_string());
-            // What the file says of another cluster is of no use now.
+            // Drop the file's settings for the previous cluster.
             for key in ["mqtt", "ws", "http"] {
                 target.remove(key);
             }
@@ -108,7 +108,7 @@ impl ScenarioOverrides {
             for key in ["cluster", "token", "token_env", "http", "tenant"] {
                 target.remove(key);
             }
-            // Addresses of a Holdfast are of no use where others are given.
+            // The Holdfast addresses do not apply if broker addresses are given.
             if !self.mqtt.is_empty() {
                 target.remove("ws");
                 target.remove("tls");
@@ -141,9 +141,8 @@ impl ScenarioOverrides {
         }
     }
 
-    /// What any broker can do of the scenario: nobody operates it or registers devices, which are of no
-    /// tenant; devices that would speak HTTP
-    /// speak MQTT 5, and where no WebSocket address is known, those of WebSocket use TCP.
+    /// Reduces the scenario to what a plain broker supports: no operator, registration or tenants. HTTP devices use
+    /// MQTT 5, and WebSocket devices use TCP if there is no WebSocket endpoint.
     fn telemetry_only(&self, document: &mut DocumentMut) {
         document.remove("operator");
         let target = document.get("target").and_then(Item::as_table_like);
@@ -158,7 +157,7 @@ impl ScenarioOverrides {
             return;
         };
         for fleet in fleets.iter_mut() {
-            // Tenants are unknown there, and so is how many endpoints a Holdfast had.
+            // Tenants and endpoint indexes do not apply to a plain broker.
             fleet.remove("tenant");
             fleet.remove("endpoints");
             if let Some(credentials) = fleet.get_mut("credentials").and_then(Item::as_table_like_mut) {
@@ -177,15 +176,15 @@ impl ScenarioOverrides {
     }
 }
 
-/// A table of the document, made when it is not there.
+/// Returns a table of the document, creating it if needed.
 fn table<'a>(document: &'a mut Table, name: &str) -> &'a mut Table {
     let entry = document.entry(name).or_insert_with(toml_edit::table);
     if entry.as_table().is_none() {
-        // An inline table becomes one of its own, so that keys can be added.
+        // Convert an inline table to a regular one so that keys can be added.
         let inline = std::mem::take(entry).into_table().unwrap_or_default();
         *entry = Item::Table(inline);
     }
-    entry.as_table_mut().expect("it was just made a table")
+    entry.as_table_mut().expect("the entry was just converted to a table")
 }
 
 #[cfg(test)]
@@ -212,16 +211,17 @@ mod tests {
         assert_eq!(scenario.run.mode, super::super::LoopMode::Closed);
         assert!(!scenario.audit.enabled);
         assert!(scenario.target.ws.is_empty() && scenario.operator.desired_rate == 0.0);
-        // Comments of the file stay.
+        // Comments in the file are preserved.
         assert!(text.contains("# devices connect"));
     }
 
-    /// The file that drives a Holdfast drives any broker: what only a Holdfast can do is left out.
+    /// A scenario for Holdfast also runs against a plain broker, without the Holdfast-only features.
     #[test]
     fn any_scenario_runs_against_a_plain_broker() {
-        let text = "name = \"x\"\noperator = { read_rate = 1 }\n[target]\nws = [\"h:2\"]\nhttp = [\"h:3\"]\ntoken_env = \"T\"\n\
-                    [[fleet]]\nname = \"a\"\nprofile = \"constant\"\ncount = 2\nprotocols = { mqtt5 = 1, http = 2, mqtt311-ws = 3 }\n\
-                    [[fleet]]\nname = \"b\"\nprofile = \"gateway\"\ncount = 1\n[[phase]]\nkind = \"steady\"\nduration = \"1s\"\n";
+        let text = "name = \"x\"\noperator = { read_rate = 1 }\n[target]\nws = [\"h:2\"]\nhttp = [\"h:3\"]\n\
+             token_env = \"T\"\n[[fleet]]\nname = \"a\"\nprofile = \"constant\"\ncount = 2\n\
+             protocols = { mqtt5 = 1, http = 2, mqtt311-ws = 3 }\n[[fleet]]\nname = \"b\"\nprofile = \"gateway\"\n\
+             count = 1\n[[phase]]\nkind = \"steady\"\nduration = \"1s\"\n";
         let protocols = |overrides: ScenarioOverrides| {
             let changed = overrides.apply(text, Path::new("/x.toml")).unwrap();
             let loaded = super::super::parse(Path::new("/x.toml"), changed).unwrap();
@@ -255,7 +255,7 @@ mod tests {
         );
     }
 
-    /// TLS goes with the addresses that the command line names, and secrets stay where they are.
+    /// TLS settings follow the addresses on the command line, and credential paths keep pointing to the same files.
     #[test]
     fn tls_follows_the_addresses() {
         let text = "name = \"x\"\n[target]\ncluster = \"hf\"\ntls = { roots_file = \"r.pem\", resume = false }\n\

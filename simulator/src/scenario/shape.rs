@@ -1,16 +1,15 @@
-//! Whether a file has the shape of its schema: keys that nobody knows, values of another kind. All of it
-//! is told at once, with what was probably meant; the reader of the types behind the schema stops at the
-//! first.
+//! Validates a TOML file against its JSON schema to find unknown keys and wrong types. Unlike serde, which stops at the
+//! first error, it reports all errors together, with suggestions.
 
 use serde_json::Value as Schema;
 use toml::{Table, Value};
 
 use super::{check::KeyedError, HumanDuration};
 
-/// Mistakes told of one file.
+/// Maximum number of errors reported per file.
 pub const ERRORS_MAX: usize = 100;
 
-/// Keys are written as `fleet[1].count`.
+/// Returns the schema violations. Keys are written as `fleet[1].count`.
 pub fn problems(document: &Table, schema: &Schema) -> Vec<KeyedError> {
     let mut validator = SchemaValidator {
         root: schema,
@@ -50,7 +49,7 @@ impl<'a> SchemaValidator<'a> {
         if let Some(names) = schema["enum"].as_array() {
             return self.enum_value(value, names.iter().filter_map(Schema::as_str).collect(), path);
         }
-        // `["integer", "null"]` is what may be left out.
+        // A type such as `["integer", "null"]` marks an optional key.
         let kind = match &schema["type"] {
             Schema::Array(kinds) => kinds.iter().filter_map(Schema::as_str).find(|kind| *kind != "null"),
             kind => kind.as_str(),
@@ -60,7 +59,10 @@ impl<'a> SchemaValidator<'a> {
             (Some("array"), Value::Array(items)) => self.items(items, schema, path),
             (Some("array"), Value::Table(_)) => {
                 let name = path.rsplit('.').next().unwrap_or(path);
-                self.reject(path, format!("is one table; there can be several: write [[{name}]]"));
+                self.reject(
+                    path,
+                    format!("is a single table, but must be an array of tables: write [[{name}]]"),
+                );
             }
             (Some("integer"), Value::Integer(number)) => self.integer(*number, schema, path),
             (Some("string"), Value::String(_))
@@ -79,7 +81,13 @@ impl<'a> SchemaValidator<'a> {
                 }
             }
             Value::Integer(_) | Value::Float(_) => {
-                self.reject(path, format!("invalid type: {value} is no length of time without its unit; write \"{value}s\", or ms, m, h, d"));
+                self.reject(
+                    path,
+                    format!(
+                        "invalid type: {value} is not a duration because it has no unit; write \
+                     \"{value}s\", or use ms, m, h or d"
+                    ),
+                );
             }
             value => self.reject(path, type_mismatch("string", value)),
         }
@@ -94,9 +102,9 @@ impl<'a> SchemaValidator<'a> {
         };
         let high = schema["maximum"].as_u64().unwrap_or(of_format);
         let low = schema["minimum"].as_i64().unwrap_or(i64::MIN);
-        // Within what the type holds, more is said where ranges are checked.
+        // Values that fit the integer type get a more specific error from the range checks.
         if number < low.min(0) || number > 0 && number as u64 > of_format {
-            self.reject(path, format!("is {number}, allowed is {low}..={high}"));
+            self.reject(path, format!("is {number}, but must be in {low}..={high}"));
         }
     }
 
@@ -105,7 +113,10 @@ impl<'a> SchemaValidator<'a> {
             .as_u64()
             .filter(|max_items| items.len() as u64 > *max_items)
         {
-            return self.reject(path, format!("there are {}, allowed is up to {max_items}", items.len()));
+            return self.reject(
+                path,
+                format!("has {} entries, but the maximum is {max_items}", items.len()),
+            );
         }
         for (at, item) in items.iter().enumerate() {
             self.value(item, &schema["items"], &format!("{path}[{at}]"));
@@ -183,7 +194,7 @@ impl<'a> SchemaValidator<'a> {
         if names.len() >= choices.len() {
             return self.enum_value(value, names, path);
         }
-        // Tables that tell their kind. What has none of these shapes is left to whoever reads the types.
+        // Tables tagged with a `kind`. Other values are left to serde.
         let Some(kind) = value.get("kind").and_then(Value::as_str) else {
             return;
         };
@@ -210,7 +221,7 @@ impl<'a> SchemaValidator<'a> {
     }
 }
 
-/// The known name that a mistyped one was meant to be.
+/// Returns the known name closest to a misspelled one.
 fn nearest<'n>(name: &str, known: &[&'n str]) -> Option<&'n str> {
     let distances = known
         .iter()
@@ -222,8 +233,8 @@ fn nearest<'n>(name: &str, known: &[&'n str]) -> Option<&'n str> {
 fn unknown(what: &str, name: &str, known: &[&str]) -> String {
     let all = known.join(", ");
     match nearest(name, known) {
-        Some(near) => format!("unknown {what} `{name}`; did you mean `{near}`? There are {all}"),
-        None => format!("unknown {what} `{name}`; there are {all}"),
+        Some(near) => format!("unknown {what} `{name}`; did you mean `{near}`? Expected one of {all}"),
+        None => format!("unknown {what} `{name}`; expected one of {all}"),
     }
 }
 
@@ -259,7 +270,7 @@ pub fn parse_boolean(text: &str) -> Option<&'static str> {
     }
 }
 
-/// The number that people mean by `10k`, `1_000`, `4 KiB`, `1,5` or `5%`, as TOML has it.
+/// Converts informal numbers such as `10k`, `1_000`, `4 KiB`, `1,5` or `5%` to TOML syntax.
 pub fn number(text: &str) -> Option<String> {
     let text = text.trim().trim_end_matches("/s");
     let end = text.find(|c: char| !(c.is_ascii_digit() || matches!(c, '.' | ',' | '_' | ' ' | '-')));
@@ -270,7 +281,7 @@ pub fn number(text: &str) -> Option<String> {
         digits.rsplit(',').next().map_or(0, str::len),
     ) {
         (0, _) => {}
-        // 1,500 may be both.
+        // In `1,500` the comma may be a decimal or a thousands separator.
         (1, 3) => return None,
         (1, _) => digits = digits.replace(',', "."),
         _ => digits = digits.replace(',', ""),

@@ -1,4 +1,4 @@
-//! A length of time as people write it: `500ms`, `90s`, `15m`, `24h`, `7d`.
+//! Human-readable durations such as `500ms`, `90s`, `15m`, `24h` and `7d`.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,14 +8,14 @@ use std::time::Duration;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Longest span that can be written. Ten years.
+/// The longest supported duration: ten years.
 pub const SPAN_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct HumanDuration(pub Duration);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no length of time: {reason}, such as \"500ms\", \"15m\" or \"1h 30m\", up to 3650d")]
+#[error("{text:?} is not a valid duration: {reason}, such as \"500ms\", \"15m\" or \"1h 30m\", up to 3650d")]
 pub struct ParseDurationError {
     text: String,
     reason: &'static str,
@@ -42,7 +42,7 @@ impl HumanDuration {
 impl FromStr for HumanDuration {
     type Err = ParseDurationError;
 
-    /// One or more numbers, each with its unit.
+    /// Parses one or more numbers, each followed by a unit.
     fn from_str(text: &str) -> Result<Self, ParseDurationError> {
         let bad = |reason| ParseDurationError {
             text: text.chars().take(60).collect(),
@@ -60,19 +60,18 @@ impl FromStr for HumanDuration {
             let (number, remainder) = rest.split_at(end);
             let end = remainder.find(|c: char| !c.is_alphabetic()).unwrap_or(remainder.len());
             let seconds = unit(&remainder[..end]).ok_or_else(|| bad(UNITS))?;
-            let number =
-                amount(number.trim()).ok_or_else(|| bad("write the number plainly, with a point for decimals"))?;
+            let number = amount(number.trim()).ok_or_else(|| bad("write a plain number with a decimal point"))?;
             total += number * seconds;
             rest = remainder[end..].trim_start();
         }
         if !(0.0..=SPAN_MAX.as_secs_f64()).contains(&total) {
-            return Err(bad("write one that is not beyond the limit"));
+            return Err(bad("write a value within the limit"));
         }
         Ok(Self(Duration::from_secs_f64(total)))
     }
 }
 
-/// Its length in seconds. A capital M could be a month.
+/// Returns the length of a unit in seconds. A capital `M` is rejected because it could mean month.
 fn unit(word: &str) -> Option<f64> {
     let word = if word == "M" { return None } else { word.to_lowercase() };
     Some(match word.as_str() {
@@ -87,7 +86,7 @@ fn unit(word: &str) -> Option<f64> {
     })
 }
 
-/// `1.5`, `1,5`, `1_000`; not `1,500`, which is one thing or another.
+/// Parses `1.5`, `1,5` or `1_000`. Rejects `1,500`, which is ambiguous.
 fn amount(text: &str) -> Option<f64> {
     let plain = text.replace('_', "");
     let is_number = |text: &str| {
@@ -143,7 +142,7 @@ impl JsonSchema for HumanDuration {
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         schemars::json_schema!({
             "type": "string",
-            "description": "A length of time: a number and its unit",
+            "description": "A duration: a number followed by its unit",
             "pattern": "^ *([0-9][0-9_]*([.,][0-9]+)? *[A-Za-zµμ]+ *)+$",
             "examples": ["500ms", "15m", "24h"]
         })

@@ -1,9 +1,9 @@
-//! What `sim init` writes: scenarios that explain themselves.
+//! The annotated example scenarios that `sim init` writes.
 
-/// Runs as it is.
+/// The default example; runs without changes.
 pub const STARTER: &str = include_str!("../../profiles/starter/scenario.toml");
 
-/// All that ship, by name.
+/// All built-in example scenarios, by name.
 pub const STARTERS: [(&str, &str); 2] = [
     ("fleet", STARTER),
     ("firmware", include_str!("../../profiles/starter/firmware.toml")),

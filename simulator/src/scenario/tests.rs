@@ -1,4 +1,4 @@
-//! What scenarios are taken, and what is said of the others.
+//! Tests of scenario validation and its error messages.
 
 use super::*;
 
@@ -21,7 +21,7 @@ kind = "steady"
 duration = "10s"
 "#;
 
-/// Rows: a job's keys, and a word of what is said of them.
+/// Each case gives a job's keys and a substring of the expected error.
 #[test]
 fn job_keys_are_validated() {
     for (keys, expected) in [
@@ -29,7 +29,7 @@ fn job_keys_are_validated() {
         ("at = \"5s\"\nfleet = \"a\"\nuntil = \"1m\"\ndo = { delete = true }", ""),
         ("at = \"5s\"", "missing field `do`"),
         ("at = \"10s\"\ndo = { delete = true }", "the run ends after 10 s"),
-        ("at = \"5s\"\nfleet = \"b\"\ndo = { delete = true }", "names no fleet"),
+        ("at = \"5s\"\nfleet = \"b\"\ndo = { delete = true }", "is not a fleet"),
         ("do = { delete = true }", "missing field `at`"),
     ] {
         let text = format!("{VALID}[[job]]\n{keys}\n");
@@ -59,7 +59,7 @@ fn starter_scenarios_are_valid() {
     assert!(parse(Path::new("x.toml"), VALID.to_owned()).is_ok());
 }
 
-/// Rows: what is changed in a sound file, the line and key of the problem, a word of the reason.
+/// Each case gives an edit to a valid file, the line and key of the error, and a substring of its reason.
 #[test]
 fn errors_have_line_and_key() {
     let rows = [
@@ -93,7 +93,7 @@ fn errors_have_line_and_key() {
             "duration = \"10\"",
             10,
             "phase[0].duration",
-            "no length of time",
+            "not a valid duration",
         ),
         (
             "name = \"a\"",
@@ -109,7 +109,7 @@ fn errors_have_line_and_key() {
             "name = \"a\"\nid = \"ä-${n}\"",
             6,
             "fleet[0].id",
-            "device id",
+            "device ID",
         ),
         (
             "name = \"a\"",
@@ -139,7 +139,7 @@ fn errors_have_line_and_key() {
             "count = 99999999999999999999",
             7,
             "fleet[0].count",
-            "beyond",
+            "out of range",
         ),
         ("count = 10", "count = 10\nrate = nan", 8, "fleet[0].rate", "above 0"),
         ("count = 10", "count = 10\nrate = 1e300", 8, "fleet[0].rate", "10000000"),
@@ -172,7 +172,7 @@ fn custom_profiles_are_validated_and_used() {
     assert_eq!(loaded.profile(0).title, "x");
 }
 
-/// Serde says of a variable only that something in it is wrong.
+/// For a variable, serde alone would not name the invalid key.
 #[test]
 fn variable_errors_name_their_key() {
     let own = "[profile.mine]\ntitle = \"x\"\n[[profile.mine.stream]]\ninterval = \"1s\"\npayload = \"${v}\"\n\
@@ -215,7 +215,7 @@ fn unknown_keys_are_reported_with_suggestions() {
     assert_eq!(problems.len(), 3);
 }
 
-/// Rows: what people write, and what the message tells them to.
+/// Each case gives a common mistake and the correction that the error suggests.
 #[test]
 fn malformed_values_get_a_correction() {
     for (from, to, suggestion) in [
@@ -234,7 +234,7 @@ fn malformed_values_get_a_correction() {
     }
 }
 
-/// What drills call otherwise is understood here as well.
+/// The key names used in drill files are accepted as aliases.
 #[test]
 fn drill_key_aliases_are_accepted() {
     let text = VALID.replace("duration", "for") + "[thresholds]\nlatency_p99_max = \"1s\"\n";
@@ -243,7 +243,7 @@ fn drill_key_aliases_are_accepted() {
     assert_eq!(scenario.thresholds.latency_p99, Some(HumanDuration::secs(1)));
 }
 
-/// Sixty thousand fleets are counted, not looked at.
+/// With 60,000 fleets, only the count is reported; the entries are not validated.
 #[test]
 fn too_many_entries_give_one_error() {
     let fleet = "[[fleet]]\nname = \"a\"\nprofile = \"nobody\"\ncount = 0\n";
@@ -251,7 +251,7 @@ fn too_many_entries_give_one_error() {
     assert_eq!(problems.len(), 1);
     assert_eq!((problems[0].line, problems[0].key.as_str()), (4, "fleet"));
     assert!(
-        problems[0].reason.contains("60001, allowed is up to 64"),
+        problems[0].reason.contains("60001 entries, but the maximum is 64"),
         "{}",
         problems[0]
     );
@@ -259,7 +259,6 @@ fn too_many_entries_give_one_error() {
     assert_eq!(problems.len(), shape::ERRORS_MAX);
 }
 
-/// The rate of a replayed fleet is that of its trace.
 #[test]
 fn a_replayed_fleet_has_the_rate_of_its_trace() {
     let dir = tempfile::tempdir().unwrap();
@@ -277,5 +276,5 @@ fn a_replayed_fleet_has_the_rate_of_its_trace() {
     )
     .unwrap();
     assert!((half.rate(0) - 100.2).abs() < 0.3);
-    assert!(half.notes()[0].contains("plays the first 5") && half.notes()[1].contains("end after 1 s"));
+    assert!(half.notes()[0].contains("replays only the first 5") && half.notes()[1].contains("end after 1 s"));
 }

@@ -1,22 +1,22 @@
-//! A TOML file as text, whichever editor or shell wrote it.
+//! Reads a TOML file as text, accepting UTF-8 and UTF-16, byte order marks and any line ending.
 
 use std::fs;
 use std::io::{Error, ErrorKind, Read};
 use std::path::Path;
 
 /// # Errors
-/// It cannot be read; or, as [`ErrorKind::InvalidData`], it has more than `bytes_max` bytes or is no text.
+/// Fails if the file cannot be read, or with [`ErrorKind::InvalidData`] if it exceeds `bytes_max` bytes or is not text.
 pub fn read(path: &Path, bytes_max: u64) -> std::io::Result<String> {
     let invalid = |reason: String| Error::new(ErrorKind::InvalidData, reason);
     let metadata = fs::metadata(path)?;
     if metadata.is_dir() {
-        return Err(Error::other("is a directory; name the file in it"));
+        return Err(Error::other("is a directory; specify a file"));
     }
     let too_large = |bytes: u64| invalid(format!("has {bytes} bytes, the limit is {bytes_max}"));
     if metadata.len() > bytes_max {
         return Err(too_large(metadata.len()));
     }
-    // What is no regular file does not tell its length.
+    // Special files such as pipes do not report their length.
     let mut bytes = Vec::new();
     fs::File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > bytes_max {
@@ -26,7 +26,7 @@ pub fn read(path: &Path, bytes_max: u64) -> std::io::Result<String> {
 }
 
 fn decode(bytes: Vec<u8>) -> Result<String, String> {
-    // What a redirection in Windows PowerShell writes.
+    // Output redirection in Windows PowerShell writes UTF-16.
     let utf16 = match bytes[..] {
         [0xff, 0xfe, ..] => Some(encoding_rs::UTF_16LE),
         [0xfe, 0xff, ..] => Some(encoding_rs::UTF_16BE),
@@ -37,7 +37,7 @@ fn decode(bytes: Vec<u8>) -> Result<String, String> {
         None => String::from_utf8(bytes).map_err(|error| {
             let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
             let line = valid.iter().filter(|byte| **byte == b'\n').count() + 1;
-            format!("line {line} is no UTF-8; save the file as UTF-8")
+            format!("line {line} is not valid UTF-8; save the file as UTF-8")
         })?,
     };
     let text = text.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(text);

@@ -1,13 +1,13 @@
-//! Rows of a table out of lines: RFC 4180 with any separator, and strict where a mistake would move
-//! text from one cell to another.
+//! Splits lines into rows and cells: RFC 4180 with any separator. Parsing is strict wherever an error would move text
+//! between cells.
 
 use super::source::CsvLineReader;
 use super::CsvTableError;
 
-/// One row. The same one is filled again and again.
+/// One row. The buffer is reused for successive rows.
 #[derive(Clone, Debug, Default)]
 pub struct CsvTableRow {
-    /// The line it begins on.
+    /// The line on which the row starts.
     pub line: u64,
     text: String,
     cells: Vec<CsvCellRange>,
@@ -21,7 +21,7 @@ struct CsvCellRange {
 }
 
 impl CsvTableRow {
-    /// Without what stands around it; within quotes everything counts.
+    /// Returns a cell without surrounding whitespace. Whitespace inside quotes is preserved.
     pub fn cell(&self, at: usize) -> Option<&str> {
         self.cells.get(at).map(|cell| &self.text[cell.start..cell.end])
     }
@@ -30,7 +30,7 @@ impl CsvTableRow {
         self.cells.get(at).is_some_and(|cell| cell.is_quoted)
     }
 
-    /// Cells up to the last one that holds something.
+    /// Number of cells up to the last non-empty one.
     pub fn width(&self) -> usize {
         let filled = self.cells.iter().rposition(|cell| cell.end > cell.start);
         filled.map_or(0, |last| last + 1)
@@ -66,7 +66,7 @@ impl CsvRowReader {
         }
     }
 
-    /// Goes over lines without looking at them.
+    /// Skips lines without parsing them.
     ///
     /// # Errors
     /// See [`CsvLineReader::next`].
@@ -78,10 +78,10 @@ impl CsvRowReader {
         Ok(())
     }
 
-    /// Reads the next row that is not empty; `false`: there is none.
+    /// Reads the next non-empty row. Returns `false` at the end of the file.
     ///
     /// # Errors
-    /// The file cannot be read, or quotes in it are not those of CSV.
+    /// Fails if the file cannot be read or its quoting is invalid.
     pub fn next(&mut self, row: &mut CsvTableRow) -> Result<bool, CsvTableError> {
         loop {
             self.raw.clear();
@@ -108,7 +108,7 @@ impl CsvRowReader {
                 let rest = &self.raw[at..];
                 let end = rest.find(self.separator).map_or(self.raw.len(), |end| at + end);
                 let cell = self.raw[at..end].trim();
-                // A spreadsheet's way of keeping a number as it is.
+                // Spreadsheets write `="…"` to keep a number as text.
                 let literal = cell.strip_prefix("=\"").and_then(|cell| cell.strip_suffix('"'));
                 row.push(literal.unwrap_or(cell), false);
                 at = end;
@@ -120,7 +120,7 @@ impl CsvRowReader {
         }
     }
 
-    /// A cell whose text begins at `from`, behind its quote. Returns where its separator is, or the end.
+    /// Parses a quoted cell whose text starts at `from`. Returns the offset of the following separator or of the end.
     fn quoted(&mut self, from: usize, row: &mut CsvTableRow) -> Result<usize, CsvTableError> {
         let (mut at, start) = (from, row.text.len());
         loop {
@@ -129,7 +129,7 @@ impl CsvRowReader {
                 at = self.raw.len();
                 let more = self.lines.next(&mut self.raw);
                 if !matches!(more, Ok(true)) {
-                    let reason = "a quote is opened and never closed; inside quotes, write \"\" for one";
+                    let reason = "a quote is opened but never closed; inside quotes, write \"\" for a literal quote";
                     return Err(CsvTableError::at(row.line, reason));
                 }
                 continue;
@@ -152,11 +152,12 @@ impl CsvRowReader {
         if rest.is_empty() || rest.starts_with(self.separator) {
             return Ok(after);
         }
-        let reason = "there is text behind a closing quote; put a cell that holds quotes or separators in quotes as a whole, and write \"\" for each quote in it";
+        let reason = "unexpected text after a closing quote; quote the entire cell if it contains quotes or \
+             separators, and write \"\" for each quote in it";
         Err(CsvTableError::at(row.line, reason))
     }
 
-    /// How much white space stands there, separators not counted.
+    /// Length of the whitespace at `at`, excluding separators.
     fn whitespace_len(&self, at: usize) -> usize {
         let rest = &self.raw[at..];
         let is_blank = |c: char| c.is_whitespace() && c != self.separator;

@@ -1,4 +1,4 @@
-//! One column out of a file: of a table, or of a plain list with one entry a line and no names above.
+//! Reads a single column from a table, or from a plain list with one entry per line and no header.
 
 use std::path::Path;
 
@@ -7,10 +7,11 @@ use super::header::{self, SEPARATORS};
 use super::source::CsvTextFile;
 use super::{CsvColumnSpec, CsvTableError};
 
-/// Lines and texts of the cells that hold something, in the order of the file.
+/// Returns the line number and text of each non-empty cell, in file order.
 ///
 /// # Errors
-/// The file is no text, holds more than `most` entries, or has several columns and none is called as wanted.
+/// Fails if the file is not text, has more than `limit` entries, or has several columns and none has the requested
+/// name.
 pub fn column(path: &Path, spec: CsvColumnSpec, limit: usize) -> Result<Vec<(u64, String)>, CsvTableError> {
     let source = CsvTextFile::inspect(path)?;
     let table = match header::find(source.clone(), &[spec]) {
@@ -26,7 +27,7 @@ pub fn column(path: &Path, spec: CsvColumnSpec, limit: usize) -> Result<Vec<(u64
     Ok(found)
 }
 
-/// `None`: its lines have several cells, and nobody says which one is meant.
+/// Reads a plain list. Returns `None` if a line has several cells, because the column is then ambiguous.
 fn list(source: &CsvTextFile, limit: usize) -> Result<Option<Vec<(u64, String)>>, CsvTableError> {
     let mut shortest: Option<(usize, Vec<(u64, String)>)> = None;
     for separator in SEPARATORS {
@@ -38,7 +39,8 @@ fn list(source: &CsvTextFile, limit: usize) -> Result<Option<Vec<(u64, String)>>
             }
             push_cell(&row, 0, limit, &mut found)?;
         }
-        // Spreadsheets leave separators behind the only cell of a line; with the right one they are gone.
+        // Spreadsheets append separators to a line's only cell. The correct separator removes them and gives the
+        // shortest text.
         let bytes = found.iter().map(|(_, text)| text.len()).sum();
         if shortest.as_ref().is_none_or(|(best, _)| bytes < *best) {
             shortest = Some((bytes, found));
@@ -55,7 +57,7 @@ fn push_cell(row: &CsvTableRow, at: usize, limit: usize, found: &mut Vec<(u64, S
     if found.len() == limit {
         return Err(CsvTableError::at(
             row.line,
-            format!("is one more than the {limit} that are allowed"),
+            format!("exceeds the limit of {limit} entries"),
         ));
     }
     found.push((row.line, cell.to_owned()));
@@ -110,7 +112,7 @@ mod tests {
             (b"a-1,north\nb:2,south\n".as_slice(), "no column device"),
             (b"id,device id\n1,a-1\n", "could both be the device"),
             (b"PK\x03\x04....[Content_Types]....", "XLSX"),
-            (b"a\nb\nc\nd\n", "line 4: is one more than the 3"),
+            (b"a\nb\nc\nd\n", "line 4: exceeds the limit of 3"),
             (b"device,site\na-1,x,y\n", "3 cells"),
         ] {
             let message = read(bytes).unwrap_err();

@@ -1,28 +1,28 @@
-//! Where a table begins, what separates its cells, and which column is which.
+//! Detects a table's header row, its separator and the positions of its columns.
 
 use super::cells::{CsvRowReader, CsvTableRow};
 use super::source::CsvTextFile;
 use super::{CsvTable, CsvTableError};
 
-/// Rows among which the one with the names is looked for: titles and notes may stand above it.
+/// Number of rows searched for the header, because titles and notes may precede it.
 const HEADER_SEARCH_ROWS: usize = 50;
 pub const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 
-/// A column that a table needs.
+/// A required column.
 #[derive(Clone, Copy, Debug)]
 pub struct CsvColumnSpec {
-    /// What it should be called; wins over the others.
+    /// The preferred name; takes precedence over the aliases.
     pub name: &'static str,
-    /// What it may be called as well, in small letters and digits alone.
+    /// Alternative names, in lowercase letters and digits only.
     pub aliases: &'static [&'static str],
 }
 
 /// # Errors
-/// No row names the columns, or one of them twice.
+/// Fails if no row contains all the columns, or a column is ambiguous.
 pub fn find(source: CsvTextFile, required: &[CsvColumnSpec]) -> Result<CsvTable, CsvTableError> {
     let mut first = String::new();
     source.lines()?.next(&mut first)?;
-    // `sep=;` tells spreadsheets, and us; that of a tab is white space.
+    // Honor a spreadsheet's `sep=;` line. Do not trim whitespace, because the separator may be a tab.
     let declared = first
         .trim_end_matches(['\r', '\n', '"'])
         .trim_start_matches('"')
@@ -38,7 +38,7 @@ pub fn find(source: CsvTextFile, required: &[CsvColumnSpec]) -> Result<CsvTable,
             match rows.next(&mut row) {
                 Ok(true) => {}
                 Ok(false) => break,
-                // Notes above a table may hold any quotes.
+                // Notes before the header may contain invalid quoting.
                 Err(_) => continue,
             }
             match columns(&row, required) {
@@ -62,20 +62,21 @@ pub fn find(source: CsvTextFile, required: &[CsvColumnSpec]) -> Result<CsvTable,
 }
 
 /// # Errors
-/// No row has several cells.
+/// Fails if no row has several cells.
 pub fn find_any(source: CsvTextFile) -> Result<CsvTable, CsvTableError> {
     let mut found = Vec::new();
     for separator in SEPARATORS {
         found.extend(with_first_row_as_header(&source, separator)?);
     }
-    // Of two that make as many cells, the one that does so first: behind the names, numbers may hold the other.
+    // If two separators give the same number of cells, prefer the earlier header: numbers in data rows may contain the
+    // other separator.
     let best = found
         .into_iter()
         .min_by_key(|table| (std::cmp::Reverse(table.names.len()), table.header_line));
     best.ok_or_else(|| CsvTableError::new("has no row with several cells, separated by commas, semicolons, tabs or |"))
 }
 
-/// With the first row of several cells as names.
+/// Uses the first row with several cells as the header.
 fn with_first_row_as_header(source: &CsvTextFile, separator: char) -> Result<Option<CsvTable>, CsvTableError> {
     let (mut rows, mut row) = (CsvRowReader::new(source.lines()?, separator), CsvTableRow::default());
     for _ in 0..HEADER_SEARCH_ROWS {
@@ -96,8 +97,8 @@ fn with_first_row_as_header(source: &CsvTextFile, separator: char) -> Result<Opt
     Ok(None)
 }
 
-/// Places of the columns; or how many are there and what is wrong. What stands in the row is not told: it
-/// may be a secret.
+/// Returns the column indexes, or the number of columns found and an error. The error does not quote the row, which may
+/// contain a secret.
 fn columns(row: &CsvTableRow, required: &[CsvColumnSpec]) -> Result<Vec<usize>, (usize, CsvTableError)> {
     let names: Vec<String> = row.cells().map(plain).collect();
     let found: Vec<Vec<usize>> = required
@@ -119,7 +120,7 @@ fn columns(row: &CsvTableRow, required: &[CsvColumnSpec]) -> Result<Vec<usize>, 
     if known < required.len() {
         let missing = required.iter().zip(&found).filter(|(_, indexes)| indexes.is_empty());
         let reason = format!(
-            "has no column {}; the first row of the table has to name {}, separated by commas, semicolons, tabs or |",
+            "has no column {}; the header row must contain {}, separated by commas, semicolons, tabs or |",
             list(missing.map(|(column, _)| column.name).collect()),
             list(required.iter().map(|column| column.name).collect()),
         );
@@ -129,7 +130,7 @@ fn columns(row: &CsvTableRow, required: &[CsvColumnSpec]) -> Result<Vec<usize>, 
         if let [one, two, ..] = indexes[..] {
             let name = |at| row.cell(at).unwrap_or_default();
             let reason = format!(
-                "{:?} and {:?} could both be the {}; call one of them {:?}",
+                "{:?} and {:?} could both be the {}; rename one of them to {:?}",
                 name(one),
                 name(two),
                 column.name,
@@ -141,7 +142,7 @@ fn columns(row: &CsvTableRow, required: &[CsvColumnSpec]) -> Result<Vec<usize>, 
     Ok(found.iter().map(|indexes| indexes[0]).collect())
 }
 
-/// Words of a column's name: `Device ID`, `time_ms`, `Time [s]`.
+/// Splits a column name such as `Device ID`, `time_ms` or `Time [s]` into lowercase words.
 pub fn words(name: &str) -> Vec<String> {
     let words = name
         .split(|c: char| !c.is_alphanumeric())
@@ -149,7 +150,7 @@ pub fn words(name: &str) -> Vec<String> {
     words.map(str::to_lowercase).collect()
 }
 
-/// A name as it is looked up: without units and zones behind it, in small letters and digits alone.
+/// Normalizes a column name for lookup: lowercase letters and digits only, without a trailing unit or time zone.
 fn plain(name: &str) -> String {
     let mut words = words(name);
     let is_unit = |word: &String| UNITS.contains(&word.as_str());
@@ -186,7 +187,7 @@ const UNITS: [&str; 24] = [
     "local",
 ];
 
-/// The beginning of a text, for messages: on one line, and without what would steer a terminal.
+/// Truncates text for messages and replaces control characters.
 pub fn excerpt(text: &str) -> String {
     let plain = |c: char| if c.is_control() { ' ' } else { c };
     let mut prefix: String = text.chars().take(60).map(plain).collect();

@@ -1,6 +1,6 @@
-//! Tables in text files (CSV and its relatives), as programs and spreadsheets save them.
+//! Reads CSV and similar delimited text files as programs and spreadsheets save them.
 //!
-//! Knows encodings, separators, quotes and names of columns. What a column means is for whoever asks.
+//! This module handles encodings, separators, quoting and column names. Callers interpret the cells.
 
 mod cells;
 mod column;
@@ -14,10 +14,10 @@ pub use cells::{CsvRowReader, CsvTableRow};
 pub use column::column;
 pub use header::{excerpt, words, CsvColumnSpec};
 
-/// Why a file is no table, or not the one that is wanted.
+/// An error in a delimited file: it is malformed or lacks the required columns.
 #[derive(Debug)]
 pub struct CsvTableError {
-    /// 0: the file as a whole.
+    /// 0 if the error applies to the entire file.
     line: u64,
     reason: String,
 }
@@ -38,7 +38,7 @@ impl CsvTableError {
 impl From<std::io::Error> for CsvTableError {
     fn from(error: std::io::Error) -> Self {
         Self::new(match error.kind() {
-            std::io::ErrorKind::NotFound => "is not there".to_owned(),
+            std::io::ErrorKind::NotFound => "does not exist".to_owned(),
             _ => format!("cannot be read: {error}"),
         })
     }
@@ -55,30 +55,30 @@ impl fmt::Display for CsvTableError {
 
 impl std::error::Error for CsvTableError {}
 
-/// A file whose columns are known, and that can be read any number of times.
+/// A file whose header has been parsed. It can be read repeatedly.
 #[derive(Clone, Debug)]
 pub struct CsvTable {
     source: source::CsvTextFile,
     pub separator: char,
-    /// Lines up to and with the one that names the columns.
+    /// Line number of the header row.
     header_line: u64,
-    /// The names, as they stand.
+    /// Column names as written in the file.
     pub names: Vec<String>,
-    /// Places of the wanted columns, in their order.
+    /// Indexes of the requested columns, in the order of the request.
     pub columns: Vec<usize>,
 }
 
 impl CsvTable {
     /// # Errors
-    /// It is no text or no table, or one of the columns is not there or there twice.
+    /// Fails if the file is not a text table, or a requested column is missing or ambiguous.
     pub fn open(path: &Path, required: &[CsvColumnSpec]) -> Result<Self, CsvTableError> {
         header::find(source::CsvTextFile::inspect(path)?, required)
     }
 
-    /// One whose columns nobody knows beforehand: the first row with several cells names them.
+    /// Opens a table with unknown columns. The first row with several cells is the header.
     ///
     /// # Errors
-    /// It is no text or no table.
+    /// Fails if the file is not a text table.
     pub fn open_any(path: &Path) -> Result<Self, CsvTableError> {
         header::find_any(source::CsvTextFile::inspect(path)?)
     }
@@ -87,20 +87,20 @@ impl CsvTable {
         self.source.encoding()
     }
 
-    /// The rows below the names.
+    /// Returns a reader for the rows after the header.
     ///
     /// # Errors
-    /// The file cannot be read any more.
+    /// Fails if the file can no longer be read.
     pub fn rows(&self) -> Result<CsvRowReader, CsvTableError> {
         let mut rows = CsvRowReader::new(self.source.lines()?, self.separator);
         rows.skip(self.header_line)?;
         Ok(rows)
     }
 
-    /// Refuses a row with more cells than there are names: what separates cells stands in one of them.
+    /// Checks that a row has no more cells than the header. Extra cells indicate an unquoted separator.
     ///
     /// # Errors
-    /// It has.
+    /// Fails if the row has too many cells.
     pub fn check_width(&self, row: &CsvTableRow) -> Result<(), CsvTableError> {
         if row.width() <= self.names.len() {
             return Ok(());
@@ -108,7 +108,8 @@ impl CsvTable {
         Err(CsvTableError::at(
             row.line,
             format!(
-                "has {} cells, the names of the columns are {}; put a cell with {:?} in it in quotes, and write \"\" for a quote inside them",
+                "has {} cells, but the header has {}; quote cells that contain {:?}, and write \"\" for a quote \
+                 inside them",
                 row.width(),
                 self.names.len(),
                 self.separator

@@ -1,5 +1,5 @@
-//! A file as lines of text, whichever program saved it. Knows encodings and ends of lines, and tells
-//! files that are no text by their first bytes.
+//! Reads a file as lines of text. Detects the encoding and line endings, and recognizes non-text formats by their first
+//! bytes.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
@@ -9,37 +9,37 @@ use encoding_rs::{Decoder, Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 use super::CsvTableError;
 
-/// Bytes of a file; beyond, nothing of it is read.
+/// Maximum file size in bytes. Larger files are rejected without being read.
 pub const FILE_BYTES_MAX: u64 = 2 << 30;
-/// Bytes of one row, quotes included.
+/// Maximum size of one row in bytes, including quotes.
 pub const ROW_BYTES_MAX: usize = 2 << 20;
 const CHUNK: usize = 256 * 1024;
 
-/// A file that was looked at, and can be read any number of times.
+/// A text file whose encoding has been detected. It can be read repeatedly.
 #[derive(Clone, Debug)]
 pub struct CsvTextFile {
     path: PathBuf,
-    /// `None`: it is UTF-8 as it stands.
+    /// `None` for UTF-8.
     encoding: Option<&'static Encoding>,
     newline: u8,
 }
 
 impl CsvTextFile {
     /// # Errors
-    /// It cannot be read, is too large, or is no text.
+    /// Fails if the file cannot be read, is too large, or is not text.
     pub fn inspect(path: &Path) -> Result<Self, CsvTableError> {
         let metadata = fs::metadata(path)?;
         if !metadata.is_file() {
             let what = if metadata.is_dir() {
                 "a directory"
             } else {
-                "no regular file"
+                "not a regular file"
             };
-            return Err(CsvTableError::new(format!("is {what}; name a CSV file")));
+            return Err(CsvTableError::new(format!("is {what}; specify a CSV file")));
         }
         if metadata.len() > FILE_BYTES_MAX {
             let reason = format!(
-                "has {} bytes, the limit is {FILE_BYTES_MAX}; cut it in pieces",
+                "has {} bytes, the limit is {FILE_BYTES_MAX}; split it into smaller files",
                 metadata.len()
             );
             return Err(CsvTableError::new(reason));
@@ -66,13 +66,13 @@ impl CsvTextFile {
         Ok(source)
     }
 
-    /// How it is saved, where that is worth a word.
+    /// Name of the detected encoding.
     pub fn encoding(&self) -> &'static str {
         self.encoding.map_or("UTF-8", Encoding::name)
     }
 
     /// # Errors
-    /// The file is not there any more.
+    /// Fails if the file can no longer be opened.
     pub fn lines(&self) -> io::Result<CsvLineReader> {
         Ok(CsvLineReader {
             text: BufReader::with_capacity(CHUNK, self.open()?),
@@ -91,7 +91,7 @@ impl CsvTextFile {
     }
 }
 
-/// Lines as they stand in the file, counted from 1.
+/// Reads the lines of a file, numbered from 1.
 pub struct CsvLineReader {
     text: BufReader<Box<dyn Read>>,
     newline: u8,
@@ -100,10 +100,10 @@ pub struct CsvLineReader {
 }
 
 impl CsvLineReader {
-    /// Appends the next line with its end; `false`: there is none.
+    /// Appends the next line, including its terminator. Returns `false` at the end of the file.
     ///
     /// # Errors
-    /// The file cannot be read, or the row that is put together gets longer than a row may be.
+    /// Fails if the file cannot be read or the row exceeds the size limit.
     pub fn next(&mut self, out: &mut String) -> Result<bool, CsvTableError> {
         self.bytes.clear();
         let remaining = (ROW_BYTES_MAX + 1).saturating_sub(out.len()) as u64;
@@ -115,7 +115,8 @@ impl CsvLineReader {
             let reason = format!("the row has more than {ROW_BYTES_MAX} bytes");
             return Err(CsvTableError::at(self.number, reason));
         }
-        let line = std::str::from_utf8(&self.bytes).map_err(|_| CsvTableError::at(self.number, "is no UTF-8"))?;
+        let line =
+            std::str::from_utf8(&self.bytes).map_err(|_| CsvTableError::at(self.number, "is not valid UTF-8"))?;
         let is_first_line = self.number == 1;
         out.push_str(if is_first_line {
             line.trim_start_matches('\u{feff}')
@@ -126,7 +127,7 @@ impl CsvLineReader {
     }
 }
 
-/// What a file is that is no table in text, and what to do with it.
+/// Recognizes common non-CSV formats and returns a message with advice.
 fn non_csv_format(head: &[u8]) -> Option<String> {
     let contains = |text: &[u8]| head.windows(text.len()).any(|part| part == text);
     let save = "open it in a spreadsheet and save the table as \"CSV UTF-8\"";
@@ -138,16 +139,16 @@ fn non_csv_format(head: &[u8]) -> Option<String> {
         ),
         (b"\xfd7zXZ\0", "is compressed by xz; unpack it first: unxz FILE"),
         (b"BZh", "is compressed by bzip2; unpack it first: bunzip2 FILE"),
-        (b"PAR1", "is a Parquet file, no CSV; export the table as CSV"),
+        (b"PAR1", "is a Parquet file, not CSV; export the table as CSV"),
         (
             b"SQLite format 3",
-            "is an SQLite database, no CSV; export the table as CSV",
+            "is an SQLite database, not CSV; export the table as CSV",
         ),
-        (b"%PDF", "is a PDF, no CSV"),
-        (b"\x7fELF", "is a program, no CSV"),
+        (b"%PDF", "is a PDF, not CSV"),
+        (b"\x7fELF", "is an executable, not CSV"),
         (
             b"version https://git-lfs",
-            "is only a pointer of Git LFS; fetch the file itself: git lfs pull",
+            "is a Git LFS pointer; fetch the actual file: git lfs pull",
         ),
     ];
     if head.starts_with(b"PK\x03\x04") {
@@ -159,10 +160,10 @@ fn non_csv_format(head: &[u8]) -> Option<String> {
             (_, true) => "is a spreadsheet (XLSX)",
             _ => "is a ZIP archive or a spreadsheet",
         };
-        return Some(format!("{kind}, no CSV; {save}"));
+        return Some(format!("{kind}, not CSV; {save}"));
     }
     if head.starts_with(b"\xd0\xcf\x11\xe0") {
-        return Some(format!("is an old spreadsheet (XLS), no CSV; {save}"));
+        return Some(format!("is an old spreadsheet (XLS), not CSV; {save}"));
     }
     if let Some((_, what)) = known.iter().find(|(magic, _)| head.starts_with(magic)) {
         return Some((*what).to_owned());
@@ -170,15 +171,16 @@ fn non_csv_format(head: &[u8]) -> Option<String> {
     let text = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).trim_ascii_start();
     match text.first() {
         Some(b'{' | b'[') => Some(
-            "is JSON, no CSV; with jq: jq -r '[.device, .time, (.payload | tostring)] | @csv' FILE, behind a first line device,time,payload"
+            "is JSON, not CSV; convert it with jq -r '[.device, .time, (.payload | tostring)] | @csv' FILE, and add \
+             the header line device,time,payload"
                 .to_owned(),
         ),
-        Some(b'<') => Some("is HTML or XML, no CSV; export the table as CSV".to_owned()),
+        Some(b'<') => Some("is HTML or XML, not CSV; export the table as CSV".to_owned()),
         _ => None,
     }
 }
 
-/// By the mark at the beginning, or by the zero beside each of the first letters.
+/// Detects UTF-16 by its byte order mark, or by the zero bytes in the first two characters.
 fn utf16(head: &[u8]) -> Option<&'static Encoding> {
     match head {
         [0xff, 0xfe, ..] => Some(UTF_16LE),
@@ -189,7 +191,7 @@ fn utf16(head: &[u8]) -> Option<&'static Encoding> {
     }
 }
 
-/// Whether all of it is UTF-8 (`None`), or else text of a Western Windows.
+/// Scans the entire file. Returns `None` for UTF-8, or else Windows-1252.
 fn scan(path: &Path) -> Result<Option<&'static Encoding>, CsvTableError> {
     let mut file = File::open(path)?;
     let (mut chunk, mut carried) = (vec![0; CHUNK], 0);
@@ -199,14 +201,14 @@ fn scan(path: &Path) -> Result<Option<&'static Encoding>, CsvTableError> {
         let end = carried + read_bytes;
         let mut rest = &chunk[..end];
         if let Some(at) = rest.iter().position(|byte| *byte == 0) {
-            let reason = "holds a zero byte: the file is damaged, or no text";
+            let reason = "contains a zero byte: the file is corrupt or not text";
             return Err(CsvTableError::at(line + newlines(&rest[..at]), reason));
         }
         carried = 0;
         while !rest.is_empty() {
             let (valid, bad) = match std::str::from_utf8(rest) {
                 Ok(_) => (rest.len(), 0),
-                // Half a character at the end of the chunk belongs to the next one.
+                // Carry a partial character at the end of the chunk over to the next one.
                 Err(error) if error.error_len().is_none() && read_bytes > 0 => {
                     carried = rest.len() - error.valid_up_to();
                     (error.valid_up_to(), carried)
@@ -234,9 +236,9 @@ fn scan(path: &Path) -> Result<Option<&'static Encoding>, CsvTableError> {
     }
     match first_invalid_line {
         None => Ok(None),
-        Some(line) if has_controls => Err(CsvTableError::at(line, "holds binary data; a table is text")),
+        Some(line) if has_controls => Err(CsvTableError::at(line, "contains binary data; expected text")),
         Some(line) if has_utf8 => {
-            let reason = "is no UTF-8, though other lines are; save the whole file in one encoding";
+            let reason = "is not valid UTF-8, although other lines are; save the entire file in one encoding";
             Err(CsvTableError::at(line, reason))
         }
         Some(_) => Ok(Some(WINDOWS_1252)),
@@ -247,7 +249,7 @@ fn newlines(bytes: &[u8]) -> u64 {
     bytes.iter().filter(|byte| **byte == b'\n').count() as u64
 }
 
-/// Another encoding, read as UTF-8.
+/// A reader that transcodes to UTF-8.
 struct Utf8Transcoder<R> {
     inner: R,
     decoder: Decoder,
@@ -275,13 +277,13 @@ impl<R: Read> Read for Utf8Transcoder<R> {
         while self.at == self.text.len() && !self.is_finished {
             let read_bytes = self.inner.read(&mut self.raw)?;
             self.is_finished = read_bytes == 0;
-            // Three bytes for each that comes in, and for one that was left over.
+            // Up to three output bytes per input byte, plus space for a carried-over character.
             self.text.resize(3 * read_bytes + 16, 0);
             let (_, _, written, had_errors) =
                 self.decoder
                     .decode_to_utf8(&self.raw[..read_bytes], &mut self.text, self.is_finished);
             if had_errors {
-                let reason = format!("is damaged: not all of it is {}", self.decoder.encoding().name());
+                let reason = format!("is corrupt: it contains invalid {}", self.decoder.encoding().name());
                 return Err(io::Error::other(reason));
             }
             self.text.truncate(written);

@@ -1,4 +1,4 @@
-//! From the table to the lanes of a trace: a first pass that finds out and counts, a second that keeps.
+//! Loads a trace from a table in two passes: the first detects formats and counts, and the second stores the rows.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -14,9 +14,9 @@ use super::{ReplayTrace, TraceMessage, TracePreviewRow, TraceSummary, ROWS_MAX, 
 use crate::scenario::limits::{DEVICES_MAX, PAYLOAD_BYTES_MAX};
 use crate::table::{excerpt, words, CsvColumnSpec, CsvTable, CsvTableError, CsvTableRow};
 
-/// Bytes of a device's name.
+/// Maximum length of a device name, in bytes.
 const NAME_BYTES_MAX: usize = 1_024;
-/// How many messages are shown.
+/// Number of messages in the preview.
 const PREVIEW_ROWS: usize = 3;
 
 const COLUMNS: [CsvColumnSpec; 3] = [
@@ -67,10 +67,10 @@ const COLUMNS: [CsvColumnSpec; 3] = [
     },
 ];
 
-/// `word`: what the scenario says of the times.
+/// `time_format` is the scenario's hint for the timestamps.
 ///
 /// # Errors
-/// The file is no such trace, could be read in two ways, or is too large.
+/// Fails if the file is not a valid trace, is ambiguous, or is too large.
 pub fn read(path: &Path, time_format: Option<TraceTimeFormat>) -> Result<ReplayTrace, CsvTableError> {
     let table = CsvTable::open(path, &COLUMNS)?;
     let [device, time, payload] = table.columns[..] else {
@@ -88,17 +88,17 @@ pub fn read(path: &Path, time_format: Option<TraceTimeFormat>) -> Result<ReplayT
     TraceSecondPass::pass(&columns, first)
 }
 
-/// The table, and where in it is what.
+/// The table and the indexes of its columns.
 struct TraceColumns {
     table: CsvTable,
     device: usize,
     time: usize,
     payload: usize,
-    /// A date beside a column that holds only the time of day.
+    /// A separate date column, used if the time column has only the time of day.
     date: Option<usize>,
 }
 
-/// The cells of a row that count.
+/// The relevant cells of one row.
 struct TraceRowCells<'a> {
     device: &'a str,
     time: Cow<'a, str>,
@@ -117,13 +117,11 @@ impl TraceColumns {
         let device = cell(self.device, "device")?.trim();
         let device = device.strip_prefix('\u{feff}').unwrap_or(device);
         if device.is_empty() {
-            return Err(reject(
-                "the cell of the device is empty; fill it in, or delete the row".into(),
-            ));
+            return Err(reject("the device cell is empty; fill it in or delete the row".into()));
         }
         if device.len() > NAME_BYTES_MAX {
             let reason = format!(
-                "the device's name has {} bytes, allowed are {NAME_BYTES_MAX}",
+                "the device name has {} bytes, but the maximum is {NAME_BYTES_MAX}",
                 device.len()
             );
             return Err(reject(reason));
@@ -136,18 +134,18 @@ impl TraceColumns {
         let payload = cell(self.payload, "payload")?;
         if payload.len() > PAYLOAD_BYTES_MAX as usize {
             let reason = format!(
-                "the payload has {} bytes, allowed are {PAYLOAD_BYTES_MAX}",
+                "the payload has {} bytes, but the maximum is {PAYLOAD_BYTES_MAX}",
                 payload.len()
             );
             return Err(reject(reason));
         }
         for text in [device, time, payload] {
-            // Around a whole cell, or in a document that has no others.
+            // Reject curly quotes around a cell, or in JSON that has no straight quotes.
             let is_curly = |c: char| matches!(c, '“' | '”' | '„');
             let is_json = text.starts_with(['{', '[']) && !text.contains('"');
             if text.starts_with(is_curly) || is_json && text.contains(is_curly) {
                 return Err(reject(format!(
-                    "{:?} has curly quotes, which mean nothing to a program; write straight ones",
+                    "{:?} contains curly quotes; use straight quotes",
                     excerpt(text)
                 )));
             }
@@ -168,17 +166,17 @@ impl TraceColumns {
     }
 }
 
-/// `-21,5`
+/// Whether `text` is a number with a decimal comma, such as `-21,5`.
 fn is_comma_number(text: &str) -> bool {
     let digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     let parts = text.strip_prefix('-').unwrap_or(text).split_once(',');
     parts.is_some_and(|(whole, fraction)| digits(whole) && digits(fraction))
 }
 
-/// What a first look at all rows finds out.
+/// The results of the first pass.
 struct TraceFirstPass {
     clock: TraceTimeParser,
-    /// By name: the lane, and its rows.
+    /// Series index by device name; `counts` has the number of rows in each series.
     names: BTreeMap<String, usize>,
     counts: Vec<u32>,
     rows: usize,
@@ -188,7 +186,7 @@ struct TraceFirstPass {
 impl TraceFirstPass {
     fn pass(columns: &TraceColumns, time_format: Option<TraceTimeFormat>) -> Result<Self, CsvTableError> {
         let table = &columns.table;
-        // `time_ms`, `Time [s]`
+        // The column name may include a unit, as in `time_ms` or `Time [s]`.
         let name = words(&table.names[columns.time]);
         let unit = name.last().and_then(|time_format| {
             TraceTimeUnit::parse(time_format).or(time_format.ends_with("ms").then_some(TraceTimeUnit::Millis))
@@ -212,11 +210,11 @@ impl TraceFirstPass {
             counts[series_index] += 1;
             for (count, limit, what) in [
                 (rows, ROWS_MAX, "rows"),
-                (bytes, TRACE_BYTES_MAX, "bytes of payloads"),
+                (bytes, TRACE_BYTES_MAX, "payload bytes"),
                 (counts.len(), DEVICES_MAX as usize, "devices"),
             ] {
                 if count > limit {
-                    let reason = format!("is larger than the limit of {limit} {what}; cut it in pieces");
+                    let reason = format!("exceeds the limit of {limit} {what}; split it into smaller files");
                     return Err(CsvTableError::new(reason));
                 }
             }
@@ -231,7 +229,7 @@ impl TraceFirstPass {
     }
 }
 
-/// A finding of which only the first one is shown.
+/// Counts one kind of anomaly and keeps the first example.
 #[derive(Default)]
 struct TraceAnomalyCount {
     count: usize,
@@ -252,11 +250,11 @@ impl TraceAnomalyCount {
     }
 }
 
-/// The rows themselves.
+/// The state of the second pass, which stores the rows.
 #[derive(Default)]
 struct TraceSecondPass {
     payloads: Vec<u8>,
-    /// When, and where the payload is.
+    /// Per series: the time, payload offset and payload length of each message.
     series: Vec<Vec<(i64, u32, u32)>>,
     preview: Vec<TracePreviewRow>,
     unsorted: TraceAnomalyCount,
@@ -279,9 +277,9 @@ impl TraceSecondPass {
         let (mut reader, mut row) = (columns.table.rows()?, CsvTableRow::default());
         while reader.next(&mut row)? {
             let message = columns.message(&row)?;
-            let changed = || CsvTableError::at(row.line, "was changed while it was read; try again");
+            let changed = || CsvTableError::at(row.line, "was modified while it was being read; try again");
             let at = first.clock.micros(&message.time).ok_or_else(|| {
-                let reason = format!("{:?} is no time that can be counted", excerpt(&message.time));
+                let reason = format!("{:?} is not a valid time, or is out of range", excerpt(&message.time));
                 CsvTableError::at(row.line, reason)
             })?;
             let series_index = *first.names.get(message.device).ok_or_else(changed)?;
@@ -329,7 +327,7 @@ impl TraceSecondPass {
         if let Some((before, start, length)) = self.series[series_index].last().copied() {
             if before > at && is_of_day {
                 let reason = format!(
-                    "{:?} goes back in time for device {:?}; times of more than a day need their date",
+                    "{:?} goes back in time for device {:?}; traces that cross midnight need dates",
                     message.time, message.device
                 );
                 return Err(CsvTableError::at(line, reason));
@@ -377,11 +375,32 @@ impl TraceSecondPass {
             .for_each(|preview| preview.when = when(preview.at_us));
         let is_instant = length_us == 0 && first.rows > 1;
         let notes = [
-            is_instant.then(|| "all rows have the same time, and are sent at once".to_owned()),
-            self.unsorted.note(|found| format!("{} rows, the first of them on line {}, stand behind later ones of their device; they are played by their times", found.count, found.line)),
-            self.repeated.note(|found| format!("{} rows, the first of them on line {}, repeat the one before of their device; they are sent again", found.count, found.line)),
-            self.commas.note(|found| format!("{} payloads are numbers with a decimal comma and are sent with a point, such as {} of line {}; what is in quotes is sent as it stands", found.count, found.example, found.line)),
-            self.invalid_json.note(|found| format!("{} payloads begin like JSON and are none, the first of them on line {}: {}", found.count, found.line, found.example)),
+            is_instant.then(|| "all rows have the same time and are sent simultaneously".to_owned()),
+            self.unsorted.note(|found| {
+                format!(
+                    "{} rows (first on line {}) are out of order for their device; they are replayed in time order",
+                    found.count, found.line
+                )
+            }),
+            self.repeated.note(|found| {
+                format!(
+                    "{} rows (first on line {}) repeat the previous row of their device; they are sent again",
+                    found.count, found.line
+                )
+            }),
+            self.commas.note(|found| {
+                format!(
+                    "{} payloads are numbers with a decimal comma and are sent with a \
+                 decimal point, such as {} on line {}; quoted payloads are sent unchanged",
+                    found.count, found.example, found.line
+                )
+            }),
+            self.invalid_json.note(|found| {
+                format!(
+                    "{} payloads start like JSON but are invalid, first on line {}: {}",
+                    found.count, found.line, found.example
+                )
+            }),
         ];
         let seconds = length_us as f64 / 1e6;
         TraceSummary {
@@ -399,7 +418,7 @@ impl TraceSecondPass {
     }
 }
 
-/// As RFC 3339, without the zone where there is none.
+/// Formats a time as RFC 3339, omitting the zone if the trace has none.
 fn date(at_us: i64, has_zone: bool) -> String {
     let timestamp = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at_us) * 1_000).ok();
     let text = timestamp

@@ -1,4 +1,4 @@
-//! Traces as people save them.
+//! Tests of trace files in the formats that users produce.
 
 use std::path::Path;
 
@@ -34,7 +34,7 @@ fn expected_rows() -> Vec<(usize, u64, String)> {
     ]
 }
 
-/// The same trace, however it was saved.
+/// Every encoding and format gives the same trace.
 #[test]
 fn trace_is_read_in_any_format() {
     let semicolons = "device;time;payload\nküche;0;21,5\nflur;0,25;\"{\"\"t\"\":1}\"\nküche;1,5;x\n";
@@ -50,10 +50,10 @@ fn trace_is_read_in_any_format() {
         ("CR", PLAIN.replace('\n', "\r").into()),
         ("BOM", format!("\u{feff}{PLAIN}").into()),
         ("UTF-16", utf16(&format!("\u{feff}{PLAIN}"))),
-        ("UTF-16 without a mark", utf16(PLAIN)),
+        ("UTF-16 without BOM", utf16(PLAIN)),
         ("Windows-1252", latin1(PLAIN)),
         ("a title", format!("Readings of March\n\nmade by \"me\"\n{PLAIN}").into()),
-        ("empty cells behind", PLAIN.replace('\n', ",,\n").into()),
+        ("trailing empty cells", PLAIN.replace('\n', ",,\n").into()),
         ("empty lines", PLAIN.replace('\n', "\n\n,,,\n").into()),
         ("spaces", PLAIN.replace(',', " , ").into()),
         ("other names", PLAIN.replace("device,time,payload", "Device ID,Time (s),Message").into()),
@@ -62,7 +62,7 @@ fn trace_is_read_in_any_format() {
         ("milliseconds", PLAIN.replace("time", "time_ms").replace("0.25", "250").replace("1.5,", "1500,").into()),
         ("all in quotes", "\"device\",\"time\",\"payload\"\n\"küche\",\"0\",\"21.5\"\n\"flur\",\"0.25\",\"{\"\"t\"\":1}\"\n\"küche\",\"1.5\",\"x\"\n".into()),
         ("newest first", "device,time,payload\nküche,1.5,x\nflur,0.25,\"{\"\"t\"\":1}\"\nküche,0,21.5\n".into()),
-        ("a date beside", "device,date,time,payload\nküche,2026-03-01,23:59:59,21.5\nflur,2026-03-01,23:59:59.25,\"{\"\"t\"\":1}\"\nküche,2026-03-02,00:00:00.5,x\n".into()),
+        ("separate date column", "device,date,time,payload\nküche,2026-03-01,23:59:59,21.5\nflur,2026-03-01,23:59:59.25,\"{\"\"t\"\":1}\"\nküche,2026-03-02,00:00:00.5,x\n".into()),
     ];
     for (case, text) in texts {
         let trace = bytes(&text).unwrap_or_else(|error| panic!("{case}: {error}"));
@@ -78,7 +78,7 @@ fn distinct_names_survive_decoding() {
     assert_eq!((trace.series.len(), first), (2, vec!["Küche", "Köche"]));
 }
 
-/// Rows: the file, and words of the reason.
+/// Each case gives a file and a substring of the expected error.
 #[test]
 fn invalid_traces_are_rejected_with_a_reason() {
     let table = |rows: &str| format!("device,time,payload\n{rows}").into_bytes();
@@ -93,14 +93,14 @@ fn invalid_traces_are_rejected_with_a_reason() {
             "could both be the time",
         ),
         (table("a,noon,x\n"), "line 2: \"noon\""),
-        (table("a,0,x\n,1,y\n"), "line 3: the cell of the device"),
+        (table("a,0,x\n,1,y\n"), "line 3: the device cell"),
         (table("a,2\n"), "line 2: has 2 cells and no payload"),
         (
             table("a,0,{\"t\":1,\"h\":2}\n"),
-            "line 2: there is text behind a closing quote; put a cell",
+            "line 2: unexpected text after a closing quote; quote the entire cell",
         ),
         (table("a,0,x,y\n"), "line 2: has 4 cells"),
-        (table("a,0,\"{\\\"t\\\":1}\"\n"), "behind a closing quote"),
+        (table("a,0,\"{\\\"t\\\":1}\"\n"), "after a closing quote"),
         (table("a,0,\"x\na,1,y\n"), "line 2: a quote is opened"),
         (table("a,0,“x”\n"), "curly"),
         (table("a,0,{“t”:1}\n"), "curly"),
@@ -109,10 +109,10 @@ fn invalid_traces_are_rejected_with_a_reason() {
             table(&format!("a,0,x\na,1,{large}\n")),
             "line 3: the payload has 262145 bytes",
         ),
-        (table("a,0,x\0\n"), "line 2: holds a zero byte"),
+        (table("a,0,x\0\n"), "line 2: contains a zero byte"),
         (
             [table("ä,0,x\n"), b"\xfc,1,x\n".to_vec()].concat(),
-            "line 3: is no UTF-8",
+            "line 3: is not valid UTF-8",
         ),
         (table("a,0,\u{1}\n").into_iter().chain(*b"\xff,1,x").collect(), "binary"),
         (b"PK\x03\x04....[Content_Types].xml".to_vec(), "XLSX"),
@@ -149,14 +149,14 @@ fn trace_summary_describes_the_interpretation() {
     for (note, word) in about
         .notes
         .iter()
-        .zip(["behind later ones", "repeat", "decimal comma", "JSON"])
+        .zip(["out of order", "repeat", "decimal comma", "JSON"])
     {
         assert!(note.contains(word), "{note}");
     }
     assert_eq!(about.notes.len(), 4);
 }
 
-/// A payload of exactly the allowed size is one.
+/// A payload of exactly the maximum size is accepted.
 #[test]
 fn maximum_payload_is_accepted() {
     let text = format!(

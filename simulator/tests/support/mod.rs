@@ -1,4 +1,4 @@
-//! What the tests of the simulator share: servers that do as they are told, and a quiet watcher.
+//! Shared helpers for the simulator's integration tests: a configurable stub MQTT server and a silent watcher.
 #![allow(dead_code)]
 
 use std::io::{self, Read, Write};
@@ -14,18 +14,18 @@ use simulator::run::directory::RunFile;
 use simulator::run::{RunControl, RunObserver, RunProgress, SimRunOptions};
 use simulator::scenario;
 
-/// How a stub server treats its clients.
+/// Configures how a stub server responds to its clients.
 #[derive(Clone, Default)]
 pub struct StubBehavior {
-    /// (every, long): does nothing at all for `long` out of `every`.
+    /// `(period, duration)`: the server stalls for `duration` in every `period`.
     pub stall: Option<(Duration, Duration)>,
-    /// Answers CONNECT of ids ending in an odd digit with this code.
+    /// Rejects CONNECT with this code if the client ID ends in an odd digit.
     pub refuse_odd: Option<u8>,
-    /// Tells every so many publishes of MQTT 5 that another client has the session now.
+    /// Responds to every Nth publish with an MQTT 5 "session taken over" DISCONNECT.
     pub takeover_every: Option<u64>,
 }
 
-/// An MQTT server of one thread that acknowledges everything and keeps nothing. Dropping it ends it.
+/// A single-threaded MQTT server that acknowledges everything and stores nothing. It stops when dropped.
 pub struct Stub {
     pub address: SocketAddr,
     pub publishes: Arc<AtomicU64>,
@@ -149,7 +149,7 @@ impl StubServerState {
             consumed += head + length;
         }
         client.input.drain(..consumed);
-        // What a test server sends is small; a socket that does not take it ends the client.
+        // Responses are small, so a failed write disconnects the client.
         let failed = !client.out.is_empty() && client.stream.write_all(&client.out).is_err();
         client.out.clear();
         if ended || failed || closes {
@@ -158,7 +158,7 @@ impl StubServerState {
     }
 }
 
-/// Length of the fixed header and of the rest, if the packet is whole.
+/// Returns the lengths of the fixed header and the body if `input` starts with a complete packet.
 fn complete_packet_lengths(input: &[u8]) -> Option<(usize, usize)> {
     let mut length = 0usize;
     for (at, byte) in input.iter().skip(1).take(4).enumerate() {
@@ -171,7 +171,7 @@ fn complete_packet_lengths(input: &[u8]) -> Option<(usize, usize)> {
     None
 }
 
-/// `true`: the connection closes.
+/// Appends the response to `out`. Returns `true` if the connection must be closed.
 fn handle_packet(
     packet: &[u8],
     head: usize,
@@ -225,7 +225,7 @@ fn handle_packet(
     false
 }
 
-/// Watches without a word; stops or aborts when told.
+/// A watcher that prints nothing by default and stops the run after `stop_after_us`, if set.
 #[derive(Default)]
 pub struct SilentWatcher {
     pub stop_after_us: Option<u64>,
@@ -255,7 +255,7 @@ impl RunObserver for SilentWatcher {
     }
 }
 
-/// Runs a scenario given as text; its directory is `out`.
+/// Runs the scenario in `text`, using `out` as its directory.
 pub fn run_scenario(text: &str, out: &Path, watcher: &mut SilentWatcher) -> RunFile {
     let loaded = match scenario::parse(&out.join("scenario.toml"), text.to_owned()) {
         Ok(loaded) => loaded,
@@ -279,7 +279,7 @@ pub fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Resident memory of this process, bytes.
+/// Resident memory of this process, in bytes.
 pub fn resident_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap();
     text.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 4_096

@@ -1,6 +1,6 @@
-//! `report.html`: one file without anything from elsewhere, to be sent to a colleague or customer.
+//! Renders `report.html`, a self-contained file that can be shared.
 //!
-//! What is drawn over time is in `over_time`, what the nodes tell in `nodes`, and tables in `tables`.
+//! Time series charts are in `over_time`, node metrics in `nodes`, and tables in `tables`.
 
 mod nodes;
 mod over_time;
@@ -46,7 +46,9 @@ fn banner(report: &SimulatorReport, out: &mut String) {
         .collect();
     let _ = write!(
         out,
-        "<header class=\"{class}\"><div><p class=\"kicker\">Load test report</p><h1>{}</h1><p>{}</p><p class=\"meta\">{} {} devices · {} · {} · seed {} · {}</p></div><div class=\"verdict\"><strong>{word}</strong><ul>{reasons}</ul></div></header>\n<main>\n",
+        "<header class=\"{class}\"><div><p class=\"kicker\">Load test report</p><h1>{}</h1><p>{}</p><p \
+         class=\"meta\">{} {} devices · {} · {} · seed {} · {}</p></div><div \
+         class=\"verdict\"><strong>{word}</strong><ul>{reasons}</ul></div></header>\n<main>\n",
         escape(&run.name),
         escape(&run.description),
         loop_mode,
@@ -84,12 +86,12 @@ fn tiles(report: &SimulatorReport, out: &mut String) {
             grouped(counts.acked),
             format!("{}/s on average", rate(report.acked_per_second)),
         ),
-        ("lost", number(lost), "acknowledged and not stored".into()),
-        ("stored twice", number(duplicated), "under one message id".into()),
+        ("lost", number(lost), "acknowledged but not stored".into()),
+        ("stored twice", number(duplicated), "with the same message ID".into()),
         (
             "latency p50",
             measured(&report.latency_ms, report.latency_ms.p50),
-            "from the intended time".into(),
+            "from the intended send time".into(),
         ),
         (
             "latency p99",
@@ -104,12 +106,12 @@ fn tiles(report: &SimulatorReport, out: &mut String) {
         (
             "refused",
             grouped(counts.refused),
-            format!("{} without an answer", grouped(counts.unknown)),
+            format!("{} unanswered", grouped(counts.unknown)),
         ),
         (
             "never served",
             grouped(report.unserved),
-            "due, waited for the server, not sent or not answered".into(),
+            "due and waiting for the server, but not sent or not answered".into(),
         ),
         ("connections lost", grouped(counts.lost), opened(counts)),
     ];

@@ -1,4 +1,4 @@
-//! What the nodes tell of themselves: memory, connections, CPU, stages, and whether anything grows.
+//! The report's node charts: memory, connections, CPU, write stages and resource growth.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
     if ids.is_empty() {
         return;
     }
-    out.push_str("<h2>The nodes, by their own figures</h2>\n");
+    out.push_str("<h2>Node metrics</h2>\n");
     let classes = ["c1", "c2", "c3", "c4", "c5", "c6"];
     let metric_lines = |name: &str, scale: f64| -> Vec<ChartLine> {
         let one = |(at, node): (usize, &u64)| ChartLine {
@@ -49,14 +49,14 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
     };
     draw(
         "Resident memory",
-        "a gap: the node did not answer",
+        "a gap means that the node did not respond",
         false,
         |v| format!("{v:.0} MiB"),
         metric_lines("memory", 1.0 / 1_048_576.0),
     );
     draw(
         "Connections",
-        "open device connections of each node",
+        "open device connections per node",
         false,
         rate,
         metric_lines("connections", 1.0),
@@ -69,8 +69,8 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
         counter_rates(metric_lines("cpu", 1.0)),
     );
     draw(
-        "Stages of a write",
-        "99th percentile over all nodes, as the nodes tell",
+        "Write stages",
+        "p99 of the slowest node, as reported by the nodes",
         true,
         |s| millis(s * 1e3),
         stages(series),
@@ -79,7 +79,7 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
         let label = match growth.trend {
             Trend::Unknown => "<span class=\"soft\">too short</span>",
             Trend::Flat => "<span class=\"ok\">flat</span>",
-            Trend::Grows | Trend::Falls if growth.hours_left.is_some() => "<span class=\"no\">will end</span>",
+            Trend::Grows | Trend::Falls if growth.hours_left.is_some() => "<span class=\"no\">will reach limit</span>",
             Trend::Grows => "grows",
             Trend::Falls => "falls",
         };
@@ -88,7 +88,7 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
     table("Growth", &["", ""], rows.collect(), out);
 }
 
-/// Of counters, how much each second.
+/// Converts counters to per-second rates.
 fn counter_rates(lines: Vec<ChartLine>) -> Vec<ChartLine> {
     let one = |mut line: ChartLine| {
         let mut before: Option<(u64, f64)> = None;
@@ -111,7 +111,7 @@ fn stages(series: &ReportSeries) -> Vec<ChartLine> {
     names.dedup();
     let classes = ["c1", "c2", "c3", "c4", "c5", "c6", "bad", "soft"];
     let one = |(at, name): (usize, &&String)| {
-        // The slowest node of each moment: samples of all nodes come close together.
+        // Plot the slowest node per second; all nodes are sampled at about the same time.
         let mut points: BTreeMap<u64, f64> = BTreeMap::new();
         for sample in &series.nodes {
             if let Some((_, p99)) = sample.stages.get(*name) {

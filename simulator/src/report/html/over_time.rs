@@ -1,4 +1,4 @@
-//! What the fleet did and felt, over the time of the run.
+//! The report's time series charts: throughput, latency, device states, connections and errors.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use crate::report::numbers::{millis, rate};
 use crate::report::{ReportSeries, SimulatorReport};
 use crate::run::window::StatsWindow;
 
-/// Columns of a chart; more windows are added up.
+/// Maximum number of chart columns. Additional windows are merged.
 const COLUMNS: usize = 240;
 
-/// From, to, what was counted between, and the last window of it.
+/// Start time, end time, the statistics of that range, and its last window.
 type ChartColumn<'a> = (u64, u64, LoadStats, &'a StatsWindow);
 
-/// Windows added up until there are few enough for a chart.
+/// Merges windows until they fit in a chart.
 fn downsample(windows: &[StatsWindow]) -> Vec<ChartColumn<'_>> {
     let size = windows.len().div_ceil(COLUMNS).max(1);
     let add = |chunk: &'_ [StatsWindow]| {
@@ -36,7 +36,7 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
     let end_us = report.run.ended_us.unwrap_or(report.run.planned_us).max(1);
     let columns = downsample(&series.windows);
     if columns.is_empty() {
-        out.push_str("<p class=\"notice\">There are no figures over time.</p>");
+        out.push_str("<p class=\"notice\">No time series data was recorded.</p>");
         return;
     }
     let bands = bands(report, series);
@@ -83,7 +83,7 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
             (middle_us, (*count > 0).then(|| value(middle_us, *count)))
         };
         ChartLine {
-            name: "never served, by when it was due".into(),
+            name: "never served, by due time".into(),
             class: "c4",
             fill: false,
             points: match series.unserved.iter().any(|count| *count > 0) {
@@ -96,7 +96,7 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
     draw(
         out,
         "Throughput",
-        "messages a second; shaded: phases",
+        "messages per second; shading marks the phases",
         false,
         rate,
         vec![
@@ -112,7 +112,7 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
     draw(
         out,
         "Latency",
-        "from the intended time of each message, whatever the server did meanwhile",
+        "measured from each message's intended send time, including server stalls",
         true,
         millis,
         vec![
@@ -125,8 +125,8 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
         ],
     );
     out.push_str(&heat_map(&HeatMap {
-        title: "Latency, every message",
-        hint: "each column is a moment, each cell a range of latencies",
+        title: "Latency distribution",
+        hint: "each column is a time interval, each cell a latency range",
         end_us,
         columns: columns
             .iter()
@@ -141,7 +141,7 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
     draw(
         out,
         "Devices",
-        "by the state of their connection",
+        "by connection state",
         false,
         rate,
         vec![
@@ -150,27 +150,29 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
                 Some(f64::from(c.3.states.backing_off))
             }),
             line("connecting", "c2", false, &|c| Some(f64::from(c.3.states.connecting))),
-            line("away on purpose", "c5", false, &|c| Some(f64::from(c.3.states.away))),
+            line("deliberately offline", "c5", false, &|c| {
+                Some(f64::from(c.3.states.away))
+            }),
         ],
     );
     draw(
         out,
         "Connections",
-        "a second",
+        "per second",
         false,
         rate,
         vec![
             line("opened", "c1", false, &|c| per_second(c.2.counts.connects, c)),
             line("failed", "bad", false, &|c| per_second(c.2.counts.connects_failed, c)),
             line("lost", "c3", false, &|c| per_second(c.2.counts.lost, c)),
-            line("left on purpose", "c5", false, &|c| per_second(c.2.counts.left, c)),
+            line("closed deliberately", "c5", false, &|c| per_second(c.2.counts.left, c)),
         ],
     );
     if !report.errors.is_empty() {
         draw(
             out,
             "Errors",
-            "a second, by kind",
+            "per second, by kind",
             false,
             rate,
             errors(&columns, &report.errors),
@@ -178,8 +180,8 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
     }
     draw(
         out,
-        "The generator itself",
-        "its own delay in sending, 99th percentile: has to stay far below the latencies",
+        "Load generator",
+        "p99 send lag; must stay far below the latencies",
         true,
         millis,
         vec![line("send lag p99", "c4", false, &|c| {
@@ -207,7 +209,7 @@ fn errors(columns: &[ChartColumn<'_>], all: &BTreeMap<String, u64>) -> Vec<Chart
     kinds.into_iter().zip(classes).map(one).collect()
 }
 
-/// Phases, faults that somebody told of, and times in which a node did not answer.
+/// Returns the bands for phases, annotated faults, and periods in which a node did not respond.
 pub fn bands(report: &SimulatorReport, series: &ReportSeries) -> Vec<ChartBand> {
     let phase = |(at, span): (usize, &crate::plan::curve::PhaseSpan)| ChartBand {
         from_us: span.start_us,
@@ -230,7 +232,7 @@ pub fn bands(report: &SimulatorReport, series: &ReportSeries) -> Vec<ChartBand> 
     bands
 }
 
-/// From the first sample without an answer to the next with one; a single one may be chance.
+/// Returns a band from the first failed scrape to the next successful one. Single failures are ignored.
 fn unresponsive_bands(samples: &[NodeSample]) -> Vec<ChartBand> {
     let mut nodes: BTreeMap<u64, Vec<&NodeSample>> = BTreeMap::new();
     for sample in samples {
@@ -247,7 +249,7 @@ fn unresponsive_bands(samples: &[NodeSample]) -> Vec<ChartBand> {
                     from_us: rest[from].at_us,
                     to_us: recovered.map_or(0, |sample| sample.at_us),
                     class: "fault",
-                    title: format!("node {node} does not answer"),
+                    title: format!("node {node} is not responding"),
                 });
             }
             rest = &rest[from + failed_count..];
@@ -272,7 +274,7 @@ mod tests {
             let second = marks.bytes().enumerate().map(|(at, mark)| sample(at, 2, mark == b'+'));
             let first = (0..marks.len()).map(|at| sample(at, 1, true));
             let bands = unresponsive_bands(&first.chain(second).collect::<Vec<_>>());
-            assert!(bands.iter().all(|band| band.title == "node 2 does not answer"));
+            assert!(bands.iter().all(|band| band.title == "node 2 is not responding"));
             bands.iter().map(|band| (band.from_us, band.to_us)).collect::<Vec<_>>()
         };
         assert_eq!(ranges("++++"), []);

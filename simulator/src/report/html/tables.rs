@@ -1,4 +1,4 @@
-//! Everything that is a table: thresholds, percentiles, phases, errors, the audit, how it was run.
+//! The report's tables: thresholds, percentiles, fleets, phases, errors, audit and configuration.
 
 use std::fmt::Write;
 
@@ -6,7 +6,7 @@ use crate::report::junit::escape;
 use crate::report::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
 use crate::report::{SimulatorReport, ThresholdCheck};
 
-/// Violations told on the page; the JSON has more.
+/// Maximum number of violations shown on the page. The JSON report has more.
 const SHOWN_VIOLATIONS_MAX: usize = 100;
 
 pub fn results(report: &SimulatorReport, out: &mut String) {
@@ -20,7 +20,7 @@ pub fn results(report: &SimulatorReport, out: &mut String) {
     });
     table(
         "Thresholds",
-        &["what", "allowed", "measured", ""],
+        &["threshold", "limit", "measured", ""],
         checks.collect(),
         out,
     );
@@ -107,21 +107,21 @@ pub fn results(report: &SimulatorReport, out: &mut String) {
         .notes
         .iter()
         .map(|note| vec![format_duration(note.at_us), escape(&note.text)]);
-    table("What happened", &["at", ""], notes.collect(), out);
+    table("Events", &["at", ""], notes.collect(), out);
     let mut errors: Vec<_> = report.errors.iter().collect();
     errors.sort_by(|a, b| b.1.cmp(a.1));
     let rows = errors
         .into_iter()
         .map(|(kind, count)| vec![escape(kind), grouped(*count)]);
-    table("Errors", &["kind", "how often"], rows.collect(), out);
+    table("Errors", &["kind", "count"], rows.collect(), out);
 }
 
 pub fn audit(report: &SimulatorReport, out: &mut String) {
     let Some(audit) = &report.audit else {
-        let reason = report.not_audited.as_deref().unwrap_or("it was not asked for");
+        let reason = report.not_audited.as_deref().unwrap_or("no audit was requested");
         let _ = write!(
             out,
-            "<section><h2>Audit</h2><p>Nothing was read back: {}.</p></section>",
+            "<section><h2>Audit</h2><p>The run was not audited: {}.</p></section>",
             escape(reason)
         );
         return;
@@ -135,14 +135,16 @@ pub fn audit(report: &SimulatorReport, out: &mut String) {
         ]
     });
     table(
-        "Audit: what was read back against what was recorded",
-        &["promise", "violations", ""],
+        "Audit: stored data compared with the history",
+        &["invariant", "violations", ""],
         rows.collect(),
         out,
     );
     let _ = write!(
         out,
-        "<p>{} operations of {} devices against {} stored messages. Without an answer: {} stored, {} not; both are right. {} stored messages belong to others, of which {} came while the run went on.{}</p>",
+        "<p>Compared {} operations of {} devices with {} stored messages. Unanswered messages: {} stored, {} not \
+         stored; both are valid. {} stored messages are from other senders, of which {} arrived during the \
+         run.{}</p>",
         grouped(audit.operations),
         grouped(audit.subjects),
         grouped(audit.stored),
@@ -152,7 +154,7 @@ pub fn audit(report: &SimulatorReport, out: &mut String) {
         grouped(audit.meanwhile),
         match audit.duplicates_without_ids {
             0 => String::new(),
-            count => format!(" {} possible duplicates of messages without ids.", grouped(count)),
+            count => format!(" {} possible duplicates of messages without IDs.", grouped(count)),
         }
     );
     for remark in &audit.remarks {
@@ -170,7 +172,7 @@ pub fn audit(report: &SimulatorReport, out: &mut String) {
     });
     table(
         "Violations",
-        &["promise", "device", "seq", "at", "receipt", "what"],
+        &["invariant", "device", "seq", "time", "receipt", "description"],
         violation_rows.collect(),
         out,
     );
@@ -183,7 +185,7 @@ fn tls(report: &SimulatorReport) -> String {
         return "none".into();
     }
     format!(
-        "{}, sessions {}; {} whole handshakes, {} resumed, {} failed",
+        "{}, sessions {}; {} full handshakes, {} resumed, {} failed",
         match endpoints.tls.any_certificate {
             true => "certificates NOT verified",
             false => "certificates verified",
@@ -206,7 +208,7 @@ pub fn configuration(report: &SimulatorReport, out: &mut String) {
     };
     let mut rows = vec![
         vec!["target".to_owned(), escape(&run.target)],
-        vec!["its version".to_owned(), escape(&run.target_version)],
+        vec!["target version".to_owned(), escape(&run.target_version)],
         vec!["machine".to_owned(), escape(&run.machine.to_string())],
         vec!["MQTT".to_owned(), list(&run.endpoints.mqtt)],
         vec!["WebSocket".to_owned(), list(&run.endpoints.ws)],
@@ -217,10 +219,10 @@ pub fn configuration(report: &SimulatorReport, out: &mut String) {
             format!(
                 "{}, {} of CPU time",
                 match (run.workers, run.threads) {
-                    (1, 1) => "one process of one thread".to_owned(),
-                    (1, threads) => format!("one process of {threads} threads"),
-                    (workers, 1) => format!("{workers} processes of one thread"),
-                    (workers, threads) => format!("{workers} processes of {threads} threads"),
+                    (1, 1) => "one process with one thread".to_owned(),
+                    (1, threads) => format!("one process with {threads} threads"),
+                    (workers, 1) => format!("{workers} processes with one thread each"),
+                    (workers, threads) => format!("{workers} processes with {threads} threads each"),
                 },
                 format_duration(run.cpu_us)
             ),
@@ -228,7 +230,7 @@ pub fn configuration(report: &SimulatorReport, out: &mut String) {
         vec!["compression".to_owned(), format!("{}", run.compression)],
         vec![
             "payload".to_owned(),
-            format!("{} bytes in all", grouped(report.counts.payload_bytes)),
+            format!("{} bytes in total", grouped(report.counts.payload_bytes)),
         ],
         vec![
             "runs".to_owned(),
@@ -236,7 +238,7 @@ pub fn configuration(report: &SimulatorReport, out: &mut String) {
         ],
     ];
     rows.retain(|row| !row[1].is_empty());
-    table("How it was run", &["", ""], rows, out);
+    table("Run configuration", &["", ""], rows, out);
 }
 
 pub fn table(title: &str, header: &[&str], rows: Vec<Vec<String>>, out: &mut String) {
@@ -259,7 +261,7 @@ pub fn table(title: &str, header: &[&str], rows: Vec<Vec<String>>, out: &mut Str
     out.push_str("</tbody></table></div></section>\n");
 }
 
-/// Nothing where nothing was measured.
+/// Formats a percentile, or a dash if nothing was measured.
 fn percentile(latency: &LatencyPercentiles, ms: f64) -> String {
     match latency.count {
         0 => "–".to_owned(),
@@ -269,15 +271,15 @@ fn percentile(latency: &LatencyPercentiles, ms: f64) -> String {
 
 fn check_status(check: &ThresholdCheck) -> String {
     match (&check.not_judged, check.who) {
-        (Some(reason), _) => format!("<span class=\"soft\">not judged: {}</span>", escape(reason)),
-        (None, Some(cause)) => format!("<span class=\"no\">broken</span> ({cause})"),
+        (Some(reason), _) => format!("<span class=\"soft\">not evaluated: {}</span>", escape(reason)),
+        (None, Some(cause)) => format!("<span class=\"no\">failed</span> ({cause})"),
         (None, None) => status_label(check.holds),
     }
 }
 
 fn status_label(passed: bool) -> String {
     match passed {
-        true => "<span class=\"ok\">holds</span>".into(),
-        false => "<span class=\"no\">broken</span>".into(),
+        true => "<span class=\"ok\">passed</span>".into(),
+        false => "<span class=\"no\">failed</span>".into(),
     }
 }

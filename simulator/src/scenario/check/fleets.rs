@@ -1,4 +1,4 @@
-//! Fleets: who is in them, how they speak, and whether they are too many in all.
+//! Validates fleets: device IDs, protocols, ranges, and the total number of devices and messages.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,10 @@ impl ScenarioValidator {
         for (at, fleet) in scenario.fleet.iter().enumerate() {
             let key = format!("fleet[{at}]");
             if !names.insert(fleet.name.as_str()) {
-                self.reject(format!("{key}.name"), format!("{:?} is taken", fleet.name));
+                self.reject(
+                    format!("{key}.name"),
+                    format!("{:?} is already used by another fleet", fleet.name),
+                );
             }
             if fleet.name.is_empty() || fleet.name.len() > 64 {
                 self.reject(format!("{key}.name"), "is empty or longer than 64 bytes");
@@ -33,14 +36,15 @@ impl ScenarioValidator {
                     .map(String::as_str)
                     .chain(profiles::NAMES)
                     .collect();
-                let reason = format!("{:?} is no profile; there are {}", fleet.profile, known.join(", "));
+                let reason = format!("unknown profile {:?}; available: {}", fleet.profile, known.join(", "));
                 self.reject(format!("{key}.profile"), reason);
                 continue;
             };
             let children = profile.gateway.as_ref().map_or(0, |gateway| gateway.children);
             devices += u64::from(fleet.count) * (1 + u64::from(children));
             if devices > DEVICES_MAX || fleet.count == 0 {
-                let reason = format!("makes {devices} devices in all, allowed is 1..={DEVICES_MAX}");
+                let reason =
+                    format!("results in {devices} devices in total, but the total must be in 1..={DEVICES_MAX}");
                 self.reject(format!("{key}.count"), reason);
                 devices = devices.min(DEVICES_MAX);
             }
@@ -48,7 +52,8 @@ impl ScenarioValidator {
             self.distinct_ids(at, scenario);
             rate += fleet_rate(fleet, profile) * scenario.compression;
             if rate > RATE_MAX {
-                let reason = format!("makes {rate:.0} messages a second in all, allowed is up to {RATE_MAX}");
+                let reason =
+                    format!("results in {rate:.0} messages per second in total, but the maximum is {RATE_MAX}");
                 self.reject(format!("{key}.rate"), reason);
                 rate = 0.0;
             }
@@ -60,10 +65,10 @@ impl ScenarioValidator {
         self.tenant(&format!("{key}.tenant"), fleet.tenant.as_deref(), scenario.target.kind);
         if let Some(rate) = fleet.rate {
             if rate <= 0.0 || !rate.is_finite() {
-                self.reject(format!("{key}.rate"), format!("is {rate}, has to be above 0"));
+                self.reject(format!("{key}.rate"), format!("is {rate}, but must be above 0"));
             }
             if fleet.interval.is_some() {
-                self.reject(format!("{key}.rate"), "and interval exclude one another");
+                self.reject(format!("{key}.rate"), "and interval are mutually exclusive");
             }
         }
         if let Some(interval) = fleet.interval {
@@ -111,7 +116,7 @@ impl ScenarioValidator {
         );
         let joins = fleet.joins.map_or(0, |joins| joins.micros());
         if fleet.leaves.is_some_and(|leaves| leaves.micros() <= joins) {
-            self.reject(format!("{key}.leaves"), "has to be after joins");
+            self.reject(format!("{key}.leaves"), "must be after joins");
         }
         if let Some(with) = &fleet.credentials {
             let key = format!("{key}.credentials");
@@ -122,12 +127,12 @@ impl ScenarioValidator {
                 366.0 * 86_400.0,
             );
             if fleet.password.is_some() {
-                self.reject(key.clone(), "and password exclude one another");
+                self.reject(key.clone(), "and password are mutually exclusive");
             }
             if with.register && scenario.target.kind == TargetKind::Mqtt {
                 self.reject(
                     format!("{key}.register"),
-                    "needs a Holdfast; a plain broker has no API to tell keys",
+                    "needs a Holdfast target; a plain broker has no API to register keys",
                 );
             }
         }
@@ -143,21 +148,21 @@ impl ScenarioValidator {
         if !pattern.contains("${n") {
             self.reject(
                 format!("{key}.id"),
-                "does not name ${n}, so that all devices would have one id",
+                "must contain ${n} so that each device has its own ID",
             );
             return;
         }
         for number in [fleet.first, last] {
-            // Room for the suffix of a gateway's children.
+            // Leave space for the ID suffix of a gateway's children.
             let id = names::device(fleet, number) + "-c1000";
             if let Err(error) = DeviceId::parse(&id) {
-                self.reject(format!("{key}.id"), format!("{id:?} is no device id: {error}"));
+                self.reject(format!("{key}.id"), format!("{id:?} is not a valid device ID: {error}"));
                 return;
             }
         }
     }
 
-    /// Two devices of one id would throw each other out.
+    /// Rejects overlapping device IDs, because two devices with the same ID would disconnect each other.
     fn distinct_ids(&mut self, at: usize, scenario: &LoadScenario) {
         let fleet = &scenario.fleet[at];
         let numbers = |fleet: &ScenarioFleet| u64::from(fleet.first)..u64::from(fleet.first) + u64::from(fleet.count);
@@ -172,7 +177,7 @@ impl ScenarioValidator {
             self.reject(
                 format!("fleet[{at}].id"),
                 format!(
-                    "gives devices the ids of those in fleet {:?}; use another id, or first = {}",
+                    "produces the same device IDs as fleet {:?}; use another id, or first = {}",
                     other.name,
                     numbers(other).end
                 ),
@@ -190,13 +195,13 @@ impl ScenarioValidator {
             if scenario.target.kind == TargetKind::Mqtt {
                 self.reject(
                     format!("{key}.http"),
-                    "needs a Holdfast; a plain broker has no HTTP ingest",
+                    "needs a Holdfast target; a plain broker has no HTTP ingest",
                 );
             }
             let needs_mqtt = profile.gateway.is_some() || profile.twin.is_some() || profile.methods.is_some();
             if needs_mqtt || profile.firmware.is_some() || profile.misbehave.is_some() {
                 let reason = format!(
-                    "profile {:?} needs a connection that the server can talk on",
+                    "profile {:?} needs an MQTT connection to receive data from the server",
                     fleet.profile
                 );
                 self.reject(format!("{key}.http"), reason);
@@ -206,14 +211,14 @@ impl ScenarioValidator {
             if *at >= 1_000 {
                 self.reject(
                     key.replace("protocols", "endpoints"),
-                    format!("{at} is no place in a list of endpoints"),
+                    format!("{at} is not a valid endpoint index"),
                 );
             }
         }
     }
 }
 
-/// Messages a second of scenario time at factor 1.
+/// Messages per second of scenario time at factor 1.
 pub fn fleet_rate(fleet: &ScenarioFleet, profile: &DeviceProfile) -> f64 {
     if let Some(rate) = fleet.rate {
         return rate;

@@ -1,20 +1,20 @@
-//! Jobs of the operator. What they do is the cluster's to judge.
+//! Validates a scenario's jobs. The cluster validates the job definitions themselves.
 
 use super::ScenarioValidator;
 use crate::scenario::limits::JOBS_MAX;
 use crate::scenario::{LoadScenario, TargetKind};
 
-/// Devices that a job may name.
+/// Maximum number of devices that a job may list by ID.
 const LISTED_DEVICES_MAX: u64 = 100_000;
 
 impl ScenarioValidator {
     pub(super) fn jobs(&mut self, scenario: &LoadScenario) {
         if scenario.job.len() > JOBS_MAX {
-            let reason = format!("there are {}, allowed is 0..={JOBS_MAX}", scenario.job.len());
+            let reason = format!("has {} entries, but must have 0..={JOBS_MAX}", scenario.job.len());
             return self.reject("job", reason);
         }
         if !scenario.job.is_empty() && scenario.target.kind == TargetKind::Mqtt {
-            self.reject("job", "needs a Holdfast; a plain broker has no jobs");
+            self.reject("job", "needs a Holdfast target; a plain broker has no jobs");
         }
         let end: f64 = scenario.phase.iter().map(|phase| phase.duration.as_secs_f64()).sum();
         for (at, job) in scenario.job.iter().enumerate() {
@@ -22,13 +22,13 @@ impl ScenarioValidator {
             if job.at.as_secs_f64() >= end {
                 self.reject(
                     format!("{key}.at"),
-                    format!("is {}, and the run ends after {end} s", job.at),
+                    format!("is {}, but the run ends after {end} s", job.at),
                 );
             }
             if !job.order.contains_key("do") {
                 self.reject(
                     &key,
-                    "missing field `do`; the keys are those of a file for `holdfast job run`",
+                    "missing field `do`; a job has the same keys as a file for `holdfast job run`",
                 );
             }
             let is_targeted = |name: &String| job.fleet.as_ref().is_none_or(|fleet| fleet == name);
@@ -42,11 +42,11 @@ impl ScenarioValidator {
             let devices: Vec<u64> = fleets.map(|fleet| u64::from(fleet.count)).collect();
             let has_selector = job.order.contains_key("where") || job.order.contains_key("devices");
             if devices.is_empty() {
-                self.reject(format!("{key}.fleet"), "names no fleet of this scenario");
+                self.reject(format!("{key}.fleet"), "is not a fleet of this scenario");
             } else if !has_selector && devices.iter().sum::<u64>() > LISTED_DEVICES_MAX {
                 self.reject(
                     &key,
-                    format!("is for more than {LISTED_DEVICES_MAX} devices; select them by `where`"),
+                    format!("targets more than {LISTED_DEVICES_MAX} devices; select them with `where`"),
                 );
             }
         }

@@ -1,6 +1,6 @@
-//! Whether a scenario makes sense. Returns keys and reasons; lines are found by `locate`.
+//! Semantic validation of a scenario. Returns keys and reasons; `locate` maps the keys to lines.
 //!
-//! Its fleets are looked at in `fleets`, its phases in `phases`, profiles in `profiles`, what it is held to in `thresholds`.
+//! The submodules validate fleets, jobs, phases, profiles and thresholds.
 
 mod fleets;
 mod jobs;
@@ -17,10 +17,10 @@ use crate::drive::{endpoints, sources, tls};
 pub use fleets::fleet_rate;
 pub use profiles::profile_problems;
 
-/// Key and reason.
+/// A validation error as key and reason.
 pub type KeyedError = (String, String);
 
-/// Everything that is wrong, in the order of the file's tables.
+/// Returns all validation errors, in the order of the file's tables.
 pub fn problems(scenario: &LoadScenario) -> Vec<KeyedError> {
     let mut validator = ScenarioValidator::default();
     validator.top_level(scenario);
@@ -49,10 +49,10 @@ impl ScenarioValidator {
         self.errors.push((key.into(), reason.into()));
     }
 
-    /// Refuses a number outside its range, and what is no number at all.
+    /// Rejects a number that is out of range or NaN.
     fn range(&mut self, key: impl Into<String>, value: f64, low: f64, high: f64) {
         if !(low..=high).contains(&value) {
-            self.reject(key, format!("is {value}, allowed is {low}..={high}"));
+            self.reject(key, format!("is {value}, but must be in {low}..={high}"));
         }
     }
 
@@ -64,13 +64,13 @@ impl ScenarioValidator {
         if scenario.fleet.is_empty() || scenario.fleet.len() > FLEETS_MAX {
             self.reject(
                 "fleet",
-                format!("there are {}, allowed is 1..={FLEETS_MAX}", scenario.fleet.len()),
+                format!("has {} entries, but must have 1..={FLEETS_MAX}", scenario.fleet.len()),
             );
         }
         if scenario.phase.is_empty() || scenario.phase.len() > PHASES_MAX {
             self.reject(
                 "phase",
-                format!("there are {}, allowed is 1..={PHASES_MAX}", scenario.phase.len()),
+                format!("has {} entries, but must have 1..={PHASES_MAX}", scenario.phase.len()),
             );
         }
         let operator = &scenario.operator;
@@ -103,7 +103,7 @@ impl ScenarioValidator {
             1_000.0,
         );
         if scenario.history.bytes_max.is_some_and(|bytes| bytes < 64 << 20) {
-            self.reject("history.bytes_max", format!("is below the least of {}", 64 << 20));
+            self.reject("history.bytes_max", format!("must be at least {}", 64 << 20));
         }
     }
 
@@ -120,12 +120,15 @@ impl ScenarioValidator {
             if !target.topic.contains("${device}") {
                 self.reject(
                     "target.topic",
-                    "does not name ${device}, so that devices could not be told apart",
+                    "must contain ${device} so that devices can be distinguished",
                 );
             }
             let operator = &scenario.operator;
             if operator.desired_rate + operator.read_rate + operator.method_rate + operator.firmware_share > 0.0 {
-                self.reject("operator", "needs a Holdfast; a plain broker has no twins and methods");
+                self.reject(
+                    "operator",
+                    "needs a Holdfast target; a plain broker has no twins or methods",
+                );
             }
         }
         if let Some(tls_settings) = &target.tls {
@@ -135,27 +138,27 @@ impl ScenarioValidator {
             if tls_settings.insecure_accept_any_certificate && tls_settings.roots_file.is_some() {
                 self.reject(
                     "target.tls.insecure_accept_any_certificate",
-                    "and roots_file exclude one another",
+                    "and roots_file are mutually exclusive",
                 );
             }
         }
         self.tenant("target.tenant", target.tenant.as_deref(), target.kind);
         if target.token.is_some() && target.token_env.is_some() {
-            self.reject("target.token", "and token_env exclude one another");
+            self.reject("target.token", "and token_env are mutually exclusive");
         }
     }
 
     fn tenant(&mut self, key: &str, tenant: Option<&str>, kind: TargetKind) {
         let Some(tenant) = tenant else { return };
         if kind == TargetKind::Mqtt {
-            self.reject(key, "needs a Holdfast; a plain broker has no tenants");
+            self.reject(key, "needs a Holdfast target; a plain broker has no tenants");
         }
         let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         let starts_with_letter = tenant.starts_with(|c: char| c.is_ascii_lowercase());
         if !starts_with_letter || tenant.len() > 32 || tenant.ends_with('-') || !tenant.chars().all(is_allowed) {
             self.reject(
                 key,
-                format!("{tenant:?} is no tenant: 1 to 32 of a-z, 0-9 and -, beginning with a letter"),
+                format!("{tenant:?} is not a valid tenant name: use 1 to 32 of a-z, 0-9 and -, starting with a letter"),
             );
         }
     }
@@ -183,7 +186,7 @@ impl ScenarioValidator {
         }
         if let Some(address) = &run.metrics {
             if address.parse::<SocketAddr>().is_err() {
-                self.reject("run.metrics", format!("{address:?} is no ip:port"));
+                self.reject("run.metrics", format!("{address:?} is not a valid ip:port"));
             }
         }
     }

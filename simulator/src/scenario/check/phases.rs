@@ -1,4 +1,4 @@
-//! Phases: which keys belong to which kind, and in which ranges.
+//! Validates phases: the keys that each kind allows or requires, and their ranges.
 
 use super::ScenarioValidator;
 use crate::scenario::limits::FACTOR_MAX;
@@ -19,7 +19,7 @@ impl ScenarioValidator {
         ];
         for (name, span) in spans {
             if span.is_some_and(|span| span.0.is_zero()) {
-                self.reject(format!("{key}.{name}"), "is zero");
+                self.reject(format!("{key}.{name}"), "must not be zero");
             }
         }
         let factors = [
@@ -58,21 +58,21 @@ impl ScenarioValidator {
             if is_given && !allowed.contains(&name) {
                 self.reject(
                     format!("{key}.{name}"),
-                    format!("does not belong to a phase of kind {}", phase.kind.name()),
+                    format!("is not allowed in a phase of kind {}", phase.kind.name()),
                 );
             }
             if !is_given && required.contains(&name) {
                 self.reject(
                     format!("{key}.{name}"),
-                    format!("is missing; a {} needs it", phase.kind.name()),
+                    format!("is missing; a {} phase requires it", phase.kind.name()),
                 );
             }
         }
         if phase.length > phase.every && phase.every.is_some() {
-            self.reject(format!("{key}.length"), "is above every");
+            self.reject(format!("{key}.length"), "must not exceed every");
         }
         if phase.low > phase.high && phase.high.is_some() {
-            self.reject(format!("{key}.low"), "is above high");
+            self.reject(format!("{key}.low"), "must not exceed high");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Profiles: variables, streams, and the machines beside them.
+//! Validates profiles: variables, streams and behaviors.
 
 use actors::id::DeviceId;
 
@@ -7,11 +7,11 @@ use crate::payloads::PayloadTemplate;
 use crate::profiles::DeviceProfile;
 use crate::scenario::limits::{CHILDREN_MAX, OFFLINE_QUEUE_MAX, PAYLOAD_BYTES_MAX, STREAMS_MAX, VARIABLES_MAX};
 
-/// What is wrong in a profile, with keys below it.
+/// Returns a profile's validation errors, with keys relative to the profile.
 pub fn profile_problems(profile: &DeviceProfile) -> Vec<KeyedError> {
     let mut validator = ScenarioValidator::default();
     if profile.qos > 1 {
-        validator.reject("qos", "is neither 0 nor 1");
+        validator.reject("qos", "must be 0 or 1");
     }
     validator.range(
         "offline_queue",
@@ -22,13 +22,16 @@ pub fn profile_problems(profile: &DeviceProfile) -> Vec<KeyedError> {
     if profile.stream.len() > STREAMS_MAX {
         validator.reject(
             "stream",
-            format!("there are {}, allowed is 0..={STREAMS_MAX}", profile.stream.len()),
+            format!("has {} entries, but must have 0..={STREAMS_MAX}", profile.stream.len()),
         );
     }
     if profile.variables.len() > VARIABLES_MAX {
         validator.reject(
             "var",
-            format!("there are {}, allowed is 0..={VARIABLES_MAX}", profile.variables.len()),
+            format!(
+                "has {} entries, but must have 0..={VARIABLES_MAX}",
+                profile.variables.len()
+            ),
         );
     }
     for (name, variable) in &profile.variables {
@@ -56,26 +59,29 @@ impl ScenarioValidator {
                 self.reject(format!("{key}.payload"), error.to_string());
             }
             if stream.payload.len() > PAYLOAD_BYTES_MAX as usize {
-                let reason = format!("has {} bytes, allowed are {PAYLOAD_BYTES_MAX}", stream.payload.len());
+                let reason = format!(
+                    "has {} bytes, but the maximum is {PAYLOAD_BYTES_MAX}",
+                    stream.payload.len()
+                );
                 self.reject(format!("{key}.payload"), reason);
             }
             if let Some(reason) = stream.size.as_ref().and_then(|size| size.validation_error()) {
                 self.reject(format!("{key}.size"), reason);
             }
             if stream.intervals.iter().any(|interval| interval.as_secs_f64() < 0.0001) {
-                self.reject(format!("{key}.intervals"), "holds one below 100us");
+                self.reject(format!("{key}.intervals"), "contains an interval below 100us");
             }
             if !stream.name.is_empty() && DeviceId::parse(&stream.name).is_err() || stream.name.len() > 64 {
                 self.reject(
                     format!("{key}.name"),
-                    "is no stream name: up to 64 characters of device ids",
+                    "is not a valid stream name: use up to 64 of the characters allowed in device IDs",
                 );
             }
             let Some(by) = &stream.by else { continue };
             let Some(variable) = profile.variables.get(&by.variable) else {
                 self.reject(
                     format!("{key}.by.variable"),
-                    format!("{:?} is no variable", by.variable),
+                    format!("unknown variable {:?}", by.variable),
                 );
                 continue;
             };
@@ -83,12 +89,12 @@ impl ScenarioValidator {
                 if !variable.texts().contains(state) {
                     self.reject(
                         format!("{key}.by.intervals.{state}"),
-                        format!("is no state of {:?}", by.variable),
+                        format!("is not a state of {:?}", by.variable),
                     );
                 }
             }
             if by.intervals.values().any(|interval| interval.as_secs_f64() < 0.0001) {
-                self.reject(format!("{key}.by.intervals"), "holds one below 100us");
+                self.reject(format!("{key}.by.intervals"), "contains an interval below 100us");
             }
         }
     }
@@ -101,7 +107,7 @@ impl ScenarioValidator {
             ] {
                 match dist.validation_error() {
                     Some(reason) => self.reject(key, reason),
-                    None if dist.mean() <= 0.0 => self.reject(key, "has a mean that is not above 0"),
+                    None if dist.mean() <= 0.0 => self.reject(key, "must have a mean above 0"),
                     None => {}
                 }
             }
@@ -128,10 +134,7 @@ impl ScenarioValidator {
                 self.range(format!("firmware.fail_{step}"), share, 0.0, 1.0);
             }
             if shares.iter().map(|(_, share)| share).sum::<f64>() > 1.0 {
-                self.reject(
-                    "firmware",
-                    "fails more often than always: its shares are above 1 together",
-                );
+                self.reject("firmware", "the failure fractions add up to more than 1");
             }
             self.range(
                 "firmware.download_bytes",
@@ -140,7 +143,10 @@ impl ScenarioValidator {
                 1_048_576.0,
             );
             if profile.twin.is_none() {
-                self.reject("firmware", "needs [twin], where versions are desired and reported");
+                self.reject(
+                    "firmware",
+                    "needs [twin], which carries the desired and reported versions",
+                );
             }
         }
         if let Some(gateway) = &profile.gateway {
@@ -163,7 +169,10 @@ impl ScenarioValidator {
             ] {
                 self.range(format!("misbehave.{key}"), share, 0.0, 1.0);
                 if share > 0.0 && needs.is_some_and(|span| span.is_none_or(|span| span.as_secs_f64() < 0.01)) {
-                    self.reject(format!("misbehave.{key}"), "needs its time, of at least 10ms");
+                    self.reject(
+                        format!("misbehave.{key}"),
+                        "needs its duration setting, which must be at least 10ms",
+                    );
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Thresholds: of the whole run, of single fleets and phases, and those that end a run.
+//! Validates the thresholds of the run, its fleets and its phases, and the `abort_on` list.
 
 use super::ScenarioValidator;
 use crate::scenario::limits::RATE_MAX;
@@ -30,7 +30,7 @@ impl ScenarioValidator {
             if !is_set {
                 self.reject(
                     format!("thresholds.abort_on[{at}]"),
-                    format!("names {name}, for which there is no threshold"),
+                    format!("refers to {name}, but that threshold is not set"),
                 );
             }
         }

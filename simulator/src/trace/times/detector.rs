@@ -1,24 +1,24 @@
-//! What a column of times means, by all its rows.
+//! Detects the format of a time column by inspecting all of its rows.
 
 use super::number::ExactDecimal;
 use super::timestamp::{TraceDate, TraceTimeZone, TraceTimestamp};
 use super::{parse_cell, TraceTimeCell, TraceTimeForm, TraceTimeFormat, TraceTimeParser, TraceTimeUnit, EPOCH_SECS};
 use crate::table::{excerpt, CsvTableError};
 
-/// 2020 to 2030.
+/// The years 2020 to 2030, in seconds since the Unix epoch.
 const CURRENT_DECADE_SECS: std::ops::Range<f64> = 1_577_836_800.0..1_893_456_000.0;
-/// Years 2000 to 2100 of spreadsheets, whose days are counted from 1900, or from 1904.
+/// The years 2000 to 2100 as spreadsheet serial dates, counted from 1900 or 1904.
 const SHEET_DAYS: std::ops::RangeInclusive<f64> = 35_064.0..=73_051.0;
-/// 1 January 1970 in them.
+/// Serial date of 1 January 1970 in each system.
 const SHEET_1900: i128 = 25_569;
 const SHEET_1904: i128 = 24_107;
-/// Digits that are left of a large number which a spreadsheet has rounded: 1.77235E+12.
+/// Significant digits that remain when a spreadsheet rounds a large number, as in 1.77235E+12.
 const ROUNDED_DIGITS: u32 = 6;
 
-/// What all rows together say.
+/// Accumulates evidence about the time format from all rows.
 pub struct TimeFormatDetector {
     has_decimal_commas: bool,
-    /// What the column's name or the scenario says.
+    /// The unit given by the scenario or the column name.
     unit: Option<TraceTimeUnit>,
     time_format: Option<TraceTimeFormat>,
     first: Option<(u64, String, TraceTimeForm)>,
@@ -26,11 +26,11 @@ pub struct TimeFormatDetector {
     lowest: f64,
     highest: f64,
     rows: u64,
-    /// Most decimals of any number.
+    /// The largest number of decimals in any row.
     decimals: u32,
-    /// Whether every number has so many decimals that it is a whole millisecond of a day only on purpose.
+    /// Whether every number, read as days, is a whole millisecond with enough precision to rule out coincidence.
     are_whole_as_days: bool,
-    /// Whether of every large number only its first digits are not 0.
+    /// Whether every number is large and has only zeros after its first digits.
     are_rounded: bool,
     ambiguous_date: Option<(u64, String)>,
     has_day_first: bool,
@@ -48,7 +48,7 @@ impl TimeFormatDetector {
             TraceTimeFormat::DayFirst | TraceTimeFormat::MonthFirst => None,
         });
         Self {
-            // Cells are separated by semicolons where the comma is taken.
+            // Semicolons are used as separators in locales that have a decimal comma.
             has_decimal_commas: separator == ';',
             unit: configured.or(unit),
             time_format,
@@ -67,7 +67,7 @@ impl TimeFormatDetector {
     }
 
     /// # Errors
-    /// The cell is no time, or written in another way than those before.
+    /// Fails if the cell is not a time, or its format differs from that of earlier rows.
     pub fn row(&mut self, line: u64, text: &str) -> Result<(), CsvTableError> {
         let reject = |reason: String| CsvTableError::at(line, reason);
         let form = match parse_cell(text, self.has_decimal_commas).map_err(reject)? {
@@ -87,7 +87,7 @@ impl TimeFormatDetector {
                         let known = self.zone.get_or_insert_with(|| named.to_owned());
                         if known.as_str() != named {
                             let reason = format!(
-                                "{text:?} is of another zone than the rows before; write offsets, such as +01:00"
+                                "{text:?} has a different time zone than the previous rows; use offsets such as +01:00"
                             );
                             return Err(reject(reason));
                         }
@@ -102,7 +102,7 @@ impl TimeFormatDetector {
             Some((_, _, known)) if *known == form => {}
             Some((before, other, _)) => {
                 let reason = format!(
-                    "{:?} is written in another way than {:?} on line {before}; write all times in one unit and form",
+                    "{:?} has a different format than {:?} on line {before}; use one unit and format for all times",
                     excerpt(text),
                     excerpt(other)
                 );
@@ -121,7 +121,7 @@ impl TimeFormatDetector {
         self.highest = self.highest.max(value);
         self.decimals = self.decimals.max(number.decimals);
         let millis = value.fract() * 86_400_000.0;
-        // Half of the last digit, and what a double of this size cannot hold.
+        // Half a unit of the last digit, plus the rounding error of an `f64` of this size.
         let tolerance = 43_200_000.0 / 10f64.powi(number.decimals as i32) + 0.002;
         self.are_whole_as_days &=
             tolerance < 0.05 && (millis - millis.round()).abs() <= tolerance || value.fract() == 0.0;
@@ -136,7 +136,8 @@ impl TimeFormatDetector {
                 Some(unit) => Ok(TraceTimeForm::Epoch(unit)),
                 None if value.abs() < EPOCH_SECS.start => Ok(TraceTimeForm::Relative),
                 None => Err(format!(
-                    "{text:?} is no time between 1990 and 2100 in s, ms, µs or ns; say its unit: replay = {{ time = \"ns\" }}"
+                    "{text:?} is not a time between 1990 and 2100 in s, ms, µs or ns; specify its unit: replay = \
+                     {{ time = \"ns\" }}"
                 )),
             };
         };
@@ -146,7 +147,8 @@ impl TimeFormatDetector {
                 |other: &TraceTimeUnit| *other != unit && (other.seconds() < unit.seconds() || is_recent(other));
             if let Some(other) = TraceTimeUnit::of_epoch(value).filter(is_other) {
                 return Err(format!(
-                    "{text:?} is a time in {}, and the column's name says {}; say which: replay = {{ time = \"ms\" }}",
+                    "{text:?} is a time in {}, but the column name says {}; specify the unit: replay = \
+                     {{ time = \"ms\" }}",
                     other.name(),
                     unit.name()
                 ));
@@ -170,13 +172,13 @@ impl TimeFormatDetector {
         }
     }
 
-    /// How the column is read; `devices`: how many the trace has.
+    /// Returns the parser for the column. `devices` is the number of devices in the trace.
     ///
     /// # Errors
-    /// It could be read in two ways, or a spreadsheet has rounded it.
+    /// Fails if the format is ambiguous or a spreadsheet has rounded the times.
     pub fn finish(self, devices: usize) -> Result<TraceTimeParser, CsvTableError> {
         let Some((line, text, form)) = &self.first else {
-            return Err(CsvTableError::new("has no rows below the names of its columns"));
+            return Err(CsvTableError::new("has no rows after the header"));
         };
         let mut parser = TraceTimeParser {
             has_decimal_commas: self.has_decimal_commas,
@@ -189,7 +191,7 @@ impl TimeFormatDetector {
             TraceTimeForm::Epoch(_) if self.are_rounded && self.rows > 1 => {
                 return Err(CsvTableError::at(
                     *line,
-                    format!("{text:?}, like all others, was {ROUNDED}"),
+                    format!("{text:?}, like all other times, was {ROUNDED}"),
                 ));
             }
             TraceTimeForm::Epoch(unit) => parser.unit = Some(*unit),
@@ -208,7 +210,7 @@ impl TimeFormatDetector {
             if self.rows > 1 && self.highest > self.lowest && gap < 10.0 * step && self.decimals < 9 {
                 return Err(CsvTableError::at(
                     *line,
-                    format!("{text:?} is a day of which the time was {ROUNDED}"),
+                    format!("{text:?} is a serial date whose time of day was {ROUNDED}"),
                 ));
             }
             let epoch_day = if self.time_format == Some(TraceTimeFormat::Days1904) {
@@ -222,28 +224,37 @@ impl TimeFormatDetector {
         Ok(parser)
     }
 
-    /// Mean distance of two rows of a device, in units of the column.
+    /// Mean interval between a device's rows, in the column's unit.
     fn gap(&self, devices: usize) -> f64 {
         (self.highest - self.lowest) * devices as f64 / self.rows.max(1) as f64
     }
 
-    /// Small numbers are seconds, or days as spreadsheets count them.
+    /// Decides whether small numbers are seconds or spreadsheet serial dates.
     fn unit_of_small_numbers(&self, devices: usize) -> Result<TraceTimeUnit, String> {
         let could_be_days = SHEET_DAYS.contains(&self.lowest) && SHEET_DAYS.contains(&self.highest);
-        // Nobody keeps a trace of ten years.
+        // A trace that spans ten years is implausible.
         if !could_be_days || self.highest - self.lowest > 3_650.0 {
             return Ok(TraceTimeUnit::Seconds);
         }
-        // As seconds, each device would send more than a thousand messages in one.
+        // Read as seconds, each device would send more than 1,000 messages per second.
         let are_dense = self.highest > self.lowest && self.gap(devices) < 0.001;
         if are_dense || self.are_whole_as_days && self.decimals >= 9 {
             return Ok(TraceTimeUnit::Days);
         }
-        Err("may be a spreadsheet's number for a day, or seconds since some beginning; say which: replay = { time = \"days\" } or \"s\"".to_owned())
+        Err(
+            "may be a spreadsheet serial date or an offset in seconds; specify which: replay = { time = \"days\" } \
+             or \"s\""
+                .to_owned(),
+        )
     }
 
     fn day_first(&self) -> Result<bool, CsvTableError> {
-        match (self.time_format, self.has_day_first, self.has_month_first, &self.ambiguous_date) {
+        match (
+            self.time_format,
+            self.has_day_first,
+            self.has_month_first,
+            &self.ambiguous_date,
+        ) {
             (_, true, true, _) => Err(CsvTableError::new(
                 "has dates with the day first and others with the month first; write all as 2026-03-01",
             )),
@@ -254,7 +265,8 @@ impl TimeFormatDetector {
             (_, _, _, Some((line, text))) => Err(CsvTableError::at(
                 *line,
                 format!(
-                    "{:?} has a date with either the day or the month first; write 2026-04-03, or say which: replay = {{ time = \"day-first\" }} or \"month-first\"",
+                    "{:?} may have either the day or the month first; write 2026-04-03, or specify which: replay = \
+                     {{ time = \"day-first\" }} or \"month-first\"",
                     excerpt(text)
                 ),
             )),
@@ -262,9 +274,10 @@ impl TimeFormatDetector {
     }
 }
 
-const ROUNDED: &str = "rounded by a spreadsheet, and rows fall together. Give the column the format 0 for numbers, or yyyy-mm-dd hh:mm:ss.000 for times, in the original file, and save it again";
+const ROUNDED: &str = "rounded by a spreadsheet, so different rows have the same time. In the original file, format \
+     the column as 0 for numbers or yyyy-mm-dd hh:mm:ss.000 for times, and save it again";
 
-/// The first two numbers of a date that ends with its year: 13/03/2026.
+/// Returns the first two numbers of a date that ends with the year, such as 13/03/2026.
 fn leading_date_numbers(text: &str) -> Option<(u8, u8)> {
     let date = text
         .split_whitespace()

@@ -1,5 +1,5 @@
-//! What the times of a trace mean. All rows are looked at first: a unit, or whether the day or the
-//! month stands first, is rarely told by one alone. What stays unclear is refused.
+//! Interprets the timestamps of a trace. All rows are inspected first, because one row rarely reveals the unit or the
+//! order of day and month. Ambiguous timestamps are rejected.
 
 mod detector;
 mod number;
@@ -14,10 +14,10 @@ use timestamp::TraceTimeZone;
 
 pub use detector::TimeFormatDetector;
 
-/// Years that a clock may show: 1990 to 2100. Seconds since 1970.
+/// Plausible timestamps, from 1990 to 2100, in seconds since the Unix epoch.
 const EPOCH_SECS: std::ops::Range<f64> = 631_152_000.0..4_102_444_800.0;
 
-/// What a scenario says of the times of its trace, where they do not say it themselves.
+/// The format of a trace's timestamps, for traces in which it is ambiguous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[schemars(rename = "TimeWord")]
@@ -26,14 +26,14 @@ pub enum TraceTimeFormat {
     Us,
     Ms,
     S,
-    /// A spreadsheet's numbers for days since 1900.
+    /// Spreadsheet serial dates: days since 1900.
     Days,
-    /// The same since 1904, as old spreadsheets of the Macintosh have it.
+    /// Spreadsheet serial dates in the old Macintosh system: days since 1904.
     #[serde(rename = "days-1904")]
     Days1904,
-    /// 03/04/2026 is the third of April.
+    /// 03/04/2026 is 3 April.
     DayFirst,
-    /// 03/04/2026 is the fourth of March.
+    /// 03/04/2026 is 4 March.
     MonthFirst,
 }
 
@@ -97,7 +97,7 @@ impl TraceTimeUnit {
         }
     }
 
-    /// The unit in which a number is a time between 1990 and 2100.
+    /// Returns the unit in which `value` is a Unix time between 1990 and 2100.
     fn of_epoch(value: f64) -> Option<Self> {
         let units = [Self::Seconds, Self::Millis, Self::Micros, Self::Nanos];
         units
@@ -106,16 +106,16 @@ impl TraceTimeUnit {
     }
 }
 
-/// How one cell is written; those of a trace are all written alike.
+/// The format of a time cell. All cells of a trace must have the same format.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum TraceTimeForm {
-    /// Seconds, or whatever the column says, since some beginning.
+    /// An offset from an arbitrary origin, in seconds or in the column's unit.
     Relative,
     Epoch(TraceTimeUnit),
-    /// `250 ms`
+    /// A number with a unit, such as `250 ms`.
     WithUnit,
     Zoned,
-    /// Date and time without a zone, or with the same abbreviation everywhere.
+    /// Date and time without a zone, or with the same zone abbreviation in every row.
     Local,
     TimeOfDay,
 }
@@ -126,19 +126,19 @@ enum TraceTimeCell<'a> {
     Stamp(timestamp::TraceTimestamp<'a>),
 }
 
-/// How a column of times is read.
+/// Parses the cells of a time column.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct TraceTimeParser {
     has_decimal_commas: bool,
     unit: Option<TraceTimeUnit>,
-    /// Microseconds that are taken off: where the numbers of days begin.
+    /// Offset subtracted from serial dates to convert them to Unix time, in µs.
     epoch_offset_us: i64,
     day_first: bool,
     form: TraceTimeForm,
 }
 
 impl TraceTimeParser {
-    /// Microseconds since 1970, or since whatever the times are counted from.
+    /// Parses a time as µs since the Unix epoch, or since the trace's own origin.
     pub fn micros(&self, text: &str) -> Option<i64> {
         match parse_cell(text, self.has_decimal_commas).ok()? {
             TraceTimeCell::Number(number) => self.unit?.micros(number)?.checked_sub(self.epoch_offset_us),
@@ -147,7 +147,7 @@ impl TraceTimeParser {
         }
     }
 
-    /// Whether times are those of a calendar, and not counted from some beginning.
+    /// Whether the times are calendar dates rather than offsets.
     pub fn is_dated(&self) -> bool {
         !matches!(
             self.form,
@@ -155,24 +155,24 @@ impl TraceTimeParser {
         )
     }
 
-    /// Whether times begin anew at midnight.
+    /// Whether the times wrap around at midnight.
     pub fn is_time_of_day(&self) -> bool {
         self.form == TraceTimeForm::TimeOfDay
     }
 
-    /// In words: the unit, and what it counts from.
+    /// Describes the unit and origin of the times.
     pub fn unit(&self) -> String {
         match (self.form, self.unit) {
-            (TraceTimeForm::Epoch(_), Some(TraceTimeUnit::Days)) => "days as spreadsheets count them".to_owned(),
+            (TraceTimeForm::Epoch(_), Some(TraceTimeUnit::Days)) => "spreadsheet serial dates".to_owned(),
             (TraceTimeForm::Epoch(_), Some(unit)) => format!("{} since 1970", unit.name()),
-            (TraceTimeForm::Relative, Some(unit)) => format!("{} since some beginning", unit.name()),
-            (TraceTimeForm::WithUnit, _) => "units beside the numbers, since some beginning".to_owned(),
+            (TraceTimeForm::Relative, Some(unit)) => format!("{} since an arbitrary start", unit.name()),
+            (TraceTimeForm::WithUnit, _) => "numbers with units, since an arbitrary start".to_owned(),
             (TraceTimeForm::TimeOfDay, _) => "time of day".to_owned(),
             _ => "date and time".to_owned(),
         }
     }
 
-    /// `None`: the times have none, and only their distances count.
+    /// `None` if the times have no time zone, so that only their differences matter.
     pub fn zone(&self) -> Option<&'static str> {
         let is_utc = matches!(self.form, TraceTimeForm::Zoned)
             || matches!(self.form, TraceTimeForm::Epoch(_)) && self.unit != Some(TraceTimeUnit::Days);
@@ -184,7 +184,7 @@ fn parse_cell(text: &str, has_decimal_commas: bool) -> Result<TraceTimeCell<'_>,
     let text = text.strip_prefix('\'').unwrap_or(text).trim();
     let is_compact = matches!(text.len(), 8 | 14 | 17) && (text.starts_with("19") || text.starts_with("20"));
     if is_compact && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        // 20260301080000: no unit makes this a time of our days.
+        // A compact timestamp such as 20260301080000 is not a plausible Unix time in any unit.
         if let Ok(stamp) = parse_compact(text) {
             return Ok(TraceTimeCell::Stamp(stamp));
         }
@@ -202,12 +202,12 @@ fn parse_cell(text: &str, has_decimal_commas: bool) -> Result<TraceTimeCell<'_>,
     timestamp::read(text)
         .map(TraceTimeCell::Stamp)
         .map_err(|reason| match text {
-            "" => "there is no time".to_owned(),
+            "" => "the time is missing".to_owned(),
             _ => format!("{:?} {reason}", excerpt(text)),
         })
 }
 
-/// `20260301`, `20260301080000` and, with milliseconds, `20260301080000250`.
+/// Parses `20260301`, `20260301080000` or, with milliseconds, `20260301080000250`.
 fn parse_compact(text: &str) -> Result<timestamp::TraceTimestamp<'_>, &'static str> {
     let (date, clock) = text.split_at(8);
     if clock.is_empty() {
@@ -217,7 +217,7 @@ fn parse_compact(text: &str) -> Result<timestamp::TraceTimestamp<'_>, &'static s
     let mut stamp = timestamp::read(date)?;
     let of_day = [&clock[..2], &clock[2..4], &clock[4..]].map(|part| part.parse::<i64>().unwrap_or(99));
     if of_day[0] > 23 || of_day[1] > 59 || of_day[2] > 60 {
-        return Err("has no such time of day");
+        return Err("has an invalid time of day");
     }
     let seconds = (of_day[0] * 60 + of_day[1]) * 60 + of_day[2];
     stamp.clock_us = seconds * 1_000_000 + millis.parse::<i64>().unwrap_or(0) * 1_000;

@@ -1,15 +1,15 @@
-//! Numbers as programs and spreadsheets of all countries write them, without loss.
+//! Lossless parsing of numbers in the formats of different locales and spreadsheets.
 
 /// `digits` · 10^-`decimals`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExactDecimal {
     pub digits: i128,
     pub decimals: u32,
-    /// How many places before the point were rounded away: 7 in `1.70921E+12`.
+    /// Number of integer digits lost to rounding: 7 in `1.70921E+12`.
     pub rounded: u32,
 }
 
-/// Digits that fit a time in nanoseconds, with as many decimals again.
+/// Enough digits for a time in nanoseconds with additional decimals.
 const DIGITS_MAX: usize = 30;
 
 impl ExactDecimal {
@@ -17,7 +17,7 @@ impl ExactDecimal {
         self.digits as f64 / 10f64.powi(self.decimals as i32)
     }
 
-    /// The number times `factor`, to the nearest whole one.
+    /// Multiplies by `factor` and rounds to the nearest integer.
     pub fn times(self, factor: i128) -> Option<i64> {
         let power = 10i128.checked_pow(self.decimals)?;
         let product = self.digits.checked_mul(factor)?;
@@ -26,7 +26,7 @@ impl ExactDecimal {
     }
 }
 
-/// The digits of `1,772,352`; `None`: these are no groups of three.
+/// Removes the group separators from a number such as `1,772,352`; `None` if the groups are not of three digits.
 fn ungroup(text: &str, separator: char) -> Option<String> {
     let mut groups = text.split(separator);
     let first = groups.next()?;
@@ -36,10 +36,10 @@ fn ungroup(text: &str, separator: char) -> Option<String> {
     is_valid.then(|| text.replace(separator, ""))
 }
 
-/// `None`: it is no number.
+/// Returns `None` if `text` is not a number.
 ///
 /// # Errors
-/// It could be two numbers; says which.
+/// Fails if the number is ambiguous; the message gives both interpretations.
 pub fn read(text: &str, has_decimal_commas: bool) -> Result<Option<ExactDecimal>, String> {
     let (sign, rest) = match text.strip_prefix(['-', '−']) {
         Some(rest) => (-1, rest),
@@ -80,7 +80,7 @@ pub fn read(text: &str, has_decimal_commas: bool) -> Result<Option<ExactDecimal>
         return Ok(None);
     };
     let decimals = fraction.len() as i32 - exponent.unwrap_or(0);
-    // 1.70921E+12: what the exponent says beyond the digits is not known.
+    // In `1.70921E+12`, the digits beyond the mantissa are unknown.
     let (value, decimals, rounded) = match u32::try_from(decimals) {
         Ok(decimals) => (value, decimals, 0),
         Err(_) => match 10i128
@@ -98,13 +98,13 @@ pub fn read(text: &str, has_decimal_commas: bool) -> Result<Option<ExactDecimal>
     }))
 }
 
-/// Where the decimal point or comma stands; an error: nobody can tell.
+/// Returns the offset of the decimal point or comma, or an error if it is ambiguous.
 fn point(number: &str, has_decimal_commas: bool) -> Result<Option<usize>, ()> {
     let (commas, dots) = (number.matches(',').count(), number.matches('.').count());
     let last = number.rfind([',', '.']);
     Ok(match (commas, dots) {
         (0, 0) => None,
-        // The last one of two kinds is the decimal one.
+        // If both kinds occur, the last one is the decimal separator.
         (1.., 1..) => last.filter(|at| number.matches(&number[*at..=*at]).count() == 1),
         (0, 1) => last,
         (1, 0) => {

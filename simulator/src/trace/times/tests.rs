@@ -1,8 +1,8 @@
-//! Times as people write them.
+//! Tests of time format detection.
 
 use super::*;
 
-/// The distances to the first row in µs, and how the column was understood.
+/// Returns each row's offset from the first row in µs, and the detected parser.
 fn read(
     rows: &[&str],
     separator: char,
@@ -18,11 +18,11 @@ fn read(
     Ok((times.iter().map(|at| at - times[0]).collect(), parser))
 }
 
-/// The same second and a half in every unit and form.
+/// The same 1.5 seconds in every unit and format.
 #[test]
 fn unit_is_detected_from_all_rows() {
     for (rows, unit, is_dated) in [
-        (["0", "0.25", "1.5"], "seconds since some beginning", false),
+        (["0", "0.25", "1.5"], "seconds since an arbitrary start", false),
         (
             ["1772352000", "1772352000.25", "1772352001.5"],
             "seconds since 1970",
@@ -50,12 +50,12 @@ fn unit_is_detected_from_all_rows() {
         ),
         (
             ["46082.3333333333", "46082.3333362269", "46082.3333506944"],
-            "days as spreadsheets count them",
+            "spreadsheet serial dates",
             true,
         ),
         (
             ["44620.3333333333", "44620.3333362269", "44620.3333506944"],
-            "days as spreadsheets count them",
+            "spreadsheet serial dates",
             true,
         ),
         (
@@ -75,7 +75,7 @@ fn unit_is_detected_from_all_rows() {
         (["8:00:00", "8:00:00.250", "8:00:01.5"], "time of day", false),
         (
             ["0 ms", "250 ms", "1.5 s"],
-            "units beside the numbers, since some beginning",
+            "numbers with units, since an arbitrary start",
             false,
         ),
     ] {
@@ -115,7 +115,7 @@ fn explicit_format_takes_precedence() {
     )
     .unwrap();
     assert_eq!(times, [0, 86_400_000_000]);
-    // One row that can only be read in one way tells of the others.
+    // One unambiguous row determines the format of the others.
     let (times, _) = read(&["12/03/2026 00:00", "13/03/2026 00:00"], ',', None, None).unwrap();
     assert_eq!(times, [0, 86_400_000_000]);
     let (times, _) = read(&["46082.5", "46083.5"], ',', None, Some(TraceTimeFormat::S)).unwrap();
@@ -134,13 +134,13 @@ fn ambiguous_or_rounded_times_are_rejected() {
         (["2026-03-01 08:00:00", "2026-03-01T08:00:00Z"], "line 3"),
         (
             ["2026-03-01 08:00:00 CET", "2026-03-29 08:00:00 CEST"],
-            "line 3: \"2026-03-29 08:00:00 CEST\" is of another zone",
+            "line 3: \"2026-03-29 08:00:00 CEST\" has a different time zone",
         ),
         (["03/04/2026 08:00", "03/04/2026 09:00"], "\"day-first\""),
         (["13/04/2026 08:00", "04/13/2026 09:00"], "others with the month first"),
-        (["46082326738912", "46082326738999"], "say its unit"),
+        (["46082326738912", "46082326738999"], "specify its unit"),
         (["1,250", "1,500"], "1.250 or 1250"),
-        (["2026-03-01", ""], "line 3: there is no time"),
+        (["2026-03-01", ""], "line 3: the time is missing"),
     ] {
         let error = read(&rows, ',', None, None).unwrap_err();
         assert!(error.contains(reason), "{rows:?}: {error}");

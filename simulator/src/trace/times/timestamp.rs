@@ -1,4 +1,4 @@
-//! Dates and times of day as ISO 8601, databases, logs and spreadsheets write them.
+//! Parses dates and times of day in the formats of ISO 8601, databases, logs and spreadsheets.
 
 use time::{Date, Month};
 
@@ -27,14 +27,14 @@ const WEEKDAYS: [&str; 7] = [
     "sunday",
 ];
 
-/// A date as it stands.
+/// The date part of a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TraceDate {
-    /// Only a time of day.
+    /// No date, only a time of day.
     None,
-    /// Since 1970.
+    /// Days since 1970.
     Known(i64),
-    /// 03/04/2026: two numbers that could each be the month, and the year.
+    /// A date such as 03/04/2026: two numbers that could each be the month, and the year.
     Ambiguous(u8, u8, i32),
 }
 
@@ -42,20 +42,20 @@ pub enum TraceDate {
 pub enum TraceTimeZone<'a> {
     None,
     Offset,
-    /// An abbreviation that stands for one offset or another.
+    /// A zone abbreviation, whose offset is ambiguous.
     Named(&'a str),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceTimestamp<'a> {
     pub day: TraceDate,
-    /// Since midnight, the offset taken off.
+    /// Time since midnight, minus the UTC offset.
     pub clock_us: i64,
     pub zone: TraceTimeZone<'a>,
 }
 
 impl TraceTimestamp<'_> {
-    /// Microseconds since 1970, or midnight where there is no date.
+    /// Microseconds since the Unix epoch, or since midnight if there is no date.
     pub fn micros(&self, day_first: bool) -> Option<i64> {
         let days = match self.day {
             TraceDate::None => 0,
@@ -73,11 +73,12 @@ fn days(year: i32, month: u8, day: u8) -> Option<i64> {
 }
 
 /// # Errors
-/// Why it is no time; as text after the cell.
+/// Returns the reason why `text` is not a timestamp, to be shown after the cell's text.
 pub fn read(text: &str) -> Result<TraceTimestamp<'_>, &'static str> {
-    const UNKNOWN: &str = "is no time";
+    const UNKNOWN: &str = "is not a valid time";
     let mut parts = TimestampComponents::default();
-    // 2026-03-01T08:00+01:00[Europe/Berlin], 08:00:00 GMT+0100 (Central European Time)
+    // Ignore a trailing zone name, as in 2026-03-01T08:00+01:00[Europe/Berlin] or 08:00:00 GMT+0100 (Central European
+    // Time).
     let mut rest = text.split(['[', '(']).next().unwrap_or_default().trim();
     while let Some(c) = rest.chars().next() {
         if c.is_ascii_digit() {
@@ -114,10 +115,10 @@ pub fn read(text: &str) -> Result<TraceTimestamp<'_>, &'static str> {
     parts.into_timestamp()
 }
 
-/// What was found so far.
+/// The components parsed so far.
 #[derive(Default)]
 struct TimestampComponents<'a> {
-    /// Of the date: value and number of digits.
+    /// The numbers of the date, each as value and digit count.
     numbers: [(i64, usize); 3],
     count: usize,
     month: Option<u8>,
@@ -125,7 +126,7 @@ struct TimestampComponents<'a> {
     has_t: bool,
     clock_us: Option<i64>,
     has_seconds: bool,
-    /// Whether it is the afternoon, where that is said.
+    /// `Some(true)` for PM and `Some(false)` for AM.
     is_pm: Option<bool>,
     zone: Option<TraceTimeZone<'a>>,
     offset_us: i64,
@@ -151,15 +152,15 @@ impl<'a> TimestampComponents<'a> {
                 _ if self.clock_us.is_some() && self.zone.is_none() && word.is_ascii() => {
                     self.zone = Some(TraceTimeZone::Named(word));
                 }
-                _ => return Err("is no time; months and days have to be numbers or English"),
+                _ => return Err("is not a valid time; months and weekdays must be numbers or English names"),
             },
         }
         Ok(())
     }
 
-    /// `08:00`, `08:00:00.250`, `080000`. Returns what is behind it.
+    /// Parses `08:00`, `08:00:00.250` or `080000` and returns the remaining text.
     fn clock(&mut self, text: &'a str) -> Result<&'a str, &'static str> {
-        const INVALID: &str = "has no such time of day";
+        const INVALID: &str = "has an invalid time of day";
         let number = |text: &str| text.parse::<i64>().map_err(|_| INVALID);
         let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
         let (mut units, mut count, mut rest) = ([0i64; 3], 0, text);
@@ -186,7 +187,10 @@ impl<'a> TimestampComponents<'a> {
         let fraction = rest.strip_prefix(['.', ',', ':']).filter(|rest| digits(rest) > 0);
         if let Some(fraction) = fraction {
             if count < 3 {
-                return Err("has lost its date and hour: a spreadsheet shows it so. Give the column the format yyyy-mm-dd hh:mm:ss.000 there, and save it again");
+                return Err(
+                    "has no date and hour because a spreadsheet shortened it. Format the column as yyyy-mm-dd \
+                     hh:mm:ss.000 in the spreadsheet and save it again",
+                );
             }
             let len = digits(fraction);
             let text: String = fraction[..len].chars().chain("000000".chars()).take(6).collect();
@@ -202,9 +206,9 @@ impl<'a> TimestampComponents<'a> {
         Ok(rest)
     }
 
-    /// `01:00`, `0100`, `01`, behind its sign.
+    /// Parses a UTC offset after its sign: `01:00`, `0100` or `01`.
     fn offset(&mut self, text: &'a str, is_ahead: bool) -> Result<&'a str, &'static str> {
-        const INVALID: &str = "has an offset that is none; write +01:00";
+        const INVALID: &str = "has an invalid UTC offset; write it as +01:00";
         let end = text
             .find(|c: char| !c.is_ascii_digit() && c != ':')
             .unwrap_or(text.len());
@@ -229,15 +233,15 @@ impl<'a> TimestampComponents<'a> {
         if let Some(is_afternoon) = self.is_pm {
             let hour_us = 3_600_000_000;
             if !(hour_us..13 * hour_us).contains(&clock_us) {
-                return Err("has no such hour before or after noon");
+                return Err("has an invalid hour for AM or PM (before or after noon)");
             }
             clock_us = clock_us % (12 * hour_us) + i64::from(is_afternoon) * 12 * hour_us;
         }
         if day == TraceDate::None && (self.clock_us.is_none() || !self.has_seconds) {
-            return Err("is no time; a time of day needs its seconds: hh:mm:ss");
+            return Err("is not a valid time; a time of day must include seconds: hh:mm:ss");
         }
         if day != TraceDate::None && clock_us > DAY_US + 1_000_000 {
-            return Err("has no such time of day");
+            return Err("has an invalid time of day");
         }
         Ok(TraceTimestamp {
             day,
@@ -247,8 +251,8 @@ impl<'a> TimestampComponents<'a> {
     }
 
     fn day(&self) -> Result<TraceDate, &'static str> {
-        const SHORT_YEAR: &str = "has a year of two digits; write dates as 2026-03-01";
-        const INVALID: &str = "is no date of the calendar";
+        const SHORT_YEAR: &str = "has a year with two digits; write dates as 2026-03-01";
+        const INVALID: &str = "is not a valid calendar date";
         let small = |at: usize| u8::try_from(self.numbers[at].0).map_err(|_| INVALID);
         let year = |at: usize| i32::try_from(self.numbers[at].0).map_err(|_| INVALID);
         let known = |year: i32, month: u8, day: u8| days(year, month, day).map(TraceDate::Known).ok_or(INVALID);
@@ -277,7 +281,7 @@ impl<'a> TimestampComponents<'a> {
                 }
                 _ => Err(SHORT_YEAR),
             },
-            _ => Err("is no time"),
+            _ => Err("is not a valid time"),
         }
     }
 }
@@ -286,7 +290,7 @@ impl<'a> TimestampComponents<'a> {
 mod tests {
     use super::*;
 
-    /// All of these are 1 March 2026, 8:00:00.250 in UTC, or there.
+    /// Every case is 1 March 2026, 08:00:00.250, in UTC or local time.
     #[test]
     fn parses_many_timestamp_formats() {
         for (text, zone) in [
@@ -338,7 +342,7 @@ mod tests {
     fn invalid_times_are_rejected_with_a_reason() {
         for (text, expected) in [
             ("noon", "English"),
-            ("", "no time"),
+            ("", "not a valid time"),
             ("2026-02-30 08:00:00", "calendar"),
             ("2026-03-01 08:61:00", "time of day"),
             ("2026-03-01 13:00:00 PM", "noon"),
@@ -347,7 +351,7 @@ mod tests {
             ("08:00", "seconds"),
             ("1. März 2026 08:00:00", "English"),
             ("2026-03-01 08:00:00+1", "offset"),
-            ("#######", "no time"),
+            ("#######", "not a valid time"),
         ] {
             let found = read(text).unwrap_err();
             assert!(found.contains(expected), "{text}: {found}");
