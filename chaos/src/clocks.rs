@@ -1,6 +1,6 @@
-//! Wrong clocks from the first moment of a node on, for the whole of its process: a small library
-//! (`clock/shim.c`, compiled with `cc` when it is needed) is preloaded into the nodes. Leases inside nodes
-//! bend clocks only once the node runs, and only where the product itself asks for the time.
+//! Process-wide clock offsets that apply from node startup. A small library (`clock/shim.c`, compiled on demand with
+//! `cc`) is preloaded into the nodes. By contrast, clock leases take effect only once a node is running, and only where
+//! Holdfast's own code reads the time.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,10 +11,10 @@ use crate::preload::{self, PreloadError};
 
 const SOURCE: &str = include_str!("../clock/shim.c");
 
-/// Compiles the library into `dir` and returns the variables that put nodes under it.
+/// Compiles the library into `dir` and returns the environment variables that preload it.
 ///
 /// # Errors
-/// There is no compiler, or the disk refuses.
+/// Fails if no compiler is available or on an I/O error.
 pub fn prepare(dir: &Path) -> Result<Vec<(String, String)>, PreloadError> {
     let library = preload::compile(SOURCE, dir, "clock")?;
     let clocks = dir.join("clocks");
@@ -25,15 +25,15 @@ pub fn prepare(dir: &Path) -> Result<Vec<(String, String)>, PreloadError> {
     ])
 }
 
-/// The clock of a node, below what [`prepare`] was given.
+/// Path of a node's clock offset file, under the directory passed to [`prepare`].
 pub fn file(dir: &Path, node: u64) -> PathBuf {
     dir.join("clocks").join(format!("node-{node}"))
 }
 
-/// From now on this clock is off by so much, whether its node runs or not.
+/// Sets the clock offset to `ms`. Takes effect immediately if the node is running, otherwise when it starts.
 ///
 /// # Errors
-/// The disk refuses.
+/// Fails on an I/O error.
 pub fn set(file: &Path, ms: i64) -> io::Result<()> {
     let clock = File::options().write(true).create(true).truncate(false).open(file)?;
     clock.write_all_at(&ms.to_ne_bytes(), 0)
@@ -45,7 +45,7 @@ mod tests {
 
     use super::*;
 
-    /// A shell that is called as a node is has its clock, and can be told another time while it runs.
+    /// A shell invoked with a node's command line gets that node's clock offset.
     #[test]
     fn offset_applies_from_startup_to_nodes_only() {
         let dir = tempfile::tempdir().unwrap();
@@ -55,7 +55,7 @@ mod tests {
         fs::write(&config, "").unwrap();
         let seconds = |name: &str, ms: i64| -> i64 {
             set(&file(dir.path(), 2), ms).unwrap();
-            // `node` is a script to the shell, and a word of the command line to the library.
+            // The shell treats `node` as a script name; the library sees it as the node subcommand.
             fs::write(dir.path().join(name), "printf '%(%s)T' -1\n").unwrap();
             let mut shell = Command::new("bash");
             shell.arg(name).arg("--config").arg(&config).envs(env.clone());
@@ -69,7 +69,7 @@ mod tests {
         }
         assert!(
             (seconds("other", 86_400_000) - now()).abs() <= 60,
-            "another program is left alone"
+            "other processes must not be affected"
         );
     }
 }

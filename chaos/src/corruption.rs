@@ -1,4 +1,4 @@
-//! Damage to the files of a node that does not run.
+//! Corrupts the files of a stopped node.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// Files shorter than this hold nothing worth damaging.
+/// Files smaller than this hold no data worth corrupting.
 const BYTES_MIN: u64 = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,10 +18,10 @@ pub enum FileCorruption {
     Missing,
 }
 
-/// Damages the largest file of `store`, and tells what was done to which.
+/// Corrupts the largest file in `store` and returns a description of the change.
 ///
 /// # Errors
-/// There is nothing to damage, or the disk refuses.
+/// Fails if there is no suitable file or on an I/O error.
 pub fn corrupt(store: &Path, corruption: FileCorruption) -> io::Result<String> {
     let (path, bytes) = largest(store)?;
     match corruption {
@@ -31,13 +31,13 @@ pub fn corrupt(store: &Path, corruption: FileCorruption) -> io::Result<String> {
     }
     let action = match corruption {
         FileCorruption::BitFlip => "bits flipped",
-        FileCorruption::Truncate => "cut in half",
+        FileCorruption::Truncate => "truncated to half its size",
         FileCorruption::Missing => "removed",
     };
     Ok(format!("{} ({bytes} bytes): {action}", path.display()))
 }
 
-/// Tables of the store are what counts; a store that has none yet has its log.
+/// Returns the largest SST file, or the largest log file if the store has no SST files yet.
 fn largest(store: &Path) -> io::Result<(PathBuf, u64)> {
     let mut candidates: Vec<(bool, u64, PathBuf)> = Vec::new();
     for entry in fs::read_dir(store)? {
@@ -51,11 +51,11 @@ fn largest(store: &Path) -> io::Result<(PathBuf, u64)> {
     }
     let best = candidates.into_iter().max();
     let (_, bytes, path) =
-        best.ok_or_else(|| io::Error::other(format!("{} holds nothing to damage", store.display())))?;
+        best.ok_or_else(|| io::Error::other(format!("{} contains no file to corrupt", store.display())))?;
     Ok((path, bytes))
 }
 
-/// One bit in every 200 bytes, but for the first and last hundred: wherever a reader looks, it meets one.
+/// Flips one bit every 200 bytes, except in the first and last 100 bytes, so that any read hits corrupt data.
 fn flip(path: &Path, bytes: u64) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let mut at = 100;
@@ -69,8 +69,10 @@ fn flip(path: &Path, bytes: u64) -> io::Result<()> {
     file.sync_all()
 }
 
+/// Copies a directory recursively.
+///
 /// # Errors
-/// The disk refuses.
+/// Fails on an I/O error.
 pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {

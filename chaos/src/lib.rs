@@ -1,9 +1,9 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // faults happen in real time
-//! Faults, drills, checkers, verdicts.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // Faults are injected in real time.
+//! Chaos testing: fault injection, drills, invariant checkers and verdicts.
 //!
-//! Sees the product from outside, as `simulator` does: processes, sockets, the HTTP API. A checker
-//! states a fact about a history and what can be read back.
+//! Like `simulator`, this crate treats the product as a black box and uses only processes, sockets and the HTTP API.
+//! Each checker verifies one invariant against the recorded history and the data read back from the cluster.
 
 pub mod agent;
 pub mod catalogue;

@@ -1,10 +1,11 @@
-//! Cuts the power of nodes: after it, a node's directory holds what it had fsynced.
+//! Simulates power loss: afterwards, a node's directory contains only what it had fsynced.
 //!
-//! A shim (`powercut/shim.c`, compiled with `cc` when it is needed) is preloaded into the nodes and
-//! keeps a mirror of what is durable. The cut replaces each data directory by its mirror. Two kinds
-//! of disk are played: one that loses everything unsynced, and one that keeps an arbitrary part of it:
-//! of what was appended to a file up to any byte, and of what was written over in place any page, some of
-//! them torn between two sectors. Not played: unsynced names that survive by luck.
+//! A shim (`powercut/shim.c`, compiled on demand with `cc`) is preloaded into the nodes and maintains a mirror of their
+//! durable data. A power cut replaces each data directory with its mirror.
+//!
+//! Two disk models are supported. One loses all unsynced data. The other keeps a random part: any prefix of appended
+//! data, and any subset of overwritten pages, some of them torn at sector boundaries. Unsynced directory entries never
+//! survive in either model.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,54 +18,53 @@ use simulator::payloads::SeededRng;
 use crate::preload::{self, PreloadError};
 
 const SOURCE: &str = include_str!("../powercut/shim.c");
-/// The object that stands for the directory around `data`.
+/// Mirror object ID of the parent directory of `data`.
 const PARENT: u64 = 1;
-/// Where the shim's page has the order to lie.
+/// Offset of the "ignore syncs" flag in the shim's control page.
 const IGNORE_SYNCS_OFFSET: u64 = 7 * 8;
 
-/// What the kernel writes back at a time, in any order …
+/// Unit of kernel writeback. Pages reach the disk in any order.
 const PAGE: usize = 4096;
-/// … and what a disk writes whole.
+/// Unit that a disk writes atomically.
 const SECTOR: usize = 512;
-/// Of the pages that were on their way, the share that is torn.
+/// Fraction of in-flight pages that are torn.
 const TORN_FRACTION: f64 = 0.25;
 
-/// What happens to bytes that were written and not synced.
+/// The outcome for data that was written but not synced.
 #[derive(Clone, Copy, Debug)]
 pub enum UnsyncedDataModel {
     Lost,
-    /// Each file keeps a part of them, by chance.
+    /// Each file keeps a random part of it.
     Torn {
         seed: u64,
     },
 }
 
-/// What a cut took, over all nodes.
+/// Data lost in a power cut.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PowerCutLoss {
-    /// Bytes at the ends of files.
+    /// Appended bytes that were lost.
     pub bytes: u64,
-    /// Pages that were written over in place and not synced; and how many of them are as they were before,
-    /// or half so.
+    /// Pages that were overwritten in place but not synced. `pages_lost` counts those that fully or partly reverted.
     pub pages: u64,
     pub pages_lost: u64,
-    /// Files and directories whose name was not durable.
+    /// Files and directories whose directory entry was not durable.
     pub names_lost: u64,
     /// Removals and renames that were not durable.
     pub names_returned: u64,
 }
 
-/// What the shim of one node has counted.
+/// Counters of one node's shim.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ShimCounters {
     pub writes: u64,
     pub file_syncs: u64,
     pub dir_syncs: u64,
     pub bytes: u64,
-    /// Calls that the shim cannot follow; a mirror with any is not to be trusted.
+    /// Calls that the shim could not track. If nonzero, the mirror is unreliable.
     pub problems: u64,
     pub held: u64,
-    /// Syncs that did nothing and said otherwise.
+    /// Syncs that reported success without persisting data.
     pub ignored_syncs: u64,
 }
 
@@ -78,11 +78,11 @@ pub enum PowerCutError {
     Disk(#[from] io::Error),
 }
 
-/// Compiles the shim into `dir` and returns the variables that put a node under it; its mirrors
-/// are below `dir/mirror`.
+/// Compiles the shim into `dir` and returns the environment variables that preload it. Mirrors are stored under
+/// `dir/mirror`.
 ///
 /// # Errors
-/// There is no compiler, or the disk refuses.
+/// Fails if no compiler is available or on an I/O error.
 pub fn prepare(dir: &Path) -> Result<Vec<(String, String)>, PowerCutError> {
     let (library, mirrors) = (preload::compile(SOURCE, dir, "shim")?, dir.join("mirror"));
     fs::create_dir(&mirrors)?;
@@ -92,13 +92,15 @@ pub fn prepare(dir: &Path) -> Result<Vec<(String, String)>, PowerCutError> {
     ])
 }
 
-/// Where the mirror of a node is, below what [`prepare`] was given.
+/// Path of a node's mirror, under the directory passed to [`prepare`].
 pub fn mirror(dir: &Path, node: u64) -> PathBuf {
     dir.join("mirror").join(format!("node-{node}"))
 }
 
+/// Reads the shim's counters.
+///
 /// # Errors
-/// The node does not run under the shim.
+/// Fails if the shim is not preloaded into the node.
 pub fn read_counters(mirror: &Path) -> io::Result<ShimCounters> {
     let mut page = [0u8; 9 * 8];
     File::open(mirror.join("control"))?.read_exact_at(&mut page, 0)?;
@@ -118,21 +120,20 @@ pub fn read_counters(mirror: &Path) -> io::Result<ShimCounters> {
     })
 }
 
-/// From now on syncs of a node do nothing and say that all is well; or they are honest again. Shows
-/// at the next cut.
+/// Sets whether the node's syncs report success without persisting data. The effect shows at the next power cut.
 ///
 /// # Errors
-/// The node does not run under the shim.
+/// Fails if the shim is not preloaded into the node.
 pub fn set_ignore_syncs(mirror: &Path, ignore: bool) -> io::Result<()> {
     let control = File::options().write(true).open(mirror.join("control"))?;
     control.write_all_at(&u64::from(ignore).to_ne_bytes(), IGNORE_SYNCS_OFFSET)
 }
 
-/// Cuts the power of one node, which must not run. `dir` holds its `data`; `data_stays`: whether
-/// the name of `data` itself counts as durable in any case.
+/// Applies a power cut to one stopped node. `dir` contains its `data` directory. With `data_stays`, the directory entry
+/// of `data` itself always counts as durable.
 ///
 /// # Errors
-/// The mirror cannot be trusted, or the disk refuses; then nothing says what the directory holds.
+/// Fails if the mirror is unreliable or on an I/O error. The directory's contents are then undefined.
 pub fn cut(
     node: u64,
     mirror: &Path,
@@ -141,11 +142,13 @@ pub fn cut(
     data_stays: bool,
 ) -> Result<PowerCutLoss, PowerCutError> {
     let mirror_error = |reason: String| PowerCutError::Mirror { node, reason };
-    let counters =
-        read_counters(mirror).map_err(|error| mirror_error(format!("it does not run under the library: {error}")))?;
+    let counters = read_counters(mirror)
+        .map_err(|error| mirror_error(format!("the power-cut library is not preloaded: {error}")))?;
     if counters.problems > 0 {
         let problems = fs::read_to_string(mirror.join("problems")).unwrap_or_default();
-        return Err(mirror_error(format!("the library could not follow it: {problems}")));
+        return Err(mirror_error(format!(
+            "the power-cut library failed to track some calls: {problems}"
+        )));
     }
     let data = dir.join("data");
     let present = files_by_object(mirror, &data);
@@ -166,7 +169,7 @@ pub fn cut(
     fs::create_dir(&new)?;
     rebuilder.directory(PARENT, &new)?;
     if data_stays && !new.join("data").exists() {
-        let object = of_data.ok_or_else(|| mirror_error("it has no data directory".into()))?;
+        let object = of_data.ok_or_else(|| mirror_error("data directory not found".into()))?;
         rebuilder.present.remove(&object);
         fs::create_dir(new.join("data"))?;
         rebuilder.directory(object, &new.join("data"))?;
@@ -177,7 +180,7 @@ pub fn cut(
         fs::rename(new.join("data"), &data)?;
     }
     fs::remove_dir(&new)?;
-    // The next process finds no mirror and takes what is there as durable.
+    // Without a mirror, the next process treats all existing data as durable.
     fs::remove_dir_all(mirror)?;
     Ok(rebuilder.loss)
 }
@@ -194,7 +197,7 @@ impl PowerCutLoss {
 
 struct DirectoryRebuilder {
     mirror: PathBuf,
-    /// What was there before the cut and not yet looked at.
+    /// Entries that existed before the cut and have not been processed yet.
     present: BTreeMap<u64, PathBuf>,
     rng: Option<SeededRng>,
     loss: PowerCutLoss,
@@ -208,7 +211,7 @@ impl DirectoryRebuilder {
             let mut parts = line.splitn(3, ' ');
             let (kind, object, name) = (parts.next(), parts.next(), parts.next());
             let (Some(kind), Some(object), Some(name)) = (kind, object.and_then(|o| o.parse().ok()), name) else {
-                return Err(io::Error::other(format!("the mirror is damaged: {line:?}")));
+                return Err(io::Error::other(format!("the mirror is corrupt: {line:?}")));
             };
             let before = self.present.remove(&object);
             let previous_name = before.as_ref().and_then(|path| path.file_name());
@@ -248,8 +251,8 @@ impl DirectoryRebuilder {
     }
 }
 
-/// Of what was written over in place some pages have reached the disk, and some only in part. Returns how
-/// many were under way, and how many of them did not arrive whole.
+/// Applies a random subset of the overwritten pages to `durable`, some only partly. Returns the number of in-flight
+/// pages and how many were not completely written.
 fn tear(durable: &mut [u8], written: &[u8], mut rng: Option<&mut SeededRng>) -> (u64, u64) {
     let (mut pages, mut lost) = (0, 0);
     for (old, new) in durable.chunks_mut(PAGE).zip(written.chunks(PAGE)) {
@@ -272,7 +275,7 @@ fn tear(durable: &mut [u8], written: &[u8], mut rng: Option<&mut SeededRng>) -> 
     (pages, lost)
 }
 
-/// Everything below `data`, by the object that stands for it.
+/// All paths under `data`, by mirror object ID.
 fn files_by_object(mirror: &Path, data: &Path) -> BTreeMap<u64, PathBuf> {
     let map = fs::read_to_string(mirror.join("map")).unwrap_or_default();
     let numbers = |line: &str| -> Option<(u64, u64)> {
@@ -301,8 +304,8 @@ fn files_by_object(mirror: &Path, data: &Path) -> BTreeMap<u64, PathBuf> {
 mod tests {
     use super::*;
 
-    /// Ten thousand pages of which every second one was written over: each is the old or the new one, or
-    /// sectors of both, and every kind is met.
+    /// Overwrites every second of 10,000 pages. Each must end up old, new or a mix of whole sectors, and all three
+    /// cases must occur.
     #[test]
     fn overwritten_pages_are_kept_lost_or_torn() {
         const PAGES: usize = 10_000;
@@ -327,7 +330,7 @@ mod tests {
         }
         assert!(old > 1_000 && new > 1_000 && torn > 500, "{old} {new} {torn}");
         assert_eq!(lost, old + torn);
-        // A disk that loses everything unsynced.
+        // The disk model that loses all unsynced data.
         let mut disk = vec![1; PAGE];
         assert_eq!(tear(&mut disk, &written, None), (1, 1));
         assert_eq!(disk, vec![1; PAGE]);

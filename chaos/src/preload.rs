@@ -1,4 +1,4 @@
-//! Libraries that are preloaded into the nodes of a drill's own cluster, compiled where they are needed.
+//! Compiles on demand the libraries that are preloaded into the nodes of a drill's own cluster.
 
 use std::fs;
 use std::io;
@@ -9,15 +9,15 @@ pub const VARIABLE: &str = "LD_PRELOAD";
 
 #[derive(Debug, thiserror::Error)]
 pub enum PreloadError {
-    #[error("cc cannot be run ({0}); install gcc: apt-get install -y gcc libc6-dev")]
+    #[error("failed to run cc ({0}); install gcc: apt-get install -y gcc libc6-dev")]
     NoCompiler(io::Error),
-    #[error("the preloaded library does not compile:\n{0}")]
+    #[error("failed to compile the preload library:\n{0}")]
     Compile(String),
     #[error("{0}")]
     Disk(#[from] io::Error),
 }
 
-/// Returns the library, in `dir`.
+/// Compiles `source` into a shared library in `dir` and returns its path.
 ///
 /// # Errors
 /// See [`PreloadError`].
@@ -39,7 +39,7 @@ pub fn compile(source: &str, dir: &Path, name: &str) -> Result<PathBuf, PreloadE
     }
 }
 
-/// Adds variables to those of the nodes; several libraries are preloaded side by side.
+/// Adds variables to the nodes' environment. Multiple `LD_PRELOAD` values are joined.
 pub fn add(env: &mut Vec<(String, String)>, more: Vec<(String, String)>) {
     for (name, value) in more {
         match env.iter_mut().find(|(known, _)| *known == name) {

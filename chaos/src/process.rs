@@ -1,7 +1,7 @@
-//! Faults of a process: killed, or stopped in its tracks. Each comes with its undoing.
+//! Process handles, and kill and pause faults that heal when dropped.
 //!
-//! A process is named by its pid *and* its start time, because a pid alone may by now be somebody
-//! else's. How to start it again is the caller's knowledge, handed in as a closure.
+//! A process is identified by its PID *and* its start time, because PIDs are reused. The caller supplies a closure that
+//! restarts a killed process.
 
 use std::fs;
 use std::io;
@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
 
-/// How long a killed process may take to disappear. SIGKILL cannot be refused, only delayed.
+/// Time allowed for a killed process to exit. SIGKILL cannot be ignored, but the exit can be delayed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
-    /// It ended before, or its pid now belongs to another process: nothing was done.
-    #[error("process {pid} is gone or is not the one that was meant")]
+    /// The process had already exited, or its PID was reused. No signal was sent.
+    #[error("process {pid} has exited, or its PID was reused")]
     Gone { pid: u32 },
-    #[error("process {pid} is still there {waited:?} after SIGKILL")]
+    #[error("process {pid} is still running {waited:?} after SIGKILL")]
     StillRunning { pid: u32, waited: Duration },
     #[error("failed to {what} process {pid}: {source}")]
     System {
@@ -26,21 +26,21 @@ pub enum ProcessError {
         pid: u32,
         source: io::Error,
     },
-    #[error("failed to start the process again: {0}")]
+    #[error("failed to restart the process: {0}")]
     Start(String),
 }
 
-/// One particular process.
+/// A handle to one process that is safe against PID reuse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessHandle {
     pub pid: u32,
-    /// Clock ticks since boot; together with the pid it is unique.
+    /// Start time in clock ticks since boot. Unique in combination with the PID.
     started_ticks: u64,
 }
 
 impl ProcessHandle {
     /// # Errors
-    /// `Gone`: no such process.
+    /// `Gone` if there is no such process.
     pub fn from_pid(pid: u32) -> Result<Self, ProcessError> {
         let stat = ProcStat::read(pid).ok_or(ProcessError::Gone { pid })?;
         Ok(Self {
@@ -49,25 +49,25 @@ impl ProcessHandle {
         })
     }
 
-    /// Clock ticks since boot when it started.
+    /// Start time in clock ticks since boot.
     pub fn started_ticks(&self) -> u64 {
         self.started_ticks
     }
 
-    /// The process that had this pid at that time, whether it still lives or not.
+    /// A handle to the process with this PID and start time, which may have exited.
     pub fn from_parts(pid: u32, started_ticks: u64) -> Self {
         Self { pid, started_ticks }
     }
 
-    /// Whether this very process is there and has not ended (a zombie has).
+    /// Whether the process exists and has not exited. A zombie counts as exited.
     ///
-    /// The first thread of a process that is killed may be a zombie while others have not got to
-    /// their end yet: until the last of them has, its files are open and its ports taken.
+    /// The main thread of a killed process can be a zombie while other threads are still exiting. Its files and ports
+    /// stay open until the last thread has exited.
     pub fn is_alive(&self) -> bool {
         ProcStat::read(self.pid).is_some_and(|stat| stat.started_ticks == self.started_ticks && !stat.has_exited())
     }
 
-    /// Whether it was killed and has not got to its end yet: soon it is gone.
+    /// Whether the process is exiting: its main thread has exited, but other threads have not yet.
     pub fn is_exiting(&self) -> bool {
         ProcStat::read(self.pid).is_some_and(|stat| {
             stat.started_ticks == self.started_ticks && matches!(stat.state, 'Z' | 'X') && !stat.has_exited()
@@ -97,7 +97,7 @@ impl ProcessHandle {
     }
 
     /// # Errors
-    /// `Gone`: nothing was sent. `System`: the signal was refused.
+    /// `Gone` if the process has exited and no signal was sent; `System` if sending the signal failed.
     pub fn signal(&self, signal: Signal) -> Result<(), ProcessError> {
         if !self.is_alive() {
             return Err(ProcessError::Gone { pid: self.pid });
@@ -115,17 +115,17 @@ impl ProcessHandle {
         ProcStat::read(self.pid).is_some_and(|stat| stat.started_ticks == self.started_ticks && stat.state == 'T')
     }
 
-    /// Whether its command line names this file.
+    /// Whether `file` is one of its command-line arguments.
     pub fn has_argument(&self, file: &std::path::Path) -> bool {
         let line = fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
         line.split(|byte| *byte == 0)
             .any(|word| word == file.as_os_str().as_encoded_bytes())
     }
 
-    /// `kill -9`, and returns when the process has ended.
+    /// Sends SIGKILL and waits for the process to exit.
     ///
     /// # Errors
-    /// As [`ProcessHandle::signal`]; `StillRunning` when the kernel does not let it end.
+    /// Same as [`ProcessHandle::signal`], or `StillRunning` if it does not exit in time.
     pub fn kill(&self) -> Result<(), ProcessError> {
         self.signal(Signal::SIGKILL)?;
         let deadline = Instant::now() + EXIT_TIMEOUT;
@@ -142,14 +142,13 @@ impl ProcessHandle {
     }
 }
 
-/// Names this start of the machine: pids and their start times mean nothing in another one. Empty where
-/// the kernel does not tell.
+/// The kernel's boot ID, or an empty string if unavailable. PIDs and start times are meaningful only within one boot.
 pub fn boot_id() -> String {
     let contents = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     contents.trim().to_owned()
 }
 
-/// Processes whose command line names a file called `name` below `dir`.
+/// Processes with a command-line argument that is a file called `name` under `dir`.
 pub fn with_argument_below(dir: &std::path::Path, name: &str) -> Vec<ProcessHandle> {
     let Ok(entries) = fs::read_dir("/proc") else {
         return Vec::new();
@@ -168,7 +167,7 @@ pub fn with_argument_below(dir: &std::path::Path, name: &str) -> Vec<ProcessHand
         .collect()
 }
 
-/// What one line of /proc says.
+/// Fields of `/proc/PID/stat`.
 struct ProcStat {
     state: char,
     cpu_ticks: u64,
@@ -182,7 +181,7 @@ impl ProcStat {
     }
 
     fn parse(text: &str) -> Option<ProcStat> {
-        // The name is in parentheses and may hold anything; the fields start after the last one.
+        // The name is in parentheses and may contain any character; the fields start after the last `)`.
         let fields: Vec<&str> = text[text.rfind(')')? + 1..].split_whitespace().collect();
         let number = |at: usize| fields.get(at)?.parse::<u64>().ok();
         Some(ProcStat {
@@ -198,17 +197,17 @@ impl ProcStat {
     }
 }
 
-/// Something that breaks and can be mended. Healing twice, or before injecting, does nothing.
+/// A fault that can be injected and healed. Healing twice, or before injection, has no effect.
 pub trait ProcessFault {
     /// # Errors
-    /// Nothing is broken, or it is not known to be: the drill says nothing about the product.
+    /// The fault was not injected, or may not have been. This is a harness failure, not a product failure.
     fn inject(&mut self) -> Result<(), ProcessError>;
     /// # Errors
-    /// The fault could not be undone; the drill says nothing about the product.
+    /// The fault could not be healed. This is a harness failure, not a product failure.
     fn heal(&mut self) -> Result<(), ProcessError>;
 }
 
-/// `kill -9` of a process; healed by starting it again. Dropping it heals it.
+/// Kills a process with SIGKILL and heals by restarting it. Heals when dropped.
 pub struct ProcessKill<S: FnMut() -> Result<u32, String>> {
     victim: ProcessHandle,
     start: S,
@@ -216,7 +215,7 @@ pub struct ProcessKill<S: FnMut() -> Result<u32, String>> {
 }
 
 impl<S: FnMut() -> Result<u32, String>> ProcessKill<S> {
-    /// `start` starts the process again and returns its pid once it runs.
+    /// `start` restarts the process and returns the new PID once it is running.
     pub fn new(victim: ProcessHandle, start: S) -> Self {
         Self {
             victim,
@@ -225,7 +224,7 @@ impl<S: FnMut() -> Result<u32, String>> ProcessKill<S> {
         }
     }
 
-    /// The process of the moment: after healing, the new one.
+    /// The current process; after healing, the new one.
     pub fn process(&self) -> ProcessHandle {
         self.victim
     }
@@ -252,12 +251,12 @@ impl<S: FnMut() -> Result<u32, String>> ProcessFault for ProcessKill<S> {
 impl<S: FnMut() -> Result<u32, String>> Drop for ProcessKill<S> {
     fn drop(&mut self) {
         if let Err(error) = self.heal() {
-            tracing::error!(%error, "a killed process was not started again");
+            tracing::error!(%error, "failed to restart a killed process");
         }
     }
 }
 
-/// SIGSTOP of a process: it holds its sockets and answers nothing. Dropping it heals it.
+/// Pauses a process with SIGSTOP, so that it keeps its sockets open but does not respond. Heals when dropped.
 pub struct ProcessPause {
     victim: ProcessHandle,
     injected: bool,
@@ -291,7 +290,7 @@ impl ProcessFault for ProcessPause {
 impl Drop for ProcessPause {
     fn drop(&mut self) {
         if let Err(error) = self.heal() {
-            tracing::error!(%error, "a stopped process was not continued");
+            tracing::error!(%error, "failed to resume a paused process");
         }
     }
 }
@@ -305,7 +304,7 @@ mod tests {
         Command::new("sleep").arg("600").spawn().unwrap()
     }
 
-    /// The name in the parentheses may hold anything.
+    /// Also checks that the name in parentheses may contain any character.
     #[test]
     fn process_has_exited_only_after_last_thread() {
         let ended = |threads: u32| {
@@ -320,7 +319,7 @@ mod tests {
         }
     }
 
-    /// A pid that was given to another process is left alone.
+    /// A process that reuses the PID is not signaled.
     #[test]
     fn reused_pid_is_not_killed() {
         let mut child = sleeper();
@@ -332,7 +331,7 @@ mod tests {
         child.wait().unwrap();
     }
 
-    /// A killed process is dead before `inject` returns, and is started again even if forgotten.
+    /// The process has exited when `inject` returns, and is restarted even without an explicit `heal`.
     #[test]
     fn kill_is_always_healed() {
         let mut first = sleeper();
@@ -356,7 +355,7 @@ mod tests {
         second.wait().unwrap();
     }
 
-    /// A stopped process runs again when the fault is dropped.
+    /// A paused process resumes when the fault is dropped.
     #[test]
     fn pause_is_always_healed() {
         let mut child = sleeper();

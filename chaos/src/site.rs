@@ -1,7 +1,7 @@
-//! The cluster under drill, as whoever breaks and mends it needs it: how to reach each node, and on
-//! a local cluster where its directory is and which program starts its nodes.
+//! The cluster under test, as needed to inject and heal faults: the address of each node and, for a local cluster, its
+//! directory and the binary that starts its nodes.
 //!
-//! Pids change whenever a node starts, so they are read from `cluster.json` when they are needed.
+//! PIDs change whenever a node starts, so they are read from `cluster.json` on demand.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -15,41 +15,40 @@ use serde_json::Value;
 
 use crate::process::{ProcessError, ProcessHandle};
 
-/// Variables that may speak of another cluster than the one in the directory.
+/// Environment variables that may refer to a cluster other than the one in the directory.
 const CLUSTER_SELECTION_VARS: [&str; 3] = ["HOLDFAST_URL", "HOLDFAST_TOKEN", "HOLDFAST_TENANT"];
-/// `cluster start`, `up` and `repair` have shorter deadlines of their own, but for repairs.
+/// Timeout for CLI commands. Except for repairs, the commands have shorter timeouts of their own.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(180);
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetCluster {
-    /// `holdfast` itself.
+    /// The `holdfast` binary.
     pub program: PathBuf,
-    /// An older version, with which the cluster began.
+    /// An older binary that the cluster was started with.
     #[serde(default)]
     pub former: Option<PathBuf>,
-    /// Directory of a local cluster; `None`: known by address only.
+    /// Directory of a local cluster; `None` if the cluster is known only by address.
     pub dir: Option<PathBuf>,
-    /// Variables for nodes that are started.
+    /// Environment variables for starting nodes.
     pub env: Vec<(String, String)>,
     pub token: String,
     pub nodes: Vec<TargetNode>,
-    /// Where the preloaded library keeps what was synced, if the nodes run under it.
+    /// Directory of the power-cut library's mirrors, if it is preloaded.
     pub mirror: Option<PathBuf>,
-    /// Where the clocks of the nodes are, if a preloaded library gives them one each.
+    /// Directory of the per-node clock offsets, if the clock library is preloaded.
     #[serde(default)]
     pub clocks: Option<PathBuf>,
-    /// Where it backs up to, if it is a drill's own that may be lost.
+    /// The backup store directory, if the drill started the cluster and may destroy it.
     #[serde(default)]
     pub depot: Option<PathBuf>,
-    /// A small file system of the drill's own, if there is one.
+    /// The drill's small file system, if it has one.
     pub disk: Option<PathBuf>,
-    /// The nodes have an address each, in a network namespace of the drill's own.
+    /// Whether each node has its own address in the drill's network namespace.
     #[serde(default)]
     pub has_network: bool,
-    /// The cluster's id; empty while it is not known. Nothing is done to another one that has taken
-    /// its place.
+    /// The cluster ID; empty until it is known. Prevents acting on a different cluster that has replaced this one.
     #[serde(default)]
     pub cluster: String,
 }
@@ -73,7 +72,7 @@ pub enum TargetClusterError {
     },
     #[error("{0}")]
     Unknown(String),
-    #[error("holdfast {command}: {reason}")]
+    #[error("holdfast {command} failed: {reason}")]
     Command { command: String, reason: String },
     #[error("{path}: {source}")]
     File {
@@ -92,8 +91,10 @@ impl TargetClusterError {
     }
 }
 
+/// Reads `cluster.json`.
+///
 /// # Errors
-/// It is missing, or is none.
+/// Fails if the file is missing or invalid.
 pub fn cluster_file(dir: &Path) -> Result<LocalClusterFile, TargetClusterError> {
     let path = dir.join("cluster.json");
     let bytes = fs::read(&path).map_err(|error| TargetClusterError::file(&path, error))?;
@@ -101,10 +102,10 @@ pub fn cluster_file(dir: &Path) -> Result<LocalClusterFile, TargetClusterError> 
 }
 
 impl TargetCluster {
-    /// A local cluster, from its directory.
+    /// Loads a local cluster from its directory.
     ///
     /// # Errors
-    /// There is none.
+    /// Fails if the directory contains no cluster.
     pub fn local(program: &Path, dir: &Path, env: Vec<(String, String)>) -> Result<Self, TargetClusterError> {
         let dir = std::path::absolute(dir).map_err(|error| TargetClusterError::file(dir, error))?;
         let file = cluster_file(&dir)?;
@@ -124,23 +125,23 @@ impl TargetCluster {
         })
     }
 
-    /// `cluster.json` as it is now.
+    /// Reads the current `cluster.json`.
     ///
     /// # Errors
-    /// It is gone, or another cluster's.
+    /// Fails if it is missing or belongs to another cluster.
     fn file(&self) -> Result<LocalClusterFile, TargetClusterError> {
         let dir = self.directory()?;
         let file = cluster_file(dir)?;
         match self.cluster.is_empty() || self.cluster == file.cluster_id {
             true => Ok(file),
             false => Err(TargetClusterError::Unknown(format!(
-                "another cluster is in {} now",
+                "{} now contains a different cluster",
                 dir.display()
             ))),
         }
     }
 
-    /// Whether its directory is gone, or another cluster's by now.
+    /// Whether the cluster's directory was deleted or now belongs to another cluster.
     pub fn is_replaced(&self) -> bool {
         let Some(dir) = &self.dir else { return false };
         match cluster_file(dir) {
@@ -149,7 +150,7 @@ impl TargetCluster {
         }
     }
 
-    /// Whether both mean one cluster.
+    /// Whether both refer to the same cluster.
     pub fn is_same(&self, other: &TargetCluster) -> bool {
         match self.cluster.is_empty() || other.cluster.is_empty() {
             true => self.dir.is_some() && self.dir == other.dir,
@@ -157,7 +158,7 @@ impl TargetCluster {
         }
     }
 
-    /// Its directory or an address, for people.
+    /// The cluster's directory or address, for messages.
     pub fn location(&self) -> String {
         let address = || {
             self.nodes
@@ -168,25 +169,27 @@ impl TargetCluster {
     }
 
     /// # Errors
-    /// It is known by address only.
+    /// Fails if the cluster is known only by address.
     pub fn directory(&self) -> Result<&Path, TargetClusterError> {
         let dir = self.dir.as_deref();
         dir.ok_or_else(|| {
-            TargetClusterError::Unknown("this cluster is known by address only: its processes are out of reach".into())
+            TargetClusterError::Unknown(
+                "this cluster is known only by address, so its processes cannot be controlled".into(),
+            )
         })
     }
 
-    /// As `cluster.json` has it now.
+    /// The node's current entry in `cluster.json`.
     ///
     /// # Errors
-    /// There is no such node.
+    /// Fails if there is no such node.
     pub fn entry(&self, id: u64) -> Result<NodeEntry, TargetClusterError> {
         let file = self.file()?;
         let found = file.nodes.into_iter().find(|node| node.id == id);
         found.ok_or_else(|| TargetClusterError::Unknown(format!("there is no node {id}")))
     }
 
-    /// Everybody who is in the cluster now.
+    /// The current nodes of the cluster.
     pub fn current_nodes(&self) -> Vec<TargetNode> {
         match self.file() {
             Ok(file) => file.nodes.iter().map(TargetNode::from).collect(),
@@ -195,22 +198,22 @@ impl TargetCluster {
     }
 
     /// # Errors
-    /// There is no such node.
+    /// Fails if there is no such node.
     pub fn node(&self, id: u64) -> Result<TargetNode, TargetClusterError> {
         let found = self.current_nodes().into_iter().find(|node| node.id == id);
         found.ok_or_else(|| TargetClusterError::Unknown(format!("there is no node {id}")))
     }
 
-    /// The process that runs a node now.
+    /// The node's current process.
     ///
     /// # Errors
-    /// None does, or it is not on this host.
+    /// Fails if the node is not running or not on this host.
     pub fn process(&self, id: u64) -> Result<ProcessHandle, TargetClusterError> {
         let entry = self.entry(id)?;
-        let not_running = || TargetClusterError::Unknown(format!("node {id} does not run"));
+        let not_running = || TargetClusterError::Unknown(format!("node {id} is not running"));
         let process = ProcessHandle::from_pid(entry.pid.ok_or_else(not_running)?)
             .map_err(|source| TargetClusterError::Process { node: id, source })?;
-        // A pid alone may be somebody else's by now.
+        // The PID may have been reused.
         let is_same = match entry.pid_started {
             Some(at) => at == process.started_ticks(),
             None => process.has_argument(&entry.config),
@@ -219,32 +222,32 @@ impl TargetCluster {
         same.then_some(process).ok_or_else(not_running)
     }
 
-    /// Runs `holdfast ARGUMENTS --dir DIR`, one at a time: they hold the directory's lock.
+    /// Runs `holdfast ARGUMENTS --dir DIR`. Commands are serialized, because they lock the directory.
     ///
     /// # Errors
-    /// It did not end well, with what it said.
+    /// Fails with the command's output if it exits with an error or times out.
     pub fn command(&self, arguments: &[&str]) -> Result<String, TargetClusterError> {
         static COMMAND_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
         let _guard = COMMAND_LOCK.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         self.command_concurrent(arguments)
     }
 
-    /// As [`TargetCluster::command`], beside whatever else runs.
+    /// Like [`TargetCluster::command`], but may run concurrently with other commands.
     ///
     /// # Errors
-    /// As [`TargetCluster::command`].
+    /// See [`TargetCluster::command`].
     pub fn command_concurrent(&self, arguments: &[&str]) -> Result<String, TargetClusterError> {
-        // Where none is yet, the command makes it.
+        // If there is no cluster yet, the command creates it.
         if !self.cluster.is_empty() {
             self.file()?;
         }
         self.command_at(self.directory()?, arguments)
     }
 
-    /// As [`TargetCluster::command_concurrent`], with another `--dir`.
+    /// Like [`TargetCluster::command_concurrent`], with a different `--dir`.
     ///
     /// # Errors
-    /// As [`TargetCluster::command`].
+    /// See [`TargetCluster::command`].
     pub fn command_at(&self, dir: &Path, arguments: &[&str]) -> Result<String, TargetClusterError> {
         let failed = |reason: String| TargetClusterError::Command {
             command: arguments.join(" "),
@@ -255,7 +258,7 @@ impl TargetCluster {
             std::process::id(),
             std::thread::current().id()
         ));
-        // Undoing must not fail for want of room for a log.
+        // Cleanup must not fail because the disk has no space for a log.
         let output = File::create(&log).or_else(|_| File::options().write(true).open("/dev/null"));
         let output = output.map_err(|error| TargetClusterError::file(&log, error))?;
         let errors = output
@@ -289,7 +292,7 @@ impl TargetCluster {
         match status {
             Some(status) if status.success() => Ok(text),
             Some(status) => Err(failed(format!("{status}\n{}", tail(&text)))),
-            None => Err(failed(format!("did not end within {COMMAND_DEADLINE:?}"))),
+            None => Err(failed(format!("timed out after {COMMAND_DEADLINE:?}"))),
         }
     }
 }
@@ -310,20 +313,20 @@ fn tail(text: &str) -> String {
     lines[lines.len().saturating_sub(12)..].join("\n")
 }
 
-/// How a request to one node ended.
+/// The error of a request to one node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HttpError {
-    /// Nobody listens: nothing was done.
-    #[error("{0} does not listen")]
+    /// The connection failed, so the request had no effect.
+    #[error("failed to connect to {0}")]
     Closed(String),
     #[error("status {0}: {1}")]
     Status(u16, String),
-    /// It may have been done.
-    #[error("no answer: {0}")]
+    /// The request may or may not have taken effect.
+    #[error("no response: {0}")]
     Unknown(String),
 }
 
-/// Requests to particular nodes, one at a time. Every thread has its own.
+/// A blocking HTTP client for requests to specific nodes. Each thread needs its own.
 pub struct NodeHttpClient {
     client: reqwest::Client,
     runtime: tokio::runtime::Runtime,
@@ -332,9 +335,9 @@ pub struct NodeHttpClient {
 
 impl NodeHttpClient {
     /// # Errors
-    /// The system gives no runtime or no client.
+    /// Fails if the runtime or the client cannot be created.
     pub fn new(token: &str) -> Result<Self, TargetClusterError> {
-        let failed = |reason: String| TargetClusterError::Unknown(format!("no HTTP client: {reason}"));
+        let failed = |reason: String| TargetClusterError::Unknown(format!("failed to create an HTTP client: {reason}"));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let client = reqwest::Client::builder()
             .no_proxy()
@@ -347,15 +350,15 @@ impl NodeHttpClient {
         })
     }
 
-    /// For another thread.
+    /// Creates a client with the same token, for another thread.
     ///
     /// # Errors
-    /// As [`NodeHttpClient::new`].
+    /// See [`NodeHttpClient::new`].
     pub fn try_clone(&self) -> Result<Self, TargetClusterError> {
         Self::new(&self.token)
     }
 
-    /// One request, not tried again. `Null` when there was no body.
+    /// Sends one request without retries. Returns `Null` if the response has no body.
     ///
     /// # Errors
     /// See [`HttpError`].
@@ -402,7 +405,7 @@ impl NodeHttpClient {
     }
 
     /// # Errors
-    /// See [`HttpError`]; an answer of another shape is `Unknown`.
+    /// See [`HttpError`]. A response that cannot be deserialized is `Unknown`.
     pub fn get<T: DeserializeOwned>(&self, node: &str, path: &str) -> Result<T, HttpError> {
         let value = self.call("GET", node, path, None, REQUEST_DEADLINE)?;
         serde_json::from_value(value).map_err(|error| HttpError::Unknown(error.to_string()))
@@ -414,7 +417,7 @@ impl NodeHttpClient {
         self.call("POST", node, path, None, REQUEST_DEADLINE)
     }
 
-    /// Text instead of JSON, such as `/metrics`.
+    /// Fetches a text response, such as `/metrics`.
     ///
     /// # Errors
     /// See [`HttpError`].
@@ -435,7 +438,7 @@ impl NodeHttpClient {
     }
 }
 
-/// What a problem document says, or the beginning of anything else.
+/// The `detail` or `title` of a problem document, or else the start of the body.
 fn detail(text: &str) -> String {
     let problem: Option<Value> = serde_json::from_str(text).ok();
     let message = problem.as_ref().and_then(|problem| {

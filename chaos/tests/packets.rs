@@ -1,8 +1,8 @@
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // real sockets
-//! What the kernel does to packets bites, concerns whom it says, and is gone when it is undone.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // This test uses real sockets.
+//! Tests that packet faults take effect, affect only their targets, and end on cleanup.
 //!
-//! Begins itself again in a network namespace of its own; where that cannot be had, because it takes
-//! root and a kernel with nftables, it says so and tests nothing.
+//! The test re-executes itself in its own network namespace. That requires root and a kernel with nftables; without
+//! them it prints a message and is skipped.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -43,7 +43,7 @@ fn site() -> TargetCluster {
     }
 }
 
-/// Sends everything back.
+/// Starts an echo server for the node.
 fn echo(node: u64) {
     let listener = TcpListener::bind((address(node), PORT)).unwrap();
     std::thread::spawn(move || {
@@ -65,7 +65,7 @@ fn connect(from: Ipv4Addr, to: u64) -> std::io::Result<TcpStream> {
     Ok(socket.into())
 }
 
-/// How long it takes until so many bytes are back.
+/// Round-trip time for `bytes` bytes.
 fn round_trip(stream: &mut TcpStream, bytes: usize) -> std::io::Result<Duration> {
     let started = Instant::now();
     let mut writing = stream.try_clone()?;
@@ -75,7 +75,7 @@ fn round_trip(stream: &mut TcpStream, bytes: usize) -> std::io::Result<Duration>
     Ok(started.elapsed())
 }
 
-/// Node 1 suffers `fate` while `meanwhile` looks; `None`: this kernel cannot do it, and says why.
+/// Applies `effect` to node 1 while `check` runs. Returns `None` if the kernel lacks netem.
 fn with_fault<T>(
     traffic: (TrafficPeer, PacketDirection),
     effect: PacketEffect,
@@ -89,7 +89,7 @@ fn with_fault<T>(
         other => panic!("{effect:?}: {other:?}"),
     };
     rules.remove().unwrap();
-    rules.remove().expect("undoing twice changes nothing");
+    rules.remove().expect("cleanup is idempotent");
     found
 }
 
@@ -103,7 +103,7 @@ fn run_in_namespace() {
     with_fault(peers, PacketEffect::Lost { percent: 100 }, || {
         let lost = connect(address(2), 1).unwrap_err();
         assert_eq!(lost.kind(), ErrorKind::TimedOut, "{lost}");
-        round_trip(&mut connect(address(3), 2).unwrap(), 100).expect("others talk to each other");
+        round_trip(&mut connect(address(3), 2).unwrap(), 100).expect("traffic between other nodes is unaffected");
         assert_reachable(client);
     });
     assert_reachable(address(2));
@@ -120,11 +120,11 @@ fn run_in_namespace() {
     with_fault(clients, PacketEffect::Lost { percent: 100 }, || {
         assert!(connect(client, 1).is_err());
         assert_reachable(address(2));
-        round_trip(&mut connect(client, 2).unwrap(), 100).expect("clients of other nodes notice nothing");
+        round_trip(&mut connect(client, 2).unwrap(), 100).expect("clients of other nodes are unaffected");
     });
     assert_reachable(client);
 
-    // What is beyond the burst has to wait; a loaded machine only makes it longer.
+    // Data beyond the burst is delayed; a loaded host only makes it slower.
     let slow = PacketEffect::Paced {
         bytes_per_second: 200_000,
     };
@@ -157,7 +157,7 @@ fn packet_faults_affect_only_their_targets_until_removed() {
         .args(["--net", "--", "sh", "-c", probe])
         .output();
     if !tried.as_ref().is_ok_and(|output| output.status.success()) {
-        return eprintln!("not tested: it takes root and a kernel with nftables: {tried:?}");
+        return eprintln!("not tested: requires root and a kernel with nftables: {tried:?}");
     }
     let reexec = "ip link set lo up && exec \"$0\" \"$@\"";
     let ran = Command::new("unshare")

@@ -1,4 +1,4 @@
-//! One fault from its injection to its undoing, on a thread of its own.
+//! Runs one fault on its own thread, from injection to cleanup.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
@@ -9,10 +9,10 @@ use super::recovery::run_cleanup;
 use super::{AgentMessage, HealReport, HealTrigger, InjectionRequest};
 use crate::fault_step::{process_resource, ActiveStep, CleanupAction, FaultStep, InjectionOutcome, StepContext};
 
-/// A long time is waited for in pieces, so that no arithmetic on it can overflow.
+/// Long waits are split into slices of this length, so that time arithmetic cannot overflow.
 const WAIT_SLICE: Duration = Duration::from_secs(3_600);
 
-/// Runs the fault to its end. `heal` brings who wants it healed.
+/// Runs the fault until it is healed. `heal` delivers heal requests.
 pub fn run_fault(
     request: &InjectionRequest,
     context: &Arc<StepContext>,
@@ -60,11 +60,11 @@ pub fn run_fault(
         }
         Err(error) => {
             return report(InjectionOutcome::Skipped(format!(
-                "its undoing cannot be written down: {error}"
+                "failed to journal the cleanup: {error}"
             )))
         }
     }
-    // Told after the journals, which know whose doing it is.
+    // Reported only after the journal check, whose message names the owner of a conflicting fault.
     if let Some(reason) = conflict {
         let mut journal = lock(journal);
         journal.release(&request.fault, false);
@@ -76,11 +76,11 @@ pub fn run_fault(
     report(outcome);
     let by = match is_installed {
         true => hold(&mut steps, until, heal),
-        // What may have been done is undone at once.
+        // A fault that may be partly injected is cleaned up immediately.
         false => HealTrigger::Asked,
     };
     steps.iter_mut().for_each(ActiveStep::release);
-    // Where nothing was done, nothing is undone: a node that is down may be another fault's.
+    // Skip the cleanup if nothing was injected: a stopped node may belong to another fault.
     let cleanup = lock(journal).release(&request.fault, touched);
     let problem = run_cleanup(&cleanup, &context.site);
     if problem.is_none() {
@@ -94,7 +94,7 @@ pub fn run_fault(
     }));
 }
 
-/// How often all of them acted; `None` where one does not know, and no other did.
+/// Total hits of all steps; `None` if some step has no count and no other step was triggered.
 fn hits(steps: &[ActiveStep]) -> Option<u64> {
     let counts: Vec<Option<u64>> = steps.iter().map(ActiveStep::hits).collect();
     let sum: u64 = counts.iter().flatten().sum();
@@ -113,7 +113,7 @@ fn plan_cleanups(steps: &mut [ActiveStep]) -> Result<Vec<CleanupAction>, String>
     Ok(all)
 }
 
-/// All deeds, up to the first that could not be done; and whether anything may have been.
+/// Injects the steps in order until one fails. Also returns whether anything may have been changed.
 fn inject_all(steps: &mut [ActiveStep]) -> (InjectionOutcome, bool) {
     let mut descriptions = Vec::new();
     for step in steps {
@@ -126,7 +126,7 @@ fn inject_all(steps: &mut [ActiveStep]) -> (InjectionOutcome, bool) {
     (InjectionOutcome::Installed(descriptions.join("; ")), true)
 }
 
-/// Until it is to be healed.
+/// Runs the steps' periodic actions until the fault is to be healed.
 fn hold(steps: &mut [ActiveStep], until: Instant, heal: &Receiver<HealTrigger>) -> HealTrigger {
     let now = Instant::now();
     let mut due: Vec<Option<Instant>> = steps
@@ -153,7 +153,7 @@ fn hold(steps: &mut [ActiveStep], until: Instant, heal: &Receiver<HealTrigger>) 
     }
 }
 
-/// Who was stopped by somebody else must not go on by our doing.
+/// Returns a reason to skip the fault if a target node was paused externally, because our cleanup would resume it.
 fn external_pause_reason(request: &InjectionRequest, context: &StepContext, journal: &FaultJournal) -> Option<String> {
     let paused = request.deeds.iter().filter_map(|fault_step| match fault_step {
         FaultStep::Pause { node } | FaultStep::SlowStart { node, .. } => Some(*node),
@@ -168,7 +168,7 @@ fn external_pause_reason(request: &InjectionRequest, context: &StepContext, jour
     let is_stopped = |node: u64| context.site.process(node).is_ok_and(|process| process.is_stopped());
     let mut external = paused.filter(|node| is_stopped(*node) && !is_ours(*node));
     let node = external.next()?;
-    Some(format!("node {node} stands still already, by somebody else's doing"))
+    Some(format!("node {node} was already paused by another process"))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The injector's side: starts a warden, gives orders, hears what came of them.
+//! The injector's client for the fault agent: starts the agent, sends requests and collects its responses.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufRead, BufReader, Write};
@@ -12,25 +12,25 @@ use crate::fault_step::InjectionOutcome;
 use crate::process::ProcessHandle;
 use crate::site::TargetCluster;
 
-/// How long a warden may take to say that it is there.
+/// Time allowed for the agent to report that it is ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a fault may take to be injected; damage to files takes two starts of a node.
+/// Time allowed for an injection. File corruption can take two node restarts.
 const INJECT_TIMEOUT: Duration = Duration::from_secs(240);
-/// How long undoing may take; a node that has to be replaced is given its state by others.
+/// Time allowed for cleanup. A replaced node must receive its state from its peers.
 const HEAL_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    #[error("the warden cannot be started: {0}")]
+    #[error("failed to start the fault agent: {0}")]
     Start(io::Error),
-    #[error("the warden is gone: {0}")]
+    #[error("the fault agent has exited: {0}")]
     Exited(String),
-    /// Somebody else is at work on this cluster.
+    /// Another drill or injection is using this cluster.
     #[error("{0}")]
     Busy(String),
-    #[error("{0} could not be undone: {1}")]
+    #[error("failed to heal {0}: {1}")]
     CleanupFailed(String, String),
-    #[error("the warden did not {what} within {waited:?}")]
+    #[error("the fault agent did not {what} within {waited:?}")]
     Timeout { what: &'static str, waited: Duration },
 }
 
@@ -46,7 +46,7 @@ struct AgentResponses {
     has_exited: bool,
 }
 
-/// A warden at work. Dropping it closes the pipe, and the warden undoes everything.
+/// A running fault agent. Dropping the handle closes the pipe, and the agent heals all faults.
 pub struct AgentHandle {
     child: Child,
     input: Option<ChildStdin>,
@@ -54,10 +54,10 @@ pub struct AgentHandle {
 }
 
 impl AgentHandle {
-    /// Starts `program` with `arguments`, which has to call [`super::serve`]. Its log goes to `log`.
+    /// Starts `program` with `arguments`, which must make it call [`super::serve`]. Its log is written to `log`.
     ///
     /// # Errors
-    /// It cannot be started, or does not answer.
+    /// Fails if the agent cannot be started or does not respond.
     pub fn start(
         program: &Path,
         arguments: &[&str],
@@ -97,50 +97,54 @@ impl AgentHandle {
             state: state.to_owned(),
             who: owner.clone(),
         })?;
-        handle.wait("begin", READY_TIMEOUT, |responses| responses.journal.clone())?;
+        handle.wait("start", READY_TIMEOUT, |responses| responses.journal.clone())?;
         Ok(handle)
     }
 
+    /// Updates the agent's target cluster.
+    ///
     /// # Errors
-    /// The warden is gone.
+    /// Fails if the agent has exited.
     pub fn site(&mut self, site: &TargetCluster) -> Result<(), AgentError> {
         self.send(&AgentRequest::Site(Box::new(site.clone())))
     }
 
-    /// A proxy in front of each node; node and address.
+    /// Opens a proxy in front of each node and returns the node IDs and proxy addresses.
     ///
     /// # Errors
-    /// The warden is gone or late.
+    /// Fails if the agent has exited or times out.
     pub fn proxies(&mut self) -> Result<Vec<(u64, String)>, AgentError> {
         self.send(&AgentRequest::Proxies)?;
         self.wait("open its proxies", READY_TIMEOUT, |responses| responses.proxies.clone())
     }
 
-    /// Gives the order; [`AgentHandle::outcome`] tells what came of it.
+    /// Requests an injection; [`AgentHandle::outcome`] returns its result.
     ///
     /// # Errors
-    /// The warden is gone.
+    /// Fails if the agent has exited.
     pub fn inject(&mut self, request: &InjectionRequest) -> Result<(), AgentError> {
         self.send(&AgentRequest::Inject(request.clone()))
     }
 
-    /// What came of an injection, if that is known yet.
+    /// The outcome of an injection, if it has been reported.
     pub fn outcome(&self, fault: &str) -> Option<InjectionOutcome> {
         self.lock().outcomes.get(fault).cloned()
     }
 
-    /// Waits for it.
+    /// Waits for the outcome of an injection.
     ///
     /// # Errors
-    /// The warden is gone or late.
+    /// Fails if the agent has exited or times out.
     pub fn await_outcome(&self, fault: &str) -> Result<InjectionOutcome, AgentError> {
         self.wait("inject", INJECT_TIMEOUT, |responses| {
             responses.outcomes.get(fault).cloned()
         })
     }
 
+    /// Requests that a fault be healed.
+    ///
     /// # Errors
-    /// The warden is gone.
+    /// Fails if the agent has exited.
     pub fn heal(&mut self, fault: &str) -> Result<(), AgentError> {
         self.send(&AgentRequest::Heal {
             fault: fault.to_owned(),
@@ -152,17 +156,17 @@ impl AgentHandle {
         self.lock().healed.drain(..).collect()
     }
 
-    /// How the warden came to its end, if it has.
+    /// Describes the agent's exit, if it has exited.
     pub fn exit_reason(&mut self) -> Option<String> {
         match self.child.try_wait() {
             Ok(None) if !self.lock().has_exited => None,
-            Ok(Some(status)) => Some(format!("the warden has ended ({status})")),
-            _ => Some("the warden has ended".to_owned()),
+            Ok(Some(status)) => Some(format!("the fault agent has exited ({status})")),
+            _ => Some("the fault agent has exited".to_owned()),
         }
     }
 
-    /// After the warden's end: undoes what it has left, or waits for whoever does. Returns what could not
-    /// be, by fault; everything else is undone. `with_ground`: also what the drill stands on.
+    /// After the agent has exited, runs its remaining cleanup or waits for another process that does. Returns the
+    /// errors by fault. With `with_environment`, also tears down the drill's environment.
     pub fn finish(&self, with_environment: bool) -> Vec<(String, String)> {
         let Some(journal) = self.lock().journal.clone() else {
             return Vec::new();
@@ -174,22 +178,22 @@ impl AgentHandle {
         }
     }
 
-    /// Heals everything that does not stay, and waits for it.
+    /// Heals all faults except the drill's environment, and waits for completion.
     ///
     /// # Errors
-    /// The warden is gone or late: then its journal says what is left.
+    /// Fails if the agent has exited or times out. Its journal then lists the remaining cleanup.
     pub fn heal_all(&mut self) -> Result<(), AgentError> {
         let before = self.lock().all_healed;
         self.send(&AgentRequest::HealAll)?;
-        self.wait("heal everything", HEAL_TIMEOUT, |responses| {
+        self.wait("heal all faults", HEAL_TIMEOUT, |responses| {
             (responses.all_healed > before).then_some(())
         })
     }
 
-    /// Heals everything, and waits for the warden's end.
+    /// Heals everything and waits for the agent to exit.
     ///
     /// # Errors
-    /// It is late, or something could not be undone.
+    /// Fails on a timeout or if a cleanup failed.
     pub fn shutdown(mut self) -> Result<(), AgentError> {
         let _ = self.send(&AgentRequest::End);
         self.input = None;
@@ -204,7 +208,7 @@ impl AgentHandle {
             std::thread::sleep(Duration::from_millis(10));
         }
         Err(AgentError::Timeout {
-            what: "end",
+            what: "exit",
             waited: HEAL_TIMEOUT,
         })
     }
@@ -213,7 +217,7 @@ impl AgentHandle {
         let exited = |reason: String| AgentError::Exited(reason);
         let mut line = serde_json::to_vec(request).map_err(|error| exited(error.to_string()))?;
         line.push(b'\n');
-        let input = self.input.as_mut().ok_or_else(|| exited("it was ended".into()))?;
+        let input = self.input.as_mut().ok_or_else(|| exited("it was shut down".into()))?;
         input
             .write_all(&line)
             .and_then(|()| input.flush())
@@ -244,7 +248,10 @@ impl AgentHandle {
             }
             if responses.has_exited {
                 return Err(AgentError::Exited(
-                    responses.failed.clone().unwrap_or_else(|| "its log says why".into()),
+                    responses
+                        .failed
+                        .clone()
+                        .unwrap_or_else(|| "see its log for the reason".into()),
                 ));
             }
             let remaining = deadline.saturating_duration_since(Instant::now());

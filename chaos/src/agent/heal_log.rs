@@ -1,5 +1,5 @@
-//! What was healed when nobody was there any more to be told: a line of JSON each, in a file beside the
-//! directory of journals. The oldest go when it has 256 KiB.
+//! Logs faults that were healed after their injector had exited. The log is a JSON Lines file next to the journal
+//! directory; the older half is dropped when it exceeds 256 KiB.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -19,7 +19,7 @@ pub struct HealRecord {
     pub healed_unix: u64,
     /// The cluster's directory or address.
     pub cluster: String,
-    /// Who had broken it.
+    /// The owner of the fault.
     pub who: String,
     #[serde(flatten)]
     pub healed: HealReport,
@@ -32,22 +32,22 @@ pub fn unix_now() -> u64 {
         .as_secs()
 }
 
-/// Beside the directory, because that one is empty when nothing is broken.
+/// Path of the log. It is outside the journal directory, which is empty when no fault is active.
 pub fn file(state: &Path) -> PathBuf {
     let mut name = state.file_name().unwrap_or_default().to_owned();
     name.push("-healed.jsonl");
     state.with_file_name(name)
 }
 
-/// Also on standard error, which is the warden's log. What cannot be written is lost, and nothing else.
+/// Appends a record, and also prints it to standard error, which is the agent's log. Write errors are ignored.
 pub(super) fn append(journal: &Path, site: &TargetCluster, owner: &FaultOwner, healed: &HealReport) {
     let result = match &healed.problem {
-        Some(reason) => format!("could not be undone: {reason}"),
-        None => "is undone".to_owned(),
+        Some(reason) => format!("failed to heal: {reason}"),
+        None => "was healed".to_owned(),
     };
     let _ = writeln!(
         std::io::stderr(),
-        "{} {result}; it was {owner}, who is gone",
+        "{} {result}; its owner, {owner}, has exited",
         healed.fault
     );
     let record = HealRecord {
@@ -68,7 +68,7 @@ pub(super) fn append(journal: &Path, site: &TargetCluster, owner: &FaultOwner, h
     }
 }
 
-/// Oldest first.
+/// All records, oldest first.
 pub fn records(state: &Path) -> Vec<HealRecord> {
     let text = fs::read_to_string(file(state)).unwrap_or_default();
     text.lines()

@@ -1,9 +1,8 @@
-//! What a warden did and how to undo it: lines of JSON, synced before each deed. A torn line is a
-//! deed that was never done.
+//! The fault agent's write-ahead journal of faults and their cleanup: JSON lines, synced before each injection. A torn
+//! line belongs to a fault that was never injected.
 //!
-//! What is over is written over the line that told of it, so that a full disk cannot keep it from
-//! being noted. The journal also knows which faults concern the same thing: what one of them did to it
-//! is undone when the last one is over.
+//! A healed fault is recorded by overwriting its line in place, so this works on a full disk. The journal also tracks
+//! faults that hold the same resource, which is restored only when the last of them ends.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -35,10 +34,10 @@ pub(super) enum JournalLine {
     Planned {
         fault: String,
         undo: Vec<CleanupAction>,
-        /// What it keeps from being as it was: see [`crate::fault_step::FaultStep::holds`].
+        /// The resources that the fault holds; see [`crate::fault_step::FaultStep::holds`].
         #[serde(default)]
         holds: Vec<String>,
-        /// The environment of a drill, removed last.
+        /// Part of the drill's environment, which is cleaned up last.
         #[serde(default)]
         stays: bool,
     },
@@ -47,19 +46,19 @@ pub(super) enum JournalLine {
     },
 }
 
-/// A fault that is not over.
+/// A fault that has not been healed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct OpenFault {
     pub cleanup: Vec<CleanupAction>,
     pub held_resources: Vec<String>,
     pub stays: bool,
-    /// How many of the steps are for what it has done itself, and not left to it by others.
+    /// Number of leading cleanup actions that are its own; the rest were deferred to it by other faults.
     pub(super) own_count: usize,
-    /// Where its lines are, and how long.
+    /// Offset and length of each of its journal lines.
     pub(super) lines: Vec<(u64, usize)>,
 }
 
-/// A journal that is being written; its lock is held while its warden lives.
+/// A journal open for writing. The agent holds its file lock until it exits.
 pub struct FaultJournal {
     path: PathBuf,
     file: File,
@@ -68,8 +67,7 @@ pub struct FaultJournal {
     open: BTreeMap<String, OpenFault>,
 }
 
-/// Where wardens of this user keep their journals: `HOLDFAST_WARDEN_STATE`, else the state directory
-/// of the user.
+/// The directory for this user's journals: `HOLDFAST_WARDEN_STATE`, or else the user's state directory.
 pub fn state_dir() -> PathBuf {
     let of = |name: &str| {
         std::env::var_os(name)
@@ -82,16 +80,18 @@ pub fn state_dir() -> PathBuf {
         .unwrap_or_else(|| PathBuf::from("/var/tmp/holdfast-chaos"))
 }
 
-/// Held while it is looked what others do and written what this one will: two that begin at the same
-/// moment see each other.
+/// Locks the journal directory during a conflict check and the following write, so that two agents that start
+/// concurrently see each other.
 fn lock_dir(dir: &Path) -> Option<File> {
     let file = File::open(dir).ok()?;
     file.lock().ok().map(|()| file)
 }
 
 impl FaultJournal {
+    /// Creates a journal.
+    ///
     /// # Errors
-    /// The disk refuses, or somebody else is at work on this cluster (`ResourceBusy`).
+    /// Fails on an I/O error, or with `ResourceBusy` if another drill or injection is using this cluster.
     pub fn create(dir: &Path, site: &TargetCluster, who: &FaultOwner) -> io::Result<Self> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let me = ProcessHandle::from_pid(std::process::id()).map_err(io::Error::other)?;
@@ -100,7 +100,7 @@ impl FaultJournal {
         if let Some(reason) = recovery::cluster_conflict(dir, site, who) {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, reason));
         }
-        // It holds the operator's token.
+        // The journal contains the operator token.
         let file = OpenOptions::new()
             .create_new(true)
             .read(true)
@@ -123,7 +123,7 @@ impl FaultJournal {
         Ok(journal)
     }
 
-    /// One whose warden is gone, to go on with; the caller holds its lock.
+    /// Resumes the journal of a dead agent. The caller holds its lock.
     pub(super) fn resume(leftover: PendingCleanup, file: File) -> Self {
         Self {
             path: leftover.journal,
@@ -134,10 +134,10 @@ impl FaultJournal {
         }
     }
 
-    /// Where undoing happens from now on.
+    /// Records the cluster that cleanup applies to from now on.
     ///
     /// # Errors
-    /// The disk refuses.
+    /// Fails on an I/O error.
     pub fn site(&mut self, site: &TargetCluster) -> io::Result<()> {
         let me = ProcessHandle::from_pid(std::process::id()).map_err(io::Error::other)?;
         self.site = site.clone();
@@ -154,14 +154,16 @@ impl FaultJournal {
         &self.path
     }
 
-    /// Faults that are not over, by name.
+    /// The unhealed faults, by name.
     pub fn open(&self) -> &BTreeMap<String, OpenFault> {
         &self.open
     }
 
+    /// Records a fault's cleanup before its injection.
+    ///
     /// # Errors
-    /// The disk refuses, or somebody else has broken the same thing (`ResourceBusy`): then the deed must
-    /// not be done.
+    /// Fails on an I/O error, or with `ResourceBusy` if another fault holds the same resource. The fault must then not
+    /// be injected.
     pub fn record_planned(&mut self, fault: &str, mut entry: OpenFault) -> io::Result<()> {
         let dir = self.path.parent().unwrap_or(Path::new(".")).to_owned();
         let _dir_lock = lock_dir(&dir);
@@ -182,7 +184,7 @@ impl FaultJournal {
         Ok(())
     }
 
-    /// Nodes come back all at once after a power cut, and none of them may be another fault's.
+    /// Healing a power cut restarts all nodes, so it conflicts with any other fault that holds a node's process.
     fn power_cut_conflict(&self, planned: &OpenFault) -> Option<String> {
         let is_power = |open: &OpenFault| open.held_resources.iter().any(|resource| resource == ALL_PROCESSES);
         let is_process = |open: &OpenFault| {
@@ -193,16 +195,18 @@ impl FaultJournal {
         let conflicts =
             |open: &OpenFault| (is_power(planned) && is_process(open)) || (is_power(open) && is_process(planned));
         let (name, _) = self.open.iter().find(|(_, open)| conflicts(open))?;
-        Some(format!("{name} is not over, and one of them would end the other"))
+        Some(format!(
+            "conflicts with the active fault {name}: healing either would end the other"
+        ))
     }
 
-    /// How a fault is undone now, to be done at once; `is_there`: whether it has done anything itself. What
-    /// would end another one as well is left to that one, and is in its lines before this returns.
+    /// Returns the cleanup actions to run now for a fault. `was_injected`: whether the fault itself changed anything.
+    /// Actions that would also end another fault are deferred to that fault, and journaled before this returns.
     pub fn release(&mut self, fault: &str, was_injected: bool) -> Vec<CleanupAction> {
         let Some(open) = self.open.get_mut(fault) else {
             return Vec::new();
         };
-        // From now on nothing more is left to it.
+        // No further cleanup may be deferred to this fault.
         open.held_resources.clear();
         let cleanup = open.cleanup[if was_injected { 0 } else { open.own_count }..].to_vec();
         let (mut now, mut deferred) = (Vec::new(), BTreeMap::<String, Vec<CleanupAction>>::new());
@@ -227,7 +231,8 @@ impl FaultJournal {
         now
     }
 
-    /// Gives the steps back where they cannot be written down: done too early is better than never.
+    /// Defers cleanup actions to another fault. Returns them if they cannot be journaled, because running them early is
+    /// better than losing them.
     fn defer_to(&mut self, successor: &str, mut steps: Vec<CleanupAction>) -> Result<(), Vec<CleanupAction>> {
         let Some(open) = self.open.get(successor) else {
             return Err(steps);
@@ -250,8 +255,10 @@ impl FaultJournal {
         Ok(())
     }
 
+    /// Records that a fault was healed.
+    ///
     /// # Errors
-    /// The disk refuses: after a crash it would be undone once more, which changes nothing.
+    /// Fails on an I/O error. After a crash, the cleanup would then run again, which is harmless.
     pub fn record_healed(&mut self, fault: &str) -> io::Result<()> {
         let Some(open) = self.open.remove(fault) else {
             return Ok(());
@@ -260,14 +267,14 @@ impl FaultJournal {
             fault: fault.to_owned(),
         })?;
         for (at, length) in open.lines {
-            // Room that is there already is there on a full disk, too.
+            // Overwriting in place needs no new space, so it works on a full disk.
             healed_line.resize(length.saturating_sub(1).max(healed_line.len()), b' ');
             self.file.write_all_at(&healed_line, at)?;
         }
         self.file.sync_data()
     }
 
-    /// Where the line is, and how long.
+    /// Appends and syncs a line, and returns its offset and length.
     fn put(&mut self, line: &JournalLine) -> io::Result<(u64, usize)> {
         let mut bytes = serde_json::to_vec(line).map_err(io::Error::other)?;
         bytes.push(b'\n');
@@ -277,16 +284,16 @@ impl FaultJournal {
             .write_all_at(&bytes, length)
             .and_then(|()| self.file.sync_data());
         if written.is_err() {
-            // The next line begins where this one did, and not behind half of it.
+            // Truncate the partial line, so that the next line starts at the same offset.
             let _ = self.file.set_len(length);
         }
         written.map(|()| (length, bytes.len()))
     }
 
-    /// Nothing is left to undo.
+    /// Deletes the journal once no cleanup remains.
     ///
     /// # Errors
-    /// The file cannot be removed.
+    /// Fails if the file cannot be removed.
     pub fn remove(self) -> io::Result<()> {
         fs::remove_file(&self.path)
     }

@@ -1,4 +1,4 @@
-//! What journals remember, and who may break what beside whom.
+//! Tests of journal recovery and of conflicts between faults and between agents.
 
 use super::super::recovery::{finish, pending_cleanups};
 use super::*;
@@ -37,7 +37,7 @@ fn append_torn_line(journal: &FaultJournal) {
     journal.file.write_all_at(b"{\"planned\":{\"fau\n", length).unwrap();
 }
 
-/// What was planned and not healed is found, also beside a torn line, and finishing removes it.
+/// An unhealed fault is found despite a torn line, and `finish` cleans it up.
 #[test]
 fn unhealed_fault_is_found_and_cleaned_up() {
     let dir = tempfile::tempdir().unwrap();
@@ -52,7 +52,7 @@ fn unhealed_fault_is_found_and_cleaned_up() {
     journal.record_healed("b").unwrap();
     let found = pending_cleanups(&state).unwrap();
     assert_eq!(found.len(), 1);
-    assert!(found[0].agent.is_some(), "this process wrote it and lives");
+    assert!(found[0].agent.is_some(), "this process wrote the journal and is alive");
     assert_eq!(found[0].open.keys().collect::<Vec<_>>(), ["a"]);
     assert_eq!(found[0].open["a"].cleanup, cleanup);
     let path = journal.path().to_owned();
@@ -62,7 +62,7 @@ fn unhealed_fault_is_found_and_cleaned_up() {
     assert!(!mark.exists() && pending_cleanups(&state).unwrap().is_empty());
 }
 
-/// Noting that a fault is over takes no room: it works on a full disk.
+/// Recording a heal needs no new space, so it works on a full disk.
 #[test]
 fn recording_a_heal_does_not_grow_the_journal() {
     let dir = tempfile::tempdir().unwrap();
@@ -82,7 +82,7 @@ fn recording_a_heal_does_not_grow_the_journal() {
     );
 }
 
-/// A journal as it was written before faults told what they hold.
+/// A journal from before faults recorded their held resources.
 #[test]
 fn reads_older_journal_format() {
     let dir = tempfile::tempdir().unwrap();
@@ -94,7 +94,7 @@ fn reads_older_journal_format() {
     assert!(found[0].agent.is_none() && !found[0].is_from_earlier_boot);
 }
 
-/// Rows: what the other fault keeps from being as it was, and whether the undoing waits for it.
+/// Each row has the resource that the other fault holds, and whether the cleanup is deferred to it.
 #[test]
 fn conflicting_cleanup_is_deferred() {
     for (held, is_deferred) in [
@@ -114,14 +114,14 @@ fn conflicting_cleanup_is_deferred() {
         journal.record_healed("short").unwrap();
         let left = &pending_cleanups(dir.path()).unwrap()[0].open;
         assert_eq!(left["long"].cleanup.contains(&start), is_deferred, "{held}");
-        // Also where the other one has done nothing itself.
+        // Deferred cleanup runs even if the other fault itself changed nothing.
         assert_eq!(journal.release("long", false).contains(&start), is_deferred);
         journal.record_healed("long").unwrap();
         assert!(pending_cleanups(dir.path()).unwrap()[0].open.is_empty());
     }
 }
 
-/// Two that are healed at the same moment do not leave it to each other.
+/// Two faults that are healed concurrently do not defer the cleanup to each other.
 #[test]
 fn last_of_concurrent_faults_runs_the_cleanup() {
     let dir = tempfile::tempdir().unwrap();
@@ -136,8 +136,8 @@ fn last_of_concurrent_faults_runs_the_cleanup() {
     assert_eq!(journal.release("b", true), [start]);
 }
 
-/// Rows: whether the first and the second bear others beside them, and whether the second one may begin.
-/// The journal of the first is copied, because one process has one.
+/// Each row has whether the first and the second agent are exclusive, the second one's cluster, and whether it may
+/// start. The first journal is renamed, because a process has only one.
 #[test]
 fn drill_has_exclusive_use_of_cluster() {
     for (first, second, other, is_free) in [
@@ -163,7 +163,7 @@ fn drill_has_exclusive_use_of_cluster() {
     }
 }
 
-/// Two wardens do not break the same thing: the end of one fault would end the other.
+/// Two agents must not hold the same resource, because healing one fault would end the other.
 #[test]
 fn agents_cannot_hold_the_same_resource() {
     let dir = tempfile::tempdir().unwrap();
@@ -182,7 +182,7 @@ fn agents_cannot_hold_the_same_resource() {
     journal.record_planned("b", pause(3)).unwrap();
 }
 
-/// What cannot be undone stays in the journal, and pids of another start of the machine mean nothing.
+/// A failed cleanup stays in the journal. PID-based cleanup does not apply after a reboot.
 #[test]
 fn failed_cleanup_stays_in_journal() {
     let dir = tempfile::tempdir().unwrap();

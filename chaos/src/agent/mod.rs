@@ -1,12 +1,14 @@
-//! The warden: a process of its own that breaks things, and mends them whatever becomes of whoever
-//! asked for it.
+//! The fault agent: a separate process that injects faults and heals them even if the requesting process (the injector)
+//! dies.
 //!
-//! It leads a session of its own, so that a terminal's signals do not reach it. Before each deed the
-//! undoing is in its journal, synced. It undoes a fault when it is told to, when the fault's time is
-//! up, when its injector is gone (the pipe between them closes, or the process does), or on SIGTERM;
-//! then it ends. What even a killed warden leaves behind is in its journal, and is finished by a second
-//! process that waits for nothing else, by the injector, or by `holdfast chaos heal`, whoever is first.
-//! Bounds: 64 faults at a time, one thread each; 10 tries to undo, a second apart.
+//! The agent runs in its own session, so terminal signals do not reach it. It syncs each step's cleanup to its journal
+//! before injecting the step. It heals a fault on request or when the fault's TTL expires. If the injector is gone (its
+//! pipe closes or its process exits), or on SIGTERM, the agent heals all faults and exits.
+//!
+//! If the agent itself is killed, the journaled cleanup is completed by its standby process, the injector or `holdfast
+//! chaos heal`.
+//!
+//! Limits: 64 concurrent faults, with one thread each; 10 cleanup attempts, one second apart.
 
 mod fault_runner;
 mod handle;
@@ -32,48 +34,48 @@ pub use recovery::{cluster_conflict, finish, pending_cleanups, PendingCleanup};
 pub use serve::serve;
 pub use standby::stand_by;
 
-/// Faults one warden has at a time.
+/// Maximum number of concurrent faults per agent.
 pub const FAULTS_MAX: usize = 64;
 
-/// From the injector, a line of JSON each.
+/// A message from the injector to the agent, sent as one line of JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AgentRequest {
-    /// The first line.
+    /// The first message.
     Begin {
         site: Box<TargetCluster>,
         injector: (u32, u64),
         state: PathBuf,
         who: FaultOwner,
     },
-    /// The cluster as it is from now on.
+    /// Updates the target cluster.
     Site(Box<TargetCluster>),
-    /// A proxy in front of each node.
+    /// Opens a proxy in front of each node.
     Proxies,
     Inject(InjectionRequest),
     Heal {
         fault: String,
     },
-    /// Everything but what stays to the end.
+    /// Heals all faults except those that stay until the end.
     HealAll,
-    /// Everything, and then the warden ends.
+    /// Heals all faults, then exits.
     End,
 }
 
-/// Whose faults they are, for whoever else wants to break or mend something.
+/// Identifies the owner of an agent's faults to other drills and heal commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultOwner {
-    /// Such as `drill leader-churn`.
+    /// For example, `drill leader-churn`.
     pub what: String,
-    /// It bears nobody beside it: a drill judges what it sees.
+    /// Whether it needs exclusive use of the cluster, as a drill does to attribute its observations.
     pub alone: bool,
     pub since_unix: u64,
-    /// Pid and start time.
+    /// PID and start time.
     pub injector: (u32, u64),
 }
 
 impl FaultOwner {
-    /// This process, from now on.
+    /// The current process, starting now.
     pub fn current(what: String, alone: bool) -> Self {
         let me = crate::process::ProcessHandle::from_pid(std::process::id());
         Self {
@@ -102,26 +104,26 @@ impl fmt::Display for FaultOwner {
     }
 }
 
-/// A fault: its deeds belong together.
+/// A request to inject one fault, whose steps are injected and healed together.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct InjectionRequest {
-    /// Names it, among the faults of this warden.
+    /// Fault ID, unique within this agent.
     pub fault: String,
     pub deeds: Vec<FaultStep>,
     pub ttl_ms: u64,
-    /// Until the end: the environment of the drill, such as its own cluster.
+    /// Stays until the agent exits. Used for the drill's environment, such as its own cluster.
     #[serde(default)]
     pub stays: bool,
 }
 
-/// To the injector, a line of JSON each.
+/// A message from the agent to the injector, sent as one line of JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AgentMessage {
     Ready {
         journal: PathBuf,
     },
-    /// Node and where its proxy listens.
+    /// The ID and proxy listen address of each node.
     Proxies(Vec<(u64, String)>),
     Outcome {
         fault: String,
@@ -130,30 +132,30 @@ pub enum AgentMessage {
     Healed(HealReport),
     AllHealed,
     Failed(String),
-    /// Somebody else is at work on this cluster; nothing was begun.
+    /// Another drill or injection is using this cluster, so the agent did not start.
     Busy(String),
 }
 
-/// A fault that is over.
+/// Reports that a fault has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealReport {
     pub fault: String,
     pub by: HealTrigger,
-    /// What could not be undone; it is in the journal still.
+    /// The error if cleanup failed; the cleanup then remains in the journal.
     pub problem: Option<String>,
-    /// How often it acted, where somebody counts; 0: it has shown nothing.
+    /// How often the fault was triggered, if counted. 0 means that it had no effect.
     pub hits: Option<u64>,
 }
 
-/// Why a fault was healed.
+/// The event that caused a fault to be healed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HealTrigger {
     Asked,
-    /// Its time was up.
+    /// The fault's TTL expired.
     Lease,
-    /// The injector is gone, or the warden was told to end.
+    /// The injector exited, or the agent was asked to exit.
     Warden,
-    /// The warden was killed, and somebody else has undone it from its journal.
+    /// The agent was killed, and another process ran the cleanup from its journal.
     Journal,
 }

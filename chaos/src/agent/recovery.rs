@@ -1,5 +1,5 @@
-//! What journals say to others than their warden: who is at work on a cluster, and what is left to
-//! undo of one that was killed.
+//! Reads the journals of other fault agents, to detect conflicts on a cluster and to finish the cleanup of an agent
+//! that was killed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -14,29 +14,29 @@ use crate::fault_step::{resources_overlap, CleanupAction};
 use crate::process::{boot_id, ProcessHandle};
 use crate::site::TargetCluster;
 
-/// Tries to undo, and the pause between two.
+/// Number of attempts per cleanup action.
 const CLEANUP_ATTEMPTS: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long somebody else may take who undoes the same.
+/// Maximum wait for another process that is running the same cleanup.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Faults of one journal that were not healed.
+/// The unhealed faults of one journal.
 #[derive(Clone, Debug)]
 pub struct PendingCleanup {
     pub journal: PathBuf,
     pub site: TargetCluster,
     pub owner: FaultOwner,
-    /// The warden, if it still lives and will do it itself.
+    /// The agent, if it is still running and will clean up itself.
     pub agent: Option<ProcessHandle>,
-    /// The machine was started anew since: what was only in memory is over.
+    /// The host has rebooted since, so faults that existed only in memory are gone.
     pub is_from_earlier_boot: bool,
     pub open: BTreeMap<String, OpenFault>,
 }
 
-/// Journals with something left to undo, oldest first. Those of wardens that live are told too.
+/// Reads all journals in `dir`, oldest first, including those of running agents.
 ///
 /// # Errors
-/// The directory cannot be read.
+/// Fails if the directory cannot be read.
 pub fn pending_cleanups(dir: &Path) -> io::Result<Vec<PendingCleanup>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -74,7 +74,7 @@ pub(super) fn read(path: &Path) -> Option<PendingCleanup> {
                 open.lines.push(span);
             }
             Ok(JournalLine::Healed { fault }) => drop(open.remove(&fault)),
-            // Torn: a deed that was never done.
+            // A torn line: its fault was never injected.
             Err(_) => {}
         }
     }
@@ -91,14 +91,14 @@ pub(super) fn read(path: &Path) -> Option<PendingCleanup> {
 }
 
 impl PendingCleanup {
-    /// Whether somebody is about it.
+    /// Whether another process holds the journal's lock.
     pub fn is_locked(&self) -> bool {
         let file = OpenOptions::new().read(true).write(true).open(&self.journal);
         file.is_ok_and(|file| matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)))
     }
 }
 
-/// Who is at work on this cluster and bears nobody beside, or would not be borne.
+/// Describes the conflict if another agent is using this cluster and either one requires exclusive use.
 pub fn cluster_conflict(dir: &Path, site: &TargetCluster, owner: &FaultOwner) -> Option<String> {
     let others = pending_cleanups(dir).unwrap_or_default();
     let mut others = others
@@ -106,13 +106,14 @@ pub fn cluster_conflict(dir: &Path, site: &TargetCluster, owner: &FaultOwner) ->
         .filter(|other| other.agent.is_some() && other.site.is_same(site));
     let other = others.find(|other| owner.alone || other.owner.alone)?;
     Some(format!(
-        "{} is at work on {} already; look at it with `holdfast chaos status`, end it with `holdfast chaos heal`",
+        "{} is already running on {}; inspect it with `holdfast chaos status` or stop it with `holdfast chaos heal`",
         other.owner,
         other.site.location()
     ))
 }
 
-/// Who has broken the same thing on the same cluster, so that one undoing would end both.
+/// Describes the conflict if another agent's fault holds the same resource on this cluster, so that one cleanup would
+/// end both faults.
 pub(super) fn resource_conflict(dir: &Path, own: &Path, site: &TargetCluster, planned: &OpenFault) -> Option<String> {
     let others = pending_cleanups(dir).unwrap_or_default();
     let others = others
@@ -132,7 +133,7 @@ pub(super) fn resource_conflict(dir: &Path, own: &Path, site: &TargetCluster, pl
                 .or_else(|| overlap(&planned.held_resources, &ends(open)));
             if let Some(resource) = both {
                 return Some(format!(
-                    "{resource} is broken already, by {}; look at it with `holdfast chaos status`",
+                    "{resource} is already affected by {}; inspect it with `holdfast chaos status`",
                     other.owner
                 ));
             }
@@ -141,7 +142,7 @@ pub(super) fn resource_conflict(dir: &Path, own: &Path, site: &TargetCluster, pl
     None
 }
 
-/// Undoes every step, each as often as it takes. Returns what could not be.
+/// Runs each cleanup action with retries. Returns the errors, if any.
 pub(super) fn run_cleanup(cleanup: &[CleanupAction], site: &TargetCluster) -> Option<String> {
     let mut problems = Vec::new();
     for step in cleanup {
@@ -159,8 +160,8 @@ pub(super) fn run_cleanup(cleanup: &[CleanupAction], site: &TargetCluster) -> Op
     (!problems.is_empty()).then(|| problems.join("; "))
 }
 
-/// The journal's lock, once its warden is gone and nobody else undoes what is in it; `None`: it is gone
-/// itself, for nothing is left.
+/// Waits for the journal's lock, which is free once its agent has exited and no other process is cleaning up. Returns
+/// `None` if the journal was deleted because nothing is left.
 fn acquire_journal(path: &Path) -> io::Result<Option<File>> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
@@ -177,7 +178,7 @@ fn acquire_journal(path: &Path) -> io::Result<Option<File>> {
             Err(fs::TryLockError::WouldBlock) if Instant::now() >= deadline => {
                 return Err(io::Error::new(
                     io::ErrorKind::TimedOut,
-                    "somebody else is still undoing it",
+                    "timed out waiting for another process to finish the cleanup",
                 ))
             }
             Err(fs::TryLockError::WouldBlock) => std::thread::sleep(Duration::from_millis(20)),
@@ -185,12 +186,12 @@ fn acquire_journal(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// Undoes what a warden that was killed has left, the newest first, and removes the journal once nothing
-/// is left. Of several that try, one does it, and the others wait for it. `with_ground`: also what a drill
-/// stands on, such as its own cluster.
+/// Runs the cleanup left by a killed agent, newest fault first, and deletes the journal when nothing is left. If
+/// several processes try, one runs it and the others wait. With `with_environment`, also tears down the drill's
+/// environment, such as its own cluster.
 ///
 /// # Errors
-/// The journal cannot be read, or somebody else has not come to an end.
+/// Fails if the journal cannot be read or another process holds it for too long.
 pub fn finish(path: &Path, with_environment: bool) -> io::Result<Vec<HealReport>> {
     let Some(file) = acquire_journal(path)? else {
         return Ok(Vec::new());
@@ -210,7 +211,7 @@ pub fn finish(path: &Path, with_environment: bool) -> io::Result<Vec<HealReport>
         .map(|(name, open)| (!open.stays, open.lines.first().map_or(0, |line| line.0), name.clone()))
         .filter(|(is_transient, ..)| *is_transient || with_environment)
         .collect();
-    // The environment last, and of the others the newest first.
+    // Newest faults first, and the environment last.
     faults.sort_unstable();
     let mut all = Vec::new();
     for (_, _, fault) in faults.into_iter().rev() {

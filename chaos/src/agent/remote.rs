@@ -1,6 +1,6 @@
-//! Drills that are driven from other machines, or by other users, know of each other through the nodes: each
-//! leaves a mark there, a fault lease that does nothing (one byte of memory) and is renewed while its warden
-//! lives. A dead one's is gone after ten seconds. Where nodes allow no drills, there are no marks.
+//! Lets drills run from other hosts or by other users detect each other through the nodes. Each drill holds a marker on
+//! every node: a harmless fault lease (one byte of memory) that its fault agent renews. The marker of a dead agent
+//! expires after ten seconds. Nodes that do not allow drills have no markers.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use crate::fault_step::FaultStep;
 use crate::site::{NodeHttpClient, TargetCluster};
 
 const MARKER_PREFIX: &str = "drill.";
-/// A node that is paused takes a connection and answers nothing.
+/// Request timeout. A paused node accepts connections but never responds.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// As long as the warden lives.
+/// Long enough to outlast the fault agent.
 const MARKER_TTL_MS: u64 = 7 * 86_400_000;
 
-/// How the mark of a drill on this machine begins.
+/// The name prefix of the marker lease for a drill on this host.
 pub fn marker(owner: &FaultOwner) -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
@@ -24,7 +24,7 @@ pub fn marker(owner: &FaultOwner) -> String {
     format!("{MARKER_PREFIX}{host}.{}.{}", owner.injector.0, owner.since_unix)
 }
 
-/// One for each node.
+/// One marker request per node.
 pub fn marker_requests(site: &TargetCluster, marker: &str) -> Vec<InjectionRequest> {
     let request = |node: u64| InjectionRequest {
         fault: format!("mark-n{node}"),
@@ -40,8 +40,8 @@ pub fn marker_requests(site: &TargetCluster, marker: &str) -> Vec<InjectionReque
     site.current_nodes().iter().map(|node| request(node.id)).collect()
 }
 
-/// Who else is at work on this cluster, by what its nodes say: other drills, and with `faults` whoever has a
-/// fault in a node.
+/// Describes the other drills on this cluster, according to its nodes. With `faults`, also lists all other active fault
+/// leases.
 pub fn other_users(site: &TargetCluster, own: &str, faults: bool) -> Vec<String> {
     let lease_ids = |http: &str| -> Vec<String> {
         let describe_lease = NodeHttpClient::new(&site.token).ok().and_then(|client| {
@@ -72,7 +72,7 @@ fn lease_description(id: &str) -> String {
         .and_then(|unix| time::OffsetDateTime::from_unix_timestamp(unix.parse().ok()?).ok());
     match (id.starts_with(MARKER_PREFIX), since) {
         (true, Some(since)) => format!(
-            "a drill on host {} (pid {}, since {} {:02}:{:02}:{:02} UTC) is at work already",
+            "a drill on host {} (pid {}, since {} {:02}:{:02}:{:02} UTC) is already running",
             parts[1],
             parts[2],
             since.date(),
@@ -80,7 +80,7 @@ fn lease_description(id: &str) -> String {
             since.minute(),
             since.second()
         ),
-        _ => format!("the fault lease {id} acts already"),
+        _ => format!("the fault lease {id} is already active"),
     }
 }
 
@@ -97,7 +97,7 @@ mod tests {
             injector: (42, 7),
         };
         let name = marker(&owner);
-        assert!(name.len() + 7 <= 64, "a lease's name: {name}");
+        assert!(name.len() + 7 <= 64, "lease name too long: {name}");
         let description = lease_description(&format!("{name}.0123ab"));
         assert!(
             description.contains("(pid 42, since 2023-11-14 22:13:20 UTC)"),

@@ -1,5 +1,5 @@
-//! The warden's own process: takes orders from standard input, tells on standard output, and
-//! undoes everything when nobody is there any more.
+//! The fault agent's main loop: reads requests from standard input, writes responses to standard output, and heals all
+//! faults when the injector exits.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Write};
@@ -19,14 +19,14 @@ use crate::process::ProcessHandle;
 use crate::proxy::Proxies;
 use crate::site::TargetCluster;
 
-/// How often it is looked whether the injector lives, beside its end of the pipe.
+/// Interval for checking that the injector is alive, in addition to watching its pipe.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 struct RunningFault {
     heal: Sender<HealTrigger>,
     thread: JoinHandle<()>,
     stays: bool,
-    /// A node has less than it had until this is healed.
+    /// A node is missing data until this fault is healed.
     loses_data: bool,
 }
 
@@ -39,11 +39,11 @@ struct FaultAgent {
     owner: FaultOwner,
 }
 
-/// Serves one injector until it wants no more or is gone, or `ended` says that this process shall
-/// end. Everything is undone when this returns, or told to be in the journal.
+/// Serves one injector until it sends `End` or exits, or until `should_stop` is set. On return, every fault is either
+/// healed or still recorded in the journal.
 ///
 /// # Errors
-/// It could not begin: nothing was done.
+/// Fails if the agent cannot start. No fault has been injected then.
 pub fn serve(input: impl BufRead + Send + 'static, should_stop: &AtomicBool) -> io::Result<()> {
     let requests = read_requests(input);
     let first = requests.recv().map_err(io::Error::other)?;
@@ -54,7 +54,7 @@ pub fn serve(input: impl BufRead + Send + 'static, should_stop: &AtomicBool) -> 
         who: owner,
     } = first
     else {
-        return Err(io::Error::other("the first line does not begin"));
+        return Err(io::Error::other("the first message must be `begin`"));
     };
     let injector = ProcessHandle::from_parts(injector.0, injector.1);
     let mut agent = match FaultAgent::start(*site, &state, &owner) {
@@ -75,14 +75,14 @@ pub fn serve(input: impl BufRead + Send + 'static, should_stop: &AtomicBool) -> 
             Err(RecvTimeoutError::Disconnected) => break agent.shutdown(HealTrigger::Warden),
             Err(RecvTimeoutError::Timeout) => agent.standby.ensure_running(),
         }
-        // A pipe may have been inherited by somebody who lives on; the process itself cannot.
+        // Another process may have inherited the pipe and keep it open, so also check the injector's process.
         if !injector.is_alive() || should_stop.load(Ordering::Relaxed) {
             break agent.shutdown(HealTrigger::Warden);
         }
     }
 }
 
-/// What nobody reads any more is lost, and nothing else happens.
+/// Sends a message to the injector. Write errors are ignored, because the injector may have exited.
 fn send_message(message: AgentMessage) {
     if let Ok(mut line) = serde_json::to_vec(&message) {
         line.push(b'\n');
@@ -91,7 +91,7 @@ fn send_message(message: AgentMessage) {
     }
 }
 
-/// Lines as they come; ends with the input.
+/// Reads requests on a background thread until EOF.
 fn read_requests(input: impl BufRead + Send + 'static) -> Receiver<AgentRequest> {
     let (send, requests) = channel();
     std::thread::spawn(move || {
@@ -103,7 +103,7 @@ fn read_requests(input: impl BufRead + Send + 'static) -> Receiver<AgentRequest>
                         return;
                     }
                 }
-                Err(error) => send_message(AgentMessage::Failed(format!("an order cannot be read: {error}"))),
+                Err(error) => send_message(AgentMessage::Failed(format!("failed to parse a request: {error}"))),
             }
         }
     });
@@ -158,12 +158,15 @@ impl FaultAgent {
                 self.heal(HealTrigger::Asked, |fault| !fault.stays);
                 send_message(AgentMessage::AllHealed);
             }
-            AgentRequest::Begin { .. } => send_message(AgentMessage::Failed("it has begun already".into())),
+            AgentRequest::Begin { .. } => {
+                send_message(AgentMessage::Failed("the fault agent has already been started".into()))
+            }
             AgentRequest::End => {}
         }
     }
 
-    /// The drill's own cluster is there only after its undoing is, and one that was restored is another.
+    /// Updates the target cluster. A drill's own cluster is created only after its cleanup is journaled, and a restore
+    /// replaces the cluster.
     fn site(&mut self, site: TargetCluster) {
         let written = lock(&self.journal).site(&site);
         let proxies = self.context.proxies.clone();
@@ -185,7 +188,7 @@ impl FaultAgent {
         let (name, stays, is_lossy) = (injection.fault.clone(), injection.stays, loses_data(&injection));
         let owner = self.owner.clone();
         let on_message = move |message: AgentMessage, context: &StepContext, journal: &Mutex<FaultJournal>| {
-            // Whoever asked for it is gone, and hears nothing.
+            // The injector has exited, so write the result to the heal log.
             if let AgentMessage::Healed(healed) = &message {
                 if healed.by == HealTrigger::Warden {
                     heal_log::append(lock(journal).path(), &context.site, &owner, healed);
@@ -207,30 +210,33 @@ impl FaultAgent {
         self.faults.insert(name, fault);
     }
 
-    /// Why this is not done now, if so.
+    /// The reason to reject this injection, if any.
     fn rejection_reason(&self, injection: &InjectionRequest) -> Option<&'static str> {
         if self.faults.len() >= FAULTS_MAX {
-            return Some("there are 64 faults already");
+            return Some("the limit of 64 concurrent faults is reached");
         }
         if self.faults.contains_key(&injection.fault) {
-            return Some("there is a fault of this name already");
+            return Some("a fault with this name already exists");
         }
         let has_data_loss = self.faults.values().any(|fault| fault.loses_data);
         (loses_data(injection) && has_data_loss)
-            .then_some("a node has lost data to another fault, and is not whole again yet")
+            .then_some("a node has not yet recovered from the data loss of another fault")
     }
 
     fn open_proxies(&mut self) {
         for node in self.context.site.current_nodes() {
             match self.context.proxies.open(node.id, &node.mqtt) {
                 Ok(listen) => self.proxies.push((node.id, listen.to_string())),
-                Err(error) => send_message(AgentMessage::Failed(format!("no proxy for node {}: {error}", node.id))),
+                Err(error) => send_message(AgentMessage::Failed(format!(
+                    "failed to open a proxy for node {}: {error}",
+                    node.id
+                ))),
             }
         }
         send_message(AgentMessage::Proxies(self.proxies.clone()));
     }
 
-    /// Heals those that `which` names, all at once, and waits for them.
+    /// Heals the faults that match `which` concurrently, and waits for them.
     fn heal(&mut self, by: HealTrigger, which: impl Fn(&RunningFault) -> bool) {
         let names: Vec<String> = self
             .faults
@@ -247,7 +253,7 @@ impl FaultAgent {
         }
     }
 
-    /// Faults first, then the environment.
+    /// Heals the faults first, then tears down the environment.
     fn shutdown(mut self, by: HealTrigger) -> io::Result<()> {
         self.heal(by, |fault| !fault.stays);
         self.heal(by, |_| true);

@@ -1,5 +1,5 @@
-//! A second process that does nothing but wait for the warden's end. When the warden was killed, it
-//! undoes what is left in the journal; when not, the journal is gone, and so is this.
+//! A standby process that waits for the fault agent to exit. If the agent was killed, it runs the cleanup left in the
+//! journal. After a normal exit there is no journal, and it exits too.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -10,10 +10,10 @@ use super::recovery::{finish, read};
 use crate::process::ProcessHandle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// One that cannot be started is not tried again and again.
+/// Minimum interval between attempts to start the standby.
 const RESTART_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The warden's end of it: closed when the warden is gone, however that came.
+/// The agent's handle to its standby. The pipe to the standby closes when the agent exits for any reason.
 pub struct StandbyProcess {
     program: PathBuf,
     journal: PathBuf,
@@ -44,7 +44,7 @@ impl StandbyProcess {
         self.child = started.ok();
     }
 
-    /// Whoever kills the second before the warden finds another one.
+    /// Restarts the standby if it has exited.
     pub fn ensure_running(&mut self) {
         let has_exited = self
             .child
@@ -56,16 +56,16 @@ impl StandbyProcess {
     }
 }
 
-/// The second's own process. `input` ends when the warden does.
+/// Main function of the standby process. `input` reaches EOF when the agent exits.
 ///
 /// # Errors
-/// The journal cannot be read.
+/// Fails if the journal cannot be read.
 pub fn stand_by(mut input: impl Read, journal: &Path) -> io::Result<()> {
     let injector =
         read(journal).map(|pending| ProcessHandle::from_parts(pending.owner.injector.0, pending.owner.injector.1));
     let _ = io::copy(&mut input, &mut io::sink());
     finish(journal, false)?;
-    // The environment is the drill's own as long as there is one: it removes it itself.
+    // While the injector is running, it tears down the environment itself.
     while journal.exists() && injector.is_some_and(|injector| injector.is_alive()) {
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -1,5 +1,4 @@
-//! Faults end when their time is up, and when nobody is there any more: on a process that stands
-//! for a node.
+//! Tests that faults are healed when their TTL expires or their injector exits, using a dummy process as the node.
 
 use std::io::Cursor;
 use std::path::Path;
@@ -15,7 +14,7 @@ use crate::process::ProcessHandle;
 use crate::proxy::Proxies;
 use crate::site::TargetCluster;
 
-/// A process that pretends to be node 1 of a cluster in `dir`.
+/// A dummy process registered as node 1 of a cluster in `dir`.
 struct DummyNode(Child);
 
 impl DummyNode {
@@ -33,11 +32,11 @@ impl DummyNode {
         ProcessHandle::from_pid(self.0.id()).unwrap().is_stopped()
     }
 
-    /// The kernel takes a moment to stop a process.
+    /// Waits until the process is stopped; SIGSTOP takes effect asynchronously.
     fn await_stopped(&self) {
         let deadline = Instant::now() + Duration::from_secs(30);
         while !self.is_stopped() {
-            assert!(Instant::now() < deadline, "the fault does not bite");
+            assert!(Instant::now() < deadline, "the node was not paused");
             std::thread::sleep(Duration::from_millis(2));
         }
     }
@@ -113,7 +112,7 @@ fn fault_is_healed_when_ttl_expires() {
     assert!(left[0].open.is_empty(), "{left:?}");
 }
 
-/// The injector's end of the pipe closes: everything is undone before the warden ends.
+/// When the injector's pipe closes, all faults are healed before the agent exits.
 #[test]
 fn all_faults_are_healed_when_injector_exits() {
     let dir = tempfile::tempdir().unwrap();
@@ -135,8 +134,8 @@ fn all_faults_are_healed_when_injector_exits() {
         .collect();
     serve(Cursor::new(lines.concat()), &AtomicBool::new(false)).unwrap();
     assert!(!node.is_stopped());
-    assert!(pending_cleanups(&state).unwrap().is_empty(), "nothing is left to undo");
-    // Whoever asks later is told.
+    assert!(pending_cleanups(&state).unwrap().is_empty(), "no cleanup must remain");
+    // The heal is recorded in the heal log.
     let messages = records(&state);
     assert_eq!(
         (messages.len(), messages[0].healed.by),
@@ -145,7 +144,7 @@ fn all_faults_are_healed_when_injector_exits() {
     );
 }
 
-/// What cannot be done is skipped, and nothing is undone that somebody else may have done.
+/// An impossible fault is skipped and runs no cleanup, which could revert another party's change.
 #[test]
 fn skipped_fault_runs_no_cleanup() {
     let dir = tempfile::tempdir().unwrap();
@@ -181,7 +180,7 @@ fn skipped_fault_runs_no_cleanup() {
     assert!(!node.is_stopped());
 }
 
-/// Two pauses of one node, the second one begun later and longer: it stands still until both are over.
+/// With two overlapping pauses, the node stays paused until both have ended.
 #[test]
 fn overlapping_pauses_end_with_the_last() {
     let dir = tempfile::tempdir().unwrap();
@@ -197,7 +196,7 @@ fn overlapping_pauses_end_with_the_last() {
             let ((heal, heal_requests), (sender, messages)) = (channel(), channel());
             let injection = named(name);
             let thread = scope.spawn(move || {
-                // What is said later is heard by nobody.
+                // The receiver is dropped after the first message.
                 run_fault(&injection, context, journal, &heal_requests, &|message| {
                     drop(sender.send(message))
                 });
@@ -218,14 +217,14 @@ fn overlapping_pauses_end_with_the_last() {
         let second = begin("second");
         first.0.send(HealTrigger::Asked).unwrap();
         first.1.join().unwrap();
-        assert!(node.is_stopped(), "the second one is not over");
+        assert!(node.is_stopped(), "the second pause is still active");
         second.0.send(HealTrigger::Asked).unwrap();
         second.1.join().unwrap();
         assert!(!node.is_stopped());
     });
 }
 
-/// A node that somebody else has stopped does not go on by our doing.
+/// A node that was paused externally is not resumed.
 #[test]
 fn external_pause_is_not_resumed() {
     let dir = tempfile::tempdir().unwrap();
@@ -242,13 +241,13 @@ fn external_pause_is_not_resumed() {
     });
     let received = messages.recv().unwrap();
     assert!(
-        matches!(&received, AgentMessage::Outcome { outcome: InjectionOutcome::Skipped(reason), .. } if reason.contains("somebody else")),
+        matches!(&received, AgentMessage::Outcome { outcome: InjectionOutcome::Skipped(reason), .. } if reason.contains("another process")),
         "{received:?}"
     );
     assert!(node.is_stopped());
 }
 
-/// The warden is gone in the middle of a fault: whoever is there finishes from its journal, once.
+/// If the agent dies during a fault, exactly one of the competing processes finishes its journal.
 #[test]
 fn journal_is_finished_exactly_once() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! Faults of the backup: the depot as a node reaches it, and the day on which nothing but the backup is left.
+//! Backup faults: failures of a node's access to the backup store, loss of backup objects, and loss of the whole
+//! cluster.
 
 use super::{
     FaultScope::{Cluster, Node},
@@ -14,7 +15,8 @@ const fn store_fault(id: &'static str, does: &'static str, params: &'static [Par
         does,
         mechanism: Lease,
         scope: Node,
-        needs: "chaos.allow_drills in the node's configuration, and a depot: without one nobody asks for it",
+        needs:
+            "chaos.allow_drills in the node's configuration, and a backup store (the fault has no effect without one)",
         heals: "the lease is deleted, or expires inside the node",
         params,
         proof: "node/backup/src/blob_store/fault.rs",
@@ -22,29 +24,25 @@ const fn store_fault(id: &'static str, does: &'static str, params: &'static [Par
 }
 
 pub const FAULTS: &[FaultSpec] = &[
-    store_fault(
-        "depot.unreachable",
-        "the node does not reach the depot of the backups",
-        &[],
-    ),
+    store_fault("depot.unreachable", "the node cannot reach the backup store", &[]),
     store_fault(
         "depot.slow",
-        "each request of the node to the depot takes longer",
+        "the node's requests to the backup store are delayed",
         &[Param {
             name: "ms",
             sort: ParamType::Number(1, 60_000),
             default: Some("1000"),
-            about: "how much longer",
+            about: "added latency",
         }],
     ),
-    store_fault("depot.full", "the depot takes nothing more from the node", &[]),
+    store_fault("depot.full", "the backup store rejects writes from the node", &[]),
     FaultSpec {
         id: "backup.objects_lost",
         family: "backup",
         does: "every full backup is deleted from the store",
         mechanism: Files,
         scope: Cluster,
-        needs: "a cluster that the drill itself starts (cluster.backup = true)",
+        needs: "a cluster started by the drill (cluster.backup = true)",
         heals: "the nodes detect the loss and write new full backups",
         params: &[],
         proof: "tests/tests/chaos_disaster.rs",
@@ -52,11 +50,11 @@ pub const FAULTS: &[FaultSpec] = &[
     FaultSpec {
         id: "cluster.lost",
         family: "backup",
-        does: "kill -9 of all nodes at once, and all their directories are gone",
+        does: "all nodes are killed simultaneously (kill -9) and their data directories are lost",
         mechanism: Files,
         scope: Cluster,
-        needs: "a cluster that the drill itself starts (cluster.backup = true)",
-        heals: "a new cluster is restored from the depot, on the same ports",
+        needs: "a cluster started by the drill (cluster.backup = true)",
+        heals: "a new cluster is restored from the backup store, on the same ports",
         params: &[],
         proof: "tests/tests/chaos_disaster.rs",
     },

@@ -1,4 +1,4 @@
-//! Faults of certificates, by which nodes know each other.
+//! Faults in the TLS certificates that nodes use to authenticate each other.
 
 use super::{FaultScope, FaultScope::Cluster, FaultScope::Node, FaultSpec, Mechanism::Files};
 
@@ -25,16 +25,16 @@ const fn certificate(
 pub const FAULTS: &[FaultSpec] = &[
     certificate(
         "certificate.rotate",
-        "a new root, new certificates for every node, and the former root is trusted no longer, all under load",
+        "the root CA and all node certificates are rotated under load, and trust in the old root is removed",
         Cluster,
-        "a local cluster; clients that keep a copy of its ca.pem need the new one afterwards",
-        "nothing to undo: at each step every node trusts what the others show",
+        "a local cluster; clients with a copy of its ca.pem need the new one afterwards",
+        "no cleanup needed: all nodes trust each other's certificates at every step",
     ),
     certificate(
         "certificate.foreign",
-        "a node shows a certificate by a root that no other node trusts, as after a mistake in a rollout",
+        "a node presents a certificate from a root CA that no other node trusts, as after a faulty rollout",
         Node,
-        "a local cluster whose nodes speak TLS to each other",
-        "it gets a new certificate by the cluster's own root, which it takes over while it runs",
+        "a local cluster with TLS between nodes",
+        "the node gets a new certificate from the cluster's root CA and reloads it without a restart",
     ),
 ];

@@ -1,5 +1,5 @@
-//! Faults between clients and nodes: a TCP proxy that the warden runs in front of each node's MQTT
-//! port, through which the drill's own fleet connects. Other clients are not touched.
+//! Faults between clients and nodes. The fault agent runs a TCP proxy in front of each node's MQTT port, and the
+//! drill's fleet connects through it. Other clients are not affected.
 
 use super::{FaultScope::Clients, FaultSpec, Mechanism::Proxy, Param, ParamType};
 
@@ -12,8 +12,8 @@ const fn client(id: &'static str, does: &'static str, params: &'static [Param]) 
         does,
         mechanism: Proxy,
         scope: Clients,
-        needs: "a fleet of MQTT over TCP that the drill itself drives",
-        heals: "the proxy passes everything on again; it ends with the warden",
+        needs: "an MQTT-over-TCP fleet run by the drill",
+        heals: "the proxy resumes normal forwarding; it exits with the fault agent",
         params,
         proof: PROOF,
     }
@@ -23,38 +23,38 @@ const PERCENT: Param = Param {
     name: "percent",
     sort: ParamType::Number(1, 100),
     default: Some("10"),
-    about: "of the pieces that pass",
+    about: "percentage of forwarded chunks",
 };
 const MS: Param = Param {
     name: "ms",
     sort: ParamType::Number(1, 60_000),
     default: Some("200"),
-    about: "how long",
+    about: "delay",
 };
 const RATE: Param = Param {
     name: "bytes_per_second",
     sort: ParamType::Number(10, 1_000_000_000),
     default: Some("2000"),
-    about: "of each connection",
+    about: "limit per connection",
 };
 
 pub const FAULTS: &[FaultSpec] = &[
     client(
         "client.latency",
-        "both directions take longer",
+        "traffic is delayed in both directions",
         &[
             MS,
             Param {
                 name: "jitter_ms",
                 sort: ParamType::Number(0, 60_000),
                 default: Some("50"),
-                about: "give or take",
+                about: "random variation of the delay",
             },
         ],
     ),
     client(
         "client.loss",
-        "a share of what passes stalls as if TCP had to send it again",
+        "a percentage of the traffic stalls, simulating TCP retransmission",
         &[PERCENT, MS],
     ),
     client(
@@ -62,29 +62,21 @@ pub const FAULTS: &[FaultSpec] = &[
         "connections are reset in the middle of a packet",
         &[PERCENT],
     ),
-    client(
-        "client.half_open",
-        "what clients send vanishes, and nothing tells them",
-        &[],
-    ),
+    client("client.half_open", "data from clients is silently discarded", &[]),
     client(
         "client.black_hole",
-        "nothing passes in either direction; new connections are taken and never answered",
+        "all traffic is dropped in both directions; new connections are accepted but get no response",
         &[],
     ),
-    client(
-        "client.bandwidth",
-        "no more than so many bytes a second, both ways",
-        &[RATE],
-    ),
+    client("client.bandwidth", "bandwidth is limited in both directions", &[RATE]),
     client(
         "client.slow_reader",
-        "clients read no more than so many bytes a second of what they are sent",
+        "bandwidth from the node to clients is limited, simulating slow readers",
         &[RATE],
     ),
     client(
         "client.corrupt",
-        "a share of the packets from clients begins with a byte that no MQTT packet begins with",
+        "a percentage of the packets from clients starts with a byte that is invalid in MQTT",
         &[PERCENT],
     ),
 ];

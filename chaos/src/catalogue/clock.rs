@@ -1,4 +1,4 @@
-//! Faults of a node's wall clock. Leases themselves run on a clock that none of these touches.
+//! Faults in a node's wall clock. Fault leases expire on a separate clock that these faults do not affect.
 
 use super::{FaultScope::Node, FaultSpec, Mechanism::Lease, Mechanism::Preload, Param, ParamType};
 
@@ -20,7 +20,7 @@ const MS: Param = Param {
     name: "ms",
     sort: ParamType::Number(-365 * 86_400_000, 365 * 86_400_000),
     default: Some("60000"),
-    about: "forwards, or backwards below 0",
+    about: "offset; negative values move the clock back",
 };
 
 pub const FAULTS: &[FaultSpec] = &[
@@ -32,36 +32,36 @@ pub const FAULTS: &[FaultSpec] = &[
             name: "ppm",
             sort: ParamType::Number(-500_000, 500_000),
             default: Some("50000"),
-            about: "millionths; below 0 it is slow",
+            about: "parts per million; negative values slow the clock down",
         }],
     ),
     clock(
         "clock.strobe",
-        "the clock jumps to and fro",
+        "the clock jumps back and forth",
         &[
             MS,
             Param {
                 name: "period_ms",
                 sort: ParamType::Number(10, 60_000),
                 default: Some("200"),
-                about: "from one jump to the next",
+                about: "interval between jumps",
             },
         ],
     ),
-    clock("clock.freeze", "the clock stands still", &[]),
+    clock("clock.freeze", "the clock stops", &[]),
     FaultSpec {
         id: "clock.at_start",
         family: "clock",
-        does: "the node is stopped, and starts with a clock that is wrong for the whole of its process",
+        does: "the node is restarted with a clock offset that applies to its entire process",
         mechanism: Preload,
         scope: Node,
-        needs: "a cluster that the drill itself starts (cluster.clocks = {}), and cc to compile the library",
-        heals: "the clock is put right while the node runs; one that would not start is started",
+        needs: "a cluster started by the drill (cluster.clocks = {}), and cc to compile the library",
+        heals: "the clock is corrected while the node runs; a node that failed to start is started again",
         params: &[Param {
             name: "ms",
             sort: ParamType::Number(-3_650 * 86_400_000, 3_650 * 86_400_000),
             default: Some("-7200000"),
-            about: "forwards, or backwards below 0",
+            about: "offset; negative values move the clock back",
         }],
         proof: "chaos/src/clocks.rs",
     },

@@ -1,5 +1,5 @@
-//! Faults of disks: leases in the storage seam, damage to files while a node is down, a full file
-//! system, and the power cut.
+//! Disk faults: leases in the storage layer, file corruption while a node is stopped, a full file system, and power
+//! loss.
 
 use super::{
     FaultScope::{Cluster, Node},
@@ -10,21 +10,21 @@ use super::{
 
 const LEASES: &str = "chaos.allow_drills in the node's configuration";
 const LOCAL: &str =
-    "chaos.allow_drills in the node's configuration, and a local cluster: the node has to be started again";
+    "chaos.allow_drills in the node's configuration, and a local cluster, because the node must be restarted";
 const EXPIRES: &str = "the lease is deleted, or expires inside the node";
-const RESTARTS: &str = "the lease is deleted; a node that ended because its disk failed is started again";
-const POWER: &str = "a cluster that the drill itself starts (cluster.power = true), and cc to compile the library";
+const RESTARTS: &str = "the lease is deleted; a node that exited because of the disk failure is restarted";
+const POWER: &str = "a cluster started by the drill (cluster.power = true), and cc to compile the library";
 const NEEDS_POWER_AND_PEERS: &str =
-    "a cluster of the drill's own (cluster.power = true), cc, and two other nodes that are up and whole";
+    "a cluster started by the drill (cluster.power = true), cc, and two other running nodes with intact data";
 const NEEDS_LOCAL_FILES: &str =
-    "the node's directory on this host (a local cluster), and two other nodes that are up and whole";
+    "the node's directory on this host (a local cluster), and two other running nodes with intact data";
 const REPAIRED: &str = "the node is started; it rebuilds its state, or `cluster repair` replaces it";
 
 const fn disk(id: &'static str, does: &'static str, params: &'static [Param]) -> FaultSpec {
     entry(id, does, Lease, LEASES, EXPIRES, params, "cluster/src/faults/tests.rs")
 }
 
-/// The node ends of it.
+/// A fault that makes the node exit.
 const fn fatal(id: &'static str, does: &'static str, params: &'static [Param]) -> FaultSpec {
     entry(id, does, Lease, LOCAL, RESTARTS, params, "cluster/src/faults/tests.rs")
 }
@@ -67,57 +67,57 @@ const PART: Param = Param {
     name: "part",
     sort: ParamType::Word(&["state", "log"]),
     default: Some("\"state\""),
-    about: "which of the node's two stores",
+    about: "which of the node's two stores to corrupt",
 };
 const ON_WRITE: Param = Param {
     name: "on",
     sort: ParamType::Word(&["write", "sync"]),
     default: Some("\"sync\""),
-    about: "which operation is slow",
+    about: "the operation to delay",
 };
 const ON_ANY: Param = Param {
     name: "on",
     sort: ParamType::Word(&["read", "write", "sync"]),
     default: Some("\"sync\""),
-    about: "which operation fails",
+    about: "the operation to fail",
 };
 const PERCENT: Param = Param {
     name: "percent",
     sort: ParamType::Number(1, 100),
     default: Some("100"),
-    about: "of the operations",
+    about: "percentage of operations",
 };
 
 pub const FAULTS: &[FaultSpec] = &[
     disk(
         "disk.latency",
-        "writes or syncs take longer",
+        "writes or syncs are delayed",
         &[
             ON_WRITE,
             Param {
                 name: "ms",
                 sort: ParamType::Number(1, 60_000),
                 default: Some("50"),
-                about: "how much longer",
+                about: "added latency",
             },
         ],
     ),
-    disk("disk.stall", "no write or no sync ends", &[ON_WRITE]),
-    disk("disk.full", "the node sees no room left, and refuses telemetry", &[]),
+    disk("disk.stall", "writes or syncs hang", &[ON_WRITE]),
+    disk(
+        "disk.full",
+        "the node sees no free disk space and rejects telemetry",
+        &[],
+    ),
     fatal(
         "disk.read_only",
         "writes fail as on a disk that was remounted read-only",
         &[],
     ),
-    fatal(
-        "disk.eio",
-        "operations fail with an input/output error",
-        &[ON_ANY, PERCENT],
-    ),
+    fatal("disk.eio", "operations fail with an I/O error", &[ON_ANY, PERCENT]),
     fatal("disk.sync_fails_once", "one sync fails, the next succeeds", &[]),
     entry(
         "disk.sync_lies",
-        "syncs return at once and do nothing; then the power of the node goes",
+        "syncs return immediately without persisting data; then the node loses power",
         Preload,
         NEEDS_POWER_AND_PEERS,
         REPAIRED,
@@ -126,9 +126,9 @@ pub const FAULTS: &[FaultSpec] = &[
     ),
     entry(
         "disk.fill",
-        "a file takes all the room there is",
+        "a file fills all free disk space",
         Files,
-        "a small file system of the drill's own (cluster.disk_mib, root to mount it)",
+        "a small file system created by the drill (cluster.disk_mib; mounting it requires root)",
         "the file is removed",
         &[],
         "tests/tests/fault_disk_full.rs",
@@ -136,7 +136,7 @@ pub const FAULTS: &[FaultSpec] = &[
     FaultSpec {
         id: "power.cut",
         family: "disk",
-        does: "the power of all nodes at once: of what was not synced any part is gone, torn at any byte or sector",
+        does: "all nodes lose power simultaneously; any unsynced data may be lost or torn at any byte or sector",
         mechanism: Preload,
         scope: Cluster,
         needs: POWER,
@@ -145,31 +145,27 @@ pub const FAULTS: &[FaultSpec] = &[
             name: "unsynced",
             sort: ParamType::Word(&["lost", "torn"]),
             default: Some("\"torn\""),
-            about: "what becomes of bytes that were written and not synced",
+            about: "outcome for data that was written but not synced",
         }],
         proof: "tests/tests/fault_power.rs",
     },
     file(
         "file.bit_flip",
-        "bits of the largest file change while the node is down",
+        "bits in the largest file are flipped while the node is down",
         &[PART],
     ),
     file(
         "file.truncate",
-        "the largest file loses its second half while the node is down",
+        "the largest file is truncated to half its size while the node is down",
         &[PART],
     ),
     file(
         "file.missing",
-        "the largest file disappears while the node is down",
+        "the largest file is deleted while the node is down",
         &[PART],
     ),
     FaultSpec {
         proof: "tests/tests/chaos_faults.rs",
-        ..file(
-            "file.old_copy",
-            "everything is as it was a while ago: an older copy put back",
-            &[],
-        )
+        ..file("file.old_copy", "the node's data is replaced with an older copy", &[])
     },
 ];

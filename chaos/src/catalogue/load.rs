@@ -1,5 +1,5 @@
-//! Faults that come from the devices. They are part of the drill's scenario, so that the simulator
-//! plans them from the seed and its history knows them.
+//! Faults caused by device behavior. They are added to the drill's scenario, so the simulator plans them from the seed
+//! and records them in its history.
 
 use super::{FaultScope::Cohort, FaultSpec, Mechanism::Fleet, Param, ParamType};
 
@@ -10,54 +10,54 @@ const fn load(id: &'static str, does: &'static str, heals: &'static str, params:
         does,
         mechanism: Fleet,
         scope: Cohort,
-        needs: "a fleet that the drill itself drives",
+        needs: "a fleet run by the drill",
         heals,
         params,
         proof: "simulator/tests",
     }
 }
 
-const COHORT_DISCONNECTS: &str = "the cohort says goodbye when its time is up";
+const COHORT_DISCONNECTS: &str = "the cohort disconnects cleanly when the fault ends";
 const COUNT: Param = Param {
     name: "devices",
     sort: ParamType::Number(1, 100_000),
     default: Some("20"),
-    about: "how many such devices join the fleet",
+    about: "number of such devices added to the fleet",
 };
 
 pub const FAULTS: &[FaultSpec] = &[
     load(
         "load.reconnect_storm",
-        "a share of the fleet loses its connections at once and comes back",
-        "devices connect again by themselves",
+        "a fraction of the fleet disconnects simultaneously and reconnects",
+        "devices reconnect automatically",
         &[Param {
             name: "share",
             sort: ParamType::Share,
             default: Some("1.0"),
-            about: "of the fleet",
+            about: "fraction of the fleet",
         }],
     ),
     load(
         "load.poison",
-        "devices that send what is no MQTT, acknowledge nothing, read slowly",
+        "devices send invalid MQTT, never acknowledge, or read slowly",
         COHORT_DISCONNECTS,
         &[COUNT],
     ),
     load(
         "load.duplicate_ids",
-        "devices that steal each other's id again and again",
+        "devices with duplicate IDs repeatedly take over each other's sessions",
         COHORT_DISCONNECTS,
         &[COUNT],
     ),
     load(
         "load.firmware_wave",
-        "devices that are told to update themselves; a share of them fails, one in ten is bricked",
+        "devices receive a firmware update; some updates fail, and one device in ten is bricked",
         COHORT_DISCONNECTS,
         &[COUNT],
     ),
     load(
         "load.chatty",
-        "devices that send fifty times as much as others",
+        "devices send at 50 times the normal rate",
         COHORT_DISCONNECTS,
         &[COUNT],
     ),

@@ -1,8 +1,8 @@
-//! Every fault there is: what it does, by which mechanism, what it needs, how it heals.
+//! The fault catalog: the effect, mechanism, requirements and recovery of every supported fault.
 //!
-//! One file per family. An entry only describes; `deed` carries out, and every deed knows its
-//! undoing. Drills are checked against this table, so that a mistyped name or parameter is found
-//! before anything is broken.
+//! There is one file per fault family. Entries only describe faults; `FaultStep` injects them and defines their
+//! cleanup. Drills are validated against the catalog, so a misspelled name or parameter is reported before any fault is
+//! injected.
 
 mod backup;
 mod certificates;
@@ -17,25 +17,25 @@ mod process;
 
 use serde::Serialize;
 
-/// How a fault is brought about. Recorded with each fault of a drill.
+/// How a fault is injected. Recorded with each fault of a drill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mechanism {
-    /// Signals to the node's process, and starting it again.
+    /// Signals to the node's process, and restarts.
     Signal,
-    /// A lease inside the node, which expires on a clock that no fault touches.
+    /// A lease inside the node. It expires on a clock that clock faults do not affect.
     Lease,
     /// A TCP proxy between clients and the node.
     Proxy,
-    /// nftables and `tc`, in a network namespace of the drill's own.
+    /// nftables and `tc`, in the drill's own network namespace.
     Kernel,
-    /// Damage to files of a node that does not run.
+    /// Corruption of a stopped node's files.
     Files,
-    /// A library preloaded into the nodes, which knows what was synced.
+    /// A library preloaded into the nodes that tracks which writes were synced.
     Preload,
-    /// The operator's HTTP API and command line.
+    /// The administrative HTTP API and the CLI.
     Operator,
-    /// The simulated fleet itself.
+    /// The simulated fleet.
     Fleet,
 }
 
@@ -54,16 +54,16 @@ impl Mechanism {
     }
 }
 
-/// What a fault may be aimed at.
+/// The kind of target that a fault applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultScope {
     Node,
-    /// Between a node and others.
+    /// The links between a node and its peers.
     Link,
-    /// Between clients and a node.
+    /// The connections between clients and a node.
     Clients,
-    /// A share of the fleet.
+    /// A subset of the fleet.
     Cohort,
     Cluster,
 }
@@ -80,18 +80,18 @@ impl FaultScope {
     }
 }
 
-/// What a parameter may be.
+/// The type and allowed values of a parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ParamType {
-    /// A whole number from … to ….
+    /// An integer in this inclusive range.
     Number(i64, i64),
-    /// A share, 0 to 1.
+    /// A fraction from 0 to 1.
     Share,
     Word(&'static [&'static str]),
-    /// A node's id, or `*` for all others.
+    /// A node ID, or `*` for all other nodes.
     Peer,
-    /// As `Peer`, or `clients`.
+    /// Like `Peer`, but also accepts `clients`.
     End,
 }
 
@@ -99,7 +99,7 @@ pub enum ParamType {
 pub struct Param {
     pub name: &'static str,
     pub sort: ParamType,
-    /// As in TOML; `None`: must be given.
+    /// Default value in TOML syntax; `None` if the parameter is required.
     pub default: Option<&'static str>,
     pub about: &'static str,
 }
@@ -114,11 +114,11 @@ pub struct FaultSpec {
     pub needs: &'static str,
     pub heals: &'static str,
     pub params: &'static [Param],
-    /// Which test proves that it bites.
+    /// The test that verifies that the fault takes effect.
     pub proof: &'static str,
 }
 
-/// All faults, by family.
+/// All faults, grouped by family.
 pub fn all() -> impl Iterator<Item = &'static FaultSpec> {
     [
         process::FAULTS,
@@ -140,7 +140,7 @@ pub fn find(id: &str) -> Option<&'static FaultSpec> {
     all().find(|entry| entry.id == id)
 }
 
-/// The name nearest to a mistyped one, if any is near.
+/// Suggests the fault ID closest to a misspelled one, if any is close enough.
 pub fn nearest(id: &str) -> Option<&'static str> {
     let distance = |a: &str, b: &str| {
         let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -160,34 +160,34 @@ pub fn nearest(id: &str) -> Option<&'static str> {
 }
 
 impl Param {
-    /// Why `value` is not what this parameter takes.
+    /// Returns the error message if `value` is invalid for this parameter.
     pub fn validate(&self, value: &toml::Value) -> Option<String> {
         match (self.sort, value) {
             (ParamType::Number(low, high), toml::Value::Integer(number)) => {
-                (!(low..=high).contains(number)).then(|| format!("{number} is not within {low}..={high}"))
+                (!(low..=high).contains(number)).then(|| format!("{number} is out of range {low}..={high}"))
             }
-            (ParamType::Number(..), _) => Some("must be a whole number".into()),
+            (ParamType::Number(..), _) => Some("must be an integer".into()),
             (ParamType::Share, toml::Value::Float(_) | toml::Value::Integer(_)) => {
                 let fraction = value
                     .as_float()
                     .or(value.as_integer().map(|n| n as f64))
                     .unwrap_or(-1.0);
-                (!(0.0..=1.0).contains(&fraction)).then(|| format!("{fraction} is not within 0..=1"))
+                (!(0.0..=1.0).contains(&fraction)).then(|| format!("{fraction} is out of range 0..=1"))
             }
-            (ParamType::Share, _) => Some("must be a share, 0 to 1".into()),
+            (ParamType::Share, _) => Some("must be a fraction from 0 to 1".into()),
             (ParamType::Word(words), toml::Value::String(word)) => {
-                (!words.contains(&word.as_str())).then(|| format!("{word:?} is none of {}", words.join(", ")))
+                (!words.contains(&word.as_str())).then(|| format!("{word:?} is not one of {}", words.join(", ")))
             }
             (ParamType::Word(words), _) => Some(format!("must be one of {}", words.join(", "))),
             (ParamType::Peer | ParamType::End, toml::Value::Integer(id)) if *id > 0 => None,
             (ParamType::Peer | ParamType::End, toml::Value::String(all)) if all == "*" => None,
             (ParamType::End, toml::Value::String(clients)) if clients == "clients" => None,
-            (ParamType::End, _) => Some("must be a node's id, \"*\" or \"clients\"".into()),
-            (ParamType::Peer, _) => Some("must be a node's id, or \"*\"".into()),
+            (ParamType::End, _) => Some("must be a node ID, \"*\" or \"clients\"".into()),
+            (ParamType::Peer, _) => Some("must be a node ID or \"*\"".into()),
         }
     }
 
-    /// The default as a value; `None` where there is none.
+    /// The parsed default value, if the parameter has one.
     pub fn default_value(&self) -> Option<toml::Value> {
         let text = format!("v = {}", self.default?);
         toml::from_str::<toml::Table>(&text).ok()?.remove("v")
@@ -195,7 +195,7 @@ impl Param {
 }
 
 impl FaultSpec {
-    /// What is wrong with `given`: parameter and reason.
+    /// Validates `params` and returns the parameter name and message of each error.
     pub fn validate(&self, params: &toml::Table) -> Vec<(String, String)> {
         let known = || {
             self.params
@@ -210,7 +210,10 @@ impl FaultSpec {
                 None if self.params.is_empty() => {
                     errors.push((name.clone(), format!("{} takes no parameters", self.id)))
                 }
-                None => errors.push((name.clone(), format!("{} knows {}", self.id, known()))),
+                None => errors.push((
+                    name.clone(),
+                    format!("unknown parameter; {} accepts {}", self.id, known()),
+                )),
                 Some(param) => errors.extend(param.validate(value).map(|reason| (name.clone(), reason))),
             }
         }
@@ -219,12 +222,15 @@ impl FaultSpec {
             .iter()
             .filter(|p| p.default.is_none() && !params.contains_key(p.name))
         {
-            errors.push((param.name.to_owned(), format!("{} needs it: {}", self.id, param.about)));
+            errors.push((
+                param.name.to_owned(),
+                format!("required by {}: {}", self.id, param.about),
+            ));
         }
         errors
     }
 
-    /// `given` with the defaults of what is left out.
+    /// Returns `params` with defaults added for the omitted parameters.
     pub fn with_defaults(&self, params: &toml::Table) -> toml::Table {
         let mut filled = params.clone();
         for param in self.params {
@@ -244,9 +250,9 @@ mod tests {
     fn entries_are_complete_and_defaults_are_valid() {
         let mut names = std::collections::BTreeSet::new();
         for entry in all() {
-            assert!(names.insert(entry.id), "{} twice", entry.id);
+            assert!(names.insert(entry.id), "duplicate fault ID {}", entry.id);
             for text in [entry.does, entry.needs, entry.heals, entry.proof] {
-                assert!(!text.is_empty(), "{} does not say everything", entry.id);
+                assert!(!text.is_empty(), "{} has an empty description field", entry.id);
             }
             let proof = entry.proof.rsplit(": ").next().unwrap();
             let exists = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))

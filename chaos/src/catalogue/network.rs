@@ -1,4 +1,4 @@
-//! Faults between nodes: shapes of partitions, and bad links. All are leases inside the nodes.
+//! Faults between nodes: network partitions and degraded links. All are implemented as leases inside the nodes.
 
 use super::{
     FaultScope::{Cluster, Link},
@@ -7,7 +7,7 @@ use super::{
     Param, ParamType,
 };
 
-const LEASES: &str = "chaos.allow_drills in the configuration of every node concerned";
+const LEASES: &str = "chaos.allow_drills in the configuration of every affected node";
 const EXPIRES: &str = "the leases are deleted, or expire inside the nodes";
 const PROOF: &str = "tests/tests/chaos_leases.rs";
 
@@ -15,19 +15,19 @@ const PEER: Param = Param {
     name: "peer",
     sort: ParamType::Peer,
     default: Some("\"*\""),
-    about: "the other end: a node's id, or all others",
+    about: "the peer: a node ID, or all other nodes",
 };
 pub(super) const DIRECTION: Param = Param {
     name: "direction",
     sort: ParamType::Word(&["in", "out", "both"]),
     default: Some("\"both\""),
-    about: "as the node named by `on` sees it",
+    about: "relative to the node selected by `on`",
 };
 const PERCENT: Param = Param {
     name: "percent",
     sort: ParamType::Number(1, 100),
     default: Some("20"),
-    about: "of the frames",
+    about: "percentage of frames",
 };
 
 const fn link(id: &'static str, does: &'static str, params: &'static [Param]) -> FaultSpec {
@@ -54,80 +54,84 @@ const fn partition(id: &'static str, does: &'static str, params: &'static [Param
         needs: LEASES,
         heals: EXPIRES,
         params,
-        proof: "of its links: tests/tests/chaos_leases.rs",
+        proof: "via link faults: tests/tests/chaos_leases.rs",
     }
 }
 
 pub const FAULTS: &[FaultSpec] = &[
-    partition("partition.isolate", "one node hears no other and is heard by none", &[]),
+    partition(
+        "partition.isolate",
+        "one node is cut off from all others in both directions",
+        &[],
+    ),
     partition(
         "partition.one_way",
-        "the others hear the node, and it hears none of them (or the other way round)",
+        "the node can send to the other nodes but not receive from them (or the reverse)",
         &[Param {
             name: "direction",
             sort: ParamType::Word(&["in", "out"]),
             default: Some("\"in\""),
-            about: "which direction is cut, as the node sees it",
+            about: "the blocked direction, relative to the node",
         }],
     ),
     partition(
         "partition.halves",
-        "two halves that do not hear each other; with an odd number one has a majority",
+        "the cluster is split into two halves; with an odd node count, one half has a quorum",
         &[],
     ),
     partition(
         "partition.majority_ring",
-        "every node hears a majority, and no two the same one (four nodes or more)",
+        "every node reaches a majority, but each a different one (requires at least four nodes)",
         &[],
     ),
     partition(
         "partition.bridge",
-        "two halves that only one node in between hears",
+        "the cluster is split into two halves, and only one node reaches both",
         &[],
     ),
     partition(
         "partition.flapping",
-        "a node is cut off and let back again and again",
+        "a node is repeatedly isolated and reconnected",
         &[Param {
             name: "every_ms",
             sort: ParamType::Number(200, 60_000),
             default: Some("1000"),
-            about: "how long each state lasts",
+            about: "duration of each state",
         }],
     ),
-    link("link.cut", "nothing passes", &[PEER]),
+    link("link.cut", "all frames are dropped", &[PEER]),
     link(
         "link.drop",
-        "a share of the frames is lost; with 100 percent in one direction, a one-way partition",
+        "a percentage of frames is dropped; 100 percent in one direction is a one-way partition",
         &[PEER, DIRECTION, PERCENT],
     ),
     link(
         "link.latency",
-        "frames take longer",
+        "frames are delayed",
         &[
             PEER,
             Param {
                 name: "ms",
                 sort: ParamType::Number(1, 60_000),
                 default: Some("100"),
-                about: "how much longer",
+                about: "added latency",
             },
             Param {
                 name: "jitter_ms",
                 sort: ParamType::Number(0, 60_000),
                 default: Some("20"),
-                about: "give or take",
+                about: "random variation of the delay",
             },
         ],
     ),
     link(
         "link.duplicate",
-        "a share of the frames arrives twice",
+        "a percentage of frames is duplicated",
         &[PEER, PERCENT],
     ),
     link(
         "link.reorder",
-        "a share of the frames is overtaken by later ones",
+        "a percentage of frames is delivered out of order",
         &[
             PEER,
             PERCENT,
@@ -135,36 +139,36 @@ pub const FAULTS: &[FaultSpec] = &[
                 name: "ms",
                 sort: ParamType::Number(1, 60_000),
                 default: Some("50"),
-                about: "by how much they are held back",
+                about: "delay of the reordered frames",
             },
         ],
     ),
     link(
         "link.corrupt",
-        "a share of the frames has a wrong bit",
+        "a percentage of frames has one bit flipped",
         &[PEER, PERCENT],
     ),
     link(
         "link.bandwidth",
-        "no more than so many bytes a second",
+        "bandwidth is limited",
         &[
             PEER,
             Param {
                 name: "bytes_per_second",
                 sort: ParamType::Number(1_000, 10_000_000_000),
                 default: Some("200000"),
-                about: "to each peer",
+                about: "limit per peer",
             },
         ],
     ),
     link(
         "link.reset",
-        "connections break off in the middle of a frame",
+        "connections are reset in the middle of a frame",
         &[PEER, PERCENT],
     ),
     link(
         "link.half_open",
-        "what is sent is taken and never arrives; the connection seems to live",
+        "sent data is silently discarded while the connection appears to be open",
         &[PEER],
     ),
 ];

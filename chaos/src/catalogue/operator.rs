@@ -1,4 +1,4 @@
-//! What operators do, at bad moments. Through the same commands and the same API as people.
+//! Administrative operations performed under load, through the same CLI commands and API that operators use.
 
 use super::{
     FaultScope::{self, Cluster, Node},
@@ -28,7 +28,7 @@ const fn operation(
     }
 }
 
-const TOKEN: &str = "the operator's token";
+const TOKEN: &str = "an operator token";
 const LOCAL: &str = "a local cluster (its directory)";
 const PROOF: &str = "tests/tests/chaos_faults.rs";
 
@@ -43,10 +43,10 @@ pub const FAULTS: &[FaultSpec] = &[
     ),
     operation(
         "operator.leader_shuffle",
-        "leaderships are moved from node to node, again and again",
+        "shard leadership is repeatedly transferred between nodes",
         Cluster,
         TOKEN,
-        "no node is drained any more; leaders go back to where they are preferred",
+        "all nodes are undrained; leadership returns to the preferred leaders",
         PROOF,
     ),
     operation(
@@ -54,31 +54,31 @@ pub const FAULTS: &[FaultSpec] = &[
         "a node is added, and replicas move to it",
         Cluster,
         LOCAL,
-        "nothing to undo: the node stays; a move that was begun is finished by the cluster itself",
+        "no cleanup needed: the node stays, and the cluster completes any replica move in progress",
         "chaos/drills/membership-under-fire.toml",
     ),
     operation(
         "operator.remove_readd",
-        "a node is removed and another is added in its place, under a new id",
+        "a node is removed and replaced by a node with a new ID",
         Node,
-        "a local cluster of four nodes or more",
-        "what is missing is added",
+        "a local cluster of at least four nodes",
+        "the missing node is added",
         "tests/tests/chaos_faults.rs",
     ),
     operation(
         "operator.two_changes",
-        "two membership changes at once: a rebalance is begun while a node is added",
+        "two concurrent membership changes: a rebalance starts while a node is being added",
         Cluster,
         LOCAL,
-        "nothing to undo: the cluster finishes or refuses each by itself",
+        "no cleanup needed: the cluster completes or rejects each change",
         "tests/tests/chaos_faults.rs",
     ),
     operation(
         "operator.scrub",
-        "every node reads everything it has stored, at a bad moment",
+        "every node scrubs all of its stored data under load",
         Cluster,
         TOKEN,
-        "it ends by itself",
+        "no cleanup needed: the scrub finishes on its own",
         PROOF,
     ),
     FaultSpec {
@@ -86,23 +86,23 @@ pub const FAULTS: &[FaultSpec] = &[
             name: "to",
             sort: ParamType::Word(&["this", "former"]),
             default: Some("\"this\""),
-            about: "the program that drills, or the one of `--former`, with which the cluster began",
+            about: "the binary that runs the drill, or the `--old-binary` that the cluster was started with",
         }],
         ..operation(
             "operator.upgrade",
-            "a node is drained, stopped, and started with another version of the program",
+            "a node is drained, stopped and restarted with another version of the binary",
             Node,
             LOCAL,
-            "nothing to undo: the node stays with that version",
+            "no cleanup needed: the node stays on that version",
             "chaos/drills/rolling-upgrade.toml",
         )
     },
     operation(
         "operator.snapshot_purge",
-        "a node flushes its state and purges its log three times a second, so that whoever is behind needs a snapshot",
+        "a node flushes its state and purges its log three times a second, so lagging followers need a snapshot",
         Node,
         TOKEN,
-        "it stops being asked",
+        "the purge requests stop",
         PROOF,
     ),
 ];

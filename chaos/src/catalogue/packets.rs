@@ -1,12 +1,13 @@
-//! Faults of the network itself: what the kernel does to packets, where TCP has to cope. Leases in
-//! the nodes and proxies work above it and need no root.
+//! Packet-level network faults, injected in the kernel below TCP. Lease and proxy faults operate above TCP and, unlike
+//! these, do not require root.
 
 use super::network::DIRECTION;
 use super::{FaultScope::Link, FaultSpec, Mechanism::Kernel, Param, ParamType};
 
-const NEEDS: &str = "a cluster that the drill itself starts (cluster.network = true), root, nftables and tc";
-const NETEM: &str = "the same, and a kernel with netem (sch_netem)";
-const HEALS: &str = "the rules are removed; they vanish with the drill's network namespace in any case";
+const NEEDS: &str = "a cluster started by the drill (cluster.network = true), root, nftables and tc";
+const NETEM: &str =
+    "a cluster started by the drill (cluster.network = true), root, nftables, tc, and a kernel with netem (sch_netem)";
+const HEALS: &str = "the rules are removed; at the latest, they are deleted with the drill's network namespace";
 
 const fn packets(id: &'static str, does: &'static str, needs: &'static str, params: &'static [Param]) -> FaultSpec {
     FaultSpec {
@@ -33,37 +34,37 @@ const PEER: Param = Param {
     name: "peer",
     sort: ParamType::End,
     default: Some("\"*\""),
-    about: "the other end: a node's id, all other nodes, or the clients",
+    about: "the peer: a node ID, all other nodes, or the clients",
 };
 const PERCENT: Param = Param {
     name: "percent",
     sort: ParamType::Number(1, 100),
     default: Some("10"),
-    about: "of the packets",
+    about: "percentage of packets",
 };
 const MS: Param = Param {
     name: "ms",
     sort: ParamType::Number(1, 60_000),
     default: Some("100"),
-    about: "how much later",
+    about: "added latency",
 };
 
 pub const FAULTS: &[FaultSpec] = &[
     packets(
         "packet.loss",
-        "a share of the packets is lost, and TCP sends them again; 100 percent is a partition",
+        "a percentage of packets is dropped and retransmitted by TCP; 100 percent is a partition",
         NEEDS,
         &[PEER, DIRECTION, PERCENT],
     ),
     packets(
         "packet.refuse",
-        "packets are answered with a reset, as by a firewall that lost its table",
+        "packets are rejected with a TCP reset, as by a firewall that lost its connection table",
         NEEDS,
         &[PEER, DIRECTION, PERCENT],
     ),
     packets(
         "packet.rate",
-        "the link takes no more than so many bytes a second, each way",
+        "link bandwidth is limited in each direction",
         NEEDS,
         &[
             PEER,
@@ -72,13 +73,13 @@ pub const FAULTS: &[FaultSpec] = &[
                 name: "bytes_per_second",
                 sort: ParamType::Number(1_000, 1_000_000_000),
                 default: Some("200000"),
-                about: "to each other end",
+                about: "limit per peer",
             },
         ],
     ),
     untested(packets(
         "packet.delay",
-        "packets take longer",
+        "packets are delayed",
         NETEM,
         &[
             PEER,
@@ -88,25 +89,25 @@ pub const FAULTS: &[FaultSpec] = &[
                 name: "jitter_ms",
                 sort: ParamType::Number(0, 60_000),
                 default: Some("20"),
-                about: "give or take; packets may overtake each other",
+                about: "random variation of the delay; may reorder packets",
             },
         ],
     )),
     untested(packets(
         "packet.duplicate",
-        "a share of the packets arrives twice",
+        "a percentage of packets is duplicated",
         NETEM,
         &[PEER, DIRECTION, PERCENT],
     )),
     untested(packets(
         "packet.reorder",
-        "a share of the packets is overtaken by later ones",
+        "a percentage of packets is delivered out of order",
         NETEM,
         &[PEER, DIRECTION, PERCENT, MS],
     )),
     untested(packets(
         "packet.corrupt",
-        "a share of the packets has a wrong bit, for checksums to find",
+        "a percentage of packets has one bit flipped, which checksums must detect",
         NETEM,
         &[PEER, DIRECTION, PERCENT],
     )),

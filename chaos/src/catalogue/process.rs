@@ -1,20 +1,20 @@
-//! Faults of a node's process.
+//! Process faults: signals, restarts and resource exhaustion.
 
 use super::{FaultScope::Node, FaultSpec, Mechanism::Files, Mechanism::Lease, Mechanism::Signal, Param, ParamType};
 
 const NEEDS_LOCAL_PROCESS: &str = "the node's process on this host (a local cluster)";
-const RESTARTED: &str = "the node is started again with the same id, ports and data";
+const RESTARTED: &str = "the node is restarted with the same ID, ports and data";
 const LEASES: &str = "chaos.allow_drills in the node's configuration";
 const EXPIRES: &str = "the lease is deleted, or expires inside the node";
 const LOCAL: &str =
-    "chaos.allow_drills in the node's configuration, and a local cluster: the node may have to be started again";
-const RESTARTS: &str = "the lease is deleted; a node that ended of it is started again";
+    "chaos.allow_drills in the node's configuration, and a local cluster, because the node may need a restart";
+const RESTARTS: &str = "the lease is deleted; a node that exited because of the fault is restarted";
 
 pub const FAULTS: &[FaultSpec] = &[
     FaultSpec {
         id: "process.kill",
         family: "process",
-        does: "kill -9: what the kernel has not written stays, what the process held is gone",
+        does: "kill -9: data in the kernel's page cache survives, data in process memory is lost",
         mechanism: Signal,
         scope: Node,
         needs: NEEDS_LOCAL_PROCESS,
@@ -25,7 +25,7 @@ pub const FAULTS: &[FaultSpec] = &[
     FaultSpec {
         id: "process.stop",
         family: "process",
-        does: "a graceful stop (SIGTERM), as an upgrade does it",
+        does: "a graceful shutdown (SIGTERM), as during an upgrade",
         mechanism: Signal,
         scope: Node,
         needs: NEEDS_LOCAL_PROCESS,
@@ -36,7 +36,8 @@ pub const FAULTS: &[FaultSpec] = &[
     FaultSpec {
         id: "process.pause",
         family: "process",
-        does: "SIGSTOP: it holds its sockets and answers nothing; on SIGCONT it believes no time has passed",
+        does: "SIGSTOP: the process keeps its sockets open but does not respond; after SIGCONT it resumes unaware of \
+             the pause",
         mechanism: Signal,
         scope: Node,
         needs: NEEDS_LOCAL_PROCESS,
@@ -47,7 +48,7 @@ pub const FAULTS: &[FaultSpec] = &[
     FaultSpec {
         id: "process.crash_loop",
         family: "process",
-        does: "killed, started, and killed again as soon as it has run for a moment",
+        does: "the node is repeatedly killed shortly after it starts",
         mechanism: Signal,
         scope: Node,
         needs: NEEDS_LOCAL_PROCESS,
@@ -56,52 +57,53 @@ pub const FAULTS: &[FaultSpec] = &[
             name: "every_ms",
             sort: ParamType::Number(200, 60_000),
             default: Some("1500"),
-            about: "how long it may run each time",
+            about: "run time before each kill",
         }],
         proof: "tests/tests/chaos_faults.rs",
     },
     FaultSpec {
         id: "process.slow_start",
         family: "process",
-        does: "killed, and stopped in its tracks again and again while it starts",
+        does: "the node is killed, then repeatedly paused during startup",
         mechanism: Signal,
         scope: Node,
         needs: NEEDS_LOCAL_PROCESS,
-        heals: "it is continued and left alone",
+        heals: "the node is resumed and no longer paused",
         params: &[Param {
             name: "pause_ms",
             sort: ParamType::Number(100, 60_000),
             default: Some("1000"),
-            about: "how long each stop lasts; it runs for 100 ms between two",
+            about: "duration of each pause; the node runs for 100 ms between pauses",
         }],
         proof: "tests/tests/chaos_faults.rs",
     },
     FaultSpec {
         id: "process.double_start",
         family: "process",
-        does: "a second process is started on the directory of one that runs; it must refuse",
+        does: "a second process is started on a running node's data directory; it must refuse to start",
         mechanism: Signal,
         scope: Node,
         needs: NEEDS_LOCAL_PROCESS,
-        heals: "the second process is ended, if it did not end by itself",
+        heals: "the second process is terminated if it has not exited",
         params: &[],
         proof: "tests/tests/chaos_faults.rs",
     },
     FaultSpec {
         id: "process.empty_disk",
         family: "process",
-        does: "killed, its data moved away, and started with an empty directory under its old id; it must refuse",
+        does: "the node is killed and restarted under the same ID with an empty data directory; it must refuse to \
+             start",
         mechanism: Files,
         scope: Node,
         needs: NEEDS_LOCAL_PROCESS,
-        heals: "the data is moved back and the node started",
+        heals: "the data is moved back and the node is started",
         params: &[],
         proof: "tests/tests/chaos_faults.rs",
     },
     FaultSpec {
         id: "memory.squeeze",
         family: "process",
-        does: "holds memory inside the node, so that its own bounds are reached",
+        does: "memory is allocated inside the node so that it reaches its memory limits",
         mechanism: Lease,
         scope: Node,
         needs: LOCAL,
@@ -110,14 +112,14 @@ pub const FAULTS: &[FaultSpec] = &[
             name: "bytes",
             sort: ParamType::Number(1 << 20, 4 << 30),
             default: Some("268435456"),
-            about: "how much to hold",
+            about: "amount of memory to allocate",
         }],
         proof: "cluster/src/faults/tests.rs",
     },
     FaultSpec {
         id: "descriptors.exhaust",
         family: "process",
-        does: "holds file descriptors inside the node until few are left",
+        does: "file descriptors are opened inside the node until few remain",
         mechanism: Lease,
         scope: Node,
         needs: LOCAL,
@@ -126,14 +128,14 @@ pub const FAULTS: &[FaultSpec] = &[
             name: "leave",
             sort: ParamType::Number(0, 100_000),
             default: Some("16"),
-            about: "how many to leave",
+            about: "number of descriptors to leave free",
         }],
         proof: "cluster/src/faults/tests.rs",
     },
     FaultSpec {
         id: "cpu.hog",
         family: "process",
-        does: "threads inside the node that only burn CPU",
+        does: "busy-looping threads consume CPU inside the node",
         mechanism: Lease,
         scope: Node,
         needs: LEASES,
@@ -142,7 +144,7 @@ pub const FAULTS: &[FaultSpec] = &[
             name: "threads",
             sort: ParamType::Number(1, 64),
             default: Some("2"),
-            about: "how many",
+            about: "number of threads",
         }],
         proof: "cluster/src/faults/tests.rs",
     },

@@ -1,11 +1,11 @@
-//! Each acknowledged write is there when everything is read back.
+//! Durability invariant: every acknowledged write is present when the data is read back.
 
 use simulator::audit::AuditInvariant;
 
 use super::{DrillEvidence, InvariantResult};
 
 pub const NAME: &str = "acked_survive";
-const DESCRIPTION: &str = "every acknowledged write survives, as it was sent, where its receipt says";
+const DESCRIPTION: &str = "every acknowledged write is stored unmodified at the position given by its receipt";
 
 pub fn check(evidence: &DrillEvidence) -> InvariantResult {
     let facts = [
@@ -16,7 +16,8 @@ pub fn check(evidence: &DrillEvidence) -> InvariantResult {
     ];
     evidence.result_from_audit(NAME, DESCRIPTION, &facts, |findings| {
         let text = format!(
-            "{} acknowledged messages against {} stored ones; of those without an answer {} are stored and {} are not, both is right",
+            "{} messages acknowledged, {} stored; of those with an unknown outcome, {} are stored and {} are not \
+             (both are valid)",
             findings.acked, findings.stored, findings.unknown_stored, findings.unknown_absent
         );
         (findings.acked, text)

@@ -1,14 +1,14 @@
-//! No device gets what a job does twice, whoever dies meanwhile.
+//! Invariant: a job's action is applied to each device at most once, even if nodes crash.
 
 use simulator::audit::AuditInvariant;
 
 use super::{DrillEvidence, InvariantResult};
 
 pub const NAME: &str = "at_most_once";
-const DESCRIPTION: &str = "a job changes, calls or tells each device once, whoever dies meanwhile";
+const DESCRIPTION: &str = "a job updates, calls or messages each device at most once, even if nodes crash";
 
 pub fn check_at_most_once(evidence: &DrillEvidence) -> InvariantResult {
     evidence.result_from_audit(NAME, DESCRIPTION, &[AuditInvariant::AtMostOnce], |findings| {
-        (findings.shares, format!("{} devices of jobs", findings.shares))
+        (findings.shares, format!("{} job executions", findings.shares))
     })
 }

@@ -1,14 +1,14 @@
-//! The devices of a job by state are those that it addresses, at every moment.
+//! Invariant: a job's per-state execution counts always add up to the number of devices it targets.
 
 use simulator::audit::AuditInvariant;
 
 use super::{DrillEvidence, InvariantResult};
 
 pub const NAME: &str = "counts_add_up";
-const DESCRIPTION: &str = "the states of a job's devices add up to the devices that it addresses, whenever one asks";
+const DESCRIPTION: &str = "a job's per-state counts always add up to the number of devices it targets";
 
 pub fn check_counts_add_up(evidence: &DrillEvidence) -> InvariantResult {
     evidence.result_from_audit(NAME, DESCRIPTION, &[AuditInvariant::CountsAddUp], |findings| {
-        (findings.shares, format!("{} devices of jobs", findings.shares))
+        (findings.shares, format!("{} job executions", findings.shares))
     })
 }

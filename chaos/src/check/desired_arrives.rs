@@ -1,10 +1,11 @@
-//! After everything is healed, a connected device has seen the newest desired change that was
-//! acknowledged.
+//! Invariant: after all faults are healed, each connected device has received the latest acknowledged change to its
+//! desired properties.
 
 use super::{DrillEvidence, InvariantResult, InvariantViolation, REPORTED_VIOLATIONS_MAX};
 
 pub const NAME: &str = "desired_arrives";
-const DESCRIPTION: &str = "after the heal every connected device has the newest desired change that was acknowledged";
+const DESCRIPTION: &str =
+    "after recovery, every connected device has the latest acknowledged change to its desired properties";
 
 pub fn check_desired_arrives(evidence: &DrillEvidence) -> InvariantResult {
     let before = evidence
@@ -24,7 +25,8 @@ pub fn check_desired_arrives(evidence: &DrillEvidence) -> InvariantResult {
         if seen < latest.version {
             violations.push(InvariantViolation {
                 what: format!(
-                    "subject {subject}: change {} (version {}) was acknowledged at {:.1} s, the newest version it saw is {seen}",
+                    "subject {subject}: change {} (version {}) was acknowledged at {:.1} s, but the latest version it \
+                     received is {seen}",
                     latest.mark,
                     latest.version,
                     latest.done_us as f64 / 1e6

@@ -1,4 +1,4 @@
-//! Messages of a device are stored in the order in which they were sent.
+//! Invariant: each device's messages are stored in the order in which they were sent.
 
 use simulator::audit::AuditInvariant;
 
@@ -6,7 +6,7 @@ use super::{DrillEvidence, InvariantResult};
 
 pub const NAME: &str = "device_order";
 const DESCRIPTION: &str =
-    "each device's messages keep their order, their numbers have no gap, and acknowledgements come in order";
+    "each device's messages are stored and acknowledged in order, with no gaps in their sequence numbers";
 
 pub fn check_device_order(evidence: &DrillEvidence) -> InvariantResult {
     let facts = [

@@ -1,14 +1,14 @@
-//! A job ends on every device, at the latest when its time is up.
+//! Invariant: every job execution reaches a terminal state, at the latest when the job times out.
 
 use simulator::audit::AuditInvariant;
 
 use super::{DrillEvidence, InvariantResult};
 
 pub const NAME: &str = "every_share_ends";
-const DESCRIPTION: &str = "each device of a job ends in one state, at the latest when the job's time is up";
+const DESCRIPTION: &str = "every job execution reaches one terminal state, at the latest when the job times out";
 
 pub fn check_executions_finish(evidence: &DrillEvidence) -> InvariantResult {
     evidence.result_from_audit(NAME, DESCRIPTION, &[AuditInvariant::EveryShareEnds], |findings| {
-        (findings.shares, format!("{} devices of jobs", findings.shares))
+        (findings.shares, format!("{} job executions", findings.shares))
     })
 }

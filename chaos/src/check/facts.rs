@@ -1,6 +1,8 @@
-//! What a history says beyond the audit: per shard and second what was served, where acknowledged
-//! writes stand in their logs, how long requests took. One pass to learn which subject belongs to
-//! which shard and who has a rival, one to count. Memory: 40 bytes an acknowledgement.
+//! Statistics derived from a run's history, in addition to the audit: messages served per shard and second, log
+//! positions of acknowledged writes, and request latencies.
+//!
+//! The first pass maps subjects to shards and finds duplicate device IDs; the second pass counts. Uses 40 bytes of
+//! memory per acknowledgement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,23 +15,23 @@ use simulator::history::{
     SimOpOutcome,
 };
 
-/// A message counts as served when it was acknowledged this soon after its intended time.
+/// A message counts as served if it is acknowledged within this time of its intended send time.
 pub const SERVED_US: u64 = 2_000_000;
-/// One bucket of the time line.
+/// Width of one timeline bucket.
 pub const BUCKET_US: u64 = 1_000_000;
-/// Requests remembered by name.
+/// Number of slowest requests to retain.
 const SLOWEST_MAX: usize = 100;
-/// Places remembered of each shard; beyond, the rest is not judged.
+/// Maximum number of log positions retained per shard; further positions are not checked.
 const POSITIONS_MAX: usize = 2_000_000;
 
-/// A second of one shard.
+/// One second of traffic on one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TrafficBucket {
-    /// Messages whose intended time is in it …
+    /// Messages whose intended send time is in this bucket.
     pub intended: u32,
-    /// … and those of them that were acknowledged soon.
+    /// Those of `intended` that were acknowledged within `SERVED_US`.
     pub served: u32,
-    /// Acknowledgements in it.
+    /// Acknowledgements received in this bucket.
     pub acked: u32,
     pub worst_us: u64,
 }
@@ -60,25 +62,25 @@ pub struct HistoryStats {
     pub shard_of: BTreeMap<u32, u16>,
     pub buckets: BTreeMap<u16, Vec<TrafficBucket>>,
     pub positions: BTreeMap<u16, Vec<AckedPosition>>,
-    /// When each shard acknowledged something; sorted.
+    /// Acknowledgement times per shard, sorted.
     pub acks: BTreeMap<u16, Vec<u64>>,
     pub requests: RequestStats,
     /// Acknowledged changes of desired properties.
     pub desired_writes: BTreeMap<u32, Vec<AckedDesiredWrite>>,
-    /// The newest version that each device saw.
+    /// The latest desired version that each device received.
     pub desired_seen: BTreeMap<u32, u64>,
     pub connected_at_end: BTreeSet<u32>,
-    /// When connections were lost that nobody asked for.
+    /// Times of unexpected disconnects.
     pub disconnects: Vec<u64>,
     pub acked: u64,
-    /// Method calls, by device and number.
+    /// Method calls, by device and call number.
     pub calls: BTreeMap<(u32, u64), ObservedMethodCall>,
-    /// Devices whose id another one has as well.
+    /// Devices that share their ID with a second client.
     pub contentions: BTreeMap<u32, SessionContention>,
 }
 
-/// Its version says which change is the newest: of two that were under way at once, the one that was
-/// asked for first may have come second.
+/// An acknowledged change to desired properties. Changes are ordered by version, because concurrent requests may be
+/// applied in either order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AckedDesiredWrite {
     pub version: u64,
@@ -86,25 +88,25 @@ pub struct AckedDesiredWrite {
     pub done_us: u64,
 }
 
-/// A method call, as both ends saw it.
+/// A method call as observed by both the caller and the device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ObservedMethodCall {
     pub at_us: u64,
-    /// How often the device was called.
+    /// Number of times the call reached the device.
     pub deliveries: u32,
-    /// The call that the operator got an answer to, if to any.
+    /// The call number in the response that the caller received, if any.
     pub answered: Option<u64>,
 }
 
-/// Who of two with the same id got the session when, as they saw it, and what was acknowledged to
-/// the one that sends.
+/// Session history of two clients with the same device ID (the sender and its rival), as they observed it, and the
+/// messages acknowledged to the sender.
 #[derive(Clone, Debug, Default)]
 pub struct SessionContention {
-    /// When the one that sends was told that it has the session.
+    /// When the sender's connections were accepted.
     pub connected: Vec<u64>,
-    /// When the other one asked for it, and when it was told.
+    /// For each takeover, when the rival sent CONNECT and when it was accepted.
     pub takeovers: Vec<(u64, u64)>,
-    /// The other one has asked, and has no answer yet.
+    /// When the rival sent a CONNECT that is still pending.
     pending_connect: Option<u64>,
     pub acked: Vec<AckedMessage>,
 }
@@ -137,7 +139,7 @@ impl AckedMessage {
 
 impl HistoryStats {
     /// # Errors
-    /// The history cannot be read.
+    /// Fails if the history cannot be read.
     pub fn read(dir: &Path) -> Result<Self, HistoryReadError> {
         let mut facts = Self::default();
         history::read(dir, |record| facts.index_subject(&record))?;
@@ -146,7 +148,7 @@ impl HistoryStats {
         Ok(facts)
     }
 
-    /// Where a subject lives, by the first place that is told.
+    /// First pass: takes each subject's shard from its first log position, and records which subjects have a rival.
     fn index_subject(&mut self, record: &HistoryRecord) {
         if let HistoryRecord::HistoryOp(HistoryOp {
             subject,
@@ -166,7 +168,7 @@ impl HistoryStats {
         }
     }
 
-    /// From records in memory.
+    /// Computes the statistics from in-memory records.
     pub fn from_records(records: &[HistoryRecord]) -> Self {
         let mut facts = Self::default();
         records.iter().for_each(|record| facts.index_subject(record));
@@ -309,10 +311,10 @@ impl HistoryStats {
         }
     }
 
-    /// Share of the messages intended within a stretch that were served; `None` where none was.
+    /// Fraction of the messages intended in the interval that were served; `None` if none were intended.
     ///
-    /// Only seconds that lie in it as a whole count, if there are any: in the others something else
-    /// has begun.
+    /// Only seconds that lie entirely within the interval count, if there are any, because partial seconds include
+    /// traffic from outside it.
     pub fn availability(&self, from_us: u64, to_us: u64) -> Option<f64> {
         let full_seconds = from_us.div_ceil(BUCKET_US)..to_us / BUCKET_US;
         let seconds = match full_seconds.is_empty() {

@@ -1,10 +1,10 @@
-//! A cluster that came back from its backup lacks what was acknowledged in the last seconds before the disaster, and
-//! nothing older. What it lacks is told with its number.
+//! Recovery point invariant: a cluster restored from backup may lose only writes acknowledged in the last seconds
+//! before the disaster. The result reports how many writes were lost.
 
 use super::{DrillEvidence, InvariantResult, InvariantViolation};
 
 pub const NAME: &str = "lost_is_recent";
-const DESCRIPTION: &str = "what a restored cluster lacks was acknowledged in the last seconds before the disaster";
+const DESCRIPTION: &str = "a restored cluster loses only writes acknowledged in the last seconds before the disaster";
 
 pub fn check_lost_is_recent(evidence: &DrillEvidence) -> InvariantResult {
     if evidence.restored.is_empty() {
@@ -20,7 +20,8 @@ pub fn check_lost_is_recent(evidence: &DrillEvidence) -> InvariantResult {
         .iter()
         .map(|restore| restore.died_us.saturating_sub(restore.moment_us));
     let text = format!(
-        "{} messages and {} changes of twins were acknowledged and are lost, the oldest {:.1} s before the disaster (at most {:.0} s); the cluster returned to {:.1} s before it",
+        "{} messages and {} twin updates were acknowledged but lost, the oldest from {:.1} s before the disaster \
+         (limit {:.0} s); the restore point is {:.1} s before the disaster",
         lost.messages,
         lost.twin_writes,
         secs(lost.oldest_us),

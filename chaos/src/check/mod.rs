@@ -1,8 +1,9 @@
-//! The invariants: one file each, a pure function from evidence to a ruling. Usable from a drill,
-//! from a test, and from a simulation.
+//! Invariant checkers. Each has its own file and is a pure function from the collected evidence to a result, so drills,
+//! tests and simulations can all use it.
 //!
-//! An operation without an answer is *unknown*: it may have happened or not, and neither is a
-//! violation. What could not be observed is *not judged*, with the reason; it never holds silently.
+//! An operation without a response has an *unknown* outcome: it may or may not have been applied, and neither is a
+//! violation. An invariant that could not be observed is reported as `NotJudged`, with a reason; it never passes
+//! silently.
 
 mod acked_survive;
 mod at_most_once;
@@ -31,27 +32,27 @@ use simulator::audit::{AuditFindings, AuditInvariant, RestoreEvent};
 pub use facts::{AckedPosition, HistoryStats, TrafficBucket, BUCKET_US, SERVED_US};
 pub use one_alarm::{AlarmEffects, AlarmEvidence};
 
-/// Breaches told in full; the counts are always complete.
+/// Maximum number of violations reported in detail per invariant. Counts are never truncated.
 pub const REPORTED_VIOLATIONS_MAX: usize = 50;
 
-/// Everything that was observed. Times are real µs since the run began.
+/// All observations from a run. Times are in real microseconds since the start of the run.
 #[derive(Default)]
 pub struct DrillEvidence {
     pub facts: HistoryStats,
-    /// From reading the cluster back; `None` with the reason beside it.
+    /// Results of the audit that reads the data back. If `None`, `audit_skip_reason` explains why.
     pub findings: Option<AuditFindings>,
     pub audit_skip_reason: String,
-    /// Which node said that which shard is led by whom in which term.
+    /// The shard leaders and terms reported by each node.
     pub leader_observations: Vec<LeaderObservation>,
     pub faults: Vec<FaultInterval>,
-    /// Returns of the cluster to a former moment, from its backup.
+    /// Restores of the cluster from its backup.
     pub restored: Vec<RestoreEvent>,
-    /// One per shard, after everything was healed.
+    /// One per shard, collected after all faults were healed.
     pub digests: Vec<ReplicaDigests>,
     pub presence: Option<PresenceCounts>,
-    /// Of the drill's rule, if it has one; or why that cannot be told.
+    /// Alarms of the drill's rule, if it has one, or the reason they could not be collected.
     pub alarms: Option<Result<AlarmEvidence, String>>,
-    /// Highest resident memory of each node, bytes.
+    /// Peak resident memory of each node, in bytes.
     pub memory: Vec<(u64, u64)>,
     pub limits: InvariantLimits,
 }
@@ -61,11 +62,11 @@ pub struct InvariantLimits {
     pub memory_bytes: u64,
     pub unaffected_gap_us: u64,
     pub request_us: u64,
-    /// When devices were told to leave.
+    /// When the devices were instructed to disconnect.
     pub sending_ended_us: u64,
-    /// Desired changes newer than this before the end need not have arrived.
+    /// Desired-property changes made within this period before the end are not required to have arrived.
     pub desired_grace_us: u64,
-    /// What went with a lost cluster was acknowledged at most so long before.
+    /// Maximum age, at the time of the cluster loss, of acknowledged writes that a restore may lose (the RPO).
     pub lost_age_us: u64,
 }
 
@@ -85,14 +86,14 @@ impl Default for InvariantLimits {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderObservation {
     pub at_us: u64,
-    /// Who said it.
+    /// The reporting node.
     pub node: u64,
     pub shard: u16,
     pub leader: Option<u64>,
     pub term: u64,
 }
 
-/// A fault that was active.
+/// A fault and the interval in which it was active.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FaultInterval {
     pub id: String,
@@ -100,28 +101,28 @@ pub struct FaultInterval {
     pub nodes: Vec<u64>,
     pub from_us: u64,
     pub to_us: u64,
-    /// Shards that a node of this fault led, or that somebody else's fault may concern.
+    /// Shards led by the fault's nodes, or possibly affected by another fault.
     pub shards: Vec<u16>,
-    /// Whether it concerns nothing but the processes of `nodes`, so that other shards must go on.
+    /// Whether the fault affects only the processes of `nodes`, so that all other shards must stay available.
     pub is_contained: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaDigests {
     pub shard: u16,
-    /// Node, applied index, digest.
+    /// Node ID, applied index and digest of each replica.
     pub replicas: Vec<(u64, u64, String)>,
-    /// Why replicas are missing, if any is.
+    /// The reason, if any replicas are missing.
     pub missing: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PresenceCounts {
-    /// Devices that were connected when the load stood still …
+    /// Number of devices connected while the load was paused.
     pub connected: u32,
-    /// … and those the cluster took for connected, when they were the same or the deadline was over.
+    /// Number of devices that the cluster listed as connected, once it matched `connected` or the deadline passed.
     pub listed: u32,
-    /// The same after all devices had left.
+    /// Number of devices that the cluster listed as connected after all had disconnected.
     pub listed_after_leaving: Option<u32>,
 }
 
@@ -130,33 +131,33 @@ pub struct PresenceCounts {
 pub enum InvariantStatus {
     Yes,
     No,
-    /// Not observed.
+    /// The invariant could not be observed.
     NotJudged,
 }
 
-/// What an invariant says of the evidence.
+/// The result of checking one invariant.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct InvariantResult {
     pub invariant: String,
     pub sentence: String,
     pub holds: InvariantStatus,
-    /// What it was judged from, or why it was not.
+    /// Summary of the data that was checked, or the reason the check was skipped.
     pub evidence: String,
-    /// How often it was broken.
+    /// Number of violations.
     pub count: u64,
     pub breaches: Vec<InvariantViolation>,
 }
 
-/// One thing that should not be, with everything one needs to look into it.
+/// One invariant violation, with the details needed to investigate it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct InvariantViolation {
     pub what: String,
     pub device: Option<String>,
     pub receipt: Option<String>,
     pub at_us: u64,
-    /// The fault that was active then.
+    /// The fault that was active at the time.
     pub during: Option<String>,
-    /// Where to look, within the verdict's directory.
+    /// The file with the details, relative to the verdict's directory.
     pub file: String,
 }
 
@@ -192,7 +193,7 @@ pub fn names() -> Vec<&'static str> {
     ALL.iter().map(|(name, _)| *name).collect()
 }
 
-/// Judges everything but what `without` names.
+/// Checks all invariants except those named in `without`.
 pub fn check_all(evidence: &DrillEvidence, without: &[String]) -> Vec<InvariantResult> {
     let enabled = ALL
         .iter()
@@ -201,7 +202,7 @@ pub fn check_all(evidence: &DrillEvidence, without: &[String]) -> Vec<InvariantR
 }
 
 impl DrillEvidence {
-    /// The fault that was active at a time, or the last one before.
+    /// Describes the faults active at `at_us`, or else the most recent one before it.
     pub fn fault_at(&self, at_us: u64) -> Option<String> {
         let active = self
             .faults
@@ -221,7 +222,7 @@ impl DrillEvidence {
         }
     }
 
-    /// A ruling from some facts of the audit.
+    /// Builds an invariant result from the audit's findings for `facts`.
     fn result_from_audit(
         &self,
         name: &str,
@@ -251,7 +252,7 @@ impl DrillEvidence {
         let breaches = breaches.collect();
         match checked {
             0 if count == 0 => {
-                InvariantResult::not_checked(name, sentence, &format!("nothing of the kind happened: {evidence}"))
+                InvariantResult::not_checked(name, sentence, &format!("no relevant operations occurred: {evidence}"))
             }
             _ => InvariantResult::of(name, sentence, evidence, count, breaches),
         }

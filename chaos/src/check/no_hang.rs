@@ -1,4 +1,4 @@
-//! No request hangs past its deadline: each has an end, be it that nobody knows.
+//! Invariant: every request completes by its deadline, even if its outcome is unknown.
 
 use super::facts::RequestTiming;
 use super::{DrillEvidence, InvariantResult, InvariantViolation, REPORTED_VIOLATIONS_MAX};
@@ -6,7 +6,7 @@ use super::{DrillEvidence, InvariantResult, InvariantViolation, REPORTED_VIOLATI
 pub const NAME: &str = "no_hang";
 const DESCRIPTION: &str = "no request hangs past its deadline";
 
-/// Whether a process stood still meanwhile, which answers nobody.
+/// Whether the request overlapped a process pause, during which a node cannot respond.
 fn overlaps_pause(evidence: &DrillEvidence, request: &RequestTiming) -> bool {
     evidence.faults.iter().any(|fault| {
         matches!(fault.kind.as_str(), "process.pause" | "process.slow_start")
@@ -18,7 +18,7 @@ fn overlaps_pause(evidence: &DrillEvidence, request: &RequestTiming) -> bool {
 pub fn check_no_hang(evidence: &DrillEvidence) -> InvariantResult {
     let requests = &evidence.facts.requests;
     if requests.count == 0 {
-        return InvariantResult::not_checked(NAME, DESCRIPTION, "nobody asked anything over HTTP");
+        return InvariantResult::not_checked(NAME, DESCRIPTION, "no HTTP requests were sent");
     }
     let limit = evidence.limits.request_us;
     let late = requests
@@ -46,7 +46,7 @@ pub fn check_no_hang(evidence: &DrillEvidence) -> InvariantResult {
         .max()
         .unwrap_or(0);
     let text = format!(
-        "{} requests, the slowest {:.2} s, allowed are {:.0} s",
+        "{} requests, slowest {:.2} s, limit {:.0} s",
         requests.count,
         slowest as f64 / 1e6,
         limit as f64 / 1e6

@@ -1,29 +1,32 @@
-//! What a rule finds in the stored messages is what it found while nodes died.
+//! Invariant: the alarms raised during the drill, despite node crashes, match those from a backtest of the rule over
+//! the stored messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{DrillEvidence, InvariantResult, InvariantViolation, REPORTED_VIOLATIONS_MAX};
 
 pub const NAME: &str = "one_alarm";
-const DESCRIPTION: &str = "each crossing of the drill's rule is one alarm, told and acted on once, whoever dies";
+const DESCRIPTION: &str = "each threshold crossing of the drill's rule causes exactly one alarm, notification and \
+     action, even if nodes crash";
 
-/// How many alarms, by device and when they were raised: messages that had to wait are stored in one millisecond.
+/// Alarm counts by device and raise time. A count can exceed 1 because queued messages may be stored in the same
+/// millisecond.
 pub type AlarmCounts = BTreeMap<(String, String), u64>;
 
 /// Alarms of the drill's rule.
 #[derive(Clone, Debug, Default)]
 pub struct AlarmEvidence {
-    /// As the rule finds them in what is stored.
+    /// Alarms found by evaluating the rule over the stored messages.
     pub expected: AlarmCounts,
-    /// As they were raised meanwhile.
+    /// Alarms raised during the run.
     pub raised: AlarmCounts,
-    /// Different notices that the drill's webhook got, if the rule tells it.
+    /// Distinct notifications received by the drill's webhook, if the rule notifies it.
     pub notifications: Option<AlarmEffects>,
-    /// Patches of tags, if the rule makes some.
+    /// Tag patches, if the rule applies any.
     pub patches: Option<AlarmEffects>,
 }
 
-/// How often something was to follow from the alarms of each device, and how often it did.
+/// Expected and observed number of alarm side effects, per device.
 #[derive(Clone, Debug, Default)]
 pub struct AlarmEffects {
     pub expected: BTreeMap<String, u64>,
@@ -31,7 +34,8 @@ pub struct AlarmEffects {
 }
 
 impl AlarmEffects {
-    /// `crossings`: how many alarms of each device were raised and have ended; so many effects follow from either.
+    /// `crossings` holds the number of raised and ended alarms per device. Each raised alarm should cause `per_raised`
+    /// effects, and each ended alarm `per_ended`.
     pub fn new(crossings: &BTreeMap<String, (u64, u64)>, per_raised: u64, per_ended: u64) -> Self {
         let expected = crossings.iter();
         let expected =
@@ -42,7 +46,7 @@ impl AlarmEffects {
         }
     }
 
-    /// Whether some are missing.
+    /// Whether any expected effects are missing.
     pub fn has_missing(&self) -> bool {
         self.differences().any(|(_, expected, observed)| observed < expected)
     }
@@ -64,7 +68,7 @@ pub fn check_one_alarm(evidence: &DrillEvidence) -> InvariantResult {
         Some(Ok(alarms)) => alarms,
     };
     if alarms.expected.is_empty() && alarms.raised.is_empty() {
-        return InvariantResult::not_checked(NAME, DESCRIPTION, "the rule found nothing");
+        return InvariantResult::not_checked(NAME, DESCRIPTION, "the rule raised no alarms, and none were expected");
     }
     let keys: BTreeSet<&(String, String)> = alarms.expected.keys().chain(alarms.raised.keys()).collect();
     let (mut count, mut violations) = (0, Vec::<InvariantViolation>::new());
@@ -83,24 +87,27 @@ pub fn check_one_alarm(evidence: &DrillEvidence) -> InvariantResult {
         let count_in = |all: &AlarmCounts| all.get(*key).copied().unwrap_or_default();
         let (expected, raised) = (count_in(&alarms.expected), count_in(&alarms.raised));
         if expected != raised {
-            let message = format!("at {} {expected} alarms are due, and {raised} were raised", key.1);
+            let message = format!("at {}: expected {expected} alarms, but {raised} were raised", key.1);
             report_mismatch(&key.0, expected.abs_diff(raised), message);
         }
     }
     let sum = |all: &AlarmCounts| all.values().sum::<u64>();
     let devices: BTreeSet<&String> = keys.iter().map(|key| &key.0).collect();
     let (expected, raised) = (sum(&alarms.expected), sum(&alarms.raised));
-    let mut text = format!("{expected} crossings of {} devices, {raised} alarms", devices.len());
+    let mut text = format!(
+        "{expected} threshold crossings on {} devices, {raised} alarms",
+        devices.len()
+    );
     for (name, effects) in [
-        ("notices", &alarms.notifications),
-        ("patches of twins", &alarms.patches),
+        ("notifications", &alarms.notifications),
+        ("twin patches", &alarms.patches),
     ] {
         let Some(effects) = effects else { continue };
         for (device, required, observed) in effects.differences() {
             report_mismatch(
                 device,
                 required.abs_diff(observed),
-                format!("{required} {name} are due, and {observed} came"),
+                format!("expected {required} {name}, got {observed}"),
             );
         }
         let [required, observed] = [&effects.expected, &effects.observed].map(|all| all.values().sum::<u64>());

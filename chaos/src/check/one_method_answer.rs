@@ -1,20 +1,20 @@
-//! A method call has at most one answer, and it is its own.
+//! Invariant: a method call gets at most one response, and that response belongs to the call.
 //!
-//! Whoever calls hears one answer by the nature of HTTP. So it is looked at from both ends: a call
-//! reaches its device at most once, and what is heard is what the device said to this very call.
+//! An HTTP caller always sees a single response, so both ends are checked: a call reaches its device at most once, and
+//! the caller receives the device's response to that same call.
 
 use super::facts::ObservedMethodCall;
 use super::{DrillEvidence, InvariantResult, InvariantViolation, REPORTED_VIOLATIONS_MAX};
 
 pub const NAME: &str = "one_method_answer";
-const DESCRIPTION: &str = "a method call has at most one answer, and it is its own";
+const DESCRIPTION: &str = "a method call gets at most one response, and never the response to another call";
 
-/// What is wrong with a call. Of two devices with one id, only one keeps a record.
+/// Describes the violation in a call, if any. If two clients share a device ID, only one of them records its calls.
 fn violation(number: u64, call: &ObservedMethodCall, has_rival: bool) -> Option<String> {
     match (call.deliveries, call.answered) {
         (2.., _) => Some(format!("reached the device {} times", call.deliveries)),
-        (_, Some(other)) if other != number => Some(format!("got the answer to call {other}")),
-        (0, Some(_)) if !has_rival => Some("was answered, and the device was never called".into()),
+        (_, Some(other)) if other != number => Some(format!("got the response to call {other}")),
+        (0, Some(_)) if !has_rival => Some("got a response, but never reached the device".into()),
         _ => None,
     }
 }
@@ -36,7 +36,7 @@ pub fn check_one_method_answer(evidence: &DrillEvidence) -> InvariantResult {
     });
     let mut violations: Vec<InvariantViolation> = violations.collect();
     let answered = facts.calls.values().filter(|call| call.answered.is_some()).count();
-    let text = format!("{} calls, {answered} of them answered", facts.calls.len());
+    let text = format!("{} calls, {answered} with a response", facts.calls.len());
     let count = violations.len() as u64;
     violations.truncate(REPORTED_VIOLATIONS_MAX);
     InvariantResult::of(NAME, DESCRIPTION, text, count, violations)

@@ -1,12 +1,12 @@
-//! A shard has at most one leader in a term, whoever tells; and one place in its log one term,
-//! which never falls along the log.
+//! Raft safety invariant: all nodes agree on at most one leader per shard and term, each log index has one term, and
+//! terms never decrease along the log.
 
 use std::collections::BTreeMap;
 
 use super::{AckedPosition, DrillEvidence, InvariantResult, InvariantViolation, REPORTED_VIOLATIONS_MAX};
 
 pub const NAME: &str = "one_owner_per_term";
-const DESCRIPTION: &str = "a shard has at most one leader in a term, and terms never fall along its log";
+const DESCRIPTION: &str = "a shard has at most one leader per term, and terms never decrease along its log";
 
 pub fn check_one_owner_per_term(evidence: &DrillEvidence) -> InvariantResult {
     let mut violations = check_leaders(evidence);
@@ -14,11 +14,15 @@ pub fn check_one_owner_per_term(evidence: &DrillEvidence) -> InvariantResult {
     let (positions, from_receipts) = check_receipts(evidence);
     violations.extend(from_receipts);
     if observations == 0 && positions == 0 {
-        return InvariantResult::not_checked(NAME, DESCRIPTION, "no node told who leads, and no receipt was given");
+        return InvariantResult::not_checked(
+            NAME,
+            DESCRIPTION,
+            "no node reported a leader, and no receipt was issued",
+        );
     }
     let count = violations.len() as u64;
     violations.truncate(REPORTED_VIOLATIONS_MAX);
-    let text = format!("{observations} sightings of leaders by all nodes, {positions} receipts");
+    let text = format!("{observations} leader observations across all nodes, {positions} receipts");
     InvariantResult::of(NAME, DESCRIPTION, text, count, violations)
 }
 
@@ -33,7 +37,7 @@ fn check_leaders(evidence: &DrillEvidence) -> Vec<InvariantViolation> {
         if first.0 != leader {
             violations.push(InvariantViolation {
                 what: format!(
-                    "shard {} in term {}: node {} names node {leader} as its leader, node {} named node {}",
+                    "shard {} in term {}: node {} reports node {leader} as leader, but node {} reported node {}",
                     observation.shard, observation.term, observation.node, first.1, first.0
                 ),
                 at_us: observation.at_us,
@@ -52,7 +56,7 @@ fn check_receipts(evidence: &DrillEvidence) -> (usize, Vec<InvariantViolation>) 
     for (shard, positions) in &evidence.facts.positions {
         count += positions.len();
         let mut sorted = positions.clone();
-        // A restored log goes on, in later terms, at the place it had at that moment.
+        // A restored log continues from the restore point in later terms, so it reuses the indexes of lost writes.
         let is_lost = |position: &AckedPosition| {
             let mut restores = evidence.restored.iter();
             restores.any(|restore| (restore.moment_us..restore.began_us).contains(&position.at_us))

@@ -1,21 +1,21 @@
-//! An id has one session: whoever took it last. What is sent over the former connection after that
-//! is not stored.
+//! Invariant: a device ID has one session, owned by the client that connected last. Messages sent over a superseded
+//! connection are not stored.
 //!
-//! Judged from both sides of an id that two devices have. The one that lost the session was connected
-//! before the other one asked, did not connect again, and sent a message after the other one was told
-//! that it has the session: such a message must not be acknowledged. What is less certain is left out.
+//! The check uses two clients that share an ID. A message must not be acknowledged if its sender connected before the
+//! rival sent CONNECT, did not reconnect, and sent the message after the rival's connection was accepted. Ambiguous
+//! orderings are ignored.
 
 use super::facts::{AckedMessage, SessionContention};
 use super::{DrillEvidence, InvariantResult, InvariantViolation, REPORTED_VIOLATIONS_MAX};
 
 pub const NAME: &str = "one_session";
-const DESCRIPTION: &str = "an id has one session, and nothing is stored that comes over a former one";
+const DESCRIPTION: &str = "a device ID has one session, and messages sent over a superseded connection are not stored";
 
 pub fn check_one_session(evidence: &DrillEvidence) -> InvariantResult {
     let contentions = &evidence.facts.contentions;
     let takeover_count: usize = contentions.values().map(|contention| contention.takeovers.len()).sum();
     if takeover_count == 0 {
-        return InvariantResult::not_checked(NAME, DESCRIPTION, "no two devices had the same id");
+        return InvariantResult::not_checked(NAME, DESCRIPTION, "no two devices had the same ID");
     }
     let (mut count, mut violations) = (0, Vec::new());
     for (subject, contention) in contentions {
@@ -30,11 +30,11 @@ pub fn check_one_session(evidence: &DrillEvidence) -> InvariantResult {
             }
         }
     }
-    let text = format!("{takeover_count} sessions taken from {} devices", contentions.len());
+    let text = format!("{takeover_count} session takeovers on {} devices", contentions.len());
     InvariantResult::of(NAME, DESCRIPTION, text, count, violations)
 }
 
-/// Whether a message was sent over a connection that had lost its session by then.
+/// Whether the message was sent over a connection whose session had already been taken over.
 fn is_from_stale_session(contention: &SessionContention, message: &AckedMessage) -> bool {
     let until = contention.connected.partition_point(|at| *at <= message.done_us);
     let Some(connected) = until.checked_sub(1).map(|at| contention.connected[at]) else {
@@ -48,7 +48,8 @@ fn is_from_stale_session(contention: &SessionContention, message: &AckedMessage)
 fn violation(evidence: &DrillEvidence, subject: u32, message: &AckedMessage) -> InvariantViolation {
     InvariantViolation {
         what: format!(
-            "message {} of device number {subject} was sent after another one had its session, and acknowledged",
+            "message {} of device number {subject} was acknowledged although it was sent after its session was taken \
+             over",
             message.n
         ),
         receipt: message.receipt.clone(),

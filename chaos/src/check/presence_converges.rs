@@ -1,13 +1,14 @@
-//! In the end the cluster knows who is connected.
+//! Invariant: the cluster's presence data eventually matches the devices that are connected.
 
 use super::{DrillEvidence, InvariantResult, InvariantViolation};
 
 pub const NAME: &str = "presence_converges";
-const DESCRIPTION: &str = "after the heal the cluster's presence is what devices see, and after they left it is nobody";
+const DESCRIPTION: &str =
+    "after recovery, presence matches the connected devices, and it is empty once they have disconnected";
 
 pub fn check_presence_converges(evidence: &DrillEvidence) -> InvariantResult {
     let Some(presence) = &evidence.presence else {
-        return InvariantResult::not_checked(NAME, DESCRIPTION, "presence was not asked for");
+        return InvariantResult::not_checked(NAME, DESCRIPTION, "presence was not queried");
     };
     let mut violations = Vec::new();
     let mut report = |what: String| {
@@ -19,22 +20,22 @@ pub fn check_presence_converges(evidence: &DrillEvidence) -> InvariantResult {
     };
     if presence.connected != presence.listed {
         report(format!(
-            "{} devices were connected, the cluster listed {}",
+            "{} devices were connected, but the cluster listed {}",
             presence.connected, presence.listed
         ));
     }
     if let Some(remaining @ 1..) = presence.listed_after_leaving {
         report(format!(
-            "{remaining} devices are listed as connected after all had left"
+            "{remaining} devices are still listed as connected after all disconnected"
         ));
     }
     let text = format!(
-        "{} connected, {} listed; after leaving {}",
+        "{} connected, {} listed; listed after disconnecting: {}",
         presence.connected,
         presence.listed,
         presence
             .listed_after_leaving
-            .map_or("not asked".to_owned(), |remaining| remaining.to_string())
+            .map_or("not queried".to_owned(), |remaining| remaining.to_string())
     );
     InvariantResult::of(NAME, DESCRIPTION, text, violations.len() as u64, violations)
 }

@@ -1,15 +1,15 @@
-//! Replicas of a shard are equal, byte for byte, at an equal applied index.
+//! Invariant: replicas of a shard are byte-for-byte identical at the same applied index.
 
 use std::collections::BTreeMap;
 
 use super::{DrillEvidence, InvariantResult, InvariantViolation};
 
 pub const NAME: &str = "replicas_agree";
-const DESCRIPTION: &str = "replicas of a shard are equal byte for byte at an equal applied index";
+const DESCRIPTION: &str = "replicas of a shard are byte-for-byte identical at the same applied index";
 
 pub fn check_replicas_agree(evidence: &DrillEvidence) -> InvariantResult {
     if evidence.digests.is_empty() {
-        return InvariantResult::not_checked(NAME, DESCRIPTION, "no digests were asked for");
+        return InvariantResult::not_checked(NAME, DESCRIPTION, "no digests were requested");
     }
     let mut violations = Vec::new();
     let (mut compared, mut missing) = (0, Vec::new());

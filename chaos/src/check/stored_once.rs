@@ -1,11 +1,11 @@
-//! Nothing is stored twice, and nothing that was refused or never sent.
+//! Invariant: no message is stored twice, and no rejected or unsent message is stored.
 
 use simulator::audit::AuditInvariant;
 
 use super::{DrillEvidence, InvariantResult};
 
 pub const NAME: &str = "stored_once";
-const DESCRIPTION: &str = "nothing is stored twice, nothing that was refused, nothing that nobody sent";
+const DESCRIPTION: &str = "no message is stored twice, and no rejected or unsent message is stored";
 
 pub fn check_stored_once(evidence: &DrillEvidence) -> InvariantResult {
     let facts = [
@@ -16,7 +16,7 @@ pub fn check_stored_once(evidence: &DrillEvidence) -> InvariantResult {
     evidence.result_from_audit(NAME, DESCRIPTION, &facts, |findings| {
         (
             findings.stored,
-            format!("{} stored messages under their ids", findings.stored),
+            format!("{} stored messages, matched by ID", findings.stored),
         )
     })
 }

@@ -1,4 +1,4 @@
-//! Each invariant catches what is planted, and nothing else.
+//! Tests that each invariant detects its planted violation and reports no false positives.
 
 use std::collections::BTreeMap;
 
@@ -43,8 +43,8 @@ fn note(subject: u32, kind: ConnectionEventKind, at_ms: u64) -> HistoryRecord {
     })
 }
 
-/// Four shards, twenty seconds, ten messages a second each, a fault of one node in the middle.
-/// Somebody takes the session of device 3 for a moment.
+/// A 20-second history of four shards with ten messages per second each. A rival briefly takes over the session of
+/// device 3.
 fn records() -> Vec<HistoryRecord> {
     let mut all = vec![
         note(3, ConnectionEventKind::RivalAsked, 15_010),
@@ -77,7 +77,7 @@ fn records() -> Vec<HistoryRecord> {
     all
 }
 
-/// Of one device, by when alarms are due, and when they were raised.
+/// Alarm evidence for one device, from the times of the expected and the raised alarms.
 fn alarms(expected: &[u64], raised: &[u64]) -> AlarmEvidence {
     let all = |seqs: &[u64]| seqs.iter().map(|at| (("pump".to_owned(), at.to_string()), 1)).collect();
     AlarmEvidence {
@@ -213,7 +213,7 @@ fn empty_evidence_skips_all_invariants() {
     }
 }
 
-/// What the audit found goes to the invariant it belongs to, with the fault that was active.
+/// Each audit finding is attributed to its invariant and to the fault that was active.
 #[test]
 fn audit_findings_are_reported_with_active_fault() {
     let rows = [
@@ -274,19 +274,18 @@ fn detects_conflicting_or_decreasing_terms() {
     }
 }
 
-/// A message over a connection that has lost its session: rows of what happened around 15.1 s, when
-/// one is sent, and whether it must not have been acknowledged.
+/// Each row lists the session events around 15.1 s and the number of messages that must not have been acknowledged.
 #[test]
 fn detects_message_from_stale_session() {
     use ConnectionEventKind::{Connected, RivalAsked, RivalConnected};
     let rows = [
         (vec![(RivalAsked, 15_120), (RivalConnected, 15_150)], 1),
-        // It was not yet told, or never.
+        // The rival was accepted only after the message, or never.
         (vec![(RivalAsked, 19_900), (RivalConnected, 20_010)], 0),
         (vec![(RivalAsked, 15_120)], 0),
-        // Who was first is not certain: the other one may have had it before.
+        // The order is ambiguous: the rival may have connected first.
         (vec![(RivalAsked, 15_080), (RivalConnected, 15_150)], 0),
-        // It took the session back.
+        // The sender reconnected and took the session back.
         (
             vec![(RivalAsked, 15_120), (RivalConnected, 15_150), (Connected, 15_190)],
             0,
@@ -295,7 +294,7 @@ fn detects_message_from_stale_session() {
     for (notes, violations) in rows {
         let mut all = records();
         all.extend(notes.iter().map(|(kind, at_ms)| note(3, *kind, *at_ms)));
-        // One message of device 3 after 15.1 s is left.
+        // Keep only one message of device 3 after 15.1 s.
         all.retain(
             |record| !matches!(record, HistoryRecord::HistoryOp(op) if op.subject == 3 && op.sent_us > 15_200_000),
         );
@@ -323,11 +322,11 @@ fn detects_duplicate_call_or_mismatched_response() {
         "one_method_answer",
     );
     assert_violates(&with(&[(SimOpKind::Method, 10, 10)]), "one_method_answer");
-    // A call whose answer was lost.
+    // A call whose response was lost.
     assert_eq!(violated(&with(&[(SimOpKind::Called, 10, 0)])), BTreeMap::new());
 }
 
-/// Rows: how old the oldest message was that went with the former cluster, and whether that is too old.
+/// Each row has the age of the oldest lost message and whether it exceeds the limit.
 #[test]
 fn restore_loss_is_reported_and_must_be_recent() {
     for (oldest_us, is_late) in [(12_000_000, false), (21_000_000, true)] {
@@ -345,7 +344,7 @@ fn restore_loss_is_reported_and_must_be_recent() {
     }
 }
 
-/// The restored log goes on where the former one was at the moment it returned to.
+/// A restored log continues from the restore point, so lost indexes are reused.
 #[test]
 fn restore_may_reuse_lost_log_indexes() {
     let mut all = records();
@@ -395,7 +394,7 @@ fn detects_hung_request_and_missing_desired_change() {
         &with(request(SimOpKind::DesiredWrite, 1, 8, 7_000, 10, SimOpOutcome::Ok)),
         "desired_arrives",
     );
-    // Unknown may have happened or not; a change of the last moment need not have arrived.
+    // An unknown outcome is valid either way, and a change just before the end need not have arrived.
     for record in [
         request(SimOpKind::DesiredWrite, 1, 8, 7_000, 10, SimOpOutcome::Unknown),
         request(SimOpKind::DesiredWrite, 1, 8, 19_000, 10, SimOpOutcome::Ok),
@@ -404,8 +403,8 @@ fn detects_hung_request_and_missing_desired_change() {
     }
 }
 
-/// The change that was asked for last came before the one that was asked for first: what the device
-/// has is the newest by version, and nothing is missing.
+/// Two concurrent changes are applied in reverse request order. The device has the highest version, so nothing is
+/// missing.
 #[test]
 fn latest_desired_change_is_determined_by_version() {
     let change = |mark, version, at_ms: u64| {
@@ -441,11 +440,11 @@ fn detects_stall_of_unaffected_shard() {
     assert_eq!(
         violated(&with_stalled_shard(1)),
         BTreeMap::new(),
-        "the fault led this shard"
+        "the faulty node led this shard"
     );
     let availability = with_stalled_shard(2).facts.availability(9_000_000, 13_000_000).unwrap();
     assert!((0.7..0.8).contains(&availability), "{availability}");
-    // A moment of the second in which it fell silent is not all of it.
+    // A partial second at the start of the outage is not counted.
     let until = |to| with_stalled_shard(2).facts.availability(5_000_000, to);
     assert_eq!(until(9_030_000), until(9_000_000));
     let shorter_than_a_second = with_stalled_shard(1).facts.availability(9_400_000, 10_300_000);

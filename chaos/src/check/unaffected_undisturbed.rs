@@ -1,10 +1,10 @@
-//! While a fault concerns one node's process, shards that it did not lead go on: they are never
-//! without an acknowledgement for longer than the bound.
+//! Fault isolation invariant: during a fault in one node's process, the shards that it did not lead stay available. The
+//! gap between their acknowledgements never exceeds the limit.
 
 use super::{DrillEvidence, InvariantResult, InvariantViolation, REPORTED_VIOLATIONS_MAX};
 
 pub const NAME: &str = "unaffected_undisturbed";
-const DESCRIPTION: &str = "shards that a fault does not touch go on";
+const DESCRIPTION: &str = "shards that a fault does not affect stay available";
 
 pub fn check_unaffected_undisturbed(evidence: &DrillEvidence) -> InvariantResult {
     let limit = evidence.limits.unaffected_gap_us;
@@ -13,11 +13,11 @@ pub fn check_unaffected_undisturbed(evidence: &DrillEvidence) -> InvariantResult
     for fault in evidence
         .faults
         .iter()
-        // A shorter one cannot show a silence longer than the bound.
+        // A shorter fault cannot contain a gap that exceeds the limit.
         .filter(|fault| fault.is_contained && fault.to_us.saturating_sub(fault.from_us) > limit)
     {
         for (shard, acks) in &evidence.facts.acks {
-            // Where hardly anything is sent, silence says nothing.
+            // Gaps are meaningless on a shard with almost no traffic.
             let before = acks.partition_point(|at| *at < fault.from_us);
             let busy = before as f64 / (fault.from_us.max(1) as f64 / 1e6) >= 1.0;
             if fault.shards.contains(shard) || !busy {
@@ -40,7 +40,7 @@ pub fn check_unaffected_undisturbed(evidence: &DrillEvidence) -> InvariantResult
     }
     if checked == 0 {
         let reason = format!(
-            "no fault was contained to single nodes for longer than the {:.0} s that are allowed",
+            "no fault confined to individual nodes lasted longer than the allowed gap of {:.0} s",
             limit as f64 / 1e6
         );
         return InvariantResult::not_checked(NAME, DESCRIPTION, &reason);
@@ -48,14 +48,14 @@ pub fn check_unaffected_undisturbed(evidence: &DrillEvidence) -> InvariantResult
     let count = violations.len() as u64;
     violations.truncate(REPORTED_VIOLATIONS_MAX);
     let text = format!(
-        "{checked} pairs of fault and shard, the longest silence {:.2} s, allowed are {:.0} s",
+        "{checked} fault and shard pairs, longest gap {:.2} s, limit {:.0} s",
         longest as f64 / 1e6,
         limit as f64 / 1e6
     );
     InvariantResult::of(NAME, DESCRIPTION, text, count, violations)
 }
 
-/// The longest stretch within `from..to` without any of the sorted `acks`.
+/// The longest interval within `from..to` that contains none of the sorted `acks`.
 fn longest_gap(acks: &[u64], from: u64, to: u64) -> u64 {
     let inside = &acks[acks.partition_point(|at| *at < from)..acks.partition_point(|at| *at <= to)];
     let (mut last, mut longest) = (from, 0);

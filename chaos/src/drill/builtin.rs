@@ -1,6 +1,6 @@
-//! The drills that ship. They are part of the program, and files to copy and change.
+//! The built-in drills. They are embedded in the binary, and their files serve as templates.
 
-/// Name and text, in the order in which one would try them.
+/// Name and source of each drill, in the suggested order for trying them.
 pub const ALL: &[(&str, &str)] = &[
     ("leader-churn", include_str!("../../drills/leader-churn.toml")),
     ("rolling-restart", include_str!("../../drills/rolling-restart.toml")),
@@ -50,7 +50,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("kitchen-sink", include_str!("../../drills/kitchen-sink.toml")),
 ];
 
-/// The text of a drill that ships.
+/// The TOML source of a built-in drill.
 pub fn source(name: &str) -> Option<&'static str> {
     ALL.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
 }

@@ -1,4 +1,4 @@
-//! Whether a drill makes sense: key and reason of everything that does not.
+//! Validates a drill and reports the key and reason of every problem.
 
 use std::time::Duration;
 
@@ -20,14 +20,14 @@ pub fn problems(drill: &Drill) -> DrillProblems {
     phases(drill, &mut errors);
     faults(drill, &mut errors);
     fleets(drill, &mut errors);
-    // Rounds without end are refused before they are counted.
+    // Validate `repeat` first, so that the storm check never expands an unbounded number of rounds.
     if errors.is_empty() {
         storms(drill, &mut errors);
     }
     nemesis(drill, &mut errors);
     hypotheses(drill, &mut errors);
     checks(drill, &mut errors);
-    // The scenario is only worth a look when the phases in it are.
+    // The scenario is derived from the phases, so validate it only if they are valid.
     if errors.is_empty() {
         errors.extend(scenario::problems(drill));
     }
@@ -43,7 +43,7 @@ fn names(drill: &Drill, errors: &mut DrillProblems) {
 
 fn check_range<T: PartialOrd + std::fmt::Display>(key: &str, value: T, low: T, high: T, errors: &mut DrillProblems) {
     if value < low || value > high {
-        errors.push((key.to_owned(), format!("{value} is not within {low}..={high}")));
+        errors.push((key.to_owned(), format!("{value} is out of range {low}..={high}")));
     }
 }
 
@@ -63,14 +63,14 @@ fn cluster(drill: &Drill, errors: &mut DrillProblems) {
             .parse()
             .is_ok_and(|id: u16| (1..=drill.cluster.nodes).contains(&id))
         {
-            errors.push((key, format!("there are nodes 1 to {}", drill.cluster.nodes)));
+            errors.push((key, format!("unknown node; node IDs are 1 to {}", drill.cluster.nodes)));
         }
     }
     for name in drill.cluster.env.keys() {
         if !name.starts_with("HOLDFAST_") {
             errors.push((
                 format!("cluster.env.{name}"),
-                "only HOLDFAST_ variables configure a node".into(),
+                "variable name must start with HOLDFAST_".into(),
             ));
         }
     }
@@ -95,7 +95,7 @@ fn kind(key: &str, kind: &str, on: &str, with: &toml::Table, errors: &mut DrillP
         let near = catalogue::nearest(kind).map_or(String::new(), |near| format!("; did you mean {near}?"));
         errors.push((
             format!("{key}.kind"),
-            format!("there is no fault {kind:?}{near}; see `holdfast chaos list`"),
+            format!("unknown fault {kind:?}{near}; see `holdfast chaos list`"),
         ));
         return;
     };
@@ -136,7 +136,7 @@ fn faults(drill: &Drill, errors: &mut DrillProblems) {
             let (last, phase) = (HumanDuration(last), drill.phases.faults);
             errors.push((
                 format!("{key}.at"),
-                format!("begins at {last}, when the phase of faults ({phase}) is over"),
+                format!("starts at {last}, after the fault phase ({phase}) has ended"),
             ));
         }
     }
@@ -145,7 +145,7 @@ fn faults(drill: &Drill, errors: &mut DrillProblems) {
     }
 }
 
-/// A fault that is aimed at a fleet that is not there would fall on nobody.
+/// Rejects faults that target an undefined fleet, because they would have no effect.
 fn fleets(drill: &Drill, errors: &mut DrillProblems) {
     let fleets = match drill.workload.get("fleet") {
         Some(toml::Value::Array(fleets)) => fleets.as_slice(),
@@ -157,7 +157,7 @@ fn fleets(drill: &Drill, errors: &mut DrillProblems) {
     let mut check_target = |key: String, on: &str| {
         if let Some(name) = on.strip_prefix("fleet:").filter(|name| !names.contains(name)) {
             let known = names.join(", ");
-            errors.push((key, format!("there is no fleet {name:?}; there are {known}")));
+            errors.push((key, format!("unknown fleet {name:?}; defined fleets: {known}")));
         }
     };
     for (at, fault) in drill.fault.iter().enumerate() {
@@ -168,7 +168,7 @@ fn fleets(drill: &Drill, errors: &mut DrillProblems) {
     }
 }
 
-/// Storms are phases of the load, and phases follow one another.
+/// Reconnect storms are sequential load phases, so they must not overlap.
 fn storms(drill: &Drill, errors: &mut DrillProblems) {
     let storms = drill.fault.iter().enumerate();
     let storms = storms.filter(|(_, fault)| fault.kind == "load.reconnect_storm");
@@ -184,7 +184,7 @@ fn storms(drill: &Drill, errors: &mut DrillProblems) {
         errors.push((
             format!("fault[{}].at", after.2),
             format!(
-                "a reconnect storm begins at {}, while the one of fault[{}] lasts until {}; there is one at a time",
+                "a reconnect storm starts at {}, but the storm of fault[{}] lasts until {}; storms must not overlap",
                 HumanDuration(after.0),
                 before.2,
                 HumanDuration(before.1)
@@ -212,7 +212,10 @@ fn nemesis(drill: &Drill, errors: &mut DrillProblems) {
     );
     check_range("nemesis.at_once", nemesis.at_once, 1, 16, errors);
     if nemesis.fault.is_empty() {
-        errors.push(("nemesis.fault".into(), "the nemesis has nothing to choose from".into()));
+        errors.push((
+            "nemesis.fault".into(),
+            "the nemesis needs at least one fault to choose from".into(),
+        ));
     }
     for (at, choice) in nemesis.fault.iter().enumerate() {
         let key = format!("nemesis.fault[{at}]");
@@ -224,7 +227,7 @@ fn nemesis(drill: &Drill, errors: &mut DrillProblems) {
         if is_load {
             errors.push((
                 format!("{key}.kind"),
-                "what the fleet does is planned: use a [[fault]]".into(),
+                "the nemesis cannot choose load faults, which are planned in advance; use a [[fault]]".into(),
             ));
         }
     }
@@ -280,7 +283,7 @@ fn hypotheses(drill: &Drill, errors: &mut DrillProblems) {
 }
 
 fn checks(drill: &Drill, errors: &mut DrillProblems) {
-    // Beyond that the operator has given up, and nothing could be late.
+    // The simulated operator times out at `PATIENCE`, so a higher limit could never be exceeded.
     let max_timeout = simulator::run::api::REQUEST_TIMEOUT - Duration::from_secs(1);
     check_range(
         "checks.request_max",
@@ -302,7 +305,7 @@ fn checks(drill: &Drill, errors: &mut DrillProblems) {
             let known = known.join(", ");
             errors.push((
                 format!("checks.without[{at}]"),
-                format!("there is no invariant {name:?}; there are {known}"),
+                format!("unknown invariant {name:?}; valid names: {known}"),
             ));
         }
     }

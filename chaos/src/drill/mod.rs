@@ -1,4 +1,4 @@
-//! A drill: what it says, whether it makes sense, which faults happen when, and what to expect.
+//! Drill definitions: parsing, validation, fault scheduling, target selection and impact prediction.
 
 pub mod builtin;
 mod check;
@@ -25,15 +25,15 @@ pub use scenario::{scenario, temporary_device_count, LoadTarget};
 pub use targeting::{resolve_targets, TargetedFault};
 pub use view::{ObservedCluster, ObservedNode, ObservedShard};
 
-/// Drill files are small.
+/// Maximum size of a drill file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// A brief run's phase of faults.
+/// Length of the fault phase in a brief run.
 const BRIEF_FAULT_PHASE: Duration = Duration::from_secs(12);
 
-/// A drill that makes sense.
+/// A parsed and validated drill.
 #[derive(Clone, Debug)]
 pub struct LoadedDrill {
-    /// A file, or the name of a drill that ships.
+    /// A file path, or the name of a built-in drill.
     pub path: PathBuf,
     pub text: String,
     pub drill: Drill,
@@ -45,7 +45,7 @@ pub enum DrillLoadError {
         path: PathBuf,
         source: std::io::Error,
     },
-    /// It makes no sense; lines are those of the file.
+    /// The drill is invalid. Line numbers refer to the file.
     Invalid {
         path: PathBuf,
         problems: Vec<FileValidationError>,
@@ -55,7 +55,7 @@ pub enum DrillLoadError {
 impl fmt::Display for DrillLoadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreadable { path, source } => write!(f, "{} cannot be read: {source}", path.display()),
+            Self::Unreadable { path, source } => write!(f, "failed to read {}: {source}", path.display()),
             Self::Invalid { path, problems } => {
                 let lines = problems.iter().map(|problem| format!("{}:{problem}", path.display()));
                 f.write_str(&lines.collect::<Vec<_>>().join("\n"))
@@ -66,7 +66,7 @@ impl fmt::Display for DrillLoadError {
 
 impl std::error::Error for DrillLoadError {}
 
-/// Reads a drill: a file, or the name of one that ships.
+/// Loads a drill from a file, or a built-in drill by name.
 ///
 /// # Errors
 /// See [`DrillLoadError`].
@@ -90,7 +90,7 @@ pub fn load(path_or_name: &Path) -> Result<LoadedDrill, DrillLoadError> {
     }
 }
 
-/// As [`load`], of a text; `path` is for messages.
+/// Like [`load`], but parses `text`. `path` is used only in error messages.
 ///
 /// # Errors
 /// See [`DrillLoadError`].
@@ -126,7 +126,7 @@ pub fn parse(path: &Path, text: String) -> Result<LoadedDrill, DrillLoadError> {
 static SCHEMA: LazyLock<serde_json::Value> = LazyLock::new(|| schemars::schema_for!(Drill).to_value());
 
 impl Drill {
-    /// The same drill in little time: times of phases and faults shrink together.
+    /// Shortens the drill by scaling down its phases and fault times proportionally.
     pub fn shorten(&mut self) {
         let scale = (BRIEF_FAULT_PHASE.as_secs_f64() / self.phases.faults.as_secs_f64()).min(1.0);
         let shrink = |span: &mut simulator::scenario::HumanDuration| {

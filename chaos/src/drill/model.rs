@@ -1,14 +1,13 @@
-//! What a drill file may say. One type per table; every key has a default or is required.
+//! The drill file format, with one type per TOML table. Every key has a default or is required.
 //!
-//! The workload is a scenario of the simulator without its name, seed, target and phases, which
-//! the drill supplies. Ranges are checked in `check`. What scenarios have as well may be called as it is
-//! there.
+//! The workload is a simulator scenario without its name, seed, target and phases, which the drill supplies. Ranges are
+//! validated in `check`. Keys that scenarios also have accept the scenario's name as an alias.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use simulator::scenario::HumanDuration;
 
-/// Load, faults over time, and what must hold.
+/// A drill: a workload, a schedule of faults, and the conditions that must hold.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Drill {
@@ -16,21 +15,22 @@ pub struct Drill {
     #[serde(alias = "description")]
     #[schemars(extend("aliases" = ["description"]))]
     pub title: String,
-    /// What it teaches, in a sentence or two.
+    /// What the drill demonstrates, in one or two sentences.
     #[serde(default)]
     pub teaches: String,
-    /// Same seed, same faults at the same times, same load.
+    /// Random seed. The same seed produces the same load and the same faults at the same times.
     #[serde(default = "one")]
     pub seed: u64,
-    /// With more devices than this, by `--devices`, each sends so much less often that all together send no more.
+    /// If `--devices` exceeds this count, each device's send rate is reduced so that the total rate does not increase.
     #[serde(default)]
     pub slower_beyond: Option<u32>,
     #[serde(default)]
     pub cluster: DrillClusterSpec,
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
     pub workload: toml::Table,
-    /// A rule that watches the drill's devices, with the keys of a file for `holdfast rule put`; whether each crossing
-    /// was one alarm is judged, and so are its patches of tags and its notices to `webhook = "drill"`.
+    /// A rule to evaluate on the drill's devices, in the file format of `holdfast rule put`. The drill verifies that
+    /// each threshold crossing raises exactly one alarm, and checks the rule's tag patches and its notifications to
+    /// `webhook = "drill"`.
     #[serde(default)]
     #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")]
     pub rule: Option<toml::Table>,
@@ -50,30 +50,30 @@ pub struct Drill {
     pub expect: DrillExpectation,
 }
 
-/// The cluster that `chaos run` starts where it is given none.
+/// The cluster that `chaos run` starts if no existing cluster is given.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "ClusterWish")]
 pub struct DrillClusterSpec {
-    /// 1..=9.
+    /// Number of nodes. 1..=9.
     pub nodes: u16,
-    /// 1..=256.
+    /// Number of shards. 1..=256.
     pub shards: u16,
-    /// How many zones its nodes are dealt to in turn; one each by default. 1..=9.
+    /// Number of zones, assigned to the nodes round-robin. Default: one zone per node. 1..=9.
     pub zones: Option<u16>,
-    /// Its nodes run under the library that knows what was synced: for power cuts. Slower.
+    /// Run the nodes with a preloaded library that tracks synced writes. Required for power cuts; slows the nodes down.
     pub power: bool,
-    /// By how many milliseconds the clocks of nodes are off from their very first start on, by node id.
-    /// With it, also empty, its nodes run under the library that `clock.at_start` takes.
+    /// Clock offsets in milliseconds by node ID, applied from the first start. Setting this key, even to an empty
+    /// table, preloads the library that `clock.at_start` requires.
     pub clocks: Option<std::collections::BTreeMap<String, i64>>,
-    /// It writes a backup beside itself, so that it may be lost: for `cluster.lost`.
+    /// Write backups to a directory next to the cluster. Required for `cluster.lost`.
     pub backup: bool,
-    /// A small file system of its own, in MiB, where root can mount one: for full disks. 256..=16384.
+    /// Size in MiB of a dedicated file system for disk-full faults. Requires root. 256..=16384.
     pub disk_mib: Option<u64>,
-    /// A network namespace of its own, in which each node has an address: for faults of packets.
-    /// Where root can make one.
+    /// Run the cluster in its own network namespace, with one address per node. Required for packet faults; requires
+    /// root.
     pub network: bool,
-    /// Variables for the nodes: `HOLDFAST_SECTION_KEY`.
+    /// Environment variables for the nodes, in the form `HOLDFAST_SECTION_KEY`.
     pub env: std::collections::BTreeMap<String, String>,
 }
 
@@ -93,18 +93,18 @@ impl Default for DrillClusterSpec {
     }
 }
 
-/// How long each phase lasts. Their order is fixed.
+/// Duration of each phase. The order of the phases is fixed.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Phases")]
 pub struct DrillPhases {
-    /// Devices connect. 1s..=1h.
+    /// Time for the devices to connect. 1s..=1h.
     pub ramp: HumanDuration,
-    /// The hypothesis is tested before anything is broken. 1s..=1h.
+    /// Time to verify the steady-state hypothesis before any fault is injected. 1s..=1h.
     pub steady: HumanDuration,
-    /// 1s..=24h.
+    /// Duration of the fault phase. 1s..=24h.
     pub faults: HumanDuration,
-    /// Within this after the last heal everything serves again. 1s..=1h.
+    /// Time within which the cluster must fully recover after the last fault is healed. 1s..=1h.
     pub settle: HumanDuration,
 }
 
@@ -119,28 +119,28 @@ impl Default for DrillPhases {
     }
 }
 
-/// A fault at a fixed time.
+/// A fault scheduled at a fixed time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "FaultAt")]
 pub struct ScheduledFault {
-    /// As in `holdfast chaos list`.
+    /// Fault ID, as shown by `holdfast chaos list`.
     pub kind: String,
-    /// `busiest`, `idlest`, `random`, `all`, `minority`, `catalog`, `node:N`, `shard:N`, `zone:NAME`.
+    /// Target: `busiest`, `idlest`, `random`, `all`, `minority`, `catalog`, `node:N`, `shard:N` or `zone:NAME`.
     #[serde(default = "random")]
     pub on: String,
-    /// From the beginning of the phase of faults.
+    /// Start time, relative to the start of the fault phase.
     pub at: HumanDuration,
-    /// Up to this much later, drawn from the seed.
+    /// Maximum random delay added to the start time, derived from the seed.
     #[serde(default)]
     pub spread: HumanDuration,
     #[serde(rename = "for", alias = "duration", default = "five")]
     #[schemars(extend("aliases" = ["duration"]))]
     pub length: HumanDuration,
-    /// Times in all. 1..=1000.
+    /// Total number of occurrences. 1..=1000.
     #[serde(default = "once")]
     pub repeat: u32,
-    /// From one to the next.
+    /// Interval between occurrences.
     #[serde(default = "ten")]
     pub every: HumanDuration,
     #[serde(default)]
@@ -148,16 +148,16 @@ pub struct ScheduledFault {
     pub with: toml::Table,
 }
 
-/// Faults by chance, from the seed.
+/// Randomly chosen faults, derived from the seed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Nemesis {
-    /// Mean time from one fault to the next. 100ms..=1h.
+    /// Mean time between faults. 100ms..=1h.
     pub mean_between: HumanDuration,
-    /// Mean length of a fault, at least a second. 1s..=1h.
+    /// Mean duration of a fault; each lasts at least one second. 1s..=1h.
     #[serde(default = "five")]
     pub mean_length: HumanDuration,
-    /// How many at the same time, at most. 1..=16.
+    /// Maximum number of concurrent faults. 1..=16.
     #[serde(default = "once")]
     pub at_once: u32,
     pub fault: Vec<NemesisChoice>,
@@ -170,7 +170,7 @@ pub struct NemesisChoice {
     pub kind: String,
     #[serde(default = "random")]
     pub on: String,
-    /// How likely, beside the others. Above 0.
+    /// Relative probability of this fault. Must be above 0.
     #[serde(default = "unit")]
     pub weight: f64,
     #[serde(default)]
@@ -178,67 +178,68 @@ pub struct NemesisChoice {
     pub with: toml::Table,
 }
 
-/// The hypothesis, before, during and after the faults.
+/// Thresholds that must be met before, during and after the faults.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Thresholds")]
 pub struct DrillThresholds {
-    /// Broken: no verdict, because the cluster was not well before anything was done to it.
+    /// If these are not met, the cluster was unhealthy before any fault was injected, and the drill gives no verdict.
     pub before: Hypothesis,
     pub during: Hypothesis,
-    /// Measured in the last seconds of the phase of liveness.
+    /// Measured in the last seconds of the liveness phase.
     pub after: Hypothesis,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Hypothesis {
-    /// Share of the messages intended then that were acknowledged within two seconds.
+    /// Minimum fraction of the messages scheduled in the phase that are acknowledged within two seconds.
     pub availability_min: Option<f64>,
-    /// Latency of acknowledged telemetry from its intended time.
+    /// Maximum p99 latency of acknowledged telemetry, measured from the intended send time.
     #[serde(alias = "latency_p99")]
     #[schemars(extend("aliases" = ["latency_p99"]))]
     pub latency_p99_max: Option<HumanDuration>,
-    /// Share of the devices that is connected at the end of the phase.
+    /// Minimum fraction of devices connected at the end of the phase.
     pub connected_share_min: Option<f64>,
 }
 
-/// When everything is healed at once and the drill ends early: one of these is broken …
+/// Abort conditions. If one of these thresholds is violated for the duration `within`, all faults are healed
+/// immediately and the drill ends early.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Abort")]
 pub struct AbortConditions {
-    /// Acknowledgements, as a share of what was acknowledged in the steady phase.
+    /// Minimum acknowledgement rate, as a fraction of the rate in the steady phase.
     #[serde(default)]
     pub throughput_share_min: Option<f64>,
-    /// Latency of acknowledged telemetry from its intended time.
+    /// Maximum p99 latency of acknowledged telemetry, measured from the intended send time.
     #[serde(default)]
     #[serde(alias = "latency_p99")]
     #[schemars(extend("aliases" = ["latency_p99"]))]
     pub latency_p99_max: Option<HumanDuration>,
-    /// Share of the devices that is connected.
+    /// Minimum fraction of devices connected.
     #[serde(default)]
     pub connected_share_min: Option<f64>,
-    /// … for this long. 1s..=1h.
+    /// How long a threshold must be violated before the drill aborts. 1s..=1h.
     pub within: HumanDuration,
 }
 
-/// Which invariants are judged, and their bounds.
+/// The invariants to check, and their limits.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Checks")]
 pub struct CheckSettings {
-    /// Invariants that this drill does not judge, by name.
+    /// Names of the invariants to skip.
     pub without: Vec<String>,
-    /// Resident memory of any node, MiB.
+    /// Maximum resident memory of any node, in MiB.
     pub memory_mib_max: u64,
-    /// A shard that no fault touched is never without an acknowledgement for longer.
+    /// Maximum gap between acknowledgements on a shard that no fault affects.
     pub unaffected_gap_max: HumanDuration,
-    /// No request of the operator's takes longer. The nodes' own deadline is 10 s; at 15 s the operator
-    /// gives up. 1s..=14s.
+    /// Maximum duration of an operator request. The nodes' own deadline is 10 s, and the simulated operator times out
+    /// after 15 s. 1s..=14s.
     pub request_max: HumanDuration,
-    /// What went with a lost cluster was acknowledged at most so long before: the 15 s of the backup, and some for
-    /// a busy machine. 1s..=1h.
+    /// Maximum age of the acknowledged writes that may be lost with a cluster (the RPO): the backup's 15 s plus a
+    /// margin for a busy host. 1s..=1h.
     pub lost_age_max: HumanDuration,
 }
 
@@ -254,12 +255,12 @@ impl Default for CheckSettings {
     }
 }
 
-/// What whoever wrote the drill expects; told beside what is predicted and measured.
+/// The drill author's expectation, shown next to the predicted and measured impact.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Expect")]
 pub struct DrillExpectation {
-    /// Whether a majority of every shard's replicas is whole throughout.
+    /// Whether every shard is expected to keep a quorum throughout the drill.
     pub majority_survives: Option<bool>,
     pub text: String,
 }

@@ -1,5 +1,5 @@
-//! Which fault happens when: the fixed ones, and those that the nemesis draws from the seed. Same
-//! drill and seed, same plan.
+//! Builds a drill's fault schedule from its fixed faults and the nemesis's random ones. The same drill and seed always
+//! produce the same schedule.
 
 use std::time::Duration;
 
@@ -9,27 +9,27 @@ use simulator::payloads::seeded_rng::{salt, SeededRng};
 use super::model::{Drill, Nemesis};
 use crate::catalogue::{self, FaultSpec};
 
-/// Faults one drill has, at most.
+/// Maximum number of faults in one drill.
 const FAULTS_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct PlannedFault {
-    /// Names it in this drill: `1-process.kill`.
+    /// Unique ID within the drill, such as `1-process.kill`.
     pub id: String,
     #[serde(skip)]
     pub entry: &'static FaultSpec,
     pub kind: &'static str,
     pub on: String,
-    /// From the beginning of the phase of faults.
+    /// Start time, relative to the start of the fault phase.
     pub at: Duration,
     pub length: Duration,
-    /// With its defaults.
+    /// Parameters, including defaults.
     pub with: toml::Table,
-    /// Decides whom `random` hits.
+    /// Seed for selecting random targets.
     pub seed: u64,
 }
 
-/// All faults, in order of time.
+/// All faults of the drill, sorted by start time.
 pub fn plan(drill: &Drill, seed: u64) -> Vec<PlannedFault> {
     let mut schedule = Vec::new();
     let mut rng = SeededRng::fork(seed, &[salt("spread")]);
@@ -90,10 +90,10 @@ fn draw(nemesis: &Nemesis, phase: Duration, seed: u64, schedule: &mut Vec<Planne
     }
 }
 
-/// One fault by itself, now.
+/// Plans a single fault that starts immediately.
 ///
 /// # Errors
-/// What is wrong with it: key and reason.
+/// Returns the key and reason of each validation error.
 pub fn single(
     kind: &str,
     on: &str,
@@ -102,7 +102,7 @@ pub fn single(
 ) -> Result<PlannedFault, Vec<(String, String)>> {
     let Some(entry) = catalogue::find(kind) else {
         let near = catalogue::nearest(kind).map_or(String::new(), |near| format!("; did you mean {near}?"));
-        return Err(vec![("fault".into(), format!("there is no {kind:?}{near}"))]);
+        return Err(vec![("fault".into(), format!("unknown fault {kind:?}{near}"))]);
     };
     let mut problems = entry.validate(with);
     problems.extend(

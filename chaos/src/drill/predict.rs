@@ -1,5 +1,4 @@
-//! What a fault will do to the cluster, from who leads and votes where at that moment; and
-//! afterwards, how right that was.
+//! Predicts the impact of a fault from the current leaders and voters, for later comparison with the measured impact.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,19 +7,19 @@ use super::view::ObservedCluster;
 use crate::fault_step::{FaultStep, PacketEffect, TrafficPeer};
 use crate::proxy::Toxic;
 
-/// Predicted or measured.
+/// The predicted or measured impact of a fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FaultImpact {
-    /// Shards that are without a leader for a moment.
+    /// Number of shards that temporarily lose their leader.
     pub shards_leaderless: u32,
-    /// Devices whose connection breaks.
+    /// Number of devices that lose their connection.
     pub devices_reconnect: u32,
-    /// Whether a majority of every shard's replicas is whole.
+    /// Whether every shard keeps a quorum.
     pub majority_survives: bool,
 }
 
 impl FaultImpact {
-    /// The worst of both.
+    /// The worse value of each field.
     pub fn worst(self, other: Self) -> Self {
         Self {
             shards_leaderless: self.shards_leaderless.max(other.shards_leaderless),
@@ -30,13 +29,13 @@ impl FaultImpact {
     }
 }
 
-/// How a deed touches its node.
+/// The effect of a fault step on its node.
 struct NodeEffect {
-    /// It cannot lead while this lasts.
+    /// The node cannot lead shards during the fault.
     loses_leaders: bool,
-    /// It cannot vote.
+    /// The node cannot vote.
     loses_vote: bool,
-    /// Its clients lose their connections.
+    /// The node's clients are disconnected.
     loses_clients: bool,
 }
 
@@ -119,7 +118,7 @@ fn node_effect(step: &FaultStep) -> Option<(u64, NodeEffect)> {
     })
 }
 
-/// `connections`: devices on each node, as far as that is known.
+/// `connections` returns the number of devices connected to a node, if known.
 pub fn predict(targeted: &TargetedFault, view: &ObservedCluster, connections: &dyn Fn(u64) -> u32) -> FaultImpact {
     let is_all = |step: &FaultStep| matches!(step, FaultStep::PowerCut { .. } | FaultStep::LoseAll);
     let (mut leaderless, mut voteless, mut clientless) = (Vec::new(), Vec::new(), Vec::new());
@@ -133,12 +132,12 @@ pub fn predict(targeted: &TargetedFault, view: &ObservedCluster, connections: &d
     if targeted.steps.iter().any(is_all) {
         (leaderless, voteless, clientless) = (view.ids(), view.ids(), view.ids());
     }
-    // Cuts between pairs: whoever hears less than a majority can neither lead nor vote with success.
+    // With pairwise cuts, a node that cannot reach a majority can neither lead nor contribute to a quorum.
     for node in isolated_nodes(targeted, view) {
         leaderless.push(node);
         voteless.push(node);
     }
-    // Whoever is away already is missed as well.
+    // Nodes that are already offline cannot vote either.
     voteless.extend(view.offline_nodes());
     let shards = view.shards.iter();
     let led = shards
@@ -157,7 +156,7 @@ pub fn predict(targeted: &TargetedFault, view: &ObservedCluster, connections: &d
     }
 }
 
-/// Nodes that the cuts of this fault leave without a majority.
+/// The nodes that cannot reach a majority because of this fault's link cuts.
 fn isolated_nodes(targeted: &TargetedFault, view: &ObservedCluster) -> Vec<u64> {
     let mut cuts = Vec::new();
     for step in &targeted.steps {
@@ -183,7 +182,7 @@ fn isolated_nodes(targeted: &TargetedFault, view: &ObservedCluster) -> Vec<u64> 
         .collect()
 }
 
-/// Whether nothing passes a link.
+/// Whether the fault blocks all traffic on a link.
 fn is_cut(fault: &serde_json::Value) -> bool {
     let is = |name: &str, value: serde_json::Value| fault.get(name) == Some(&value);
     is("kind", "link.cut".into()) || (is("kind", "link.drop".into()) && is("percent", 100.into()))

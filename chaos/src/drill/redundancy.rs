@@ -1,18 +1,18 @@
-//! Whether a fault may cost a node what it has stored. Whoever damages the only copy has lost it, and
-//! the product has no part in that.
+//! Safety check for faults that destroy a node's data. Destroying the only copy would lose data through no fault of the
+//! product, so such faults require intact replicas on other nodes.
 
 use super::view::{ObservedCluster, ObservedShard};
 use crate::fault_step::FaultStep;
 
-/// Replicas of each shard that have to be whole elsewhere.
+/// Number of intact replicas that each shard must have on other nodes.
 const OTHERS_MIN: usize = 2;
 
-/// Why these deeds must not be done as the cluster is now, if so.
+/// Returns the reason, if any, why these steps are unsafe in the current cluster state.
 pub fn rejection_reason(steps: &[FaultStep], view: &ObservedCluster) -> Option<String> {
     let mut data_loss_nodes = steps.iter().filter_map(FaultStep::data_loss_node);
     let node = data_loss_nodes.next()?;
     if data_loss_nodes.next().is_some() {
-        return Some("it costs a node what it has stored, so it is for one node at a time".into());
+        return Some("this fault destroys a node's data, so it can target only one node at a time".into());
     }
     let is_up = |id: &&u64| {
         **id != node
@@ -29,6 +29,7 @@ pub fn rejection_reason(steps: &[FaultStep], view: &ObservedCluster) -> Option<S
         None => format!("one of its shards has {} such replicas", others(at_risk)),
     };
     Some(format!(
-        "node {node} may have the only copy; it takes two other nodes that are up and whole, and {reason}"
+        "node {node} may hold the only copy; this fault requires intact replicas on two other running nodes, but \
+         {reason}"
     ))
 }

@@ -1,5 +1,5 @@
-//! The drill's load as a scenario of the simulator: its workload, and the phases that the drill
-//! needs. Reconnect storms are phases, the other faults of devices are fleets of their own.
+//! Translates a drill into a simulator scenario: its workload plus the drill's phases. Reconnect storms become phases;
+//! other load faults become additional fleets.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,25 +10,28 @@ use toml::{Table, Value};
 use super::model::Drill;
 use super::plan::PlannedFault;
 
-/// Where the load goes.
+/// The cluster endpoints that the load is sent to.
 #[derive(Clone, Debug, Default)]
 pub struct LoadTarget {
     pub mqtt: Vec<String>,
     pub http: Vec<String>,
-    /// The variable that holds the token.
+    /// Name of the environment variable that holds the token.
     pub token_env: String,
-    /// Ids of the devices begin with this, so that drills on one cluster keep apart.
+    /// Device ID prefix, which separates drills that run on the same cluster.
     pub prefix: String,
 }
 
-/// Load goes on while faults heal; a node that has to be replaced takes its time.
+/// Extra load time while faults heal, because replacing a node can be slow.
 const RECOVERY_ALLOWANCE: Duration = Duration::from_secs(300);
 
-/// What is wrong with the workload; keys are those of the drill.
+/// Validates the workload. Reported keys are relative to the drill file.
 pub fn problems(drill: &Drill) -> Vec<(String, String)> {
     for key in ["name", "seed", "target", "phase", "compression", "thresholds"] {
         if drill.workload.contains_key(key) {
-            return vec![(format!("workload.{key}"), "the drill itself says this".into())];
+            return vec![(
+                format!("workload.{key}"),
+                "not allowed here: the drill sets this key itself".into(),
+            )];
         }
     }
     let websockets = websocket_problems(drill);
@@ -54,7 +57,7 @@ pub fn problems(drill: &Drill) -> Vec<(String, String)> {
     }
 }
 
-/// Fleets that speak MQTT over WebSocket: where nodes listen for that no cluster tells.
+/// Rejects fleets that use MQTT over WebSocket, because the cluster API does not expose WebSocket addresses.
 fn websocket_problems(drill: &Drill) -> Vec<(String, String)> {
     let fleets = drill.workload.get("fleet").and_then(Value::as_array);
     let mut found = Vec::new();
@@ -63,7 +66,7 @@ fn websocket_problems(drill: &Drill) -> Vec<(String, String)> {
         for name in protocols.into_iter().flat_map(Table::keys) {
             if name.ends_with("-ws") {
                 let key = format!("workload.fleet[{at}].protocols.{name}");
-                let reason = "a drill reaches the nodes by MQTT over TCP and by HTTP; take mqtt5, mqtt311 or http";
+                let reason = "drills support only MQTT over TCP and HTTP; use mqtt5, mqtt311 or http";
                 found.push((key, reason.to_owned()));
             }
         }
@@ -71,7 +74,7 @@ fn websocket_problems(drill: &Drill) -> Vec<(String, String)> {
     found
 }
 
-/// The text of the scenario.
+/// Renders the scenario as TOML.
 pub fn scenario(drill: &Drill, seed: u64, plan: &[PlannedFault], load_target: &LoadTarget) -> String {
     let mut document = drill.workload.clone();
     document.insert("name".into(), drill.name.clone().into());
@@ -90,21 +93,21 @@ pub fn scenario(drill: &Drill, seed: u64, plan: &[PlannedFault], load_target: &L
     set_run_defaults(&mut document, faults_start + drill.phases.faults.0);
     fleets(&mut document, plan, faults_start, &load_target.prefix);
     document.insert("phase".into(), Value::Array(phases(drill, plan)));
-    // Faults make desired changes late; `desired_arrives` judges them after the heal.
+    // Faults delay desired-property changes; `desired_arrives` checks them after recovery instead.
     let mut audit = take_table(&mut document, "audit");
     audit.entry("desired_deadline").or_insert_with(|| "1h".into());
     document.insert("audit".into(), Value::Table(audit));
     toml::to_string(&document).unwrap_or_default()
 }
 
-/// A table of the scenario, to be put back; an empty one where there is none.
+/// Removes a table from the scenario for editing; returns an empty table if it is absent.
 fn take_table(document: &mut Table, name: &str) -> Table {
     let found = document.remove(name).and_then(|table| table.try_into().ok());
     found.unwrap_or_default()
 }
 
-/// Devices that come back soon, and are given up on soon, make faults and heals visible.
-/// Sleeping devices stay online once the faults end, so that presence and liveness can be checked exactly.
+/// Sets run defaults. Short timeouts and backoffs make faults and recovery visible. Sleeping devices stay online once
+/// the faults end, so that presence and liveness can be checked exactly.
 fn set_run_defaults(document: &mut Table, faults_end: Duration) {
     let mut settings = take_table(document, "run");
     settings
@@ -121,7 +124,7 @@ fn set_run_defaults(document: &mut Table, faults_end: Duration) {
     document.insert("run".into(), Value::Table(settings));
 }
 
-/// `begins`: when the phase of faults does.
+/// `faults_start` is the start time of the fault phase.
 fn fleets(document: &mut Table, plan: &[PlannedFault], faults_start: Duration, prefix: &str) {
     let mut all = match document.remove("fleet") {
         Some(Value::Array(all)) => all,
@@ -158,26 +161,33 @@ fn fleets(document: &mut Table, plan: &[PlannedFault], faults_start: Duration, p
     }
 }
 
-/// Profiles of cohorts that misbehave, by fault.
+/// Profiles of the misbehaving cohorts, by fault.
 const PROFILES: &[(&str, &str, &str)] = &[
     (
         "load.poison",
         "chaos-poison",
-        "title = \"Garbage, no acknowledgements, slow reading\"\n[misbehave]\nnever_acks = 0.3\nslow_reader = 0.3\nslow_for = \"5s\"\nmalformed = 0.6\nmalformed_every = \"5s\"\n[[stream]]\ninterval = \"2s\"\npayload = '{\"n\":${n}}'\n",
+        "title = \"Garbage, no acknowledgements, slow reading\"\n[misbehave]\nnever_acks = 0.3\nslow_reader = 0.3\n\
+         slow_for = \"5s\"\nmalformed = 0.6\nmalformed_every = \"5s\"\n[[stream]]\ninterval = \"2s\"\n\
+         payload = '{\"n\":${n}}'\n",
     ),
     (
         "load.duplicate_ids",
         "chaos-duplicates",
-        "title = \"Steal each other's ids\"\n[misbehave]\nduplicate_id = 0.5\n[[stream]]\ninterval = \"2s\"\npayload = '{\"n\":${n}}'\n",
+        "title = \"Steal each other's ids\"\n[misbehave]\nduplicate_id = 0.5\n[[stream]]\ninterval = \"2s\"\n\
+         payload = '{\"n\":${n}}'\n",
     ),
     (
         "load.firmware_wave",
         "chaos-firmware",
-        "title = \"Update themselves at once; a fifth fails, one in ten is bricked\"\n[firmware]\nfactory = \"1.0.0\"\ndownload_secs = { uniform = [1, 5] }\ninstall_secs = { uniform = [1, 3] }\nreboot_secs = { uniform = [1, 3] }\nfail_download = 0.1\nfail_verify = 0.05\nfail_install = 0.05\nfail_rollback = 0.05\nfail_brick = 0.1\n[[stream]]\ninterval = \"5s\"\npayload = '{\"n\":${n}}'\n[twin]\nreport_interval = \"5m\"\n",
+        "title = \"Update themselves at once; a fifth fails, one in ten is bricked\"\n[firmware]\n\
+         factory = \"1.0.0\"\ndownload_secs = { uniform = [1, 5] }\ninstall_secs = { uniform = [1, 3] }\n\
+         reboot_secs = { uniform = [1, 3] }\nfail_download = 0.1\nfail_verify = 0.05\nfail_install = 0.05\n\
+         fail_rollback = 0.05\nfail_brick = 0.1\n[[stream]]\ninterval = \"5s\"\npayload = '{\"n\":${n}}'\n[twin]\n\
+         report_interval = \"5m\"\n",
     ),
 ];
 
-/// Devices that are there only while one of these faults lasts.
+/// Number of devices that exist only while one of these faults is active.
 pub fn temporary_device_count<'a>(plan: impl IntoIterator<Item = &'a PlannedFault>) -> u32 {
     let count = |planned: &PlannedFault| cohort(planned, Duration::ZERO)?.get("count")?.as_integer();
     plan.into_iter()
@@ -187,7 +197,7 @@ pub fn temporary_device_count<'a>(plan: impl IntoIterator<Item = &'a PlannedFaul
         .unwrap_or(u32::MAX)
 }
 
-/// The fleet that a fault of devices adds, for as long as it lasts.
+/// The fleet that a load fault adds for its duration.
 fn cohort(planned: &PlannedFault, faults_start: Duration) -> Option<Value> {
     let (profile, extra) = match planned.kind {
         "load.poison" => ("chaos-poison", None),
@@ -228,7 +238,7 @@ fn phase(kind: &str, name: &str, length: Duration, extra: &[(&str, Value)]) -> V
     Value::Table(phase)
 }
 
-/// Set-up, steady, faults with the storms in them, and time enough to heal and settle.
+/// Builds the phases: set-up, steady state, faults (including reconnect storms), and time to heal and settle.
 fn phases(drill: &Drill, plan: &[PlannedFault]) -> Vec<Value> {
     let phases = &drill.phases;
     let mut all = vec![
@@ -238,7 +248,7 @@ fn phases(drill: &Drill, plan: &[PlannedFault]) -> Vec<Value> {
     let mut at = Duration::ZERO;
     for storm in plan.iter().filter(|planned| planned.kind == "load.reconnect_storm") {
         if storm.at < at || storm.at >= phases.faults.0 {
-            continue; // one storm at a time
+            continue; // storms must not overlap
         }
         if storm.at > at {
             all.push(phase("steady", "faults", storm.at - at, &[]));

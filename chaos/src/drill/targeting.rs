@@ -1,4 +1,4 @@
-//! From a planned fault to its deeds: whom it hits, as the cluster is at that moment.
+//! Resolves a planned fault to concrete fault steps, selecting its target nodes from the current cluster state.
 
 use std::collections::BTreeSet;
 
@@ -13,28 +13,28 @@ use crate::corruption::FileCorruption;
 use crate::fault_step::{FaultStep, PacketDirection, PacketEffect, TrafficPeer};
 use crate::proxy::{DeviceFilter, Toxic};
 
-/// Who is meant.
+/// A parsed target selector (the `on` key).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TargetSelector {
-    /// Leads most shards.
+    /// The node that leads the most shards.
     Busiest,
     Idlest,
     Random,
     All,
-    /// As many as may be gone while a majority is left.
+    /// The largest set of nodes whose loss leaves a quorum.
     Minority,
-    /// Leads the catalog.
+    /// The catalog leader.
     Catalog,
     Node(u64),
-    /// Leads this shard.
+    /// The leader of this shard.
     Shard(u16),
     Zone(String),
-    /// Devices, whichever node they are connected to. Only faults of clients know them.
+    /// Devices, regardless of the node they are connected to. Valid only for client faults.
     Devices(DeviceFilter),
 }
 
 /// # Errors
-/// What is allowed.
+/// Fails on an invalid selector; the message lists the valid forms.
 pub fn parse(text: &str) -> Result<TargetSelector, String> {
     if let Some(only) = devices(text) {
         return Ok(TargetSelector::Devices(only));
@@ -53,22 +53,22 @@ pub fn parse(text: &str) -> Result<TargetSelector, String> {
             (.., Some(zone)) if !zone.is_empty() => TargetSelector::Zone(zone.to_owned()),
             _ => {
                 return Err(format!(
-                    "{text:?} names nobody; use busiest, idlest, random, all, minority, catalog, node:N, shard:N or zone:NAME, \
-                     and for faults of clients fleet:NAME, tenant:NAME or a share such as 30%"
+                    "invalid target {text:?}; use busiest, idlest, random, all, minority, catalog, node:N, shard:N or \
+                     zone:NAME, or, for client faults, fleet:NAME, tenant:NAME or a percentage such as 30%"
                 ))
             }
         },
     })
 }
 
-/// Whom a fault of this scope can be aimed at.
+/// Parses a selector and checks that it fits the fault's scope.
 ///
 /// # Errors
-/// It names nobody, or devices where a node is wanted.
+/// Fails if the selector is invalid, or selects devices for a fault that targets nodes.
 pub fn parse_for(entry: &FaultSpec, text: &str) -> Result<TargetSelector, String> {
     match parse(text)? {
         TargetSelector::Devices(_) if entry.scope != FaultScope::Clients => Err(format!(
-            "{text:?} names devices, and {} falls on a {}; faults of clients know devices",
+            "{text:?} selects devices, but {} targets a {}; only client faults can target devices",
             entry.id,
             entry.scope.name()
         )),
@@ -92,22 +92,22 @@ fn devices(text: &str) -> Option<DeviceFilter> {
     }
 }
 
-/// A fault with its targets.
+/// A fault with its targets resolved.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TargetedFault {
     pub steps: Vec<FaultStep>,
-    /// Nodes it concerns directly.
+    /// The directly affected nodes.
     pub nodes: Vec<u64>,
 }
 
 /// # Errors
-/// Nobody is there to be hit.
+/// Fails if the cluster has no matching target.
 pub fn resolve_targets(planned: &PlannedFault, view: &ObservedCluster) -> Result<TargetedFault, String> {
     let mut rng = SeededRng::new(planned.seed);
     let nodes = targets(&planned.on, view, &mut rng)?;
     let peer = number(planned, "peer");
     if peer > 0 && !view.ids().contains(&peer) {
-        return Err(format!("there is no node {peer} at the other end"));
+        return Err(format!("peer node {peer} does not exist"));
     }
     let mut targeted = match planned.kind.split_once('.') {
         Some(("partition", shape)) => partition(planned, shape, view, nodes),
@@ -118,7 +118,7 @@ pub fn resolve_targets(planned: &PlannedFault, view: &ObservedCluster) -> Result
     };
     if targeted.steps.is_empty() {
         return Err(format!(
-            "{} takes more nodes than the {} there are",
+            "{} requires more nodes; the cluster has {}",
             planned.kind,
             view.nodes.len()
         ));
@@ -136,7 +136,7 @@ pub fn resolve_targets(planned: &PlannedFault, view: &ObservedCluster) -> Result
     Ok(targeted)
 }
 
-/// It is skipped with this reason.
+/// A fault that will be skipped with this reason.
 fn impossible(reason: String) -> TargetedFault {
     TargetedFault {
         steps: vec![FaultStep::Impossible { why: reason }],
@@ -144,7 +144,7 @@ fn impossible(reason: String) -> TargetedFault {
     }
 }
 
-/// One deed concerns everybody, whoever was named.
+/// Whether the fault is a single cluster-wide step, regardless of the selector.
 fn is_whole_cluster(kind: &str) -> bool {
     kind.starts_with("load.")
         || matches!(
@@ -164,7 +164,7 @@ fn is_whole_cluster(kind: &str) -> bool {
 fn targets(on: &str, view: &ObservedCluster, rng: &mut SeededRng) -> Result<Vec<u64>, String> {
     let ids = view.ids();
     if ids.is_empty() {
-        return Err("the cluster has no node".into());
+        return Err("the cluster has no nodes".into());
     }
     let any = |rng: &mut SeededRng| ids[rng.below(ids.len() as u64) as usize];
     let by_load = || {
@@ -174,7 +174,7 @@ fn targets(on: &str, view: &ObservedCluster, rng: &mut SeededRng) -> Result<Vec<
     };
     Ok(match parse(on)? {
         TargetSelector::Random => vec![any(rng)],
-        // Wherever they are connected.
+        // Devices may be connected to any node.
         TargetSelector::All | TargetSelector::Devices(_) => ids,
         TargetSelector::Busiest => by_load().last().copied().into_iter().collect(),
         TargetSelector::Idlest => by_load().first().copied().into_iter().collect(),
@@ -207,7 +207,7 @@ fn targets(on: &str, view: &ObservedCluster, rng: &mut SeededRng) -> Result<Vec<
     })
 }
 
-/// A number of the fault's parameters; the catalogue has checked it.
+/// An integer parameter of the fault, already validated against the catalog.
 fn number(planned: &PlannedFault, name: &str) -> u64 {
     let value = planned.with.get(name).and_then(toml::Value::as_integer);
     u64::try_from(value.unwrap_or(0)).unwrap_or(0)
@@ -332,13 +332,13 @@ fn step_for(planned: &PlannedFault, node: u64) -> FaultStep {
     }
 }
 
-/// Names a lease: of this fault, on this node, about this peer.
+/// A lease name that is unique per fault, node and peer.
 fn lease_id(planned: &PlannedFault, node: u64, peer: Option<u64>) -> String {
     let peer = peer.map_or(String::new(), |peer| format!("-{peer}"));
     format!("{}-n{node}{peer}", planned.id)
 }
 
-/// The body a node wants: the kind and its parameters.
+/// The fault in a lease request: its kind and parameters.
 fn lease(planned: &PlannedFault) -> Value {
     let mut body = json!({ "kind": planned.kind });
     for (name, value) in &planned.with {
@@ -363,7 +363,7 @@ fn cut_links(
     let cut = |peer| FaultStep::Lease {
         node,
         lease: lease_id(planned, node, Some(peer)),
-        // A black hole, as networks make them; `link.cut` is a firewall that answers.
+        // Drop frames silently, as in a real partition; `link.cut` acts like a firewall that rejects connections.
         fault: json!({ "kind": "link.drop", "peer": peer, "direction": direction, "percent": 100 }),
         restarts: false,
     };
@@ -414,7 +414,7 @@ fn partition(planned: &PlannedFault, shape: &str, view: &ObservedCluster, nodes:
             }
         }
         "bridge" => {
-            // The first is the bridge; the rest fall into halves that do not hear each other.
+            // The first node is the bridge; the others form two halves that cannot reach each other.
             let (left, right) = rotated[1..].split_at(ids.len().saturating_sub(1) / 2);
             TargetedFault {
                 steps: left
@@ -428,11 +428,11 @@ fn partition(planned: &PlannedFault, shape: &str, view: &ObservedCluster, nodes:
     }
 }
 
-/// Every node hears its neighbours on either side, which makes a majority, and nobody else.
+/// Each node reaches only enough neighbors on either side to form a majority.
 fn ring(planned: &PlannedFault, rotated: &[u64]) -> TargetedFault {
     let count = rotated.len();
     if count < 4 {
-        let reason = "a ring of majorities takes four nodes: with three everybody is everybody's neighbour";
+        let reason = "a majority ring requires at least four nodes; with three, all nodes are neighbors";
         return impossible(reason.into());
     }
     let reach = count / 2 / 2 + (count / 2) % 2;

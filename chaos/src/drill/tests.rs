@@ -1,4 +1,4 @@
-//! Drills that ship make sense, mistakes are named with line and key, plans repeat.
+//! Tests of drill validation, error locations, deterministic planning and target selection.
 
 use super::*;
 
@@ -15,7 +15,7 @@ fn builtin_drills_are_valid() {
         let mut brief = loaded.drill.clone();
         brief.shorten();
         assert!(brief.phases.faults.0 <= BRIEF_FAULT_PHASE, "{name}");
-        assert!(!plan(&brief, 1).is_empty(), "{name} has nothing left when it is brief");
+        assert!(!plan(&brief, 1).is_empty(), "{name} has no faults left in a brief run");
     }
 }
 
@@ -43,7 +43,7 @@ fn problems_of(text: &str) -> Vec<FileValidationError> {
     }
 }
 
-/// Rows: what is changed in a sound file, line and key of the problem, a word of the reason.
+/// Each row has an edit to a valid file, the line and key of the resulting error, and a substring of its reason.
 #[test]
 fn problems_have_line_and_key() {
     assert!(parse(Path::new("x.toml"), VALID_DRILL.to_owned()).is_ok());
@@ -55,11 +55,11 @@ fn problems_have_line_and_key() {
             "\"client.loss\"\non = \"fleet:b\"",
             10,
             "fault[0].on",
-            "there are a",
+            "defined fleets: a",
         ),
         ("percent = 10", "percent = 0", 15, "fault[1].with.percent", "1..=100"),
         ("percent = 10", "precent = 10", 15, "fault[1].with.precent", "percent"),
-        ("at = \"1s\"", "at = \"1h\"", 11, "fault[0].at", "is over"),
+        ("at = \"1s\"", "at = \"1h\"", 11, "fault[0].at", "has ended"),
         ("at = \"1s\"", "at = 1", 11, "fault[0].at", "invalid type"),
         ("count = 10", "count = 0", 7, "workload.fleet[0].count", "1..="),
         ("name = \"t\"", "name = \"t\"\nnodes = 3", 2, "nodes", "unknown field"),
@@ -90,7 +90,7 @@ fn problems_have_line_and_key() {
             "\"load.reconnect_storm\"\nrepeat = 3\nevery = \"4s\"",
             13,
             "fault[0].at",
-            "one at a time",
+            "must not overlap",
         ),
     ];
     for (from, to, line, key, reason) in rows {
@@ -111,12 +111,12 @@ fn plan_is_determined_by_seed() {
     let mut ends: Vec<Duration> = Vec::new();
     for planned in plan(&sink, 7) {
         ends.retain(|end| *end > planned.at);
-        assert!(ends.is_empty(), "two at once");
+        assert!(ends.is_empty(), "two faults overlap");
         ends.push(planned.at + planned.length);
     }
 }
 
-/// Every fault that can be aimed is aimed at who was meant, and a majority is predicted to survive one node.
+/// Every catalog fault resolves to at least one step. Killing one node is predicted to leave a quorum.
 #[test]
 fn faults_resolve_to_selected_targets() {
     let view = ObservedCluster::synthetic(5, 10, None);
@@ -149,7 +149,7 @@ fn faults_resolve_to_selected_targets() {
     }
 }
 
-/// In a ring of five everybody hears three, itself included.
+/// In a ring of five, every node reaches three nodes, including itself.
 #[test]
 fn ring_leaves_every_node_a_majority() {
     let ring = parse(Path::new("x"), builtin::source("majority-ring").unwrap().to_owned())
@@ -169,7 +169,7 @@ fn ring_leaves_every_node_a_majority() {
     assert!(predict(&targeted, &view, &|_| 0).majority_survives);
 }
 
-/// Set-up takes 5 s and the steady phase 8 s; the fault is due 1 s later and lasts 28 s.
+/// Set-up takes 5 s and the steady phase 8 s; the fault starts 1 s later and lasts 28 s.
 #[test]
 fn misbehaving_cohort_exists_only_during_its_fault() {
     let drill = parse(Path::new("x"), builtin::source("stolen-ids").unwrap().to_owned())
@@ -188,7 +188,7 @@ fn misbehaving_cohort_exists_only_during_its_fault() {
     assert_eq!(super::temporary_device_count(&plan), 20);
 }
 
-/// Rows: whom a fault is aimed at, and whether that is refused.
+/// Each row has a fault, a target, and whether the combination is valid.
 #[test]
 fn only_client_faults_can_target_devices() {
     for (kind, on, is_valid) in [
@@ -204,8 +204,7 @@ fn only_client_faults_can_target_devices() {
     }
 }
 
-/// Rows: nodes of the cluster, one that is not as it should be, whom the fault is aimed at, and whether it
-/// is done.
+/// Each row has the cluster size, an optional unhealthy node, the target, and whether the fault is injected.
 #[test]
 fn last_copy_is_never_corrupted() {
     for (nodes, unhealthy, on, is_injected) in [

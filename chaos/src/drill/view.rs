@@ -1,4 +1,4 @@
-//! The cluster as one of its nodes sees it: what is read of `GET /api/v1/cluster`.
+//! The cluster state as reported by one node: the fields of `GET /api/v1/cluster` that drills use.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ pub struct ObservedNode {
     pub version: String,
     pub http: String,
     pub mqtt: String,
-    /// Why it is not as it should be, such as a disk that is full.
+    /// The reason the node is unhealthy, such as a full disk.
     #[serde(default)]
     pub fault: Option<String>,
 }
@@ -37,8 +37,8 @@ pub struct ObservedShard {
 }
 
 impl ObservedCluster {
-    /// A cluster that does not exist yet: what `cluster up` makes. Replicas of a shard are in zones
-    /// of their own where there are enough.
+    /// The layout that `cluster up` would create, for predictions without a running cluster. A shard's replicas are in
+    /// different zones if there are enough.
     pub fn synthetic(nodes: u16, shards: u16, zones: Option<u16>) -> Self {
         let zones = u64::from(zones.unwrap_or(nodes).clamp(1, nodes.max(1)));
         let ids: Vec<u64> = (1..=u64::from(nodes)).collect();
@@ -67,7 +67,7 @@ impl ObservedCluster {
         }
     }
 
-    /// Nodes that take no part in elections now, whatever is done to the others.
+    /// Nodes that currently cannot take part in elections.
     pub fn offline_nodes(&self) -> Vec<u64> {
         let is_participating =
             |node: &&ObservedNode| matches!(node.state.as_str(), "up" | "draining" | "leaving" | "joining");
@@ -75,7 +75,7 @@ impl ObservedCluster {
         offline.map(|node| node.id).collect()
     }
 
-    /// What is not as it should be before anything is broken, a line for each.
+    /// Health issues that exist before any fault is injected, one line each.
     pub fn health_issues(&self) -> Vec<String> {
         let nodes = self
             .nodes
@@ -91,11 +91,12 @@ impl ObservedCluster {
         let leaderless = shards
             .filter(|shard| shard.leader.is_none() || shard.fault.is_some())
             .count();
-        let shards = (leaderless > 0).then(|| format!("{leaderless} shards have no leader, or are not whole"));
+        let shards = (leaderless > 0).then(|| format!("{leaderless} shards have no leader or are degraded"));
         nodes.chain(shards).collect()
     }
 
-    /// Whether what a drill sees afterwards is its own doing: everybody is there, and everything is led.
+    /// Whether the cluster is a clean baseline for a drill: all nodes are online and undrained, and every shard has a
+    /// leader.
     pub fn is_healthy(&self) -> bool {
         let mut shards = self.shards.iter().chain(&self.catalog);
         let is_drained = self.nodes.iter().any(|node| node.state == "draining");
@@ -109,7 +110,7 @@ impl ObservedCluster {
         self.nodes.iter().map(|node| node.id).collect()
     }
 
-    /// Shards a node leads.
+    /// Number of shards that the node leads.
     pub fn led_shard_count(&self, node: u64) -> usize {
         self.shards.iter().filter(|shard| shard.leader == Some(node)).count()
     }

@@ -1,4 +1,4 @@
-//! Deletes objects from the backup of a drill's own cluster, as a wrong lifecycle rule would.
+//! Deletes objects from the backup of a drill's own cluster, as a misconfigured lifecycle rule would.
 
 use std::path::Path;
 use std::{fs, io};

@@ -1,4 +1,4 @@
-//! The certificates of a local cluster's nodes: made anew under load, and one that nobody trusts.
+//! Certificate faults in a local cluster: rotation under load, and an untrusted node certificate.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use super::{to_outcome, InjectionOutcome};
 use crate::site::{cluster_file, NodeEntry, TargetCluster, TargetClusterError};
 
-/// What stands for files that were set aside.
+/// Extension of the saved original files.
 const SAVED_EXTENSION: &str = "aside";
 
-/// Certificate and key, as `cluster up` names them.
+/// Paths of the node's certificate and key, as named by `cluster up`.
 fn files(entry: &NodeEntry) -> [PathBuf; 2] {
     ["pem", "key"].map(|extension| entry.dir.join(format!("node-{}.{extension}", entry.id)))
 }
@@ -18,7 +18,7 @@ fn saved_path(file: &Path) -> PathBuf {
     file.with_added_extension(SAVED_EXTENSION)
 }
 
-/// Every node gets one by the authority in `ca`.
+/// Issues a certificate for the node from the CA in `ca`.
 fn issue(site: &TargetCluster, ca: &Path, entry: &NodeEntry) -> Result<(), TargetClusterError> {
     let (id, ip) = (entry.id.to_string(), entry.http.ip().to_string());
     let out = entry.dir.to_string_lossy();
@@ -37,8 +37,8 @@ fn issue(site: &TargetCluster, ca: &Path, entry: &NodeEntry) -> Result<(), Targe
     site.command_at(ca, &arguments).map(drop)
 }
 
-/// As an operator does it: a new root beside the former, certificates by it, then the former goes.
-/// At each step every node trusts what the others show.
+/// Follows the documented rotation procedure: add a new root CA, issue certificates from it, then remove the old root.
+/// All nodes trust each other's certificates at every step.
 pub fn rotate(site: &TargetCluster) -> InjectionOutcome {
     let inject = || -> Result<String, TargetClusterError> {
         let ca = site.directory()?.join("ca");
@@ -50,14 +50,14 @@ pub fn rotate(site: &TargetCluster) -> InjectionOutcome {
         site.command_at(&ca, &["cert", "rotate", "--finish"])?;
         site.command(&["cluster", "reload"])?;
         Ok(format!(
-            "{} nodes have certificates by a new root, and trust no other",
+            "{} nodes have certificates from a new root CA and trust only that root",
             file.nodes.len()
         ))
     };
     to_outcome(inject())
 }
 
-/// Its own ones that lie aside.
+/// The node's certificate files that have a saved original.
 fn saved_originals(entry: &NodeEntry) -> Vec<PathBuf> {
     files(entry)
         .into_iter()
@@ -65,12 +65,11 @@ fn saved_originals(entry: &NodeEntry) -> Vec<PathBuf> {
         .collect()
 }
 
-/// The node shows a certificate by a root that nobody knows, and is started anew so that everybody
-/// sees it.
+/// Gives the node a certificate from an unknown root CA and restarts it, so that all peers see the new certificate.
 pub fn install_untrusted(site: &TargetCluster, node: u64) -> InjectionOutcome {
-    // Its own one would be overwritten by the foreign one.
+    // A second injection would overwrite the saved original with the untrusted certificate.
     if site.entry(node).is_ok_and(|entry| !saved_originals(&entry).is_empty()) {
-        return InjectionOutcome::Skipped(format!("node {node} shows a foreign certificate already"));
+        return InjectionOutcome::Skipped(format!("node {node} already has an untrusted certificate"));
     }
     let inject = || -> Result<String, TargetClusterError> {
         let entry = site.entry(node)?;
@@ -84,15 +83,15 @@ pub fn install_untrusted(site: &TargetCluster, node: u64) -> InjectionOutcome {
         let _ = fs::remove_dir_all(&untrusted_ca);
         let id = node.to_string();
         site.command(&["cluster", "stop", &id])?;
-        // It runs, and no other node talks to it: that is no failure of the command to be told.
+        // The command may fail because the node runs but no peer accepts it, which is expected.
         let _ = site.command(&["cluster", "start", &id]);
-        Ok(format!("node {node} shows a certificate that nobody trusts"))
+        Ok(format!("node {node} presents an untrusted certificate"))
     };
     to_outcome(inject())
 }
 
-/// Its own certificate is by a root that the others may trust no longer, if roots were changed
-/// meanwhile: so it gets a new one, and the former only where none can be made.
+/// Issues a new certificate, because the root CA may have been rotated since the original was saved. Restores the
+/// original only if issuing fails.
 fn reissue_or_restore(site: &TargetCluster, entry: &NodeEntry) -> Result<(), TargetClusterError> {
     let originals = saved_originals(entry);
     if originals.is_empty() {
@@ -109,7 +108,7 @@ fn reissue_or_restore(site: &TargetCluster, entry: &NodeEntry) -> Result<(), Tar
     Ok(())
 }
 
-/// A certificate that the others trust, taken over while it runs.
+/// Gives the node a trusted certificate and reloads it without a restart.
 pub fn restore_trusted(site: &TargetCluster, node: u64) -> Result<(), TargetClusterError> {
     let Ok(entry) = site.entry(node) else {
         return Ok(());
@@ -117,7 +116,7 @@ pub fn restore_trusted(site: &TargetCluster, node: u64) -> Result<(), TargetClus
     let _ = fs::remove_dir_all(entry.dir.join("strange-ca"));
     reissue_or_restore(site, &entry)?;
     let id = node.to_string();
-    // A node that does not run reads them when it starts.
+    // A stopped node loads the certificate on startup.
     site.command(&["cluster", "start", &id])?;
     site.command(&["cluster", "reload", "--node", &id]).map(drop)
 }

@@ -1,5 +1,5 @@
-//! How each deed is undone. Written to the journal before the deed is done, so that whoever finds
-//! the journal can mend what the warden could not. Undoing twice changes nothing.
+//! Cleanup actions that revert fault steps. Each is journaled before its fault is injected, so another process can
+//! finish the cleanup if the fault agent dies. All actions are idempotent.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,14 +14,14 @@ use crate::site::{HttpError, NodeHttpClient, TargetCluster, TargetClusterError};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "undo", rename_all = "snake_case")]
 pub enum CleanupAction {
-    /// SIGCONT.
+    /// Sends SIGCONT to a specific process.
     Continue {
         pid: u32,
         started: u64,
         #[serde(default)]
         node: u64,
     },
-    /// Whatever stopped state a node's process of the moment is in, it goes on.
+    /// Sends SIGCONT to the node's current process.
     ContinueNode {
         node: u64,
     },
@@ -29,9 +29,9 @@ pub enum CleanupAction {
         node: u64,
     },
     StartAll,
-    /// A new cluster out of the lost one's backup.
+    /// Restores the lost cluster from its backup.
     Restore,
-    /// Starts it, and replaces it where it cannot vouch for its data.
+    /// Starts the node, or replaces it if its data cannot be trusted.
     Repair {
         node: u64,
     },
@@ -44,25 +44,25 @@ pub enum CleanupAction {
         node: u64,
     },
     UndrainAll,
-    /// The node's own one, where another took its place.
+    /// Replaces an untrusted node certificate with a trusted one.
     Certificate {
         node: u64,
     },
     Packets {
         rules: super::PacketRules,
     },
-    /// Syncs do what they say again.
+    /// Makes syncs persist data again.
     Honest {
         mirror: PathBuf,
     },
-    /// A clock that shows the machine's time again.
+    /// Resets a clock offset to zero.
     Clock {
         file: PathBuf,
     },
     Remove {
         path: PathBuf,
     },
-    /// Ends the node, and puts its data back where it belongs.
+    /// Kills the node, moves its data directory back and starts it.
     MoveBack {
         node: u64,
         from: PathBuf,
@@ -71,7 +71,7 @@ pub enum CleanupAction {
     Unmount {
         path: PathBuf,
     },
-    /// A cluster that was made for the drill: its processes and its directory.
+    /// Kills the processes of a cluster created for the drill and deletes its directory.
     TearDown {
         dir: PathBuf,
     },
@@ -83,28 +83,28 @@ pub enum CleanupError {
     Site(#[from] TargetClusterError),
     #[error(transparent)]
     Process(#[from] ProcessError),
-    #[error("lease {lease} of node {node}: {source}")]
+    #[error("failed to delete lease {lease} on node {node}: {source}")]
     Lease {
         lease: String,
         node: u64,
         #[source]
         source: HttpError,
     },
-    #[error("undrain of node {node}: {source}")]
+    #[error("failed to undrain node {node}: {source}")]
     Undrain {
         node: u64,
         #[source]
         source: HttpError,
     },
-    #[error("packets: {0}")]
+    #[error("failed to remove packet rules: {0}")]
     Packets(String),
-    #[error("umount of {0} failed")]
+    #[error("failed to unmount {0}")]
     Unmount(PathBuf),
 }
 
 impl CleanupAction {
     /// # Errors
-    /// It could not be undone now; worth another try.
+    /// Fails if the cleanup did not complete; the caller should retry.
     pub fn run(&self, site: &TargetCluster) -> Result<(), CleanupError> {
         if self.targets_cluster() && site.is_replaced() {
             return Ok(());
@@ -127,7 +127,7 @@ impl CleanupAction {
             Self::UndrainAll => site.current_nodes().iter().try_for_each(|node| undrain(site, node.id)),
             Self::Certificate { node } => Ok(super::certificates::restore_trusted(site, *node)?),
             Self::Packets { rules } => rules.remove().map_err(CleanupError::Packets),
-            // Where the power went meanwhile, the lie went with it.
+            // The mirror no longer exists if the power was cut in the meantime.
             Self::Honest { mirror } => match crate::powercut::set_ignore_syncs(mirror, false) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                     Err(TargetClusterError::file(mirror, error).into())
@@ -145,7 +145,7 @@ impl CleanupAction {
         }
     }
 
-    /// Whether it does something to whichever cluster is there.
+    /// Whether the action applies to the cluster currently at the site, even if that cluster has been replaced.
     fn targets_cluster(&self) -> bool {
         matches!(
             self,
@@ -161,7 +161,7 @@ impl CleanupAction {
         )
     }
 
-    /// What other faults may have done that this would end.
+    /// The resources that this action restores, which would end other faults that hold them.
     pub fn restored_resources(&self, site: &TargetCluster) -> Vec<String> {
         match self {
             Self::Continue { node, .. }
@@ -182,8 +182,8 @@ impl CleanupAction {
         }
     }
 
-    /// Whether there is something to undo still after the machine was started anew: files and what the
-    /// cluster has written down. Its nodes are started by whoever starts the cluster.
+    /// Whether the action is still needed after a host reboot, because it affects files or persistent cluster state.
+    /// Restarting the nodes after a reboot is left to the operator.
     pub fn is_needed_after_reboot(&self) -> bool {
         matches!(
             self,
@@ -198,7 +198,7 @@ impl CleanupAction {
     }
 }
 
-/// A process that is gone needs nothing any more.
+/// Sends the signal. A process that has exited needs no cleanup.
 fn signal(process: ProcessHandle, signal: Signal) -> Result<(), CleanupError> {
     match process.signal(signal) {
         Err(ProcessError::Gone { .. }) => Ok(()),
@@ -207,7 +207,7 @@ fn signal(process: ProcessHandle, signal: Signal) -> Result<(), CleanupError> {
 }
 
 fn start(site: &TargetCluster, node: u64) -> Result<(), CleanupError> {
-    // A node that was removed, or replaced by another, is not missed.
+    // A node that was removed or replaced does not need to be started.
     if site.entry(node).is_err() {
         return Ok(());
     }
@@ -227,8 +227,8 @@ fn delete_lease(site: &TargetCluster, node: u64, http: &str, lease: &str) -> Res
     let client = NodeHttpClient::new(&site.token)?;
     let path = format!("/api/v1/chaos/leases/{lease}");
     match client.call("DELETE", http, &path, None, Duration::from_secs(5)) {
-        // A node that does not run has no leases, and one that does not know it has no such lease.
-        // One that does not know the token is another cluster's.
+        // A stopped node has no leases, 404 means that the lease is gone, and a node that rejects the token belongs to
+        // another cluster.
         Ok(_) | Err(HttpError::Closed(_) | HttpError::Status(401 | 403 | 404, _)) => Ok(()),
         Err(source) => Err(CleanupError::Lease {
             lease: lease.to_owned(),
@@ -240,7 +240,7 @@ fn delete_lease(site: &TargetCluster, node: u64, http: &str, lease: &str) -> Res
 
 fn undrain(site: &TargetCluster, node: u64) -> Result<(), CleanupError> {
     let client = NodeHttpClient::new(&site.token)?;
-    let mut last = HttpError::Unknown("there is no node to ask".into());
+    let mut last = HttpError::Unknown("no node is available".into());
     for target in site.current_nodes() {
         match client.post(&target.http, &format!("/api/v1/cluster/nodes/{node}/undrain")) {
             Ok(_) | Err(HttpError::Status(404, _)) => return Ok(()),
@@ -286,7 +286,7 @@ fn unmount(path: &Path) -> Result<(), CleanupError> {
     }
 }
 
-/// The directory was made for this drill alone, so whatever runs from it is the drill's.
+/// The directory was created for this drill, so every process running from it belongs to the drill.
 fn tear_down(dir: &Path) -> Result<(), CleanupError> {
     super::disaster::kill_pending_restore(&dir.join("cluster"))?;
     for _ in 0..2 {

@@ -1,12 +1,12 @@
-//! The day on which a cluster is lost as a whole, and comes back from its backup.
+//! Disaster recovery fault: loses the entire cluster and restores it from its backup.
 //!
 //! ```text
-//! cluster/  ── lost ──▶  lost/            died: when
-//!                        cluster/         restored from the depot, by `holdfast backup restore`
-//! restored.jsonl         what each restore returned to, for whoever judges
+//! cluster/  ── lost ──▶  lost/            died: time of the loss
+//!                        cluster/         restored by `holdfast backup restore`
+//! restored.jsonl                          the restore point of each restore, for the checkers
 //! ```
 //!
-//! Each step finds what former ones have done, so that an interrupted restore is simply run again.
+//! Each step detects the work of earlier steps, so an interrupted restore can be run again.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,22 +23,22 @@ use crate::process::{with_argument_below, ProcessError};
 use crate::site::{cluster_file, TargetCluster, TargetClusterError};
 
 const LOSS_TIME_FILE: &str = "died";
-/// What the restore said, once it was done.
+/// Output of the restore command, written once it has succeeded.
 const RESTORE_REPORT: &str = "restored.json";
 const RESTORE_LOG: &str = "restored.jsonl";
 
-/// A cluster that took the place of a lost one. µs since 1970.
+/// A restore that replaced a lost cluster. Times are in microseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreRecord {
     pub cluster: String,
-    /// The moment it returned to.
+    /// The restore point.
     pub moment_unix_us: u64,
     pub died_unix_us: u64,
-    /// When it was started.
+    /// When the restored cluster was started.
     pub began_unix_us: u64,
 }
 
-/// All returns of a drill's own cluster, in order.
+/// All restores of the drill's own cluster, in order.
 pub fn restores(site: &TargetCluster) -> Vec<RestoreRecord> {
     let log_path = site.dir.as_deref().map(|dir| dir.with_file_name(RESTORE_LOG));
     log_path
@@ -46,26 +46,28 @@ pub fn restores(site: &TargetCluster) -> Vec<RestoreRecord> {
         .unwrap_or_default()
 }
 
-/// Where the cluster backs up to.
+/// The directory of the cluster's backup store.
 ///
 /// # Errors
-/// Whoever lost such a cluster would have lost it for good.
+/// Fails if the drill did not start the cluster with backups, because the loss would be permanent.
 pub fn store_dir(site: &TargetCluster) -> Result<&Path, TargetClusterError> {
     site.depot.as_deref().ok_or_else(|| {
-        let reason = "only a cluster of the drill's own is lost on purpose: it starts one with cluster.backup = true";
+        let reason = "this fault requires a cluster started by the drill with cluster.backup = true";
         TargetClusterError::Unknown(reason.into())
     })
 }
 
+/// Kills all nodes.
+///
 /// # Errors
-/// Some node may live on.
+/// Fails if a node could not be killed and may still be running.
 pub fn kill_all(site: &TargetCluster) -> Result<(), TargetClusterError> {
     let nodes = site.current_nodes();
     let processes: Vec<_> = nodes
         .iter()
         .filter_map(|node| Some((node.id, site.process(node.id).ok()?)))
         .collect();
-    // All signals before any wait: they go at once.
+    // Send all signals before waiting, so that the nodes die simultaneously.
     for (node, process) in &processes {
         let killed = process.signal(Signal::SIGKILL);
         killed.map_err(|source| TargetClusterError::Process { node: *node, source })?;
@@ -91,17 +93,17 @@ pub fn lose_cluster(site: &TargetCluster) -> InjectionOutcome {
         write(&dir.join(LOSS_TIME_FILE), died.to_string().as_bytes())?;
         fs::rename(dir, lost(dir)).map_err(|error| TargetClusterError::file(dir, error))?;
         Ok(format!(
-            "{nodes} nodes and their data are gone; {} is left",
+            "{nodes} nodes and their data were lost; only the backup in {} remains",
             store.display()
         ))
     };
     to_outcome(inject())
 }
 
-/// A new cluster in place of the lost one, with its ports and its operator's token.
+/// Replaces the lost cluster with one restored from backup, with the same ports and operator token.
 ///
 /// # Errors
-/// It could not be restored or started now.
+/// Fails if the cluster could not be restored or started.
 pub fn restore(site: &TargetCluster) -> Result<(), TargetClusterError> {
     let (dir, store) = (site.directory()?, store_dir(site)?);
     let lost = lost(dir);
@@ -124,10 +126,10 @@ pub fn restore(site: &TargetCluster) -> Result<(), TargetClusterError> {
     }
 }
 
-/// Ends a restore whose warden was killed.
+/// Kills a restore process left behind by a killed fault agent.
 ///
 /// # Errors
-/// It goes on.
+/// Fails if the process could not be killed.
 pub fn kill_pending_restore(dir: &Path) -> Result<(), TargetClusterError> {
     let Some((root, name)) = dir.parent().zip(dir.file_name().and_then(|name| name.to_str())) else {
         return Ok(());
@@ -142,7 +144,7 @@ pub fn kill_pending_restore(dir: &Path) -> Result<(), TargetClusterError> {
     Ok(())
 }
 
-/// Returns what the command reported.
+/// Runs `holdfast backup restore` and returns its JSON report.
 fn run_restore(
     site: &TargetCluster,
     (dir, lost): (&Path, &Path),
@@ -180,10 +182,10 @@ fn run_restore(
         ],
     )?;
     let report = output.find("{\n").map(|at| output[at..].to_owned());
-    report.ok_or_else(|| TargetClusterError::Unknown(format!("holdfast backup restore reported nothing: {output}")))
+    report.ok_or_else(|| TargetClusterError::Unknown(format!("holdfast backup restore printed no report: {output}")))
 }
 
-/// A depot holds the backups of all clusters that took one another's place.
+/// Finds the backup history of `cluster`. The store also holds the histories of the clusters that it replaced.
 fn find_history(store_dir: &Path, cluster: &str) -> Result<String, TargetClusterError> {
     let entries = fs::read_dir(store_dir).map_err(|error| TargetClusterError::file(store_dir, error))?;
     let names = entries
@@ -193,7 +195,7 @@ fn find_history(store_dir: &Path, cluster: &str) -> Result<String, TargetCluster
     found.ok_or_else(|| TargetClusterError::Unknown(format!("{} has no backup of {cluster}", store_dir.display())))
 }
 
-/// What people go on with: the operator's token, and the nodes' logs with both lives.
+/// Copies the operator token and the node logs from the lost cluster, so that the logs cover both clusters.
 fn copy_token_and_logs(dir: &Path, lost: &Path) -> Result<(), TargetClusterError> {
     let copy = |from: &Path, to: &Path| match fs::copy(from, to) {
         Ok(_) => Ok(()),
@@ -234,7 +236,7 @@ fn read(path: &Path) -> Result<String, TargetClusterError> {
     fs::read_to_string(path).map_err(|error| TargetClusterError::file(path, error))
 }
 
-/// There as a whole or not at all.
+/// Writes the file atomically.
 fn write(path: &Path, bytes: &[u8]) -> Result<(), TargetClusterError> {
     let next = path.with_extension("new");
     let written = fs::write(&next, bytes).and_then(|()| fs::rename(&next, path));

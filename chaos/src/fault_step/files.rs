@@ -1,4 +1,4 @@
-//! Files, disks and the power.
+//! Fault steps for files, disks, power loss and startup clock offsets.
 
 use std::fs;
 use std::io::Write;
@@ -12,12 +12,12 @@ use crate::corruption::{self, FileCorruption};
 use crate::powercut::{self, PowerCutLoss, UnsyncedDataModel};
 use crate::site::{TargetCluster, TargetClusterError};
 
-/// How old an older copy is at least.
+/// Minimum age of the stale copy of a data directory.
 const STALE_COPY_AGE: Duration = Duration::from_secs(3);
-/// A small disk is filled to the last of these.
+/// Size of each write when filling the small file system.
 const FILL_STEP: usize = 1 << 20;
 
-/// Where the data of a node goes for a while, and where it belongs.
+/// Returns the temporary and the normal location of a node's data directory.
 pub fn data_paths(site: &TargetCluster, node: u64) -> Result<(PathBuf, PathBuf), TargetClusterError> {
     let dir = site.entry(node)?.dir;
     Ok((dir.join("data.aside"), dir.join("data")))
@@ -33,9 +33,11 @@ pub fn empty_disk(site: &TargetCluster, node: u64) -> InjectionOutcome {
         }
         fs::rename(&to, &from).map_err(|error| TargetClusterError::file(&to, error))?;
         match site.command(&["cluster", "start", &node.to_string()]) {
-            Err(TargetClusterError::Command { .. }) => Ok(format!("node {node} was refused with an empty directory")),
+            Err(TargetClusterError::Command { .. }) => {
+                Ok(format!("node {node} refused to start with an empty directory"))
+            }
             Err(other) => Err(other),
-            // It runs and does not take part: that is for the checkers to see.
+            // The node started; the checkers verify that it does not participate.
             Ok(output) => Ok(format!(
                 "node {node} was started with an empty directory: {}",
                 output.trim()
@@ -45,13 +47,13 @@ pub fn empty_disk(site: &TargetCluster, node: u64) -> InjectionOutcome {
     to_outcome(inject())
 }
 
-/// A graceful stop first, so that what is stored lies in files.
+/// Stops the node gracefully, so that all its data is in files, and returns its data directory.
 fn stop_node(site: &TargetCluster, node: u64) -> Result<PathBuf, TargetClusterError> {
     site.command(&["cluster", "stop", &node.to_string()])?;
     Ok(site.entry(node)?.dir.join("data"))
 }
 
-/// What came of starting the node, in a line. It may refuse: that is its right.
+/// Starts the node and returns the first line of the result. A refusal to start is valid behavior.
 fn try_start_node(site: &TargetCluster, node: u64) -> String {
     let output = site.command(&["cluster", "start", &node.to_string()]);
     first_line(&output.unwrap_or_else(|error| error.to_string()))
@@ -62,16 +64,16 @@ pub fn corrupt_store(site: &TargetCluster, node: u64, part: &str, corruption: Fi
         let store = stop_node(site, node)?.join(part);
         let output =
             corruption::corrupt(&store, corruption).map_err(|error| TargetClusterError::file(&store, error))?;
-        // It may refuse to start, run without taking part, or mend itself: all are its right.
+        // The node may refuse to start, quarantine itself or repair itself; all are valid.
         let start_result = try_start_node(site, node);
-        // What is damaged and not looked at would wait for the next reader.
+        // Trigger a scrub, because otherwise the corruption stays undetected until the data is next read.
         let client = super::http(site)?;
         if let Some(target) = site.current_nodes().first() {
             let _ = client.post(&target.http, &format!("/api/v1/cluster/nodes/{node}/scrub"));
         }
         Ok(format!("{output}; {start_result}"))
     };
-    // Also where nothing was found to damage: the node was stopped, and the undoing starts it again.
+    // Cleanup also runs if there was no file to corrupt, because the node was stopped and must be restarted.
     to_outcome(inject())
 }
 
@@ -87,7 +89,7 @@ pub fn old_copy(site: &TargetCluster, node: u64) -> InjectionOutcome {
         fs::rename(&older, &data).map_err(|error| TargetClusterError::file(&data, error))?;
         let start_result = try_start_node(site, node);
         Ok(format!(
-            "node {node} has its directory of {} s ago; {start_result}",
+            "node {node} has a copy of its directory from {} s ago; {start_result}",
             STALE_COPY_AGE.as_secs()
         ))
     };
@@ -97,13 +99,13 @@ pub fn old_copy(site: &TargetCluster, node: u64) -> InjectionOutcome {
 pub fn filler_path(site: &TargetCluster) -> Result<PathBuf, TargetClusterError> {
     let disk = site.disk.as_ref().ok_or_else(|| {
         TargetClusterError::Unknown(
-            "there is no small disk to fill; the drill mounts one, as root, with cluster.disk_mib = 512".into(),
+            "there is no small disk to fill; set cluster.disk_mib = 512 and run the drill as root to mount one".into(),
         )
     })?;
     Ok(disk.join("holdfast-chaos-filler"))
 }
 
-/// Bounded by the small disk it is on.
+/// Writes a filler file until the drill's small file system is full.
 pub fn fill(site: &TargetCluster) -> InjectionOutcome {
     let inject = || -> Result<String, TargetClusterError> {
         let path = filler_path(site)?;
@@ -116,7 +118,7 @@ pub fn fill(site: &TargetCluster) -> InjectionOutcome {
         let block = vec![0; FILL_STEP];
         while file.write_all(&block).is_ok() {}
         let bytes = file.metadata().map_err(failed)?.len();
-        Ok(format!("{} MiB, to the last", bytes >> 20))
+        Ok(format!("disk filled with {} MiB", bytes >> 20))
     };
     to_outcome(inject())
 }
@@ -132,12 +134,12 @@ pub fn mount(path: &Path, bytes: u64) -> InjectionOutcome {
         Ok(status) if status.success() => {
             InjectionOutcome::Installed(format!("{} MiB at {}", bytes >> 20, path.display()))
         }
-        Ok(_) => InjectionOutcome::Skipped("a file system cannot be mounted here: it takes root".into()),
-        Err(error) => InjectionOutcome::Skipped(format!("mount: {error}")),
+        Ok(_) => InjectionOutcome::Skipped("failed to mount a file system: root is required".into()),
+        Err(error) => InjectionOutcome::Skipped(format!("failed to run mount: {error}")),
     }
 }
 
-/// Whoever believes its disk finds out when the power of the node goes.
+/// Turns the node's syncs into no-ops, then cuts its power, so that it loses data it believed to be durable.
 pub fn ignore_syncs(site: &TargetCluster, node: u64) -> InjectionOutcome {
     let inject = || -> Result<String, TargetClusterError> {
         let mirror = mirror(site, node)?;
@@ -151,7 +153,7 @@ pub fn ignore_syncs(site: &TargetCluster, node: u64) -> InjectionOutcome {
             .map_err(|error| TargetClusterError::Unknown(error.to_string()))?
             .ignored_syncs;
         if ignored_syncs == 0 {
-            let reason = format!("node {node} synced nothing meanwhile, so that no lie was told");
+            let reason = format!("node {node} issued no syncs during the fault, so it had no effect");
             return Err(TargetClusterError::Unknown(reason));
         }
         let dir = site.entry(node)?.dir;
@@ -159,19 +161,20 @@ pub fn ignore_syncs(site: &TargetCluster, node: u64) -> InjectionOutcome {
             .map_err(|error| TargetClusterError::Unknown(error.to_string()))?;
         let start_result = try_start_node(site, node);
         Ok(format!(
-            "{ignored_syncs} syncs were lies, and {} bytes are gone; {start_result}",
+            "{ignored_syncs} syncs were ignored and {} bytes were lost; {start_result}",
             lost.bytes
         ))
     };
     to_outcome(inject())
 }
 
+/// Path of the node's clock offset file.
+///
 /// # Errors
-/// The nodes do not run under the library.
+/// Fails if the clock library is not preloaded into the nodes.
 pub fn clock(site: &TargetCluster, node: u64) -> Result<PathBuf, TargetClusterError> {
     let clocks = site.clocks.as_ref().ok_or_else(|| {
-        let reason =
-            "the nodes have no clocks of their own; the drill starts such a cluster itself with cluster.clocks = {}";
+        let reason = "per-node clocks are not enabled; let the drill start the cluster with cluster.clocks = {}";
         TargetClusterError::Unknown(reason.into())
     })?;
     Ok(clocks::file(clocks, node))
@@ -182,7 +185,7 @@ pub fn clock_at_start(site: &TargetCluster, node: u64, ms: i64) -> InjectionOutc
         let file = clock(site, node)?;
         stop_node(site, node)?;
         clocks::set(&file, ms).map_err(|error| TargetClusterError::file(&file, error))?;
-        // It may refuse, or find nobody who believes its certificate: both are its right.
+        // The node may refuse to start, or peers may reject its certificate; both are valid.
         let start_result = try_start_node(site, node);
         Ok(format!(
             "the clock of node {node} is off by {:.1} s; {start_result}",
@@ -192,11 +195,14 @@ pub fn clock_at_start(site: &TargetCluster, node: u64, ms: i64) -> InjectionOutc
     to_outcome(inject())
 }
 
+/// The node's mirror directory, which tracks synced data.
+///
 /// # Errors
-/// The nodes do not run under the library.
+/// Fails if the power-cut library is not preloaded into the nodes.
 pub fn mirror(site: &TargetCluster, node: u64) -> Result<PathBuf, TargetClusterError> {
     let shim = site.mirror.as_ref().ok_or_else(|| {
-        let reason = "the nodes do not run under the library that knows what was synced; the drill starts such a cluster itself with cluster.power = true";
+        let reason =
+            "sync tracking is not enabled on the nodes; let the drill start the cluster with cluster.power = true";
         TargetClusterError::Unknown(reason.into())
     })?;
     Ok(powercut::mirror(shim, node))
@@ -214,7 +220,8 @@ pub fn power_cut(site: &TargetCluster, torn_seed: Option<u64>) -> InjectionOutco
             lost.add(cut.map_err(|error| TargetClusterError::Unknown(error.to_string()))?);
         }
         Ok(format!(
-            "{} nodes; {} unsynced bytes, {} of {} pages written over and {} names are gone, {} names are back",
+            "{} nodes; lost {} unsynced bytes, {} of {} overwritten pages and {} directory entries; {} removed \
+             entries reappeared",
             nodes.len(),
             lost.bytes,
             lost.pages_lost,

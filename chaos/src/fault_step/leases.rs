@@ -1,5 +1,5 @@
-//! Fault leases inside the nodes, over their HTTP API. A node that does not allow drills says so,
-//! and then nothing was done.
+//! Manages fault leases inside the nodes through their HTTP API. If a node does not allow drills, it rejects the
+//! request and the fault is skipped.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use super::{http, CleanupAction, InjectionOutcome};
 use crate::site::{HttpError, TargetCluster, TargetClusterError};
 
 const DEADLINE: Duration = Duration::from_secs(5);
-/// Of the disk's faults, those that no node ends of.
+/// Disk faults that never make a node exit.
 const NON_FATAL_DISK_FAULTS: [&str; 3] = ["disk.latency", "disk.stall", "disk.full"];
 
 pub fn delete_cleanup(site: &TargetCluster, node: u64, lease: &str) -> Result<CleanupAction, TargetClusterError> {
@@ -20,11 +20,11 @@ pub fn delete_cleanup(site: &TargetCluster, node: u64, lease: &str) -> Result<Cl
     })
 }
 
-/// How a node is there again that may have ended of `fault`. By address nobody could start it, and a
-/// supervisor leaves a node alone whose disk has failed.
+/// The cleanup that restarts a node that may exit because of `fault`. The drill cannot restart a node that it knows
+/// only by address, and a process supervisor does not restart a node after a disk failure.
 ///
 /// # Errors
-/// It would stay away, so it must not be done.
+/// Fails if the node could stay down, in which case the fault must not be injected.
 pub fn restart_cleanup(
     site: &TargetCluster,
     node: u64,
@@ -34,9 +34,9 @@ pub fn restart_cleanup(
         Some(_) => Ok(Some(CleanupAction::Start { node })),
         None if NON_FATAL_DISK_FAULTS.iter().any(|kind| fault["kind"] == *kind) => Ok(None),
         None => {
-            let reason = "it is known by address only, and nobody here could start it again";
+            let reason = "the drill knows it only by address and could not restart it";
             Err(TargetClusterError::Unknown(format!(
-                "node {node} may end of it; {reason}"
+                "this fault may make node {node} exit; {reason}"
             )))
         }
     }
@@ -53,12 +53,14 @@ pub fn put(site: &TargetCluster, node: u64, lease: &str, fault: &Value, ttl_ms: 
                     InjectionOutcome::Skipped(format!("node {node} does not allow drills: {reason}"))
                 }
                 Err(HttpError::Status(404, _)) => {
-                    InjectionOutcome::Skipped(format!("node {node} knows no fault leases"))
+                    InjectionOutcome::Skipped(format!("node {node} does not support fault leases"))
                 }
                 Err(HttpError::Status(status, reason)) => {
-                    InjectionOutcome::Skipped(format!("node {node} refuses ({status}): {reason}"))
+                    InjectionOutcome::Skipped(format!("node {node} rejected the lease ({status}): {reason}"))
                 }
-                Err(HttpError::Closed(_)) => InjectionOutcome::Skipped(format!("node {node} does not listen")),
+                Err(HttpError::Closed(_)) => {
+                    InjectionOutcome::Skipped(format!("node {node} is not accepting connections"))
+                }
                 Err(HttpError::Unknown(reason)) => InjectionOutcome::Indeterminate(format!("node {node}: {reason}")),
             },
         )
@@ -74,8 +76,8 @@ pub fn delete(site: &TargetCluster, node: u64, lease: &str) -> Result<(), Target
         .map_err(|error| TargetClusterError::Unknown(error.to_string()))
 }
 
-/// How often a lease acted that is over. `None`: its node was started anew, or does not answer.
-/// `began`: whatever of this name ended before was somebody else's.
+/// How often a finished lease was triggered. Returns `None` if its node restarted or does not respond. Leases of the
+/// same name that ended before `started_at` are ignored.
 pub fn hits(site: &TargetCluster, node: u64, lease: &str, started_at: Instant) -> Option<u64> {
     let address = site.node(node).ok()?.http;
     let client = http(site).ok()?;

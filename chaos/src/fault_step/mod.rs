@@ -1,8 +1,8 @@
-//! What the warden does, one deed at a time: its undoing first, then the deed, then what has to be
-//! repeated while it lasts.
+//! Fault steps, the units of work of the fault agent. For each step, the agent first journals its cleanup, then injects
+//! it, then repeats any periodic action until it is healed.
 //!
-//! A fault of the catalogue is one deed or several (a partition is a lease on each node). A deed
-//! names its node; who that is was decided by whoever ordered it.
+//! A catalog fault consists of one or more steps (a partition is one lease per node). Each step names a concrete node,
+//! which the drill runner has already selected.
 
 mod backup_loss;
 mod certificates;
@@ -57,14 +57,14 @@ pub enum FaultStep {
     EmptyDisk {
         node: u64,
     },
-    /// A lease inside the node; renewed while it lasts. `restarts`: the node may end of it.
+    /// A lease inside the node, renewed while the fault is active. `restarts`: the fault may make the node exit.
     Lease {
         node: u64,
         lease: String,
         fault: Value,
         restarts: bool,
     },
-    /// A lease that comes and goes.
+    /// A lease that is repeatedly created and deleted.
     Flap {
         node: u64,
         lease: String,
@@ -75,11 +75,11 @@ pub enum FaultStep {
         node: u64,
         name: String,
         toxic: Toxic,
-        /// Which devices it falls on; `None`: all that come through this node.
+        /// The affected devices; `None` selects all that connect through this node.
         #[serde(default)]
         only: Option<DeviceFilter>,
     },
-    /// What the kernel does to packets of a node.
+    /// Kernel-level faults in a node's packets.
     Packets {
         node: u64,
         name: String,
@@ -99,15 +99,15 @@ pub enum FaultStep {
     PowerCut {
         torn_seed: Option<u64>,
     },
-    /// All nodes and all their data.
+    /// Loses all nodes and all their data.
     LoseAll,
-    /// Every full backup in the store.
+    /// Deletes every full backup in the store.
     DeleteFullBackups,
-    /// Syncs that do nothing, and then no power.
+    /// Turns syncs into no-ops, then cuts the node's power.
     SyncLies {
         node: u64,
     },
-    /// Stopped, and started with a clock that is off.
+    /// Restarts the node with a clock offset.
     ClockAtStart {
         node: u64,
         ms: i64,
@@ -122,31 +122,31 @@ pub enum FaultStep {
     },
     TwoChanges,
     Scrub,
-    /// Another version of the program; `back`: the one with which the cluster began.
+    /// Restarts the node with another binary. `back`: use the one that the cluster was started with.
     Upgrade {
         node: u64,
         back: bool,
     },
-    /// New certificates for everybody, by a new root.
+    /// Issues new certificates to all nodes from a new root CA.
     Recertify,
-    /// A certificate that no other node trusts.
+    /// Gives the node a certificate that no other node trusts.
     Foreign {
         node: u64,
     },
-    /// Flushes, and purges the log, again and again.
+    /// Repeatedly flushes the state and purges the log.
     Flush {
         node: u64,
     },
-    /// A small file system for the drill's cluster.
+    /// Mounts a small file system for the drill's cluster.
     Mount {
         path: PathBuf,
         bytes: u64,
     },
-    /// The drill's own cluster: undone, it never was.
+    /// Registers the drill's own cluster, so that cleanup tears it down.
     Own {
         dir: PathBuf,
     },
-    /// What the fleet does by itself, or nobody can do here.
+    /// A fault that the simulated fleet injects, so the agent has nothing to do.
     Elsewhere,
     Impossible {
         why: String,
@@ -154,7 +154,7 @@ pub enum FaultStep {
 }
 
 impl FaultStep {
-    /// The node that has less than it had, for good, and gets it from others.
+    /// The node that permanently loses data in this step and must recover it from other replicas, if any.
     pub fn data_loss_node(&self) -> Option<u64> {
         match self {
             Self::Damage { node, .. } | Self::OldCopy { node } | Self::SyncLies { node } => Some(*node),
@@ -162,7 +162,8 @@ impl FaultStep {
         }
     }
 
-    /// What is not as it was for as long as this lasts, so that no other fault's undoing may end it.
+    /// The resources that this step keeps in a faulty state. The cleanup of another fault must not restore them while
+    /// this step is active.
     pub fn held_resources(&self, site: &TargetCluster) -> Vec<String> {
         match self {
             Self::Kill { node }
@@ -190,14 +191,14 @@ fn drain_resource(node: u64) -> String {
     format!("drain of node {node}")
 }
 
-/// Whether two things are one, or one of them is all of the kind.
+/// Whether two resource names are equal, or one is a wildcard that matches the other.
 pub fn resources_overlap(one: &str, other: &str) -> bool {
     let all_of = |all: &str, other: &str| all.strip_suffix('*').is_some_and(|kind| other.starts_with(kind));
     one == other || all_of(one, other) || all_of(other, one)
 }
 
-/// Leases of several wardens never have one name, so that none ends or replaces another's. What they draw
-/// by chance is as if they had the name they were given.
+/// Appends a per-process suffix to the lease name, so that concurrent fault agents never delete or replace each other's
+/// leases. The random seed is still derived from the original name.
 fn with_unique_lease_name(mut step: FaultStep) -> FaultStep {
     if let FaultStep::Lease { lease, fault, .. } | FaultStep::Flap { lease, fault, .. } = &mut step {
         if fault.get("seed").is_none() {
@@ -208,7 +209,7 @@ fn with_unique_lease_name(mut step: FaultStep) -> FaultStep {
     step
 }
 
-/// This process among all of all machines.
+/// An ID for this process that is unique across hosts.
 fn agent_id() -> u64 {
     let started = crate::process::ProcessHandle::from_pid(std::process::id()).map_or(0, |own| own.started_ticks());
     salt(&format!(
@@ -218,15 +219,15 @@ fn agent_id() -> u64 {
     ))
 }
 
-/// How the injection of a fault ended.
+/// The result of injecting a fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", content = "why", rename_all = "snake_case")]
 pub enum InjectionOutcome {
-    /// With what there is to say of it.
+    /// The fault was injected. Contains a description.
     Installed(String),
-    /// Nothing was done.
+    /// Nothing was changed. Contains the reason.
     Skipped(String),
-    /// It may have been done. It is undone all the same.
+    /// The fault may have been injected, so its cleanup runs anyway.
     Indeterminate(String),
 }
 
@@ -246,27 +247,27 @@ impl InjectionOutcome {
     }
 }
 
-/// What deeds need.
+/// Resources shared by all fault steps.
 pub struct StepContext {
     pub site: TargetCluster,
     pub proxies: Arc<Proxies>,
 }
 
-/// A deed under way.
+/// A fault step in progress.
 pub struct ActiveStep {
     step: FaultStep,
     context: Arc<StepContext>,
-    /// For deeds that alternate: which way it is now.
+    /// For alternating steps: whether the fault is currently on.
     on: bool,
     turn: usize,
-    /// For packets: what was planned, and will be undone.
+    /// For packet faults: the planned rules, which cleanup removes.
     rules: Option<PacketRules>,
     started_at: Instant,
-    /// For toxics that are over: how often they acted.
+    /// For finished proxy faults: how often they were triggered.
     hits: Option<u64>,
 }
 
-/// Leases inside nodes are short, and renewed: when this host dies, they end soon.
+/// Leases are short and renewed periodically, so they expire soon if this host fails.
 const LEASE_MS: u64 = 10_000;
 const RENEW_EVERY: Duration = Duration::from_secs(3);
 const FLUSH_EVERY: Duration = Duration::from_millis(300);
@@ -284,10 +285,10 @@ impl ActiveStep {
         }
     }
 
-    /// How it will be undone; to be journaled before [`ActiveStep::inject`].
+    /// Plans the cleanup actions, which must be journaled before [`ActiveStep::inject`].
     ///
     /// # Errors
-    /// It cannot be done here; nothing was done.
+    /// Fails if the step is not possible on this cluster. Nothing has been changed.
     pub fn plan_cleanup(&mut self) -> Result<Vec<CleanupAction>, TargetClusterError> {
         let site = &self.context.site;
         let local = |cleanup: Vec<CleanupAction>| site.directory().map(|_| cleanup);
@@ -378,7 +379,7 @@ impl ActiveStep {
         }
     }
 
-    /// Does it.
+    /// Injects the fault.
     pub fn inject(&mut self) -> InjectionOutcome {
         let context = self.context.clone();
         let site = &context.site;
@@ -400,9 +401,9 @@ impl ActiveStep {
                 toxic,
                 only,
             } => match context.proxies.set(node, &name, toxic, only) {
-                true => InjectionOutcome::Installed("the proxy in front of it".into()),
+                true => InjectionOutcome::Installed("set on the node's proxy".into()),
                 false => InjectionOutcome::Skipped(
-                    "there is no proxy in front of this node: only a drill's own fleet goes through one".into(),
+                    "this node has no proxy: only a fleet run by the drill connects through one".into(),
                 ),
             },
             FaultStep::Packets {
@@ -413,7 +414,7 @@ impl ActiveStep {
                 ..
             } => match &self.rules {
                 Some(rules) => rules.install(site, node, (between, direction), fate),
-                None => InjectionOutcome::Skipped("nobody has planned how to undo it".into()),
+                None => InjectionOutcome::Skipped("no cleanup was planned for this fault".into()),
             },
             FaultStep::Damage { node, part, how } => files::corrupt_store(site, node, &part, how),
             FaultStep::OldCopy { node } => files::old_copy(site, node),
@@ -437,19 +438,19 @@ impl ActiveStep {
             FaultStep::Foreign { node } => certificates::install_untrusted(site, node),
             FaultStep::Flush { node } => operator::flush(site, node),
             FaultStep::Mount { path, bytes } => files::mount(&path, bytes),
-            FaultStep::Own { .. } => InjectionOutcome::Installed("this drill's own cluster".into()),
-            FaultStep::Elsewhere => InjectionOutcome::Installed("the fleet does it".into()),
+            FaultStep::Own { .. } => InjectionOutcome::Installed("cluster started by the drill".into()),
+            FaultStep::Elsewhere => InjectionOutcome::Installed("injected by the simulated fleet".into()),
             FaultStep::Impossible { why } => InjectionOutcome::Skipped(why),
         }
     }
 
-    /// What has to be done again and again while it lasts; returns when next. `None`: nothing.
+    /// Runs the step's periodic action and returns the delay until the next one, or `None` if the step has none.
     pub fn tick(&mut self) -> Option<Duration> {
         let context = self.context.clone();
         let site = &context.site;
         match &self.step {
             FaultStep::Lease { node, lease, fault, .. } => {
-                // A node that was started anew has forgotten it; a renewal puts it there again.
+                // Leases do not survive a node restart; the renewal recreates the lease.
                 let _ = leases::put(site, *node, lease, fault, LEASE_MS);
                 Some(RENEW_EVERY)
             }
@@ -491,7 +492,7 @@ impl ActiveStep {
         }
     }
 
-    /// When [`ActiveStep::tick`] is first due.
+    /// Delay until the first call of [`ActiveStep::tick`].
     pub fn first_tick_delay(&self) -> Option<Duration> {
         match &self.step {
             FaultStep::Lease { .. } => Some(RENEW_EVERY),
@@ -503,7 +504,8 @@ impl ActiveStep {
         }
     }
 
-    /// What is undone in this process: proxies end with it anyway.
+    /// Clears the step's in-process state. Proxy faults need no journaled cleanup, because the proxies exit with this
+    /// process.
     pub fn release(&mut self) {
         if let FaultStep::Toxic { name, .. } = &self.step {
             self.hits = Some(self.context.proxies.hits(name));
@@ -511,7 +513,8 @@ impl ActiveStep {
         }
     }
 
-    /// How often it acted, once it is undone. `None`: nobody counts, or who did was started anew.
+    /// How often the fault was triggered; available after cleanup. `None` if it is not counted or the counting node
+    /// restarted.
     pub fn hits(&self) -> Option<u64> {
         match &self.step {
             FaultStep::Lease { node, lease, .. } | FaultStep::Flap { node, lease, .. } => {
@@ -522,7 +525,7 @@ impl ActiveStep {
     }
 }
 
-/// What came of a step that either works or says why not.
+/// Converts a step's result to an outcome. An error is indeterminate, because the step may have been partly applied.
 fn to_outcome(result: Result<String, TargetClusterError>) -> InjectionOutcome {
     match result {
         Ok(description) => InjectionOutcome::Installed(description),
@@ -530,7 +533,7 @@ fn to_outcome(result: Result<String, TargetClusterError>) -> InjectionOutcome {
     }
 }
 
-/// Ends of logs are for the directory of the verdict, not for a table.
+/// Shortens an error to one line for the report table. Full log excerpts belong in the verdict's directory.
 fn to_single_line(text: &str) -> String {
     let line = text.lines().map(str::trim).collect::<Vec<_>>().join("; ");
     line.chars().take(300).collect()

@@ -1,12 +1,13 @@
-//! What operators do, through the commands and the API that people use.
+//! Fault steps that perform administrative operations through the public CLI and API.
 
 use super::{http, to_outcome, InjectionOutcome};
 use crate::site::{HttpError, TargetCluster, TargetClusterError};
 
-/// Asks the nodes in turn; one that does not listen did nothing.
+/// Posts to each node in turn until one accepts the connection. Retrying is safe, because a refused connection has no
+/// effect.
 fn post(site: &TargetCluster, path: &str) -> Result<serde_json::Value, HttpError> {
     let client = http(site).map_err(|error| HttpError::Unknown(error.to_string()))?;
-    let mut last = HttpError::Unknown("there is no node to ask".into());
+    let mut last = HttpError::Unknown("no node is available".into());
     for node in site.current_nodes() {
         match client.post(&node.http, path) {
             Err(error @ HttpError::Closed(_)) => last = error,
@@ -16,7 +17,7 @@ fn post(site: &TargetCluster, path: &str) -> Result<serde_json::Value, HttpError
     Err(last)
 }
 
-/// What a refusal means. A node that says 504 does not know whether it was done, and then it is undone.
+/// Maps an HTTP error to an outcome. After a 504 the operation may have been applied, so its cleanup must run.
 pub(super) fn error_outcome(error: &HttpError) -> InjectionOutcome {
     match error {
         HttpError::Unknown(_) | HttpError::Status(504, _) => InjectionOutcome::Indeterminate(error.to_string()),
@@ -31,11 +32,11 @@ pub fn drain(site: &TargetCluster, node: u64) -> InjectionOutcome {
     }
 }
 
-/// Drains the next node and takes the mark of the one before away, so that leaderships wander.
+/// Undrains the previous node and drains the next one, so that leadership keeps moving.
 pub fn shuffle(site: &TargetCluster, turn: &mut usize) -> InjectionOutcome {
     let nodes = site.current_nodes();
     if nodes.is_empty() {
-        return InjectionOutcome::Skipped("there is no node".into());
+        return InjectionOutcome::Skipped("no node is available".into());
     }
     let before = nodes[(*turn + nodes.len() - 1) % nodes.len()].id;
     let next = nodes[*turn % nodes.len()].id;
@@ -50,7 +51,9 @@ pub fn add(site: &TargetCluster) -> InjectionOutcome {
 
 pub fn remove_readd(site: &TargetCluster, node: u64) -> InjectionOutcome {
     if site.current_nodes().len() < 4 {
-        return InjectionOutcome::Skipped("removing one of three nodes leaves too few for three replicas".into());
+        return InjectionOutcome::Skipped(
+            "removing a node requires at least four nodes, to keep three replicas".into(),
+        );
     }
     let replace = || -> Result<String, TargetClusterError> {
         let removed = site.command(&["cluster", "remove", &node.to_string()])?;
@@ -65,9 +68,12 @@ pub fn two_changes(site: &TargetCluster) -> InjectionOutcome {
     let second = std::thread::spawn(move || second_site.command_concurrent(&["cluster", "rebalance", "--no-wait"]));
     let added = site.command(&["cluster", "add"]);
     let other = match second.join() {
-        Ok(Ok(_)) => "the other was taken".to_owned(),
-        Ok(Err(error)) => format!("the other was refused: {}", first_line(&error.to_string())),
-        Err(_) => "the other panicked".to_owned(),
+        Ok(Ok(_)) => "the concurrent rebalance was accepted".to_owned(),
+        Ok(Err(error)) => format!(
+            "the concurrent rebalance was rejected: {}",
+            first_line(&error.to_string())
+        ),
+        Err(_) => "the concurrent rebalance panicked".to_owned(),
     };
     to_outcome(added.map(|output| format!("{}; {other}", first_line(&output))))
 }
@@ -90,12 +96,12 @@ pub fn scrub(site: &TargetCluster) -> InjectionOutcome {
             Err(error) => return error_outcome(&error),
         }
     }
-    InjectionOutcome::Installed(format!("nodes {} read everything they have", node_ids.join(", ")))
+    InjectionOutcome::Installed(format!("nodes {} are scrubbing their data", node_ids.join(", ")))
 }
 
 pub fn flush(site: &TargetCluster, node: u64) -> InjectionOutcome {
     match post(site, &format!("/api/v1/cluster/nodes/{node}/flush")) {
-        Ok(_) => InjectionOutcome::Installed(format!("node {node} flushes, and lets its log go, again and again")),
+        Ok(_) => InjectionOutcome::Installed(format!("node {node} repeatedly flushes its state and purges its log")),
         Err(error) => error_outcome(&error),
     }
 }

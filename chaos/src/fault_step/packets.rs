@@ -1,6 +1,8 @@
-//! The kernel's own network: packets that are lost, refused, late, repeated, swapped or paced, by
-//! nftables and `tc`. Only in a network namespace of the drill's own, where each node has an
-//! address: nobody else's packets are within reach, and all of it vanishes with the namespace.
+//! Packet-level faults injected with nftables and `tc`: loss, rejection, delay, duplication, reordering, corruption and
+//! rate limits.
+//!
+//! They require the drill's own network namespace, in which each node has its own address. No other traffic can be
+//! affected, and all rules are deleted with the namespace.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -11,14 +13,14 @@ use serde::{Deserialize, Serialize};
 use super::{CleanupAction, InjectionOutcome};
 use crate::site::{TargetCluster, TargetClusterError};
 
-/// Where clients of a drill come from.
+/// Source address of the drill's clients.
 const CLIENTS: &str = "127.0.0.1";
-/// The tree of classes that paces and delays; whatever is in no class passes as ever.
+/// Root of the `tc` class tree for rate limits and delays. Unclassified traffic is not affected.
 const ROOT: &str = "1:";
-/// What a class without a rate of its own may take, in bytes a second.
+/// Rate of a class that has no rate limit, in bytes per second.
 const UNLIMITED_RATE: u64 = 4_000_000_000;
 
-/// What becomes of packets. Lengths of time in ms, shares in percent.
+/// The effect applied to matching packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "fate", rename_all = "snake_case")]
 pub enum PacketEffect {
@@ -31,7 +33,7 @@ pub enum PacketEffect {
     Spoilt { percent: u8 },
 }
 
-/// Between whom, as the node sees it.
+/// The other end of the affected traffic, relative to the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TrafficPeer {
@@ -48,11 +50,11 @@ pub enum PacketDirection {
     Both,
 }
 
-/// Packets from one address to another; of clients only those of MQTT.
+/// Packets from one address to another. For clients, only MQTT traffic matches.
 struct PacketFlow {
     from: String,
     to: String,
-    /// `sport` or `dport`, and which.
+    /// `sport` or `dport`, and the port number.
     port: Option<(&'static str, String)>,
 }
 
@@ -60,7 +62,7 @@ fn split_address(endpoint: &str) -> Result<(String, String), TargetClusterError>
     let parts = endpoint
         .rsplit_once(':')
         .map(|(ip, port)| (ip.to_owned(), port.to_owned()));
-    parts.ok_or_else(|| TargetClusterError::Unknown(format!("{endpoint} is no address")))
+    parts.ok_or_else(|| TargetClusterError::Unknown(format!("invalid address: {endpoint}")))
 }
 
 fn flows(
@@ -102,7 +104,7 @@ fn flows(
     Ok(flows)
 }
 
-/// The name of a table or the numbers of classes: all that it takes to undo it.
+/// The nftables table name or the `tc` class numbers of a fault, which is all that cleanup needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PacketRules {
@@ -111,10 +113,10 @@ pub enum PacketRules {
 }
 
 impl PacketRules {
-    /// Chosen before anything is done, so that the undoing can be written down.
+    /// Chooses the names before anything is installed, so that the cleanup can be journaled first.
     ///
     /// # Errors
-    /// The drill has no network of its own.
+    /// Fails if the drill has no network namespace of its own.
     pub fn plan(
         site: &TargetCluster,
         node: u64,
@@ -125,7 +127,8 @@ impl PacketRules {
         static CLASSES: AtomicU16 = AtomicU16::new(10);
         if !site.has_network {
             let reason =
-                "the nodes have no network of their own; the drill makes one, as root, with cluster.network = true";
+                "the nodes have no network namespace of their own; set cluster.network = true and run the drill as \
+                 root";
             return Err(TargetClusterError::Unknown(reason.into()));
         }
         if matches!(fate, PacketEffect::Lost { .. } | PacketEffect::Refused { .. }) {
@@ -163,18 +166,20 @@ impl PacketRules {
         match result {
             Ok(()) => InjectionOutcome::Installed(format!("packets of node {node}")),
             Err(reason) => {
-                // Half of it would be somebody else's fault.
+                // Partially installed rules would interfere with other faults.
                 let _ = self.remove();
                 InjectionOutcome::Skipped(reason)
             }
         }
     }
 
+    /// Removes the rules.
+    ///
     /// # Errors
-    /// It is still there.
+    /// Fails if the rules are still installed.
     pub fn remove(&self) -> Result<(), String> {
         match self {
-            // Adding first, so that a table that is gone is no mistake.
+            // Add the table first, so that deleting it succeeds even if it no longer exists.
             Self::Table(name) => nft(&format!("add table inet {name}\ndelete table inet {name}\n")),
             Self::Classes(numbers) => numbers.iter().try_for_each(|number| {
                 let (prio, id) = (number.to_string(), format!("1:{number:x}"));
@@ -182,7 +187,7 @@ impl PacketRules {
                 let _ = tc(&["class", "del", "dev", "lo", "classid", &id]);
                 let remaining = tc(&["class", "show", "dev", "lo"]).unwrap_or_default();
                 match remaining.contains(&format!(" {id} ")) {
-                    true => Err(format!("class {id} of tc is still there")),
+                    true => Err(format!("failed to remove tc class {id}")),
                     false => Ok(()),
                 }
             }),
@@ -190,14 +195,14 @@ impl PacketRules {
     }
 }
 
-/// A table that drops or refuses what arrives.
+/// Builds an nftables table that drops or rejects incoming packets.
 fn nft_table(name: &str, flows: &[PacketFlow], fate: PacketEffect) -> String {
     let (percent, verdict) = match fate {
         PacketEffect::Refused { percent } => (percent, "reject with tcp reset"),
         PacketEffect::Lost { percent } => (percent, "drop"),
         _ => (0, "accept"),
     };
-    // A reset that is refused in turn would reach nobody.
+    // Exempt RST packets, or the reset itself would be rejected and never arrive.
     let exclude_resets = if verdict == "drop" { "" } else { "tcp flags & rst == 0 " };
     let rules = flows.iter().map(|flow| {
         let port = flow.port.as_ref();
@@ -210,22 +215,25 @@ fn nft_table(name: &str, flows: &[PacketFlow], fate: PacketEffect) -> String {
         )
     });
     let rules: String = rules.collect();
-    format!("table inet {name} {{\n  chain arriving {{\n    type filter hook input priority 0; policy accept;\n{rules}  }}\n}}\n")
+    format!(
+        "table inet {name} \
+         {{\n  chain arriving {{\n    type filter hook input priority 0; policy accept;\n{rules}  }}\n}}\n"
+    )
 }
 
-/// A class for one flow, with what delays it beneath.
+/// Adds a `tc` class for one flow, with a netem qdisc under it if needed.
 fn add_class(number: u16, flow: &PacketFlow, fate: PacketEffect) -> Result<(), String> {
     let id = format!("1:{number:x}");
     let rate = match fate {
         PacketEffect::Paced { bytes_per_second } => bytes_per_second,
         _ => UNLIMITED_RATE,
     };
-    // It is there already when another fault was faster.
+    // Ignore errors: another fault may already have added the root qdisc.
     let _ = tc(&[
         "qdisc", "add", "dev", "lo", "root", "handle", ROOT, "htb", "default", "0",
     ]);
     let rate = format!("{rate}bps");
-    // Packets on a loopback are as large as 64 KiB.
+    // Loopback packets can be as large as 64 KiB.
     tc(&[
         "class", "add", "dev", "lo", "parent", ROOT, "classid", &id, "htb", "rate", &rate, "burst", "128k",
     ])?;
@@ -235,7 +243,7 @@ fn add_class(number: u16, flow: &PacketFlow, fate: PacketEffect) -> Result<(), S
         let mut line = vec!["qdisc", "add", "dev", "lo", "parent", &id, "handle", &handle, "netem"];
         line.extend(netem_arguments.iter().map(String::as_str));
         tc(&line).map_err(|reason| match reason.contains("unknown") {
-            true => format!("this kernel has no netem (sch_netem), which it takes: {reason}"),
+            true => format!("this kernel has no netem (sch_netem), which this fault requires: {reason}"),
             false => reason,
         })?;
     }
@@ -255,13 +263,13 @@ fn add_class(number: u16, flow: &PacketFlow, fate: PacketEffect) -> Result<(), S
     tc(&filter).map(drop)
 }
 
-/// What netem is told, for what only it can do.
+/// The netem arguments for an effect; empty if it does not need netem.
 fn netem_args(fate: PacketEffect) -> Vec<String> {
     match fate {
         PacketEffect::Late { ms, jitter_ms } => vec!["delay".into(), format!("{ms}ms"), format!("{jitter_ms}ms")],
         PacketEffect::Repeated { percent } => vec!["duplicate".into(), format!("{percent}%")],
         PacketEffect::Spoilt { percent } => vec!["corrupt".into(), format!("{percent}%")],
-        // What is not held back overtakes what is.
+        // Packets that are not delayed overtake those that are.
         PacketEffect::Swapped { percent, ms } => vec![
             "delay".into(),
             format!("{ms}ms"),
@@ -280,10 +288,10 @@ fn tc(arguments: &[&str]) -> Result<String, String> {
     run("tc", arguments, "")
 }
 
-/// What it says, or why it would not.
+/// Runs a command and returns its standard output or an error message.
 fn run(program: &str, arguments: &[&str], input: &str) -> Result<String, String> {
     let failed = |error: std::io::Error| match error.kind() {
-        std::io::ErrorKind::NotFound => format!("there is no {program} here; install nftables and iproute2"),
+        std::io::ErrorKind::NotFound => format!("{program} not found; install nftables and iproute2"),
         _ => format!("{program}: {error}"),
     };
     let child = Command::new(program)

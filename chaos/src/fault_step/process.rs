@@ -1,4 +1,4 @@
-//! Signals, and starting again.
+//! Fault steps that signal and restart node processes.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -8,12 +8,12 @@ use nix::sys::signal::Signal;
 use super::{to_outcome, InjectionOutcome};
 use crate::site::{TargetCluster, TargetClusterError};
 
-/// How long a node may take to see that its directory is in use.
+/// Time allowed for a second process to detect that the directory is in use.
 const DOUBLE_START_TIMEOUT: Duration = Duration::from_secs(20);
-/// Between two stops of a slow start it runs for this long.
+/// Run time between two pauses of a slow start.
 const RUN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A node that does not run cannot be killed: then nothing is done.
+/// Applies `action` to the node's process. The fault is skipped if the node is not running.
 fn on_process(
     site: &TargetCluster,
     node: u64,
@@ -46,13 +46,14 @@ pub fn stop(site: &TargetCluster, node: u64) -> InjectionOutcome {
     })
 }
 
-/// Starts the node, lets it run for `every`, kills it.
+/// One crash-loop iteration: kills the node if it is running, otherwise starts it. Returns the delay until the next
+/// iteration.
 pub fn crash_loop_tick(site: &TargetCluster, node: u64, every: Duration) -> Duration {
     if let Ok(process) = site.process(node) {
         let _ = process.kill();
         return Duration::from_millis(200);
     }
-    // A start that fails is part of the fault; the undoing starts it for good.
+    // A failed start is part of the fault; cleanup starts the node at the end.
     let _ = site.command(&["cluster", "start", &node.to_string()]);
     every
 }
@@ -69,7 +70,7 @@ pub fn slow_start(site: &TargetCluster, node: u64) -> InjectionOutcome {
     killed
 }
 
-/// Stops the process of the moment, or lets it run for a step.
+/// Pauses or resumes the node's current process. Returns the delay until the next toggle.
 pub fn toggle_pause(site: &TargetCluster, node: u64, stop: bool, pause: Duration) -> Duration {
     let Ok(process) = site.process(node) else {
         return RUN_INTERVAL;
@@ -83,7 +84,7 @@ pub fn toggle_pause(site: &TargetCluster, node: u64, stop: bool, pause: Duration
     }
 }
 
-/// A second process on the directory of the first. It has to end by itself, and not well.
+/// Starts a second process on the node's directory, which must exit with an error.
 pub fn double_start(site: &TargetCluster, node: u64) -> InjectionOutcome {
     let inject = || -> Result<String, TargetClusterError> {
         let entry = site.entry(node)?;
@@ -102,17 +103,17 @@ pub fn double_start(site: &TargetCluster, node: u64) -> InjectionOutcome {
             match second.try_wait() {
                 Ok(Some(status)) if status.success() => {
                     return Err(TargetClusterError::Unknown(format!(
-                        "the second process of node {node} ended with {status}"
+                        "the second process of node {node} exited with {status} instead of failing"
                     )))
                 }
-                Ok(Some(status)) => return Ok(format!("the second process of node {node} was refused: {status}")),
+                Ok(Some(status)) => return Ok(format!("the second process of node {node} refused to start: {status}")),
                 _ => std::thread::sleep(Duration::from_millis(20)),
             }
         }
         let _ = second.kill();
         let _ = second.wait();
         Err(TargetClusterError::Unknown(format!(
-            "the second process of node {node} went on running beside the first"
+            "the second process of node {node} kept running alongside the first"
         )))
     };
     to_outcome(inject())

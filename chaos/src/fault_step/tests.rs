@@ -1,4 +1,4 @@
-//! What is skipped, what is undone, and what comes back: on a cluster whose program does nothing.
+//! Tests of fault step outcomes and cleanup, against a fake cluster whose binary does nothing.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use super::*;
 use crate::drill::{resolve_targets, single, ObservedCluster};
 use crate::site::{HttpError, TargetNode};
 
-/// Node 1 lives in `dir`. Each of its commands ends well, and has done nothing.
+/// A cluster with node 1 in `dir`. Every CLI command succeeds and has no effect.
 fn site(dir: &Path) -> TargetCluster {
     let file = json!({
         "cluster_id": "c", "token": "t", "shards": 1, "replication": 1,
@@ -19,7 +19,7 @@ fn site(dir: &Path) -> TargetCluster {
     TargetCluster::local(Path::new("/bin/true"), dir, Vec::new()).unwrap()
 }
 
-/// How a fault on node 1 would be undone.
+/// The planned cleanup for a fault on node 1.
 fn planned_cleanup(kind: &str, site: &TargetCluster) -> Result<Vec<CleanupAction>, TargetClusterError> {
     let planned = single(kind, "node:1", Duration::from_secs(1), &toml::Table::new()).unwrap();
     let targeted = resolve_targets(&planned, &ObservedCluster::synthetic(3, 1, None)).unwrap();
@@ -30,7 +30,7 @@ fn planned_cleanup(kind: &str, site: &TargetCluster) -> Result<Vec<CleanupAction
     ActiveStep::new(targeted.steps[0].clone(), Arc::new(context)).plan_cleanup()
 }
 
-/// Rows: a lease, and whether it is there where nobody could start the node again.
+/// Each row has a lease and whether it is allowed on a node that the drill cannot restart.
 #[test]
 fn fatal_leases_require_a_restartable_node() {
     let dir = tempfile::tempdir().unwrap();
@@ -58,7 +58,7 @@ fn fatal_leases_require_a_restartable_node() {
     }
 }
 
-/// Rows: how a node refused, and what is undone.
+/// Each row has an HTTP status and the resulting outcome.
 #[test]
 fn gateway_timeout_is_indeterminate() {
     for (status, label) in [(409, "skipped"), (503, "skipped"), (504, "indeterminate")] {
@@ -67,7 +67,8 @@ fn gateway_timeout_is_indeterminate() {
     }
 }
 
-/// The node was stopped in order to damage its files, and has none: only what is not skipped is undone.
+/// The node was stopped but has no files to corrupt. The outcome must not be `Skipped`, or cleanup would not restart
+/// it.
 #[test]
 fn failed_corruption_still_requires_cleanup() {
     let dir = tempfile::tempdir().unwrap();
@@ -85,7 +86,7 @@ fn cleanup_restores_a_trusted_certificate() {
     write("own");
     assert_eq!(certificates::install_untrusted(&site, 1).label(), "installed");
     write("foreign");
-    // Another one of the kind at the same time would take the foreign one for the node's own.
+    // A second concurrent injection would save the untrusted certificate as the original.
     assert_eq!(certificates::install_untrusted(&site, 1).label(), "skipped");
     let without_ca = TargetCluster {
         program: "/bin/false".into(),
@@ -93,7 +94,7 @@ fn cleanup_restores_a_trusted_certificate() {
     };
     let _ = certificates::restore_trusted(&without_ca, 1);
     assert!(has("own"));
-    // The roots change meanwhile: by the former one nobody would know it.
+    // The root CA is rotated during the fault, so the original certificate is no longer trusted.
     assert_eq!(certificates::install_untrusted(&site, 1).label(), "installed");
     write("by the new root");
     certificates::restore_trusted(&site, 1).unwrap();
@@ -101,7 +102,7 @@ fn cleanup_restores_a_trusted_certificate() {
     assert!(!dir.path().join("node-1.pem.aside").exists());
 }
 
-/// A token in the environment is for whichever cluster it was set for, and would be refused by this one.
+/// A token in the environment may belong to another cluster, and this one would reject it.
 #[test]
 fn commands_ignore_token_from_environment() {
     let dir = tempfile::tempdir().unwrap();
@@ -114,7 +115,7 @@ fn commands_ignore_token_from_environment() {
     assert_eq!(output, "none\n");
 }
 
-/// A lease of the same name that ended before this one began was another drill's.
+/// A lease of the same name that ended before this one started belongs to another drill.
 #[test]
 fn hits_exclude_earlier_leases_of_same_name() {
     let past = |id: &str, ago: u64, hits: u64| json!({ "id": id, "ended_ms_ago": ago, "hits": hits });

@@ -1,6 +1,5 @@
-//! Where MQTT packets begin in a stream of bytes, so that damage falls on a packet's first byte and
-//! never on a payload: TCP's checksum is not ours to question, and a payload changed under it would
-//! be stored as it came.
+//! Tracks MQTT packet boundaries in a byte stream, so that the proxy corrupts only a packet's first byte and never a
+//! payload. Holdfast relies on TCP's checksum, so a payload modified by the proxy would be stored as received.
 
 #[derive(Default)]
 pub struct PacketBoundaryTracker {
@@ -11,7 +10,7 @@ pub struct PacketBoundaryTracker {
 enum BoundaryState {
     #[default]
     First,
-    /// Bytes of the remaining length so far.
+    /// Decoding the Remaining Length field.
     Length {
         value: u64,
         shift: u32,
@@ -19,11 +18,12 @@ enum BoundaryState {
     Body(u64),
 }
 
-/// Type 0 is reserved: no packet begins with it.
+/// Packet type 0 is reserved, so no valid packet starts with this byte.
 const INVALID_FIRST_BYTE: u8 = 0x0F;
 
 impl PacketBoundaryTracker {
-    /// Follows `bytes`, and spoils the first byte of each packet for which `hit` says so.
+    /// Advances over `bytes` and corrupts the first byte of each packet for which `hit` returns true. Returns whether
+    /// any byte was corrupted.
     pub fn corrupt(&mut self, bytes: &mut [u8], mut hit: impl FnMut() -> bool) -> bool {
         let (mut at, mut corrupted) = (0, false);
         while at < bytes.len() {
@@ -66,7 +66,7 @@ impl PacketBoundaryTracker {
 mod tests {
     use super::*;
 
-    /// However the stream is cut, only first bytes change.
+    /// Only first bytes change, however the stream is split.
     #[test]
     fn only_first_bytes_are_corrupted() {
         let long = [&[0x30, 0x80, 0x01][..], &[7; 128]].concat();
@@ -80,7 +80,7 @@ mod tests {
                 out.extend(chunk);
             }
             for (at, (before, after)) in stream.iter().zip(&out).enumerate() {
-                assert_eq!(before != after, firsts.contains(&at), "byte {at} in pieces of {size}");
+                assert_eq!(before != after, firsts.contains(&at), "byte {at} in chunks of {size}");
             }
         }
     }

@@ -1,21 +1,21 @@
-//! Who a client says it is in its CONNECT, so that a fault can fall on some devices only. What
-//! cannot be read, such as TLS, is nobody in particular.
+//! Extracts a client's identity from its CONNECT packet, so that a fault can target specific devices. Clients whose
+//! traffic cannot be parsed, such as TLS, remain unidentified.
 
 use serde::{Deserialize, Serialize};
 use simulator::payloads::seeded_rng::salt;
 
-/// A CONNECT that is longer is not waited for.
+/// Maximum number of bytes buffered while waiting for a complete CONNECT.
 const BYTES_MAX: usize = 4_096;
 
-/// The devices that are meant.
+/// Selects the devices that a fault applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DeviceFilter {
-    /// Devices of a fleet of the drill, by its name.
+    /// Devices of the drill's fleet with this name.
     Fleet(String),
-    /// Devices that name this tenant, as `DEVICE@TENANT`; `default`: those that name none.
+    /// Devices whose username is `DEVICE@TENANT` with this tenant; `default` matches those without a tenant.
     Tenant(String),
-    /// So many in a hundred, the same ones as long as their ids stay.
+    /// A percentage of the devices, chosen by a hash of the ID.
     Percent(u8),
 }
 
@@ -29,7 +29,7 @@ impl DeviceFilter {
     pub fn matches(&self, identity: &ClientIdentity) -> bool {
         let id = identity.client_id.as_str();
         match self {
-            // `drill123-lamp-7`, as the drill names them.
+            // The drill generates IDs such as `drill123-lamp-7`.
             Self::Fleet(name) => id
                 .rsplit_once('-')
                 .and_then(|(rest, _)| rest.split_once('-'))
@@ -44,7 +44,7 @@ impl DeviceFilter {
     }
 }
 
-/// Reads the bytes of a client until they are a CONNECT, or cannot be one.
+/// Buffers a client's first bytes until they form a CONNECT packet or cannot be one.
 #[derive(Default)]
 pub struct ConnectSniffer {
     bytes: Vec<u8>,
@@ -52,7 +52,7 @@ pub struct ConnectSniffer {
 }
 
 impl ConnectSniffer {
-    /// `Some` once, when the greeting is whole.
+    /// Returns `Some` exactly once, when the CONNECT packet is complete.
     pub fn feed(&mut self, bytes: &[u8]) -> Option<ClientIdentity> {
         if self.is_done {
             return None;
@@ -91,7 +91,7 @@ impl ConnectParser<'_> {
         Some(ClientIdentity { client_id, username })
     }
 
-    /// MQTT 5 has them, 3.1.1 has not.
+    /// Skips the properties, which exist in MQTT 5 but not in 3.1.1.
     fn properties(&mut self, version: u8) -> Option<()> {
         if version >= 5 {
             let length = self.length()?;
@@ -133,7 +133,7 @@ mod tests {
         [&(text.len() as u16).to_be_bytes()[..], text.as_bytes()].concat()
     }
 
-    /// A CONNECT with a will; MQTT 5 has properties where 3.1.1 has nothing.
+    /// A CONNECT packet with a will, and with properties in MQTT 5.
     fn connect(version: u8, id: &str, username: &str) -> Vec<u8> {
         let properties: &[u8] = if version == 5 { &[3, 0x21, 0, 9] } else { &[] };
         let parts = [
@@ -158,7 +158,7 @@ mod tests {
                 let mut sniffer = ConnectSniffer::default();
                 let identities: Vec<ClientIdentity> =
                     bytes.chunks(size).filter_map(|part| sniffer.feed(part)).collect();
-                assert_eq!(identities.len(), 1, "version {version}, pieces of {size}");
+                assert_eq!(identities.len(), 1, "version {version}, chunks of {size}");
                 assert_eq!(identities[0].username.as_deref(), Some("drill7-lamp-3@acme"));
                 assert_eq!(sniffer.feed(&bytes), None);
             }

@@ -1,8 +1,8 @@
-//! A TCP proxy in front of a node's MQTT port, for what goes wrong between clients and nodes.
+//! A TCP proxy in front of a node's MQTT port that injects faults between clients and nodes.
 //!
-//! What a fault swallows is gone, so a connection that lost bytes is reset when the fault heals:
-//! it must never go on with a hole in it. Bounds: 64 pieces of 16 KiB wait in each direction of a
-//! connection; beyond, the sender is not read.
+//! Discarded bytes cannot be recovered, so a connection that lost data is reset when the fault heals and never
+//! continues with a gap in its stream. Each direction of a connection buffers up to 64 chunks of 16 KiB; when the
+//! buffer is full, the proxy stops reading from the sender.
 
 mod framing;
 mod identity;
@@ -32,7 +32,7 @@ use identity::{ClientIdentity, ConnectSniffer};
 const CHUNK_BYTES: usize = 16 * 1024;
 const BUFFERED_CHUNKS_MAX: usize = 64;
 
-/// What the proxy does to connections. Lengths of time in ms, shares in percent.
+/// A fault that the proxy applies to connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "toxic", rename_all = "snake_case")]
 pub enum Toxic {
@@ -48,12 +48,12 @@ pub enum Toxic {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StreamDirection {
-    /// From the client.
+    /// From the client to the node.
     Up,
     Down,
 }
 
-/// One proxy; `listen` stands for `upstream`.
+/// The proxy of one node: forwards connections from `listen` to `upstream`.
 pub struct NodeProxy {
     pub listen: SocketAddr,
     upstream: SocketAddr,
@@ -61,14 +61,14 @@ pub struct NodeProxy {
     seed: AtomicU64,
 }
 
-/// A toxic, and how often it did something.
+/// A toxic and the number of times it was triggered.
 #[derive(Clone)]
 struct ActiveToxic {
     toxic: Toxic,
     hits: Arc<AtomicU64>,
 }
 
-/// All proxies of a warden; they end with it.
+/// All proxies of a fault agent. They stop when the agent exits.
 pub struct Proxies {
     runtime: tokio::runtime::Runtime,
     by_node: Mutex<BTreeMap<u64, Arc<NodeProxy>>>,
@@ -76,7 +76,7 @@ pub struct Proxies {
 
 impl Proxies {
     /// # Errors
-    /// The system gives no threads.
+    /// Fails if the runtime's threads cannot be created.
     pub fn new() -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -88,10 +88,10 @@ impl Proxies {
         })
     }
 
-    /// Opens a proxy for a node on a port of the system's choice.
+    /// Opens a proxy for a node on an ephemeral port.
     ///
     /// # Errors
-    /// The address is none, or nothing can be bound.
+    /// Fails if `upstream` is not a valid address or binding fails.
     pub fn open(&self, node: u64, upstream: &str) -> io::Result<SocketAddr> {
         let upstream: SocketAddr = upstream.parse().map_err(io::Error::other)?;
         let listener = self.runtime.block_on(TcpListener::bind(("127.0.0.1", 0)))?;
@@ -107,7 +107,7 @@ impl Proxies {
         Ok(listen)
     }
 
-    /// For all devices, or `only` for some. `false`: there is no proxy in front of this node.
+    /// Sets a toxic for all devices, or for those that match `only`. Returns `false` if the node has no proxy.
     pub fn set(&self, node: u64, name: &str, toxic: Toxic, only: Option<DeviceFilter>) -> bool {
         let proxy = self.lock().get(&node).cloned();
         let active = ActiveToxic {
@@ -126,7 +126,7 @@ impl Proxies {
         }
     }
 
-    /// How often the toxic of this name did something, over all proxies; 0 once it is cleared.
+    /// How often the named toxic was triggered across all proxies; 0 once it is cleared.
     pub fn hits(&self, name: &str) -> u64 {
         let hits_on = |proxy: &Arc<NodeProxy>| {
             let toxics = proxy.toxics();
@@ -147,7 +147,8 @@ impl NodeProxy {
         self.toxics.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// What acts on a client now. Who has not said who it is, is met by what meets everybody.
+    /// The toxics that currently apply to a client. Only unfiltered toxics apply to a client that is not yet
+    /// identified.
     fn toxics_for(&self, client: Option<&ClientIdentity>) -> Vec<ActiveToxic> {
         let toxics = self.toxics();
         let applies = |only: &Option<DeviceFilter>| match (only, client) {
@@ -161,7 +162,7 @@ impl NodeProxy {
 }
 
 impl ActiveToxic {
-    /// Counts it if it `acts` this time, and says so.
+    /// Counts a hit if `triggered` is true, and returns `triggered`.
     fn record_hit(&self, triggered: bool) -> bool {
         self.hits.fetch_add(u64::from(triggered), Ordering::Relaxed);
         triggered
@@ -189,10 +190,10 @@ async fn accept(listener: TcpListener, proxy: Arc<NodeProxy>) {
     }
 }
 
-/// What both directions of a connection share.
+/// State shared by both directions of a connection.
 struct ProxiedConnection {
     proxy: Arc<NodeProxy>,
-    /// Something was swallowed: the connection cannot go on as if nothing were.
+    /// Bytes were discarded, so the connection must be reset when the fault heals.
     has_gap: AtomicBool,
     cut: Notify,
     client: OnceLock<ClientIdentity>,
@@ -205,7 +206,7 @@ impl ProxiedConnection {
 }
 
 async fn connection(client: TcpStream, proxy: Arc<NodeProxy>) {
-    // A client sees a node that does not listen as it would without the proxy.
+    // Reset the client if the node is not listening, as would happen without the proxy.
     let Ok(server) = TcpStream::connect(proxy.upstream).await else {
         reset(&client);
         return;
@@ -228,7 +229,7 @@ async fn connection(client: TcpStream, proxy: Arc<NodeProxy>) {
     }
 }
 
-/// The next close sends RST instead of a farewell.
+/// Makes the next close send RST instead of FIN.
 fn reset(stream: &TcpStream) {
     let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
 }
@@ -236,7 +237,7 @@ fn reset(stream: &TcpStream) {
 struct StreamChunk {
     due: Instant,
     bytes: Vec<u8>,
-    /// Only half of it is sent, then both ends are reset.
+    /// Send only half of this chunk, then reset both ends.
     last: bool,
 }
 
@@ -272,7 +273,7 @@ async fn write(to: &mut OwnedWriteHalf, bytes: &[u8], rate: Option<u64>) -> io::
     let Some(rate) = rate else {
         return to.write_all(bytes).await;
     };
-    // Twenty small steps a second, so that slowness is even.
+    // Write in 20 small steps per second, so that the rate is even.
     let step = usize::try_from(rate / 20).unwrap_or(1).max(1);
     for part in bytes.chunks(step) {
         to.write_all(part).await?;
@@ -291,7 +292,7 @@ async fn read(
         SeededRng::new(shared.proxy.seed.fetch_add(2, Ordering::Relaxed) + (direction == StreamDirection::Up) as u64);
     let (mut framing, mut sniffer) = (PacketBoundaryTracker::default(), ConnectSniffer::default());
     let mut buffer = vec![0; CHUNK_BYTES];
-    // Pieces keep their order, however their delays fall.
+    // Due times never decrease, so chunks stay in order regardless of their delays.
     let mut due = Instant::now();
     loop {
         let ready = tokio::time::timeout(Duration::from_millis(200), from.read(&mut buffer)).await;

@@ -1,4 +1,4 @@
-//! Each toxic bites, and lets go.
+//! Tests that each toxic takes effect and that traffic recovers once it is cleared.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::*;
 
-/// Sends back what it is sent.
+/// Starts an echo server.
 fn echo() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -44,7 +44,7 @@ impl ProxyFixture {
         stream
     }
 
-    /// How long an echo takes.
+    /// Sends `bytes` and returns the round-trip time and the echo.
     fn round_trip(&self, stream: &mut TcpStream, bytes: &[u8]) -> std::io::Result<(Duration, Vec<u8>)> {
         let started = Instant::now();
         stream.write_all(bytes)?;
@@ -68,15 +68,15 @@ fn delay_toxics_apply_and_clear() {
         let mut stream = fixture.connect();
         assert!(fixture.proxies.set(1, "x", toxic, None));
         let (slow, echoed) = fixture.round_trip(&mut stream, PACKET).unwrap();
-        assert_eq!(echoed, PACKET, "{toxic:?} changes nothing");
+        assert_eq!(echoed, PACKET, "{toxic:?} must not modify data");
         assert!(slow >= Duration::from_millis(100), "{toxic:?}: {slow:?}");
-        assert!(fixture.proxies.hits("x") > 0, "{toxic:?} is not counted");
+        assert!(fixture.proxies.hits("x") > 0, "{toxic:?} recorded no hits");
         fixture.proxies.clear("x");
         assert_eq!(fixture.round_trip(&mut stream, PACKET).unwrap().1, PACKET, "{toxic:?}");
     }
 }
 
-/// A connection that lost bytes does not go on after the heal: it is reset, and a new one works.
+/// A connection that lost bytes is reset when the fault heals, and a new connection works.
 #[test]
 fn connection_with_lost_bytes_is_reset() {
     for toxic in [Toxic::BlackHole, Toxic::HalfOpen] {
@@ -87,7 +87,7 @@ fn connection_with_lost_bytes_is_reset() {
         stream.write_all(PACKET).unwrap();
         let end = Instant::now() + Duration::from_secs(20);
         while fixture.proxies.hits("x") == 0 {
-            assert!(Instant::now() < end, "{toxic:?} swallowed nothing");
+            assert!(Instant::now() < end, "{toxic:?} discarded nothing");
             std::thread::sleep(Duration::from_millis(5));
         }
         fixture.proxies.clear("x");
@@ -125,7 +125,7 @@ fn corruption_affects_only_first_byte() {
     assert!(fixture.proxies.hits("x") > 0);
 }
 
-/// Of two clients only the one that is meant is held up.
+/// Only the client that matches the filter is delayed.
 #[test]
 fn tenant_filter_leaves_other_tenants_unaffected() {
     let fixture = ProxyFixture::new();
@@ -153,7 +153,7 @@ fn tenant_filter_leaves_other_tenants_unaffected() {
     assert_eq!(
         fixture.proxies.hits("x"),
         before,
-        "nothing was done to the other tenant"
+        "the other tenant must not be affected"
     );
-    assert_eq!(fixture.proxies.hits("y"), 0, "there is no such fleet");
+    assert_eq!(fixture.proxies.hits("y"), 0, "no client belongs to this fleet");
 }

@@ -1,15 +1,15 @@
-//! The verdict's directory:
+//! Writes and reads a drill's output directory:
 //!
 //! ```text
-//! DIR/drill.toml scenario.toml   as they were run
-//!     result.json                everything that is said
-//!     report.html                the same for people, in one file
-//!     faults.jsonl               what was ordered, what came of it, when it was healed
-//!     sightings.jsonl            who said that which shard is led by whom
-//!     timeline.json              per shard and second what was served
-//!     digests.json               of every replica
-//!     run/                       the load: history, audit, figures and a report of its own
-//!     nodes/                     logs
+//! DIR/drill.toml scenario.toml   the inputs, as run
+//!     result.json                the complete result
+//!     report.html                the result as a self-contained page
+//!     faults.jsonl               each fault's request, outcome and heal time
+//!     sightings.jsonl            shard leaders as reported by each node
+//!     timeline.json              messages served per shard and second
+//!     digests.json               the digest of every replica
+//!     run/                       simulator history, audit, metrics and report
+//!     nodes/                     node logs
 //! ```
 
 mod html;
@@ -25,7 +25,7 @@ use simulator::run::window::StatsWindow;
 use crate::check::{DrillEvidence, HistoryStats, InvariantLimits, TrafficBucket};
 use crate::run::DrillResult;
 
-/// What charts are drawn from.
+/// The data for the report's charts.
 #[derive(Default, Serialize, Deserialize)]
 pub struct ShardTimeline {
     pub shards: BTreeMap<u16, Vec<TrafficBucket>>,
@@ -34,7 +34,7 @@ pub struct ShardTimeline {
 /// Writes `result.json`, `timeline.json` and `report.html`.
 ///
 /// # Errors
-/// The disk refuses.
+/// Fails on an I/O error.
 pub fn write(out: &Path, result: &DrillResult, facts: &HistoryStats) -> io::Result<()> {
     let dir = RunDir(out.to_owned());
     let timeline = ShardTimeline {
@@ -45,10 +45,10 @@ pub fn write(out: &Path, result: &DrillResult, facts: &HistoryStats) -> io::Resu
     write_page(&dir, result, &timeline)
 }
 
-/// Makes `report.html` again from what lies in the directory, and returns what was found.
+/// Regenerates `report.html` from the files in the directory and returns the stored result.
 ///
 /// # Errors
-/// It is no verdict's directory, or the disk refuses.
+/// Fails if `out` is not a drill's output directory or on an I/O error.
 pub fn regenerate(out: &Path) -> io::Result<DrillResult> {
     let dir = RunDir(out.to_owned());
     let result: DrillResult = dir.read_json("result.json")?;
@@ -57,11 +57,11 @@ pub fn regenerate(out: &Path) -> io::Result<DrillResult> {
     Ok(result)
 }
 
-/// What a directory holds as evidence: the history, and an audit, sightings, digests and faults if
-/// they are there. The cluster is not needed.
+/// Loads the evidence from a directory: the history and, if present, the audit, leader observations, digests and
+/// faults. Does not contact the cluster.
 ///
 /// # Errors
-/// There is no history.
+/// Fails if there is no history.
 pub fn evidence(dir: &Path) -> io::Result<DrillEvidence> {
     let verdict = RunDir(dir.to_owned());
     let run = match dir.join("run/history").is_dir() {
@@ -74,7 +74,7 @@ pub fn evidence(dir: &Path) -> io::Result<DrillEvidence> {
     Ok(DrillEvidence {
         facts,
         findings: run.read_json("audit.json").ok(),
-        audit_skip_reason: "nobody has read the cluster back".into(),
+        audit_skip_reason: "no audit of the cluster's data was run".into(),
         leader_observations: read_lines(&verdict.file("sightings.jsonl"))?,
         faults: result.map_or_else(Vec::new, |result| crate::run::fault_intervals(&result.faults)),
         restored: read_lines(&run.file("restored.jsonl"))?,

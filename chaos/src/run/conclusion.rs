@@ -1,4 +1,5 @@
-//! After the load: audit, digests, presence, rulings, verdict, files.
+//! The final stage of a drill: audits the data, collects digests and presence, checks the invariants, decides the
+//! verdict and writes the result files.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -27,13 +28,13 @@ use crate::drill::model::DrillExpectation;
 use crate::fault_step::disaster;
 use crate::site::{NodeHttpClient, TargetNode};
 
-/// How long replicas may take until all of them tell a digest.
+/// Time allowed for all replicas to report a digest.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// The same where somebody else has stopped a node: it will not come back for the drill.
+/// Shorter digest timeout for when a node was stopped externally and is not expected back.
 const DIGEST_TIMEOUT_NODE_DOWN: Duration = Duration::from_secs(5);
-/// One page of the registry.
+/// Page size for listing devices.
 const PAGE_SIZE: usize = 1_000;
-/// Devices that presence is counted over.
+/// Maximum number of devices counted for presence.
 const DEVICES_MAX: u32 = 1_000_000;
 
 pub(super) fn conclude(
@@ -50,17 +51,17 @@ pub(super) fn conclude(
         Err(reason) => {
             runner.causes.push(VerdictCause {
                 by: Attribution::Bench,
-                what: format!("the load could not be driven: {reason}"),
+                what: format!("failed to run the workload: {reason}"),
                 ..Default::default()
             });
             RunFile::default()
         }
         Ok(file) => {
             restored = restores(&runner, &file);
-            // Whoever audits the run again has to know it.
+            // A later re-audit of the run needs the restore times.
             let log_file = JsonLinesWriter::append(&run_dir.join("restored.jsonl"));
             let _ = log_file.and_then(|mut lines| restored.iter().try_for_each(|restore| lines.write_line(restore)));
-            runner.reporter.event("reading everything back");
+            runner.reporter.event("auditing the stored data");
             match audit(&run_dir, AuditMode::Now, &AtomicU64::new(0)) {
                 Ok((found, problem)) => {
                     audit_skip_reason = problem.map_or_else(String::new, |error| error.to_string());
@@ -73,7 +74,7 @@ pub(super) fn conclude(
     };
     runner.reporter.event("comparing replicas");
     let nodes = runner.environment.site.current_nodes();
-    // Nobody is waited for who is not there.
+    // Do not wait for nodes that were stopped externally.
     let has_external_interference = runner.causes.iter().any(|cause| cause.by == Attribution::SomebodyElse);
     let timeout = if has_external_interference {
         DIGEST_TIMEOUT_NODE_DOWN
@@ -164,7 +165,7 @@ fn invariant_limits(runner: &DrillRunner<'_>, run: &RunFile) -> InvariantLimits 
     }
 }
 
-/// Returns of the cluster to a former moment, by the clock of the run.
+/// The cluster's restores, with times relative to the start of the run.
 fn restores(runner: &DrillRunner<'_>, run: &RunFile) -> Vec<RestoreEvent> {
     let since = |unix_us: u64| unix_us.saturating_sub(run.begin_unix_us);
     let all = disaster::restores(&runner.environment.site).into_iter();
@@ -176,7 +177,7 @@ fn restores(runner: &DrillRunner<'_>, run: &RunFile) -> Vec<RestoreEvent> {
     all.collect()
 }
 
-/// Faults as checkers want them.
+/// Converts fault records to the form that the checkers use.
 pub fn fault_intervals(records: &[FaultRecord]) -> Vec<FaultInterval> {
     let installed: Vec<&FaultRecord> = records.iter().filter(|record| record.outcome != "skipped").collect();
     let overlaps = |a: &FaultRecord, b: &FaultRecord| a.id != b.id && a.from_us <= b.to_us && b.from_us <= a.to_us;
@@ -206,14 +207,14 @@ fn memory(samples: &[NodeSample]) -> Vec<(u64, u64)> {
     peaks.into_iter().collect()
 }
 
-/// Healed, served again, and the hypotheses.
+/// Results of the run-level invariants: faults healed, service resumed, no abort, and the hypotheses.
 fn run_invariants(
     runner: &DrillRunner<'_>,
     evidence: &DrillEvidence,
     report: Option<&SimulatorReport>,
 ) -> Vec<InvariantResult> {
     let mut results = Vec::new();
-    let healed = "every fault was undone, and none is left behind";
+    let healed = "every fault was healed and left no lasting effect";
     let violations = runner.unhealed.iter().map(|what| InvariantViolation {
         what: what.clone(),
         file: "faults.jsonl".into(),
@@ -228,7 +229,7 @@ fn run_invariants(
         violations.len() as u64,
         violations,
     ));
-    let resumes = "after the heal everything serves again within the bound";
+    let resumes = "after the faults are healed, service resumes within the time limit";
     results.push(match (&runner.not_serving_reason, runner.times.liveness_us) {
         (Some(reason), _) => {
             let violation = InvariantViolation {
@@ -239,16 +240,16 @@ fn run_invariants(
             InvariantResult::of(
                 "serves_again",
                 resumes,
-                format!("bound {}", runner.drill.phases.settle),
+                format!("limit {}", runner.drill.phases.settle),
                 1,
                 vec![violation],
             )
         }
         (None, Some(us)) => {
-            let text = format!("{} of at most {}", millis(us as f64 / 1e3), runner.drill.phases.settle);
+            let text = format!("{} (limit {})", millis(us as f64 / 1e3), runner.drill.phases.settle);
             InvariantResult::of("serves_again", resumes, text, 0, Vec::new())
         }
-        (None, None) => InvariantResult::not_checked("serves_again", resumes, "the drill ended before"),
+        (None, None) => InvariantResult::not_checked("serves_again", resumes, "the drill ended before this phase"),
     });
     if runner.drill.abort.is_some() {
         let violations = runner.aborted.iter().map(|reason| InvariantViolation {
@@ -257,7 +258,7 @@ fn run_invariants(
             ..Default::default()
         });
         let violations: Vec<InvariantViolation> = violations.collect();
-        let description = "the drill had no need to end early";
+        let description = "the drill was not aborted";
         results.push(InvariantResult::of(
             "not_aborted",
             description,
@@ -270,11 +271,11 @@ fn run_invariants(
     results
 }
 
-/// What whoever wrote the drill expects, in words.
+/// The drill author's expectation as text.
 fn expected(expect: &DrillExpectation) -> String {
     let majority = match expect.majority_survives {
-        Some(true) => "a majority of every shard survives; ",
-        Some(false) => "some shard loses its majority; ",
+        Some(true) => "every shard keeps its quorum; ",
+        Some(false) => "at least one shard loses its quorum; ",
         None => "",
     };
     format!("{majority}{}", expect.text)
@@ -294,7 +295,7 @@ struct ReplicaDigestResponse {
     error: Option<String>,
 }
 
-/// Digests of every shard, once all its replicas tell one of the same index, or the time is over.
+/// Collects each shard's digests, retrying until all its replicas report one or the timeout expires.
 fn digests(http: &NodeHttpClient, nodes: &[TargetNode], shards: usize, timeout: Duration) -> Vec<ReplicaDigests> {
     let deadline = Instant::now() + timeout;
     (0..shards as u16)
@@ -341,7 +342,7 @@ fn digest(http: &NodeHttpClient, nodes: &[TargetNode], shard: u16, deadline: Ins
     }
 }
 
-/// Devices whose id begins with `prefix` and that the cluster takes for connected.
+/// Counts the devices with this ID prefix that the cluster lists as connected.
 pub(super) fn connected(http: &NodeHttpClient, nodes: &[TargetNode], prefix: &str) -> Option<u32> {
     nodes.iter().find_map(|node| count(http, &node.http, prefix))
 }
@@ -361,7 +362,7 @@ fn count(http: &NodeHttpClient, node: &str, prefix: &str) -> Option<u32> {
     }
 }
 
-/// Those listed as connected after all have left: 0 as soon as it is, else what it was in the end.
+/// Polls until no device is listed as connected or the timeout expires, and returns the last count.
 pub(super) fn connected_after_disconnect(
     http: &NodeHttpClient,
     nodes: &[TargetNode],

@@ -1,26 +1,27 @@
-//! Whether the faults of a drill did anything. One that was there and never acted has shown nothing,
-//! and says so.
+//! Detects faults that were installed but never triggered. Such a fault tests nothing, so the result reports it.
 
 use super::result::FaultRecord;
 
-/// Why nothing was tested, if no fault did anything.
+/// If no fault had any effect, returns the reason why the drill tested nothing.
 pub fn untested_reason(records: &[FaultRecord]) -> Option<String> {
     if records.iter().any(FaultRecord::had_effect) {
         return None;
     }
     if let Some(idle) = idle(records).next() {
-        return Some(format!("no fault did anything, so nothing was tested: {idle}"));
+        return Some(format!("no fault had any effect, so nothing was tested: {idle}"));
     }
-    let reason = records.first().map_or("none was due", |record| record.why.as_str());
+    let reason = records
+        .first()
+        .map_or("no fault was scheduled", |record| record.why.as_str());
     Some(format!("no fault could be injected, so nothing was tested: {reason}"))
 }
 
-/// What there is to say of each fault that was there for nothing.
+/// A message for each fault that was installed but never triggered.
 pub fn idle(records: &[FaultRecord]) -> impl Iterator<Item = String> + '_ {
     let idle = records
         .iter()
         .filter(|record| record.outcome == "installed" && !record.had_effect());
-    idle.map(|record| format!("{} was installed and never acted", record.id))
+    idle.map(|record| format!("{} was installed but never triggered", record.id))
 }
 
 #[cfg(test)]
@@ -36,16 +37,16 @@ mod tests {
         }
     }
 
-    /// Rows: the faults of a drill, why nothing was tested, and how many were there for nothing.
+    /// Each row has the drill's faults, the expected reason, and the number of untriggered faults.
     #[test]
     fn untriggered_faults_leave_drill_untested() {
         let (idle_one, uncounted) = (record("installed", Some(0)), record("installed", None));
         for (records, reason, count) in [
-            (vec![], Some("none was due"), 0),
+            (vec![], Some("no fault was scheduled"), 0),
             (vec![record("skipped", None)], Some("could be injected"), 0),
             (vec![idle_one.clone()], Some("1-link.drop"), 1),
             (vec![idle_one.clone(), record("installed", Some(3))], None, 1),
-            // A node that was killed counts nothing.
+            // Faults without a hit counter, such as a kill, count as effective.
             (vec![idle_one, uncounted], None, 1),
         ] {
             let actual = untested_reason(&records);

@@ -1,4 +1,4 @@
-//! The hypotheses of a drill, each held against what was measured in its own phase.
+//! Evaluates each hypothesis of a drill against the measurements from its phase.
 
 use std::path::Path;
 
@@ -14,9 +14,9 @@ use super::runner::DrillRunner;
 use crate::check::{DrillEvidence, InvariantResult, InvariantViolation};
 use crate::drill::model::Hypothesis;
 
-const NO_TRAFFIC: &str = "nothing was sent then";
+const NO_TRAFFIC: &str = "no messages were sent in this phase";
 
-/// One ruling for each hypothesis that the drill has.
+/// One result for each hypothesis that the drill defines.
 pub(super) fn evaluate_all(
     runner: &DrillRunner<'_>,
     evidence: &DrillEvidence,
@@ -44,13 +44,13 @@ fn evaluate(
     if *hypothesis == Hypothesis::default() {
         return None;
     }
-    let description = format!("the hypothesis holds in the phase {phase}");
+    let description = format!("the hypothesis holds in the {phase} phase");
     let span = runner.phases.iter().find(|span| span.name == phase);
     let Some(span) = span else {
         return Some(InvariantResult::not_checked(
             name,
             &description,
-            "the drill ended before",
+            "the drill ended before this phase",
         ));
     };
     let (from, to) = evaluation_interval(span);
@@ -71,7 +71,7 @@ fn evaluate(
         match evidence.facts.availability(from, to) {
             Some(actual) => record_check(
                 actual >= min,
-                format!("availability {:.2} %, at least {:.2} %", actual * 100.0, min * 100.0),
+                format!("availability {:.2} %, minimum {:.2} %", actual * 100.0, min * 100.0),
             ),
             None => is_unmeasured = true,
         }
@@ -80,12 +80,12 @@ fn evaluate(
         match p99_ms(&RunDir(runner.options.out.join("run")), from, to) {
             Some(p99) => record_check(
                 p99 <= max.as_secs_f64() * 1e3,
-                format!("latency p99 {}, at most {max}", millis(p99)),
+                format!("latency p99 {}, limit {max}", millis(p99)),
             ),
-            // What was sent and never answered took longer than anybody allows.
+            // Messages that were sent but never acknowledged exceed any latency limit.
             None if evidence.facts.availability(from, to).is_some() => record_check(
                 false,
-                format!("nothing was acknowledged then; latency p99 at most {max}"),
+                format!("no message was acknowledged in this phase; the p99 latency limit is {max}"),
             ),
             None => is_unmeasured = true,
         }
@@ -95,7 +95,7 @@ fn evaluate(
         record_check(
             fraction >= min,
             format!(
-                "{:.1} % of the devices connected, at least {:.1} %",
+                "{:.1} % of the devices connected, minimum {:.1} %",
                 fraction * 100.0,
                 min * 100.0
             ),
@@ -113,7 +113,8 @@ fn evaluate(
     ))
 }
 
-/// "After" is how it is in the end, not on the way there; its last second is not answered yet.
+/// The interval to evaluate. For "after", it is the end of the liveness phase, excluding the last second, whose
+/// messages are not acknowledged yet.
 fn evaluation_interval(span: &PhaseRecord) -> (u64, u64) {
     match span.name.as_str() {
         "liveness" => (
@@ -125,7 +126,7 @@ fn evaluation_interval(span: &PhaseRecord) -> (u64, u64) {
 }
 
 fn connected_fraction(runner: &DrillRunner<'_>, report: Option<&SimulatorReport>, span: &PhaseRecord) -> f64 {
-    // Who comes only to misbehave is gone by then, or not there yet.
+    // Misbehaving cohorts are not connected at the end of a phase.
     let temporary = crate::drill::temporary_device_count(&runner.plan);
     let devices = report
         .map_or(0, |report| report.run.devices)
@@ -138,7 +139,7 @@ fn connected_fraction(runner: &DrillRunner<'_>, report: Option<&SimulatorReport>
     f64::from(connected) / f64::from(devices)
 }
 
-/// The 99th percentile of what was acknowledged in a stretch; `None`: nothing was.
+/// The p99 latency of the messages acknowledged in the interval; `None` if there were none.
 fn p99_ms(run: &RunDir, from_us: u64, to_us: u64) -> Option<f64> {
     let windows = run.windows().unwrap_or_default();
     p99_from_windows(&windows, from_us, to_us).or_else(|| p99_from_history(&run.history(), from_us, to_us))
@@ -155,8 +156,8 @@ fn p99_from_windows(windows: &[StatsWindow], from_us: u64, to_us: u64) -> Option
     (!combined.is_empty()).then(|| LatencyPercentiles::from(&combined).p99)
 }
 
-/// In a drill of many hours a window is longer than the last stretch, and holds what was on the way there as well;
-/// the history knows each operation.
+/// Computes p99 from individual operations. In long drills, a metrics window is longer than the interval and also
+/// covers the recovery before it.
 fn p99_from_history(dir: &Path, from_us: u64, to_us: u64) -> Option<f64> {
     let mut combined = histogram();
     let read = history::read(dir, |record| {
@@ -178,7 +179,7 @@ mod tests {
 
     use super::*;
 
-    /// A second of faults between two that are quiet: each stretch has its own latency.
+    /// One slow second between two fast ones does not affect their latency.
     #[test]
     fn p99_covers_only_the_interval() {
         let window = |second: u64, ms: u64| StatsWindow {
@@ -189,12 +190,12 @@ mod tests {
         };
         let windows = [window(0, 5), window(1, 900), window(2, 5)];
         let p99 = |from: u64, to: u64| p99_from_windows(&windows, from * 100_000, to * 100_000).map(f64::round);
-        // Half a window belongs to whoever has its middle.
+        // A partially covered window counts if its midpoint is in the interval.
         assert_eq!((p99(0, 14), p99(16, 30)), (Some(5.0), Some(5.0)));
         assert_eq!((p99(0, 30), p99(30, 50)), (Some(900.0), None));
     }
 
-    /// One window of ten seconds, which begins with what the faults have held up.
+    /// A single ten-second window that starts with messages delayed by the faults.
     #[test]
     fn interval_shorter_than_a_window_uses_history() {
         let dir = tempfile::tempdir().unwrap();

@@ -1,8 +1,8 @@
-//! What becomes of the nodes without any fault of this drill: somebody stops one, a supervisor starts it
-//! anew, it crashes. Whoever judges has to know which of it is the product's doing.
+//! Detects node state changes that no fault of this drill caused, such as an operator stop, a supervisor restart or a
+//! crash, so that the verdict can attribute them correctly.
 //!
-//! A local cluster's processes are looked at a few times a second. Of a node that is known by address only
-//! nobody can say why it does not answer.
+//! The processes of a local cluster are checked several times a second. For a node known only by address, the cause
+//! cannot be determined.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,20 +15,20 @@ use serde::{Deserialize, Serialize};
 use super::result::FaultRecord;
 use crate::site::{cluster_file, NodeEntry, TargetCluster};
 
-/// What happens so soon after a heal may be the fault's doing still.
+/// Changes within this time after a heal may still be caused by the fault.
 const AFTERMATH_US: u64 = 5_000_000;
-/// What a node's log says last, when it is known to have ended.
+/// Number of bytes read from the end of an exited node's log.
 const LOG_TAIL_BYTES: u64 = 64 << 10;
-/// Lines by which a node tells why it ends, and who wanted that.
+/// Log text that shows why a node exited. Must match the node's log messages.
 const STOPPED: &str = "stopping; a second signal ends at once";
 const CRASHED: [&str; 2] = ["panic", "holdfast ends:"];
 
-/// Who did something.
+/// The party responsible for an event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Attribution {
     Product,
-    /// The drill's own doing: load, warden, undoing.
+    /// The test harness: the workload, the fault agent or cleanup.
     Bench,
     SomebodyElse,
     #[default]
@@ -39,19 +39,19 @@ impl fmt::Display for Attribution {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Product => "the product",
-            Self::Bench => "the bench",
-            Self::SomebodyElse => "somebody else",
-            Self::Unknown => "who did it cannot be told",
+            Self::Bench => "the test harness",
+            Self::SomebodyElse => "external interference",
+            Self::Unknown => "unknown cause",
         })
     }
 }
 
-/// Something that counts for the verdict, and whose doing it is.
+/// An event that affects the verdict, and the party responsible for it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct VerdictCause {
     pub by: Attribution,
     pub what: String,
-    /// Real µs since the run began; 0 where it has no moment.
+    /// Real microseconds since the start of the run; 0 if the event has no specific time.
     #[serde(default)]
     pub at_us: u64,
     #[serde(default)]
@@ -71,14 +71,14 @@ enum NodeProcessState {
     Exited,
 }
 
-/// Remembers how the nodes stood.
+/// Tracks the last known process state of each node.
 #[derive(Default)]
 pub struct InterferenceDetector {
     nodes: BTreeMap<u64, NodeProcessState>,
     pub causes: Vec<VerdictCause>,
 }
 
-/// Faults of which no process ends or stands still; if one does, it was something else.
+/// Faults that never stop or pause a process.
 const NON_PROCESS_FAULTS: [&str; 13] = [
     "load.",
     "client.",
@@ -108,7 +108,7 @@ fn is_caused_by_drill(node: u64, now: u64, records: &[FaultRecord]) -> bool {
 }
 
 impl InterferenceDetector {
-    /// Looks at every node, and notes what nobody here has done. Returns what is new.
+    /// Checks every node and records the changes that this drill did not cause. Returns messages for the new ones.
     pub fn poll(&mut self, site: &TargetCluster, now: u64, records: &[FaultRecord]) -> Vec<String> {
         let Some(Ok(file)) = site.dir.as_deref().map(cluster_file) else {
             return Vec::new();
@@ -126,7 +126,7 @@ impl InterferenceDetector {
             };
             if let Some((by, what)) = change(before, state, entry) {
                 let what = format!(
-                    "node {} {what} at {:.1} s, and not by this drill",
+                    "node {} {what} at {:.1} s, which this drill did not cause",
                     entry.id,
                     now as f64 / 1e6
                 );
@@ -154,12 +154,12 @@ fn change(before: NodeProcessState, now: NodeProcessState, entry: &NodeEntry) ->
         (
             NodeProcessState::Running(old) | NodeProcessState::Paused(old),
             NodeProcessState::Running(new) | NodeProcessState::Paused(new),
-        ) if old != new => Some((exit_reason(entry).0, "ended and was started again".into())),
+        ) if old != new => Some((exit_reason(entry).0, "exited and was restarted".into())),
         _ => None,
     }
 }
 
-/// By what it has written last: a process that is killed writes nothing.
+/// Infers why a node exited from the end of its log. A killed process logs nothing.
 fn exit_reason(entry: &NodeEntry) -> (Attribution, String) {
     let log_text = tail(&entry.log).unwrap_or_default();
     let stopped = log_text.rfind(STOPPED);
@@ -177,7 +177,7 @@ fn exit_reason(entry: &NodeEntry) -> (Attribution, String) {
         }
         _ => (
             Attribution::Unknown,
-            "ended without a word (kill -9, too little memory, or a crash)".into(),
+            "exited without logging a reason (kill -9, out of memory, or a crash)".into(),
         ),
     }
 }
@@ -195,7 +195,7 @@ fn tail(log: &Path) -> std::io::Result<String> {
 mod tests {
     use super::*;
 
-    /// Rows: what the log of a node that is gone says last, and whose doing it was.
+    /// Each row has the end of an exited node's log and the expected attribution.
     #[test]
     fn node_exit_is_attributed_from_its_log() {
         let dir = tempfile::tempdir().unwrap();
@@ -212,7 +212,7 @@ mod tests {
             ),
             ("INFO serving\nERROR panic place=x\n", Attribution::Product),
             ("INFO serving\n", Attribution::Unknown),
-            // That was another life of it.
+            // The stop message is from an earlier run of the process.
             (
                 "INFO stopping; a second signal ends at once\nINFO serving\n",
                 Attribution::Unknown,

@@ -1,5 +1,4 @@
-//! What the load looks like from outside its thread: how far it is, what it gets, and the request to
-//! end it.
+//! Shares the load's progress and metrics with other threads, and carries their request to stop it.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,7 +6,7 @@ use std::time::Instant;
 
 use simulator::run::{RunControl, RunObserver, RunProgress};
 
-/// Snapshots remembered: five minutes of four a second.
+/// Snapshots retained: five minutes at four per second.
 const SNAPSHOTS_MAX: usize = 1_200;
 
 #[derive(Clone, Copy, Debug)]
@@ -15,12 +14,12 @@ pub struct LoadSnapshot {
     pub at_us: u64,
     pub acked: u64,
     pub interval_us: u64,
-    /// The 99th percentile of what was acknowledged meanwhile, from its intended time.
+    /// p99 latency of the messages acknowledged in this interval, from their intended send time.
     pub p99_us: u64,
 }
 
 struct LoadMonitorState {
-    /// Run time at an instant.
+    /// An instant and the corresponding run time.
     anchor: Option<(Instant, u64)>,
     snapshots: VecDeque<LoadSnapshot>,
     acked: u64,
@@ -48,7 +47,7 @@ impl LoadMonitor {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Real µs since the run began; `None` before it does.
+    /// Real microseconds since the start of the run; `None` before it starts.
     pub fn now_us(&self) -> Option<u64> {
         let (instant, us) = self.lock().anchor?;
         Some(us + instant.elapsed().as_micros() as u64)
@@ -59,13 +58,13 @@ impl LoadMonitor {
         state.control = state.control.max(control);
     }
 
-    /// Acknowledged in all, connected now, devices.
+    /// Total acknowledged messages, currently connected devices, and total devices.
     pub fn counts(&self) -> (u64, u32, u32) {
         let state = self.lock();
         (state.acked, state.connected, state.devices)
     }
 
-    /// Acknowledgements a second since `from_us`.
+    /// Acknowledgements per second since `from_us`.
     pub fn rate_since(&self, from_us: u64) -> f64 {
         let state = self.lock();
         let recent = state.snapshots.iter().filter(|snapshot| snapshot.at_us > from_us);
@@ -75,7 +74,7 @@ impl LoadMonitor {
         acked as f64 / (elapsed.max(1) as f64 / 1e6)
     }
 
-    /// The worst 99th percentile of latency since `from_us`; 0 when nothing was acknowledged.
+    /// The highest p99 latency since `from_us`; 0 if nothing was acknowledged.
     pub fn p99_since(&self, from_us: u64) -> u64 {
         let state = self.lock();
         let recent = state.snapshots.iter().filter(|snapshot| snapshot.at_us > from_us);
@@ -87,7 +86,7 @@ impl LoadMonitor {
     }
 }
 
-/// The simulator's watcher; tells nothing on the screen.
+/// A simulator watcher that updates the monitor and prints nothing.
 pub struct LoadMonitorWatcher(LoadMonitor);
 
 impl RunObserver for LoadMonitorWatcher {

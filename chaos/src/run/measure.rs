@@ -1,14 +1,14 @@
-//! What each fault did, from what was seen and recorded; and how right the prediction was.
+//! Measures the impact of each fault from the leader observations and the history, and scores the predictions.
 
 use super::result::{FaultMeasurement, FaultRecord, ImpactSummary};
 use crate::check::{HistoryStats, LeaderObservation};
 use crate::drill::FaultImpact;
 
-/// What happens this long after a heal still counts as the fault's doing.
+/// Disconnects within this time after a heal are still attributed to the fault.
 const AFTERMATH_US: u64 = 1_000_000;
-/// An election is looked for this long.
+/// Time window after injection in which to look for an election.
 const ELECTION_WINDOW_US: u64 = 60_000_000;
-/// Below this it cannot be told whether a majority went on.
+/// Minimum fault duration for determining whether every shard kept its quorum.
 const QUORUM_CHECK_MIN_US: u64 = 4_000_000;
 
 pub fn measure(record: &FaultRecord, observations: &[LeaderObservation], facts: &HistoryStats) -> FaultMeasurement {
@@ -42,7 +42,7 @@ pub fn measure(record: &FaultRecord, observations: &[LeaderObservation], facts: 
     }
 }
 
-/// Shards whose leader went while the fault lasted, with who that was.
+/// Shards that lost their leader during the fault, with the previous leader.
 fn changed(record: &FaultRecord, observations: &[LeaderObservation]) -> Vec<(u16, u64)> {
     let mut shards: Vec<u16> = observations.iter().map(|observation| observation.shard).collect();
     shards.sort_unstable();
@@ -52,7 +52,7 @@ fn changed(record: &FaultRecord, observations: &[LeaderObservation]) -> Vec<(u16
             .iter()
             .filter(|s| s.shard == shard && s.at_us < record.from_us && s.leader.is_some())
             .max_by_key(|s| (s.term, s.at_us))?;
-        // Leaders that go home meanwhile are somebody else's doing.
+        // Ignore leadership changes on other nodes, such as transfers back to a preferred leader.
         let old = before
             .leader
             .filter(|old| record.nodes.is_empty() || record.nodes.contains(old))?;
@@ -67,7 +67,7 @@ fn changed(record: &FaultRecord, observations: &[LeaderObservation]) -> Vec<(u16
     shards.into_iter().filter_map(lost_leader).collect()
 }
 
-/// When somebody noticed, and when there was another leader (or the same one again).
+/// Returns when the leader loss was first detected and when a leader was elected in a later term.
 fn election(
     record: &FaultRecord,
     shard: u16,
@@ -97,7 +97,7 @@ fn election(
     (detected, elected)
 }
 
-/// Whether every shard acknowledged something in the second half; `None` if it was too short to tell.
+/// Whether every shard acknowledged a write in the second half of the fault; `None` if the fault was too short.
 fn stayed_available(record: &FaultRecord, facts: &HistoryStats) -> Option<bool> {
     if record.to_us.saturating_sub(record.from_us) < QUORUM_CHECK_MIN_US {
         return None;
@@ -107,7 +107,7 @@ fn stayed_available(record: &FaultRecord, facts: &HistoryStats) -> Option<bool> 
     Some(facts.acks.keys().all(acknowledges))
 }
 
-/// The worst of all faults, and the score.
+/// The worst-case impact across all faults, and the prediction score.
 pub fn impacts(records: &[FaultRecord], expected: &str) -> ImpactSummary {
     let none = FaultImpact {
         majority_survives: true,

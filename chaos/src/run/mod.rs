@@ -1,8 +1,7 @@
-//! A drill from set-up to verdict. The phases are fixed: set-up, steady, faults, heal all, liveness,
-//! audit, verdict.
+//! Runs a drill from set-up to verdict, in fixed phases: set-up, steady, faults, heal, liveness, audit and verdict.
 //!
-//! The load runs on a thread of the simulator's, watched through `stage`; who leads what is noted
-//! by `observer`; faults are the warden's. This thread only keeps the time.
+//! The simulator generates the load on its own thread and is monitored through `stage`. `observer` records shard
+//! leadership, and the fault agent injects the faults. The calling thread only drives the schedule.
 
 mod conclusion;
 mod effectiveness;
@@ -36,46 +35,46 @@ pub use result::{
 pub use rule::notifies_drill;
 pub use runner::run;
 
-/// What a drill is told beside its file.
+/// Settings of a drill run that are not in the drill file.
 pub struct DrillRunOptions {
-    /// The verdict's directory; made, and must hold none yet.
+    /// The output directory. It is created if needed and must not contain a result yet.
     pub out: PathBuf,
     pub seed: u64,
     pub version: String,
-    /// The command that runs it again.
+    /// The command that repeats this run.
     pub rerun: String,
-    /// Names the run in message ids.
+    /// Identifies the run in message IDs.
     pub run: u32,
-    /// Device ids begin with it.
+    /// Device ID prefix.
     pub prefix: String,
-    /// The variable that holds the operator's token.
+    /// Name of the environment variable that holds the operator token.
     pub token_env: String,
 }
 
-/// A cluster and a warden, ready.
+/// A running cluster and fault agent, ready for a drill.
 pub struct DrillEnvironment {
     pub site: TargetCluster,
     pub agent: AgentHandle,
-    /// What the environment lacks, and why.
+    /// Features that the environment lacks, with reasons.
     pub notes: Vec<String>,
-    /// Takes the notices of the drill's rule, where the cluster is the drill's own.
+    /// Receives the notifications of the drill's rule, if the drill started the cluster.
     pub receiver: Option<WebhookReceiver>,
 }
 
-/// Who watches.
+/// Receives a drill's progress output and signals interruption.
 pub trait DrillReporter {
-    /// Something that happened.
+    /// Reports an event.
     fn event(&self, text: &str);
-    /// How things are now.
+    /// Reports the current progress.
     fn progress(&self, text: &str);
-    /// Whether whoever started it wants it to end.
+    /// Whether the user has asked to stop the drill.
     fn is_interrupted(&self) -> bool;
 }
 
-/// Why a drill says nothing about the product.
+/// A harness error that prevents a drill from reaching a verdict.
 #[derive(Debug, thiserror::Error)]
 pub enum DrillError {
-    #[error("the verdict's directory {path}: {source}")]
+    #[error("failed to write to the output directory {path}: {source}")]
     OutputDir {
         path: PathBuf,
         #[source]
@@ -85,11 +84,12 @@ pub enum DrillError {
     Site(#[from] TargetClusterError),
     #[error(transparent)]
     Agent(#[from] AgentError),
-    #[error("the load: {0}")]
+    #[error("failed to run the workload: {0}")]
     Load(String),
 }
 
-/// The drill with fleets of `devices` in all; each sends as often as before, unless they are more than `slower_beyond`.
+/// Scales the drill's fleets to `devices` in total. The per-device send rate is unchanged unless `devices` exceeds
+/// `slower_beyond`.
 pub fn scale(drill: &mut Drill, devices: u32) {
     if let Some(threshold) = drill.slower_beyond.filter(|threshold| (1..devices).contains(threshold)) {
         stretch(&mut drill.workload, f64::from(devices) / f64::from(threshold));
@@ -107,7 +107,7 @@ pub fn scale(drill: &mut Drill, devices: u32) {
     }
 }
 
-/// Lengthens the `interval` of every fleet, and of every stream of the workload's own profiles.
+/// Multiplies the `interval` of every fleet, and of every stream in the workload's own profiles.
 fn stretch(workload: &mut toml::Table, factor: f64) {
     let fleets = workload.get_mut("fleet").and_then(toml::Value::as_array_mut);
     stretch_intervals(fleets.into_iter().flatten(), factor);

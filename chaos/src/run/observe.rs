@@ -1,22 +1,22 @@
-//! The cluster as its nodes see it, at this moment.
+//! Fetches the current cluster state from the nodes.
 
 use std::time::Duration;
 
 use crate::drill::ObservedCluster;
 use crate::site::{NodeHttpClient, TargetNode};
 
-/// A node that is paused takes a connection and answers nothing.
+/// Request timeout. A paused node accepts connections but never responds.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// With less a node refuses telemetry, on a disk that is not small.
+/// Free space below which a node on a normal-sized disk rejects telemetry.
 const FREE_BYTES_MIN: f64 = 512.0 * 1_048_576.0;
 
-/// As the first node that answers sees it.
+/// The cluster state according to the first node that responds.
 pub fn observe(http: &NodeHttpClient, nodes: &[TargetNode]) -> Option<ObservedCluster> {
     nodes.iter().find_map(|node| fetch_view(http, &node.http))
 }
 
-/// As [`observe`], with every node asked for itself: one that was stopped or paused a moment ago is taken for
-/// up by the others still.
+/// Like [`observe`], but queries every node for its own state, because peers still report a recently stopped or paused
+/// node as up.
 pub fn observe_each(http: &NodeHttpClient, nodes: &[TargetNode]) -> Option<ObservedCluster> {
     let responses: Vec<Option<ObservedCluster>> = std::thread::scope(|scope| {
         let threads: Vec<_> = nodes
@@ -34,7 +34,7 @@ pub fn observe_each(http: &NodeHttpClient, nodes: &[TargetNode]) -> Option<Obser
             .as_ref()
             .and_then(|view| view.nodes.iter().find(|own| own.id == node.id));
         match own {
-            // What it says of itself is newer than what others have heard.
+            // A node's own report is more recent than its peers' view of it.
             Some(own) => (entry.state, entry.fault) = (own.state.clone(), own.fault.clone()),
             None => entry.state = "down".into(),
         }
@@ -42,7 +42,7 @@ pub fn observe_each(http: &NodeHttpClient, nodes: &[TargetNode]) -> Option<Obser
     Some(view)
 }
 
-/// What a node says, and of itself how much room it has.
+/// A node's view of the cluster, with its own entry marked as faulty if it is low on disk space.
 fn fetch_own_view(http: &NodeHttpClient, node: &TargetNode) -> Option<ObservedCluster> {
     let mut view = fetch_view(http, &node.http)?;
     let own = view.nodes.iter_mut().find(|own| own.id == node.id)?;
@@ -55,12 +55,12 @@ fn fetch_own_view(http: &NodeHttpClient, node: &TargetNode) -> Option<ObservedCl
     };
     let low_space = page.lines().find_map(free).filter(|free| *free < FREE_BYTES_MIN);
     if let (Some(free), None) = (low_space, &own.fault) {
-        own.fault = Some(format!("its disk has {:.0} MiB left", free / 1_048_576.0));
+        own.fault = Some(format!("its disk has only {:.0} MiB free", free / 1_048_576.0));
     }
     Some(view)
 }
 
-/// As one node sees it.
+/// The cluster state according to one node.
 pub fn fetch_view(http: &NodeHttpClient, node: &str) -> Option<ObservedCluster> {
     let value = http.call("GET", node, "/api/v1/cluster", None, REQUEST_TIMEOUT).ok()?;
     serde_json::from_value(value).ok()

@@ -1,4 +1,4 @@
-//! Asks every node, a few times a second, who leads what, and notes whatever changed.
+//! Polls every node several times a second for shard leaders and terms, and records each change.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,14 +14,14 @@ use crate::check::LeaderObservation;
 use crate::drill::ObservedCluster;
 use crate::site::{NodeHttpClient, TargetCluster, TargetClusterError};
 
-/// How exact detection and election are measured.
+/// Polling interval, which is also the resolution of detection and election times.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Sightings remembered; far above what a drill sees.
+/// Maximum number of observations retained, far more than a drill produces.
 const OBSERVATIONS_MAX: usize = 2_000_000;
 
 type SharedObservations = Arc<Mutex<Vec<LeaderObservation>>>;
 
-/// Observers at work, one per node; dropping it ends them.
+/// One polling thread per node. The threads stop when this is dropped.
 pub struct LeaderObserver {
     stop: Arc<AtomicBool>,
     observations: SharedObservations,
@@ -30,7 +30,7 @@ pub struct LeaderObserver {
 
 impl LeaderObserver {
     /// # Errors
-    /// The file or a thread cannot be made.
+    /// Fails if the file or an HTTP client cannot be created.
     pub fn start(site: &TargetCluster, monitor: &LoadMonitor, file: &Path) -> Result<Self, TargetClusterError> {
         let lines = JsonLinesWriter::append(file).map_err(|error| TargetClusterError::file(file, error))?;
         let lines = Arc::new(Mutex::new(lines));
@@ -62,7 +62,7 @@ impl LeaderObserver {
         })
     }
 
-    /// Ends, and tells what was seen.
+    /// Stops polling and returns the observations.
     pub fn finish(mut self) -> Vec<LeaderObservation> {
         self.shut_down();
         std::mem::take(&mut *self.observations.lock().unwrap_or_else(PoisonError::into_inner))

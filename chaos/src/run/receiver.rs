@@ -1,4 +1,5 @@
-//! The webhook of a drill's own cluster: takes notices of alarms on the loopback address, and keeps their ids.
+//! A webhook endpoint for a drill's own cluster. It receives alarm notifications on the loopback address and records
+//! their IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -10,30 +11,30 @@ use serde_json::Value;
 
 use crate::site::{cluster_file, TargetCluster, TargetClusterError};
 
-/// What the drill's rule calls it.
+/// The destination name that the drill's rule uses.
 pub const DESTINATION: &str = "drill";
 const CONNECTIONS_MAX: usize = 256;
 const REQUEST_BYTES_MAX: u64 = 4 << 20;
-/// A connection over which nothing comes is closed.
+/// Idle connections are closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Ids of notices, by device.
+/// Notification IDs, by device.
 type ReceivedNotifications = Mutex<BTreeMap<String, BTreeSet<String>>>;
 
-/// Listens until it is dropped.
+/// The webhook server. Listens until dropped.
 pub struct WebhookReceiver {
     address: SocketAddr,
     received: Arc<ReceivedNotifications>,
 }
 
 impl WebhookReceiver {
-    /// Listens, and becomes a destination of every node of a local cluster.
+    /// Starts listening and registers the webhook as a destination on every node of a local cluster.
     ///
     /// # Errors
-    /// There is no port, or the nodes do not take it.
+    /// Fails if no port can be bound or the nodes do not accept the configuration.
     pub fn start_for(site: &TargetCluster) -> Result<Self, TargetClusterError> {
-        let receiver =
-            Self::listen().map_err(|error| TargetClusterError::Unknown(format!("no port for notices: {error}")))?;
+        let receiver = Self::listen()
+            .map_err(|error| TargetClusterError::Unknown(format!("failed to listen for notifications: {error}")))?;
         let lines = format!(
             "\n[destinations.{DESTINATION}]\nurl = \"http://{}/\"\n",
             receiver.address
@@ -63,7 +64,7 @@ impl WebhookReceiver {
         Ok(Self { address, received })
     }
 
-    /// How many different notices have come, by device.
+    /// Number of distinct notifications received, by device.
     pub fn received(&self) -> BTreeMap<String, u64> {
         let received = self.received.lock().unwrap_or_else(PoisonError::into_inner);
         let counts = received.iter().map(|(device, ids)| (device.clone(), ids.len() as u64));
@@ -73,7 +74,7 @@ impl WebhookReceiver {
 
 impl Drop for WebhookReceiver {
     fn drop(&mut self) {
-        // The listener sees that nobody wants to know any more.
+        // Release the shared state and wake the listener thread, so that it exits.
         drop(std::mem::take(&mut self.received));
         let _ = TcpStream::connect(self.address);
     }
@@ -98,7 +99,7 @@ fn serve(mut stream: &TcpStream, received: &Weak<ReceivedNotifications>) -> io::
     }
 }
 
-/// Of the next request; nodes always say how long it is.
+/// Reads the body of the next request. Nodes always send `Content-Length`.
 fn body(reader: &mut BufReader<&TcpStream>) -> io::Result<Vec<u8>> {
     let mut request = reader.take(REQUEST_BYTES_MAX);
     let mut length = 0;

@@ -1,4 +1,4 @@
-//! What a drill says in the end: `result.json`, from which everything else is made again.
+//! The result of a drill, stored as `result.json`. The reports can be regenerated from it.
 
 use std::fmt;
 
@@ -13,14 +13,14 @@ use crate::drill::FaultImpact;
 #[serde(rename_all = "snake_case")]
 pub enum DrillVerdict {
     Pass,
-    /// The product broke a promise, or the drill's hypothesis.
+    /// The product violated an invariant or one of the drill's hypotheses.
     Violation,
-    /// The bench broke; says nothing about the product.
+    /// The test harness failed, so the run is inconclusive.
     HarnessFailure,
 }
 
 impl DrillVerdict {
-    /// 0 pass, 1 violation, 75 harness failure.
+    /// 0 for a pass, 1 for a violation, 75 for a harness failure.
     pub fn exit_code(self) -> u8 {
         match self {
             Self::Pass => 0,
@@ -40,97 +40,96 @@ impl fmt::Display for DrillVerdict {
     }
 }
 
-/// Times are real µs since the run began.
+/// One phase of a run. Times are in real microseconds since the start of the run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PhaseRecord {
     pub name: String,
     pub from_us: u64,
     pub to_us: u64,
-    /// Devices that were connected when it ended.
+    /// Devices connected at the end of the phase.
     #[serde(default)]
     pub connected: u32,
 }
 
-/// What came of a fault.
+/// The outcome and measurements of one fault.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FaultRecord {
     pub id: String,
     pub kind: String,
     pub mechanism: String,
-    /// As the drill names them …
+    /// The target selector from the drill.
     pub on: String,
-    /// … and who that was.
+    /// The nodes that the selector resolved to.
     pub nodes: Vec<u64>,
     pub with: serde_json::Value,
-    /// When it was ordered, and when it was healed.
+    /// When injection was requested. `to_us` is when the fault was healed.
     pub from_us: u64,
     pub to_us: u64,
     /// `installed`, `skipped` or `indeterminate`.
     pub outcome: String,
-    /// What was done, or why not.
+    /// A description of the injection, or the reason it was skipped.
     pub why: String,
-    /// `asked`, `lease` (its time was up), `warden` (the injector was gone) or `journal` (the warden was
-    /// killed, and somebody else has undone it).
+    /// `asked` (on request), `lease` (it expired), `warden` (by the fault agent, after the injector exited) or
+    /// `journal` (from the journal, after the agent was killed).
     pub healed_by: Option<String>,
-    /// What could not be undone.
+    /// The error, if cleanup failed.
     pub problem: Option<String>,
-    /// How often it acted; `None`: nobody counts, or who did was started anew.
+    /// How often the fault was triggered; `None` if it is not counted or the counting node restarted.
     #[serde(default)]
     pub hits: Option<u64>,
-    /// Shards that its nodes led.
+    /// Shards that the target nodes led.
     pub shards: Vec<u16>,
     pub predicted: FaultImpact,
     pub measured: Option<FaultMeasurement>,
 }
 
 impl FaultRecord {
-    /// Whether this is the record of `fault`, which bites now.
+    /// Whether this is the record of `fault` and the fault is currently active.
     pub fn is_active(&self, fault: &str) -> bool {
         self.id == fault && self.outcome == "installed" && self.healed_by.is_none()
     }
 
-    /// Whether it was there and, as far as somebody counts, did something.
+    /// Whether the fault was installed and, if hits are counted, triggered at least once.
     pub fn had_effect(&self) -> bool {
         self.outcome == "installed" && self.hits != Some(0)
     }
 }
 
-/// What a fault did to the cluster, from outside.
+/// The externally measured effect of a fault.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FaultMeasurement {
     pub impact: FaultImpact,
-    /// Whether it lasted long enough to tell if a majority went on.
+    /// Whether the fault lasted long enough to determine if every shard kept its quorum.
     #[serde(default)]
     pub is_majority_seen: bool,
-    /// Until somebody noticed that a leader is gone.
+    /// Time until a node first detected the loss of a leader.
     pub detect_us: Option<u64>,
-    /// Until every shard had a leader again.
+    /// Time until every shard had a leader again.
     pub elect_us: Option<u64>,
-    /// Until every shard acknowledged again.
+    /// Time until every shard acknowledged writes again.
     pub recover_us: Option<u64>,
 }
 
-/// Of the whole drill: the worst of its faults.
+/// The worst-case impact across all faults of a drill.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ImpactSummary {
     pub predicted: FaultImpact,
     pub measured: FaultImpact,
-    /// Of all figures of all faults, the share that was predicted rightly: within a quarter, or two.
+    /// Fraction of all predicted values that were correct, within 25% or ±2.
     pub score: Option<f64>,
-    /// What whoever wrote the drill expected.
+    /// The drill author's expectation.
     pub expected: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RecoveryTimes {
-    /// From the order to heal everything until all was healed …
+    /// Time from the request to heal all faults until all were healed.
     pub heal_us: u64,
-    /// … and from then until everything served again; `None`: it did not.
+    /// Time from then until service resumed; `None` if it did not.
     pub liveness_us: Option<u64>,
 }
 
-/// The longest stretch of the phase of faults in which nothing was acknowledged to anybody, though
-/// something was sent.
+/// The longest interval of the fault phase in which messages were sent but none were acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TotalOutage {
     pub from_us: u64,
@@ -147,7 +146,7 @@ impl TotalOutage {
 pub struct DrillResult {
     pub verdict: DrillVerdict,
     pub reasons: Vec<String>,
-    /// The same, and what else happened, with whose doing it was.
+    /// The reasons and all other notable events, each with its attribution.
     #[serde(default)]
     pub causes: Vec<VerdictCause>,
     #[serde(default)]
@@ -174,7 +173,7 @@ pub struct DrillResult {
 }
 
 impl DrillResult {
-    /// Rulings that say no, the weightiest first as they were judged.
+    /// The violated invariants in check order, most important first.
     pub fn violated(&self) -> impl Iterator<Item = &InvariantResult> {
         self.rulings.iter().filter(|result| result.holds == InvariantStatus::No)
     }

@@ -1,4 +1,4 @@
-//! A rule that watches the drill's devices while nodes die, and what came of it.
+//! Installs the drill's rule on its devices, and afterwards compares the rule's alarms and actions with a backtest.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,15 +10,15 @@ use crate::check::{AlarmEffects, AlarmEvidence};
 use crate::site::{NodeHttpClient, TargetNode};
 
 const DEADLINE: Duration = Duration::from_secs(20);
-/// A trial may read a million messages.
+/// A backtest may read a million messages.
 const BACKTEST_DEADLINE: Duration = Duration::from_secs(70);
-/// Devices of one trial, while it can tell all of their alarms.
+/// Initial number of devices per backtest; halved until the backtest returns all their alarms.
 const BACKTEST_DEVICES_MAX: usize = 400;
-/// Twins that are read at once.
+/// Number of concurrent twin readers.
 const READERS: usize = 16;
-/// Ended alarms that a node tells of one device.
+/// Number of ended alarms that the cluster retains per device.
 const ENDED_MAX: usize = 32;
-/// Notices are waited for until none has come for so long.
+/// Stop waiting for notifications when none has arrived for this long.
 const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(70);
 const POLL: Duration = Duration::from_millis(300);
 
@@ -28,20 +28,21 @@ pub struct DrillRuleMonitor {
     rule: Value,
 }
 
-/// How many alarms of a device were raised, and how many of them have ended.
+/// The number of raised alarms and of ended alarms, by device.
 type Crossings = BTreeMap<String, (u64, u64)>;
 
-/// Whether a drill's rule tells the drill's own webhook.
+/// Whether the rule notifies the drill's own webhook.
 pub fn notifies_drill(rule: &toml::Table) -> bool {
     let rule = json!(rule);
     count(&rule["then"], is_drill_webhook) + count(&rule["after"], is_drill_webhook) > 0
 }
 
 impl DrillRuleMonitor {
-    /// `prefix`: of the drill's devices. Without a receiver the rule does not tell it.
+    /// Creates the rule for the devices whose IDs start with `prefix`. Without a receiver, the actions that notify the
+    /// drill's webhook are removed.
     ///
     /// # Errors
-    /// Nobody takes the rule.
+    /// Fails if no node accepts the rule.
     pub fn install(
         (http, nodes): (&NodeHttpClient, &[TargetNode]),
         rule: &toml::Table,
@@ -61,7 +62,7 @@ impl DrillRuleMonitor {
             rule,
         };
         request(http, nodes, ("PUT", &monitor.path("")), Some(&monitor.rule))?;
-        // Every node has to know the rule before the first message comes.
+        // Every node must have the rule before the first message arrives.
         for node in nodes.chunks(1) {
             request(http, node, ("GET", &monitor.path("")), None)?;
         }
@@ -72,10 +73,11 @@ impl DrillRuleMonitor {
         format!("/api/v1/rules/{}{rest}", self.name)
     }
 
-    /// Compares what was raised, told and done with what the rule finds in the stored messages, and deletes the rule.
+    /// Compares the raised alarms, notifications and patches with a backtest over the stored messages, and deletes the
+    /// rule.
     ///
     /// # Errors
-    /// It cannot be told.
+    /// Fails if the comparison is not possible.
     pub fn finish(
         self,
         (http, nodes): (&NodeHttpClient, &[TargetNode]),
@@ -113,7 +115,7 @@ impl DrillRuleMonitor {
                 *alarms.raised.entry((device, at)).or_default() += 1;
             }
         }
-        // Older ones are forgotten.
+        // The cluster has evicted older alarms, so do not expect them.
         ended.retain(|_, all| all.len() >= ENDED_MAX);
         let oldest = |device: &String| ended.get(device).and_then(|all| all.iter().min());
         alarms.expected.retain(|(device, at), _| Some(at) >= oldest(device));
@@ -122,7 +124,7 @@ impl DrillRuleMonitor {
         Ok(alarms)
     }
 
-    /// The alarms that the rule finds in the stored messages of these devices, which are in order.
+    /// Backtests the rule on the stored messages of `devices`, which must be sorted, and returns the alarms.
     fn backtest(
         &self,
         http: &NodeHttpClient,
@@ -130,7 +132,7 @@ impl DrillRuleMonitor {
         mut devices: &[&str],
     ) -> Result<Vec<Value>, String> {
         if self.rule.get("per").is_some() {
-            return Err("alarms of groups are not compared".to_owned());
+            return Err("alarms of rules that group devices (`per`) cannot be compared".to_owned());
         }
         let (mut found, mut batch_size) = (Vec::new(), BACKTEST_DEVICES_MAX);
         while !devices.is_empty() {
@@ -148,13 +150,13 @@ impl DrillRuleMonitor {
             } else if batch.len() > 1 {
                 batch_size = batch.len() / 2;
             } else {
-                return Err("there were too many messages or alarms to look at all".to_owned());
+                return Err("too many messages or alarms for a complete backtest".to_owned());
             }
         }
         Ok(found)
     }
 
-    /// Each patch raises the version of the tags by one. `None`: the rule patches no tags.
+    /// Counts tag patches by the tags version, which each patch increments. `None` if the rule does not patch tags.
     fn patches(
         &self,
         (http, nodes): (&NodeHttpClient, &[TargetNode]),
@@ -175,13 +177,13 @@ impl DrillRuleMonitor {
             for reader in readers {
                 effects
                     .observed
-                    .extend(reader.join().map_err(|_| "a reader of twins panicked")??);
+                    .extend(reader.join().map_err(|_| "a twin reader thread panicked")??);
             }
             Ok(Some(effects))
         })
     }
 
-    /// Waits for those that are still on their way.
+    /// Counts notifications, waiting for those still in flight.
     fn notifications(&self, receiver: &WebhookReceiver, crossings: &Crossings) -> AlarmEffects {
         let [then, after] = ["then", "after"].map(|key| count(&self.rule[key], is_drill_webhook));
         let mut effects = AlarmEffects::new(crossings, then, then + after);
@@ -215,13 +217,13 @@ fn count(actions: &Value, is: impl Fn(&Value) -> bool) -> u64 {
     actions.filter(|action| is(action)).count() as u64
 }
 
-/// The rule's `where`, for fewer devices.
+/// The rule's `where` clause, further restricted by `condition`.
 fn restricted_where(rule: &Value, condition: &str) -> Value {
     let own = rule["where"].as_str().map(|own| format!(" AND ({own})"));
     format!("{condition}{}", own.unwrap_or_default()).into()
 }
 
-/// The items of all pages of a list.
+/// Fetches the items of all pages of a list.
 fn pages(http: &NodeHttpClient, nodes: &[TargetNode], path: &str) -> Result<Vec<Value>, String> {
     let (mut all, mut cursor) = (Vec::new(), String::new());
     loop {
@@ -238,13 +240,13 @@ fn items(reply: &Value) -> &[Value] {
     reply["items"].as_array().map_or(&[][..], Vec::as_slice)
 }
 
-/// By what alarms of both sides are compared.
+/// The key by which raised and backtested alarms are matched.
 fn alarm_key(alarm: &Value) -> Option<(String, String)> {
     let text = |name: &str| alarm[name].as_str().map(str::to_owned);
     Some((text("device")?, text("raised_at")?))
 }
 
-/// Of whichever node answers.
+/// Sends the request to the nodes in turn until one succeeds or the deadline passes.
 fn request(
     http: &NodeHttpClient,
     nodes: &[TargetNode],
@@ -253,7 +255,7 @@ fn request(
 ) -> Result<Value, String> {
     let deadline = Instant::now() + DEADLINE;
     let timeout = if method == "POST" { BACKTEST_DEADLINE } else { DEADLINE };
-    let mut reason = "there is no node".to_owned();
+    let mut reason = "no node is available".to_owned();
     for node in nodes.iter().cycle() {
         match http.call(method, &node.http, path, body, timeout) {
             Ok(reply) => return Ok(reply),
@@ -264,5 +266,5 @@ fn request(
         }
         std::thread::sleep(POLL);
     }
-    Err(format!("the drill's rule: {reason}"))
+    Err(format!("request for the drill's rule failed: {reason}"))
 }

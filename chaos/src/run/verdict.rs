@@ -1,14 +1,15 @@
-//! From rulings and everything that happened to a verdict that a sceptic accepts: nothing passes that
-//! could not be judged, the product answers for nobody else's doing, and each reason says whose it is.
+//! Derives the verdict from the invariant results and the events of the run. A drill does not pass if an essential
+//! invariant could not be checked, the product is not blamed for external interference, and every reason names the
+//! responsible party.
 
 use super::effectiveness;
 use super::interference::{Attribution, VerdictCause};
 use super::result::{DrillVerdict, FaultRecord, PhaseRecord, TotalOutage};
 use crate::check::{self, DrillEvidence, HistoryStats, InvariantResult, InvariantStatus};
 
-/// Shorter ones are elections, and told as such.
+/// Minimum length of a reported outage. Shorter gaps are normal elections.
 const OUTAGE_MIN_US: u64 = 2_000_000;
-/// Without these a drill has judged nothing that matters. Others may have had no occasion.
+/// Invariants that must be checked for a pass. The others may not apply to a given drill.
 const REQUIRED_INVARIANTS: [&str; 5] = [
     "acked_survive",
     "stored_once",
@@ -16,7 +17,7 @@ const REQUIRED_INVARIANTS: [&str; 5] = [
     "one_owner_per_term",
     "serves_again",
 ];
-/// Invariants that whoever stops a node breaks, without any promise being broken.
+/// Invariants that an external node stop can violate without any product defect.
 const LIVENESS_INVARIANTS: [&str; 4] = [
     "desired_arrives",
     "presence_converges",
@@ -25,7 +26,7 @@ const LIVENESS_INVARIANTS: [&str; 4] = [
 ];
 
 pub struct VerdictInput<'a> {
-    /// What happened beside the rulings; each is a reason why there may be no verdict.
+    /// Events other than invariant results. Each may prevent a verdict.
     pub causes: Vec<VerdictCause>,
     pub records: &'a [FaultRecord],
     pub results: &'a [InvariantResult],
@@ -33,7 +34,7 @@ pub struct VerdictInput<'a> {
     pub outage: Option<TotalOutage>,
 }
 
-/// A cause, and whether it is among the reasons of this verdict.
+/// A cause, and whether it is one of the reasons for the verdict.
 #[derive(Debug)]
 pub struct RankedCause {
     pub cause: VerdictCause,
@@ -41,7 +42,7 @@ pub struct RankedCause {
 }
 
 impl RankedCause {
-    /// Of a pass nobody has to answer for anything.
+    /// The reason as text. A pass omits the attribution.
     pub fn to_reason(&self, verdict: DrillVerdict) -> String {
         match verdict {
             DrillVerdict::Pass => self.cause.what.clone(),
@@ -58,7 +59,7 @@ fn cause(by: Attribution, message: String) -> VerdictCause {
     }
 }
 
-/// Whether it is the promises that were tested, or how well things went on meanwhile.
+/// Whether the invariant concerns liveness rather than safety.
 fn is_liveness(result: &InvariantResult) -> bool {
     let name = result.invariant.as_str();
     !check::names().contains(&name) || LIVENESS_INVARIANTS.contains(&name)
@@ -69,7 +70,7 @@ impl VerdictInput<'_> {
         self.results.iter().filter(|result| result.holds == InvariantStatus::No)
     }
 
-    /// Why the drill says nothing about the product, as far as the rulings and the faults tell.
+    /// The reasons why the drill is inconclusive, based on the invariant results and the faults.
     fn inconclusive_causes(&self) -> Vec<VerdictCause> {
         let mut found = Vec::new();
         for result in self
@@ -77,7 +78,7 @@ impl VerdictInput<'_> {
             .filter(|result| result.invariant == "hypothesis_before")
         {
             let message = format!(
-                "the cluster was not well before anything was broken: {}",
+                "the cluster was unhealthy before any fault was injected: {}",
                 result.evidence
             );
             found.push(cause(Attribution::Unknown, message));
@@ -86,7 +87,7 @@ impl VerdictInput<'_> {
             found.extend(effectiveness::untested_reason(self.records).map(|reason| cause(Attribution::Bench, reason)));
         }
         if self.evidence.findings.is_none() {
-            let message = format!("nothing could be audited: {}", self.evidence.audit_skip_reason);
+            let message = format!("the audit failed: {}", self.evidence.audit_skip_reason);
             found.push(cause(Attribution::Bench, message));
         } else if self.evidence.facts.acked == 0 {
             found.push(cause(
@@ -101,14 +102,14 @@ impl VerdictInput<'_> {
             };
             let unchecked = self.results.iter().filter(is_unchecked);
             found.extend(unchecked.map(|result| {
-                let message = format!("{} could not be judged: {}", result.invariant, result.evidence);
+                let message = format!("{} could not be checked: {}", result.invariant, result.evidence);
                 cause(Attribution::Unknown, message)
             }));
         }
         found
     }
 
-    /// Nodes that came to harm by somebody else's hand, or nobody knows whose.
+    /// Whether a node was affected by external interference or an unknown cause.
     fn is_disturbed(&self) -> bool {
         let external = |cause: &VerdictCause| cause.node.is_some() && cause.by != Attribution::Product;
         self.causes.iter().any(external)
@@ -125,7 +126,7 @@ impl VerdictInput<'_> {
         let describe = |result: &InvariantResult| {
             let example = result.breaches.first();
             let example = example.map_or(String::new(), |violation| format!(", e.g. {}", violation.what));
-            format!("{} is broken {} times{example}", result.invariant, result.count)
+            format!("{} was violated {} times{example}", result.invariant, result.count)
         };
         let rank = |causes: Vec<VerdictCause>, is_reason: bool| {
             causes.into_iter().map(move |cause| RankedCause { cause, is_reason })
@@ -133,11 +134,11 @@ impl VerdictInput<'_> {
         let attributed_to = |results: &[&InvariantResult], by: Attribution| -> Vec<VerdictCause> {
             results.iter().map(|result| cause(by, describe(result))).collect()
         };
-        // What others do to a node is told in any case, and spoils a verdict only where it shows.
+        // Interference with a node is always reported, but invalidates the verdict only if an invariant was affected.
         let (external, failures): (Vec<VerdictCause>, Vec<VerdictCause>) =
             self.causes.iter().cloned().partition(|cause| cause.node.is_some());
         let is_conclusive = inconclusive.is_empty() && failures.is_empty();
-        // A promise that was seen broken is broken, whatever became of the bench.
+        // An observed safety violation counts even if the harness also failed.
         if !safety.is_empty() || (!liveness.is_empty() && is_conclusive && !disturbed) {
             let mut all: Vec<RankedCause> = rank(attributed_to(&safety, Attribution::Product), true).collect();
             let by = if disturbed {
@@ -176,13 +177,13 @@ impl VerdictInput<'_> {
         match of(InvariantStatus::NotJudged) {
             0 => format!("{effective_faults} faults, and every invariant held"),
             skipped => format!(
-                "{effective_faults} faults, and every invariant that was judged held ({}; {skipped} had no occasion)",
+                "{effective_faults} faults, and every checked invariant held ({}; {skipped} did not apply)",
                 of(InvariantStatus::Yes)
             ),
         }
     }
 
-    /// A fault during which nobody was served is told first, whatever held.
+    /// Describes a total outage, which is reported even if all invariants held.
     fn outage_cause(&self) -> Option<VerdictCause> {
         let outage = self.outage?;
         let overlaps = |record: &&FaultRecord| record.from_us < outage.to_us && outage.from_us < record.to_us;
@@ -198,14 +199,14 @@ impl VerdictInput<'_> {
         };
         Some(VerdictCause {
             by: Attribution::Unknown,
-            what: format!("nobody was served for {:.1} s{during}", outage.secs()),
+            what: format!("no device was served for {:.1} s{during}", outage.secs()),
             at_us: outage.from_us,
             node: None,
         })
     }
 }
 
-/// The longest one that is no election.
+/// The longest total outage in the fault phase, unless it is short enough to be an election.
 pub fn outage(phases: &[PhaseRecord], facts: &HistoryStats) -> Option<TotalOutage> {
     let faults = phases.iter().find(|phase| phase.name == "faults")?;
     let inside = |at: &u64| (faults.from_us..faults.to_us).contains(at);
@@ -221,7 +222,7 @@ pub fn outage(phases: &[PhaseRecord], facts: &HistoryStats) -> Option<TotalOutag
         from_us = to_us;
     }
     let is_long = longest.to_us - longest.from_us >= OUTAGE_MIN_US;
-    // Where nobody sends, nobody is missed.
+    // A gap is not an outage if no messages were sent.
     (is_long && facts.availability(longest.from_us, longest.to_us).is_some()).then_some(longest)
 }
 

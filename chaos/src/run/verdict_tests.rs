@@ -1,4 +1,4 @@
-//! What a verdict says of rulings and of what others did.
+//! Tests of how invariant results and external interference determine the verdict.
 
 use super::*;
 use simulator::audit::AuditFindings;
@@ -29,11 +29,11 @@ fn node_stopped_by(by: Attribution) -> VerdictCause {
     }
 }
 
-/// Rows: what was ruled, what happened beside it, the verdict, and a word of its first reason.
+/// Each row has an invariant result, other causes, the expected verdict, and a substring of its first reason.
 #[test]
 fn verdict_attributes_its_reasons() {
     let (yes, no, unchecked) = (InvariantStatus::Yes, InvariantStatus::No, InvariantStatus::NotJudged);
-    let killed = cause(Attribution::SomebodyElse, "the warden has ended".into());
+    let killed = cause(Attribution::SomebodyElse, "the fault agent has exited".into());
     for (name, holds, causes, verdict, expected) in [
         ("acked_survive", yes, vec![], DrillVerdict::Pass, "every invariant held"),
         (
@@ -48,22 +48,22 @@ fn verdict_attributes_its_reasons() {
             unchecked,
             vec![],
             DrillVerdict::HarnessFailure,
-            "acked_survive could not be judged",
+            "acked_survive could not be checked",
         ),
         (
             "hypothesis_during",
             unchecked,
             vec![],
             DrillVerdict::HarnessFailure,
-            "could not be judged",
+            "could not be checked",
         ),
-        // There was no occasion.
+        // An optional invariant that did not apply.
         (
             "one_method_answer",
             unchecked,
             vec![],
             DrillVerdict::Pass,
-            "that was judged held",
+            "every checked invariant held",
         ),
         (
             "serves_again",
@@ -77,14 +77,14 @@ fn verdict_attributes_its_reasons() {
             no,
             vec![node_stopped_by(Attribution::SomebodyElse)],
             DrillVerdict::HarnessFailure,
-            "somebody else: node 3",
+            "external interference: node 3",
         ),
         (
             "serves_again",
             no,
             vec![node_stopped_by(Attribution::Unknown)],
             DrillVerdict::HarnessFailure,
-            "cannot be told: node 3",
+            "unknown cause: node 3",
         ),
         (
             "serves_again",
@@ -93,7 +93,7 @@ fn verdict_attributes_its_reasons() {
             DrillVerdict::Violation,
             "the product: serves_again",
         ),
-        // A promise is broken, whoever stopped whom.
+        // A safety violation counts despite external interference.
         (
             "acked_survive",
             no,
@@ -106,7 +106,7 @@ fn verdict_attributes_its_reasons() {
             yes,
             vec![killed],
             DrillVerdict::HarnessFailure,
-            "somebody else: the warden",
+            "external interference: the fault agent",
         ),
     ] {
         let (evidence, results) = (evidence(), [invariant_result(name, holds)]);
@@ -132,7 +132,7 @@ fn verdict_attributes_its_reasons() {
     }
 }
 
-/// Rows: when something was acknowledged in ten seconds of faults, and how long nobody was served.
+/// Each row has the acknowledgement times in a ten-second fault phase and the expected outage.
 #[test]
 fn total_outage_is_reported_first() {
     let phases = [PhaseRecord {
@@ -174,6 +174,6 @@ fn total_outage_is_reported_first() {
             outage: detected,
         };
         let first = input.verdict().1.remove(0).cause.what;
-        assert_eq!(first.starts_with("nobody was served for"), secs.is_some(), "{first}");
+        assert_eq!(first.starts_with("no device was served for"), secs.is_some(), "{first}");
     }
 }

@@ -1,4 +1,4 @@
-//! The phase of faults: each is ordered when it is due, followed, and healed when its time is up.
+//! The fault phase: injects each fault on schedule, tracks its outcome, and heals it when its duration has elapsed.
 
 use std::time::Instant;
 
@@ -11,11 +11,11 @@ use crate::drill::{predict, resolve_targets, ObservedCluster, PlannedFault};
 use crate::fault_step::InjectionOutcome;
 use crate::site::{cluster_file, NodeHttpClient};
 
-/// The lease of a fault outlasts its length by this: healing is asked for, not waited for.
+/// A fault's lease outlasts its duration by this much, so that it normally ends by an explicit heal and not by expiry.
 const GRACE_MS: u64 = 15_000;
 
 impl DrillRunner<'_> {
-    /// Faults as planned, until the phase is over or the drill is aborted.
+    /// Injects the planned faults until the phase ends or the drill is aborted.
     pub(super) fn faults(&mut self, from_us: u64) -> Result<(), VerdictCause> {
         let end = from_us + self.drill.phases.faults.micros();
         let (mut next, mut violated_since) = (0, None);
@@ -82,7 +82,7 @@ impl DrillRunner<'_> {
         Ok(())
     }
 
-    /// The warden cannot be spoken to.
+    /// The failure cause for a lost connection to the fault agent.
     fn agent_lost(&mut self, error: &AgentError) -> VerdictCause {
         let reason = self.environment.agent.exit_reason();
         cause(Attribution::SomebodyElse, reason.unwrap_or_else(|| error.to_string()))
@@ -101,7 +101,7 @@ impl DrillRunner<'_> {
         let _ = self.log.write_line(record);
     }
 
-    /// What came of injections and heals, and which faults have lasted long enough.
+    /// Collects injection and heal results, and requests healing of faults whose duration has elapsed.
     fn poll_faults(&mut self) -> Result<(), VerdictCause> {
         let now = self.now();
         for at in 0..self.records.len() {
@@ -113,7 +113,7 @@ impl DrillRunner<'_> {
             } else if record.outcome == "installed" && record.healed_by.is_none() {
                 let planned = self.plan.iter().find(|planned| planned.id == record.id);
                 let length = planned.map_or(0, |planned| planned.length.as_micros() as u64);
-                // Asked once: `to_us` tells that it was.
+                // Request the heal only once; an updated `to_us` records the request.
                 if record.to_us == record.from_us && now >= record.from_us + length {
                     let id = record.id.clone();
                     self.records[at].to_us = now;
@@ -145,7 +145,7 @@ impl DrillRunner<'_> {
         self.write(&record);
     }
 
-    /// A cluster that was restored is another one, in the place of the former.
+    /// After a restore, switches to the ID of the new cluster.
     fn adopt_restored_cluster(&mut self) {
         let site = &mut self.environment.site;
         let dir = site
@@ -154,7 +154,7 @@ impl DrillRunner<'_> {
             .filter(|_| site.depot.is_some() && site.is_replaced());
         let Some(Ok(new)) = dir.map(cluster_file) else { return };
         site.cluster = new.cluster_id;
-        // If that fails the warden is gone, which the next order tells.
+        // This fails only if the fault agent has exited, which the next request reports.
         let _ = self.environment.agent.site(&self.environment.site);
     }
 
@@ -203,7 +203,7 @@ impl DrillRunner<'_> {
         }
     }
 
-    /// Why everything is to be healed at once, if the load has suffered for too long.
+    /// Returns the reason to abort if an abort threshold has been violated for too long.
     fn abort_reason(&self, now: u64, violated_since: &mut Option<u64>) -> Option<String> {
         let conditions = self.drill.abort.as_ref()?;
         let Some(reason) = self.violated_threshold(conditions, now) else {
@@ -222,14 +222,14 @@ impl DrillRunner<'_> {
             .throughput_share_min
             .is_some_and(|min| rate < self.steady_rate * min)
         {
-            return Some(format!("{rate:.0} acknowledgements a second"));
+            return Some(format!("{rate:.0} acknowledgements per second"));
         }
         let p99_us = self.stage.p99_since(window_start);
         if conditions.latency_p99_max.is_some_and(|max| p99_us > max.micros()) {
             return Some(format!("latency p99 {:.1} s", p99_us as f64 / 1e6));
         }
         let (_, connected, devices) = self.stage.counts();
-        // Whoever comes only to misbehave counts while it is expected to be there.
+        // Misbehaving cohorts count only while their fault is active.
         let is_inactive = |planned: &&PlannedFault| !self.records.iter().any(|record| record.is_active(&planned.id));
         let absent = crate::drill::temporary_device_count(self.plan.iter().filter(is_inactive));
         let devices = devices.saturating_sub(absent).max(1);
@@ -255,20 +255,20 @@ impl DrillRunner<'_> {
             self.unhealed.extend(
                 remaining_leases(&self.http, &node.http, &self.records)
                     .into_iter()
-                    .map(|lease| format!("lease {lease} is still on node {}", node.id)),
+                    .map(|lease| format!("lease {lease} is still active on node {}", node.id)),
             );
         }
         healed
     }
 
-    /// What a warden that is gone has left is undone from its journal: by its second, or here.
+    /// Heals the faults of a dead fault agent from its journal, either through its standby process or directly.
     fn heal_from_journal(&mut self) {
         let open = |record: &FaultRecord| record.outcome != "skipped" && record.healed_by.is_none();
         if !self.records.iter().any(open) {
             return;
         }
         self.reporter
-            .event("the warden is gone; what it has broken is undone from its journal");
+            .event("the fault agent has exited; healing its faults from the journal");
         let failures = self.environment.agent.finish(false);
         let now = self.now();
         for at in 0..self.records.len() {
@@ -285,9 +285,9 @@ impl DrillRunner<'_> {
                 .find(|(fault, _)| *fault == record.id)
                 .map(|(_, reason)| reason.clone());
             let text = match &problem {
-                None => format!("{} on {} healed, from the journal", record.id, names(&record.nodes)),
+                None => format!("{} on {} healed from the journal", record.id, names(&record.nodes)),
                 Some(reason) => format!(
-                    "{} on {} is not healed: {reason}; finish it with `holdfast chaos heal`",
+                    "{} on {} failed to heal: {reason}; retry with `holdfast chaos heal`",
                     record.id,
                     names(&record.nodes)
                 ),
@@ -315,21 +315,21 @@ fn names(nodes: &[u64]) -> String {
     }
 }
 
-/// MQTT connections of a node, by its own metrics.
+/// The node's MQTT connection count, from its metrics.
 fn connections(http: &NodeHttpClient, view: &ObservedCluster, node: u64) -> Option<u32> {
     let at = view.nodes.iter().find(|candidate| candidate.id == node)?;
     let page = http.text(&at.http, "/metrics").ok()?;
     let value = |line: &str| {
         let rest = line.strip_prefix("holdfast_mqtt_connections")?;
-        // Another metric's name may begin alike.
+        // Another metric's name may have the same prefix.
         rest.starts_with([' ', '{'])
             .then(|| rest.rsplit(' ').next()?.parse::<f64>().ok())?
     };
-    // A node that nobody has connected to since it started does not name the figure yet.
+    // The metric is absent until the node accepts its first connection.
     Some(page.lines().filter_map(value).sum::<f64>() as u32)
 }
 
-/// Leases of this drill that a node still has.
+/// This drill's leases that are still active on a node.
 fn remaining_leases(http: &NodeHttpClient, node: &str, records: &[FaultRecord]) -> Vec<String> {
     let Ok(response) = http.get::<serde_json::Value>(node, "/api/v1/chaos/leases") else {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! The phase of liveness: everything has to serve again within the bound, presence included.
+//! The liveness phase: waits for the cluster to resume service and for presence to converge, within the time limit.
 
 use std::time::{Duration, Instant};
 
@@ -7,11 +7,11 @@ use super::{Attribution, DrillRunner, VerdictCause, PRESENCE_TIMEOUT};
 use crate::check::PresenceCounts;
 use crate::drill::ObservedCluster;
 
-/// A cluster serves again at this share of the acknowledgements of its steady phase.
+/// Service counts as resumed at this fraction of the steady phase's acknowledgement rate.
 const RECOVERED_RATE_FRACTION: f64 = 0.7;
 
 impl DrillRunner<'_> {
-    /// Until everything serves again, or the bound is over.
+    /// Waits until service has resumed or the time limit expires.
     pub(super) fn liveness(&mut self) -> Result<(), VerdictCause> {
         let started = Instant::now();
         let limit = self.drill.phases.settle.0;
@@ -23,14 +23,15 @@ impl DrillRunner<'_> {
                 None => {
                     self.times.liveness_us = Some(started.elapsed().as_micros() as u64);
                     self.reporter.event(&format!(
-                        "everything serves again, {:.1} s after the heal",
+                        "service resumed {:.1} s after the faults were healed",
                         started.elapsed().as_secs_f64()
                     ));
                     break;
                 }
                 Some((node, reason)) if is_late => {
                     self.record_external_cause(node, &reason);
-                    self.reporter.event(&format!("not within {limit:?}: {reason}"));
+                    self.reporter
+                        .event(&format!("service did not resume within {limit:?}: {reason}"));
                     self.not_serving_reason = Some(reason);
                     break;
                 }
@@ -38,14 +39,13 @@ impl DrillRunner<'_> {
             }
         }
         self.await_required_devices(started, limit)?;
-        // The last seconds are what the hypothesis "after" is held against.
+        // The "after" hypothesis is evaluated over these last seconds.
         self.check_residual_effects(started, limit)?;
         self.presence = self.await_presence(started, limit)?;
         Ok(())
     }
 
-    /// A node that no fault of this drill has touched, and whose state is not the product's doing, or
-    /// need not be.
+    /// Records possible external interference if the unhealthy node was not affected by any fault of this drill.
     fn record_external_cause(&mut self, node: Option<u64>, reason: &str) {
         let touched = |node: u64| {
             let mut injected = self.records.iter().filter(|record| record.outcome != "skipped");
@@ -55,10 +55,10 @@ impl DrillRunner<'_> {
             return;
         };
         let (by, explanation) = match (reason.ends_with("draining"), &self.environment.site.dir) {
-            (true, _) => (Attribution::SomebodyElse, "and not by this drill"),
+            (true, _) => (Attribution::SomebodyElse, "but this drill did not drain it"),
             (false, None) => (
                 Attribution::Unknown,
-                "no fault was on it, and by its address alone nobody can tell why",
+                "but no fault targeted it, and the drill cannot diagnose a node that it knows only by address",
             ),
             (false, Some(_)) => return,
         };
@@ -70,11 +70,11 @@ impl DrillRunner<'_> {
         });
     }
 
-    /// What does not serve as it should, and at which node that lies, if at one.
+    /// Returns the reason the cluster is not serving normally, and the responsible node if there is one.
     fn not_serving(&self) -> Option<(Option<u64>, String)> {
         for node in self.environment.site.current_nodes() {
             let Ok(view) = self.http.get::<ObservedCluster>(&node.http, "/api/v1/cluster") else {
-                return Some((Some(node.id), format!("node {} does not answer", node.id)));
+                return Some((Some(node.id), format!("node {} is not responding", node.id)));
             };
             let own = view.nodes.iter().find(|candidate| candidate.id == node.id);
             if let Some(own) = own.filter(|own| own.state != "up") {
@@ -88,7 +88,7 @@ impl DrillRunner<'_> {
                 let reason = shard.fault.clone().unwrap_or_else(|| "it has no leader".into());
                 return Some((
                     None,
-                    format!("shard {}, as node {} sees it: {reason}", shard.id, node.id),
+                    format!("shard {}, as reported by node {}: {reason}", shard.id, node.id),
                 ));
             }
         }
@@ -96,19 +96,20 @@ impl DrillRunner<'_> {
         let (rate, p99_us) = (self.stage.rate_since(since), self.stage.p99_since(since));
         if rate < self.steady_rate * RECOVERED_RATE_FRACTION {
             let before = self.steady_rate;
-            let reason = format!("{rate:.0} acknowledgements a second, before the faults there were {before:.0}");
+            let reason = format!("{rate:.0} acknowledgements per second, compared with {before:.0} before the faults");
             return Some((None, reason));
         }
-        // What devices have kept meanwhile has to be worked off, too.
-        (p99_us > crate::check::SERVED_US).then(|| (None, format!("messages are {:.1} s late", p99_us as f64 / 1e6)))
+        // The backlog that devices buffered during the faults must also drain.
+        (p99_us > crate::check::SERVED_US).then(|| (None, format!("p99 latency is {:.1} s", p99_us as f64 / 1e6)))
     }
 
-    /// Presence as devices and cluster see it, once they agree or the bound is over.
+    /// Polls presence until the simulator and the cluster agree or the time limit expires.
     fn await_presence(&mut self, started: Instant, limit: Duration) -> Result<Option<PresenceCounts>, VerdictCause> {
         let misbehaves = |kind: &str| matches!(kind, "load.poison" | "load.duplicate_ids" | "load.firmware_wave");
         if self.plan.iter().any(|planned| misbehaves(planned.kind)) {
-            self.notes
-                .push("presence is not judged: devices that misbehave come and go".into());
+            self.notes.push(
+                "presence is not checked, because misbehaving devices connect and disconnect during this drill".into(),
+            );
             return Ok(None);
         }
         loop {

@@ -1,4 +1,4 @@
-//! The course of a drill.
+//! The drill runner: starts the load and the observers, and steps through the phases of a drill.
 
 mod faults;
 mod jobs;
@@ -27,20 +27,20 @@ use crate::drill::{self, Drill, LoadTarget, ObservedCluster, PlannedFault};
 use crate::site::NodeHttpClient;
 
 const TICK: Duration = Duration::from_millis(50);
-/// How often it is looked what others do to the nodes.
+/// Interval between checks for external interference with the nodes.
 const INTERFERENCE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// How long devices may take to connect, beyond the ramp.
+/// Time allowed for devices to connect, in addition to the ramp.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long presence may take to come right after devices left.
+/// Time allowed for presence to converge after devices disconnect.
 const PRESENCE_TIMEOUT: Duration = Duration::from_secs(45);
 
 type LoadThread = std::thread::JoinHandle<Result<RunFile, String>>;
 
-/// Runs a drill on a cluster that is ready, and writes the verdict's directory.
+/// Runs a drill on a ready cluster and writes the output directory.
 ///
 /// # Errors
-/// It could not begin. Whatever goes wrong later is in the result, as a harness failure.
+/// Fails if the drill cannot start. Later errors are reported in the result as a harness failure.
 pub fn run(
     drill: &Drill,
     options: &DrillRunOptions,
@@ -56,7 +56,7 @@ pub fn run(
     fs::write(options.out.join("drill.toml"), text).map_err(failed)?;
     let mut runner = DrillRunner::start(drill, options, environment, reporter)?;
     let ended = runner.phases();
-    // Whatever happened: nothing stays broken, and the load ends.
+    // Always heal all faults and stop the load, even after an error.
     let healed = runner.heal_all();
     if let Err(cause) = ended.and(healed) {
         runner.causes.push(cause);
@@ -65,7 +65,7 @@ pub fn run(
     runner.conclude()
 }
 
-/// A drill under way.
+/// The state of a running drill.
 pub(super) struct DrillRunner<'a> {
     pub drill: &'a Drill,
     pub options: &'a DrillRunOptions,
@@ -83,18 +83,19 @@ pub(super) struct DrillRunner<'a> {
     pub times: RecoveryTimes,
     pub presence: Option<PresenceCounts>,
     rule_monitor: Option<DrillRuleMonitor>,
-    /// What became of the drill's rule, if it has one.
+    /// Alarm evidence of the drill's rule, if it has one.
     pub alarms: Option<Result<AlarmEvidence, String>>,
-    /// Why there is no verdict, if there is none, and what others did meanwhile.
+    /// Reasons that may prevent a verdict, including external interference.
     pub causes: Vec<VerdictCause>,
     interference: InterferenceDetector,
     last_interference_check: Instant,
     pub notes: Vec<String>,
-    /// Rulings of the course itself: whether everything was healed and served again.
+    /// Faults that were not fully healed. Like `not_serving_reason` and `aborted`, an input to the run-level
+    /// invariants.
     pub unhealed: Vec<String>,
     pub not_serving_reason: Option<String>,
     pub aborted: Option<String>,
-    /// Nodes that synced what was written in the steady phase.
+    /// Nodes that synced their log during the steady phase.
     writers: BTreeSet<u64>,
     steady_rate: f64,
     started_unix_us: u64,
@@ -111,7 +112,7 @@ impl<'a> DrillRunner<'a> {
         let plan = drill::plan(drill, options.seed);
         let http = NodeHttpClient::new(&environment.site.token)?;
         let view = observe(&http, &environment.site.current_nodes())
-            .ok_or_else(|| DrillError::Load("no node answers".into()))?;
+            .ok_or_else(|| DrillError::Load("no node is responding".into()))?;
         let target = load_target(&plan, environment, options)?;
         let text = drill::scenario(drill, options.seed, &plan, &target);
         let loaded = scenario::parse(&options.out.join("scenario.toml"), text);
@@ -190,7 +191,7 @@ impl<'a> DrillRunner<'a> {
         self.reporter.event(&format!("{name}: {}", phase_description(name)));
     }
 
-    /// One tick. An error ends the phases.
+    /// Sleeps for one tick and runs the periodic checks. An error ends the phases.
     fn tick(&mut self) -> Result<(), VerdictCause> {
         std::thread::sleep(TICK);
         if self.reporter.is_interrupted() {
@@ -200,7 +201,7 @@ impl<'a> DrillRunner<'a> {
             return Err(cause(Attribution::SomebodyElse, reason));
         }
         if self.load.as_ref().is_some_and(std::thread::JoinHandle::is_finished) {
-            return Err(cause(Attribution::Bench, "the load ended before its time".into()));
+            return Err(cause(Attribution::Bench, "the workload ended prematurely".into()));
         }
         if self.last_interference_check.elapsed() >= INTERFERENCE_CHECK_INTERVAL {
             self.last_interference_check = Instant::now();
@@ -228,7 +229,7 @@ impl<'a> DrillRunner<'a> {
         let steady_from = phases.ramp.micros();
         self.connected(steady_from)?;
         self.phase("steady");
-        // Devices that connect late shift everything but what the load itself has planned.
+        // If devices connect late, everything is delayed except what the simulator has already scheduled.
         let steady_from = steady_from.max(self.now());
         let faults_from = steady_from + phases.steady.micros();
         let before = self.activity_counters();
@@ -238,7 +239,7 @@ impl<'a> DrillRunner<'a> {
         self.record_writers(&before);
         self.steady_rate = self.stage.rate_since(steady_from);
         if self.steady_rate <= 0.0 {
-            let reason = "nothing was acknowledged before anything was broken";
+            let reason = "no message was acknowledged before the first fault";
             return Err(cause(Attribution::Unknown, reason.into()));
         }
         self.phase("faults");
@@ -249,7 +250,7 @@ impl<'a> DrillRunner<'a> {
         self.liveness()
     }
 
-    /// Until the ramp is over and most devices are there.
+    /// Waits until the ramp has ended and at least 80% of the devices are connected.
     fn connected(&mut self, until_us: u64) -> Result<(), VerdictCause> {
         let deadline = Instant::now() + CONNECT_TIMEOUT + Duration::from_micros(until_us);
         loop {
@@ -271,7 +272,7 @@ impl<'a> DrillRunner<'a> {
         self.stage.control(RunControl::Finish);
         let load_result = match self.load.take().map(std::thread::JoinHandle::join) {
             Some(Ok(load_result)) => load_result,
-            _ => Err("the load's thread panicked".into()),
+            _ => Err("the workload thread panicked".into()),
         };
         let ended = self.now();
         if let Some(last) = self.phases.last_mut() {
@@ -309,15 +310,15 @@ fn cause(by: Attribution, message: String) -> VerdictCause {
 fn phase_description(phase: &str) -> &'static str {
     match phase {
         "set-up" => "devices connect",
-        "steady" => "everything is as it should be before anything is broken",
-        "faults" => "faults by plan",
-        "heal" => "every fault is undone",
-        "liveness" => "everything has to serve again",
-        _ => "everything is read back and judged",
+        "steady" => "measuring the baseline before any fault",
+        "faults" => "injecting the scheduled faults",
+        "heal" => "healing all faults",
+        "liveness" => "waiting for service to resume",
+        _ => "reading the data back and checking invariants",
     }
 }
 
-/// Where the load goes: through proxies, where the drill has faults of clients.
+/// The load's endpoints, which are proxies if the drill has client faults.
 fn load_target(
     plan: &[PlannedFault],
     environment: &mut DrillEnvironment,
@@ -341,7 +342,7 @@ fn load_target(
     })
 }
 
-/// Copies the ends of node logs into the verdict's directory.
+/// Copies the tail of each node's log to the output directory.
 pub(super) fn copy_logs(environment: &DrillEnvironment, out: &Path) -> std::io::Result<()> {
     use std::io::{Read, Seek, SeekFrom};
     const BYTES_MAX: u64 = 8 << 20;

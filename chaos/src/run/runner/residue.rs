@@ -1,6 +1,5 @@
-//! What a fault may leave behind inside a node though everybody takes it for over: a lease that
-//! ended and acts on, a disk that never answers again. A shard goes on without either, for a majority
-//! is enough; the next fault would find that nothing was left to lose.
+//! Detects lasting effects of healed faults inside a node: an ended lease that still triggers, or a disk that never
+//! responds again. Shards keep serving with a quorum, so such a node would otherwise go unnoticed until the next fault.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,17 +8,17 @@ use serde::Deserialize;
 
 use super::{DrillRunner, VerdictCause};
 
-/// What was under way in a node when its leases ended is over by then.
+/// Time for operations in flight to finish after a node's leases end.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
-/// Under load every replica syncs many times in this.
+/// Observation period. Under load, every replica syncs many times within it.
 const OBSERVATION_TIME: Duration = Duration::from_secs(3);
 
-/// How far the nodes have come; grows with what they do.
+/// A snapshot of the nodes' activity counters.
 #[derive(Default)]
 pub(super) struct ActivityCounters {
-    /// Syncs of the log, by node.
+    /// Log sync count, by node.
     syncs: BTreeMap<u64, f64>,
-    /// What leases that are over have done, by node and name.
+    /// Hit counts of ended leases, by node and lease name.
     hits: BTreeMap<(u64, String), u64>,
 }
 
@@ -36,7 +35,7 @@ struct PastLease {
 }
 
 impl ActivityCounters {
-    /// Nodes that have synced nothing between `before` and these, of those that did before.
+    /// Nodes whose sync count has not changed since `before`.
     fn idle(&self, before: &ActivityCounters) -> Vec<u64> {
         let same = |(node, syncs): &(&u64, &f64)| before.syncs.get(node) == Some(*syncs);
         self.syncs.iter().filter(same).map(|(node, _)| *node).collect()
@@ -63,14 +62,14 @@ impl DrillRunner<'_> {
         counters
     }
 
-    /// Remembers who takes part in what is written, from the steady phase.
+    /// Records which nodes synced their log during the steady phase.
     pub(super) fn record_writers(&mut self, before: &ActivityCounters) {
         let now = self.activity_counters();
         let idle = now.idle(before);
         self.writers = now.syncs.into_keys().filter(|node| !idle.contains(node)).collect();
     }
 
-    /// Watches for a while, and until every disk answers or the bound is over.
+    /// Checks that ended leases no longer trigger, then waits until every disk syncs again or the time limit expires.
     pub(super) fn check_residual_effects(&mut self, started: Instant, limit: Duration) -> Result<(), VerdictCause> {
         self.wait(SETTLE_TIME)?;
         let before = self.activity_counters();
@@ -79,7 +78,7 @@ impl DrillRunner<'_> {
         for ((node, lease), hits) in &now.hits {
             let then = before.hits.get(&(*node, lease.clone())).copied();
             if let Some(more) = then.map(|then| hits.saturating_sub(then)).filter(|more| *more > 0) {
-                let message = format!("lease {lease} on node {node} is over and acted {more} times since");
+                let message = format!("lease {lease} on node {node} was triggered {more} times after it ended");
                 self.unhealed.push(message);
             }
         }
@@ -88,8 +87,9 @@ impl DrillRunner<'_> {
             idle.retain(|node| self.writers.contains(node));
             let Some(node) = idle.first() else { return Ok(()) };
             if started.elapsed() >= limit {
-                let reason = format!("node {node} syncs nothing any more, and did before the faults");
-                self.reporter.event(&format!("not within {limit:?}: {reason}"));
+                let reason = format!("node {node} has stopped syncing its log since the faults");
+                self.reporter
+                    .event(&format!("service did not resume within {limit:?}: {reason}"));
                 self.not_serving_reason = Some(reason);
                 return Ok(());
             }
@@ -118,7 +118,7 @@ mod tests {
             hits: BTreeMap::new(),
         };
         let before = activity_counters(&[(1, 10.0), (2, 20.0), (3, 30.0)]);
-        // The second was started anew and counts from the beginning; the fourth was not there before.
+        // Node 2 restarted, which reset its counter; node 4 is new.
         let now = activity_counters(&[(1, 11.0), (2, 3.0), (3, 30.0), (4, 0.0)]);
         assert_eq!(now.idle(&before), [3]);
     }
