@@ -1,8 +1,8 @@
-//! A local cluster of real processes for one test: started through the shipped program, watched
-//! through its HTTP API, broken by signals, and gone when the test ends, however it ends.
+//! A local cluster of real processes for one test. It is started with the release binary, observed through its HTTP
+//! API, disrupted with signals, and removed however the test ends.
 //!
-//! Knows nothing of the product's insides. Every wait is for a condition and has a deadline; what
-//! goes wrong here panics with the reason, because a test without its cluster says nothing.
+//! The harness treats the product as a black box. Every wait is for a condition and has a deadline. Harness failures
+//! panic with their reason, because the test cannot continue without its cluster.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -25,14 +25,14 @@ use crate::clients::dev::free_ports;
 const COMMAND_DEADLINE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(50);
 const PORTS_PER_NODE: u16 = 10;
-/// Nodes may be added.
+/// Leaves ports for nodes that are added later.
 const PORTS_PER_CLUSTER: u16 = 100;
 
-/// One cluster at a time in one test program: they share the machine's cores.
+/// Only one cluster runs at a time in a test binary, because clusters compete for CPU.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
-/// How often a matrix repeats: the variable `name` if it is set, else `soak` under `make soak`
-/// (HOLDFAST_SOAK=1), else `quick`. Nothing is skipped, it only runs less often.
+/// Number of repetitions of a test matrix: the variable `name` if it is set, otherwise `soak` under `make soak`
+/// (HOLDFAST_SOAK=1), otherwise `quick`. No case is skipped.
 pub fn count(name: &str, quick: u64, soak: u64) -> u64 {
     if let Ok(text) = std::env::var(name) {
         return text
@@ -45,7 +45,7 @@ pub fn count(name: &str, quick: u64, soak: u64) -> u64 {
     }
 }
 
-/// Waits until `condition` gives a value, and fails with what it said last.
+/// Waits until `condition` returns a value. On timeout, panics with its last error.
 #[track_caller]
 pub fn eventually<T>(what: &str, deadline: Duration, mut condition: impl FnMut() -> Result<T, String>) -> T {
     let end = Instant::now() + deadline;
@@ -58,7 +58,7 @@ pub fn eventually<T>(what: &str, deadline: Duration, mut condition: impl FnMut()
     }
 }
 
-/// As [`eventually`], for a plain yes or no.
+/// Like [`eventually`], for a boolean condition.
 #[track_caller]
 pub fn eventually_true(what: &str, deadline: Duration, mut condition: impl FnMut() -> bool) {
     eventually(what, deadline, || {
@@ -66,13 +66,13 @@ pub fn eventually_true(what: &str, deadline: Duration, mut condition: impl FnMut
     });
 }
 
-/// The program under test.
+/// The binary under test.
 pub fn program() -> PathBuf {
     if let Some(path) = std::env::var_os("HOLDFAST_BIN") {
         let path = PathBuf::from(path);
         assert!(
             path.is_file(),
-            "HOLDFAST_BIN names {}, which is no file; `make build` makes it",
+            "HOLDFAST_BIN points to {}, which is not a file; `make build` creates it",
             path.display()
         );
         return path;
@@ -85,13 +85,13 @@ pub fn program() -> PathBuf {
     let path = beside.join("holdfast");
     assert!(
         path.is_file(),
-        "{} is missing: run `make build`, or name the program in HOLDFAST_BIN",
+        "{} is missing: run `make build`, or set HOLDFAST_BIN to the binary",
         path.display()
     );
     path
 }
 
-/// `GET /api/v1/cluster`, as one node answers it.
+/// One node's response to `GET /api/v1/cluster`.
 #[derive(Clone, Debug, Deserialize)]
 pub struct HarnessClusterStatus {
     pub nodes: Vec<HarnessNodeStatus>,
@@ -145,11 +145,11 @@ struct HarnessReplicaDigest {
     error: Option<String>,
 }
 
-/// What cluster to start.
+/// Options for the cluster to start.
 #[derive(Default)]
 pub struct TestClusterOptions {
     pub nodes: u16,
-    /// Variables for the nodes, on top of the test's own.
+    /// Additional environment variables for the nodes.
     pub env: Vec<(String, String)>,
 }
 
@@ -164,7 +164,7 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// `nodes` running nodes, every shard with a leader.
+    /// Starts `nodes` nodes and waits until every shard has a leader.
     pub fn up(nodes: u16) -> Self {
         Self::start_with(TestClusterOptions { nodes, env: Vec::new() })
     }
@@ -180,7 +180,7 @@ impl TestCluster {
         cluster
     }
 
-    /// A cluster with a directory and ports and no process yet.
+    /// Allocates a directory and ports without starting any process.
     fn allocate(plan: TestClusterOptions) -> Self {
         let guard = ONE_AT_A_TIME.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let temporary = tempfile::Builder::new()
@@ -190,7 +190,7 @@ impl TestCluster {
         let dir = temporary
             .path()
             .canonicalize()
-            .expect("it was just made")
+            .expect("the directory was just created")
             .join("cluster");
         let base = free_ports(PORTS_PER_CLUSTER);
         let entry = |number: u16| {
@@ -268,7 +268,7 @@ impl TestCluster {
         ProcessHandle::from_pid(pid).unwrap_or_else(|error| panic!("node {id}: {error}\n{}", self.log_tail(id)))
     }
 
-    /// Nodes whose process is there.
+    /// Nodes whose process is running.
     pub fn running(&self) -> Vec<u64> {
         let is_running = |node: &&NodeEntry| {
             node.pid
@@ -278,23 +278,23 @@ impl TestCluster {
         self.file.nodes.iter().filter(is_running).map(|node| node.id).collect()
     }
 
-    /// Fails with the end of their logs if nodes have ended by themselves.
+    /// Panics with their log tails if any nodes have exited.
     #[track_caller]
     pub fn assert_all_running(&self) {
         let running = self.running();
         let exited = self.ids().into_iter().filter(|id| !running.contains(id));
         let logs: Vec<String> = exited.map(|id| self.log_tail(id)).collect();
-        assert!(logs.is_empty(), "a node has ended\n{}", logs.join("\n"));
+        assert!(logs.is_empty(), "a node has exited\n{}", logs.join("\n"));
     }
 
-    /// `kill -9`; the process is gone when this returns.
+    /// Sends SIGKILL and waits until the process has exited.
     pub fn kill(&self, id: u64) {
         self.process(id)
             .kill()
-            .unwrap_or_else(|error| panic!("kill of node {id}: {error}"));
+            .unwrap_or_else(|error| panic!("failed to kill node {id}: {error}"));
     }
 
-    /// `kill -9` of every node that runs, all signals before any wait.
+    /// Sends SIGKILL to all running nodes, then waits for them to exit.
     pub fn kill_all(&self) {
         let processes: Vec<ProcessHandle> = self.running().into_iter().map(|id| self.process(id)).collect();
         for process in &processes {
@@ -303,7 +303,9 @@ impl TestCluster {
                 .unwrap_or_else(|error| panic!("kill: {error}"));
         }
         for process in &processes {
-            eventually_true("a killed process ends", Duration::from_secs(20), || !process.is_alive());
+            eventually_true("a killed process exits", Duration::from_secs(20), || {
+                !process.is_alive()
+            });
         }
     }
 
@@ -319,35 +321,35 @@ impl TestCluster {
             .unwrap_or_else(|error| panic!("SIGCONT of node {id}: {error}"));
     }
 
-    /// Starts a node again and returns when it answers.
+    /// Restarts a node and waits until it responds.
     pub fn start(&mut self, id: u64) {
         self.command(&["cluster", "start", &id.to_string()]);
         self.reload();
     }
 
-    /// Starts whatever does not run and returns when every shard has a leader.
+    /// Starts all stopped nodes and waits until every shard has a leader.
     pub fn start_all(&mut self) {
         self.command(&["cluster", "up", "--detach"]);
         self.reload();
     }
 
-    /// As [`Self::start_all`], for a cluster that may rightly refuse.
+    /// Like [`Self::start_all`], for a cluster that may legitimately fail to start.
     ///
     /// # Errors
-    /// What the program said.
+    /// The command's output.
     pub fn try_start_all(&mut self) -> Result<(), String> {
         let started = self.try_command(&["cluster", "up", "--detach"]);
         self.reload();
         started
     }
 
-    /// Ends a node gracefully.
+    /// Stops a node gracefully.
     pub fn stop(&mut self, id: u64) {
         self.command(&["cluster", "stop", &id.to_string()]);
         self.reload();
     }
 
-    /// Runs a command of the program on this cluster.
+    /// Runs a CLI command against this cluster.
     pub fn command(&self, arguments: &[&str]) {
         if let Err(reason) = self.try_command(arguments) {
             let logs: Vec<String> = self.ids().into_iter().map(|id| self.log_tail(id)).collect();
@@ -355,13 +357,13 @@ impl TestCluster {
         }
     }
 
-    /// As [`Self::command`]; returns what it printed as its result.
+    /// Like [`Self::command`], and returns its standard output.
     pub fn command_output(&self, arguments: &[&str]) -> String {
         self.command(arguments);
         fs::read_to_string(self.dir.with_extension("out")).unwrap_or_default()
     }
 
-    /// Starts a node by its configuration alone, as a supervisor would. It ends with the cluster.
+    /// Starts a node directly from its configuration, as a supervisor would. It is killed with the cluster.
     pub fn supervise(&self, config: &Path) {
         let log = config.with_file_name("node.log");
         let log = fs::OpenOptions::new().create(true).append(true).open(log);
@@ -374,12 +376,12 @@ impl TestCluster {
             .stdout(Stdio::null())
             .stderr(log)
             .spawn();
-        // Nobody waits for it: it is ended by its configuration's place.
+        // The child is not awaited; cleanup finds it by its configuration path.
         drop(child.unwrap_or_else(|error| panic!("holdfast node: {error}")));
     }
 
     /// # Errors
-    /// Its exit status and output.
+    /// The command's exit status and output.
     pub fn try_command(&self, arguments: &[&str]) -> Result<(), String> {
         let what = format!("holdfast {}", arguments.join(" "));
         let log = self.dir.with_extension("log");
@@ -409,7 +411,7 @@ impl TestCluster {
             if Instant::now() > end {
                 let _ = child.kill();
                 let _ = child.wait();
-                return Err(format!("{what}: did not end in {COMMAND_DEADLINE:?}"));
+                return Err(format!("{what}: timed out after {COMMAND_DEADLINE:?}"));
             }
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -424,7 +426,7 @@ impl TestCluster {
     }
 
     /// # Errors
-    /// The node did not answer with 2xx and the expected JSON.
+    /// Fails unless the node responds with 2xx and the expected JSON.
     pub fn get<T: DeserializeOwned>(&self, id: u64, path: &str) -> Result<T, String> {
         let request = self
             .http
@@ -436,7 +438,7 @@ impl TestCluster {
     }
 
     /// # Errors
-    /// The node did not answer with 2xx.
+    /// Fails unless the node responds with 2xx.
     pub fn post(&self, id: u64, path: &str) -> Result<(), String> {
         let request = self
             .http
@@ -451,17 +453,17 @@ impl TestCluster {
     /// The cluster as node `id` sees it.
     ///
     /// # Errors
-    /// It does not answer.
+    /// Fails if the node does not respond.
     pub fn status_of(&self, id: u64) -> Result<HarnessClusterStatus, String> {
         self.get(id, "/api/v1/cluster")
     }
 
-    /// The cluster as the first running node that answers sees it.
+    /// The cluster as the first responding node sees it.
     ///
     /// # Errors
-    /// None answers.
+    /// Fails if no node responds.
     pub fn status(&self) -> Result<HarnessClusterStatus, String> {
-        let mut last = "no node runs".to_owned();
+        let mut last = "no node is running".to_owned();
         for id in self.running() {
             match self.status_of(id) {
                 Ok(status) => return Ok(status),
@@ -471,7 +473,7 @@ impl TestCluster {
         Err(last)
     }
 
-    /// Who leads each shard, by shard id; waits until every shard is led by a running node.
+    /// Leader of each shard, indexed by shard id. Waits until every leader is a running node.
     pub fn leaders(&self) -> Vec<u64> {
         eventually("every shard has a leader", Duration::from_secs(60), || {
             let (status, running) = (self.status()?, self.running());
@@ -486,18 +488,17 @@ impl TestCluster {
         })
     }
 
-    /// The node that leads most shards.
+    /// The node that leads the most shards.
     pub fn busiest_leader(&self) -> u64 {
         let leaders = self.leaders();
         let led = |id: &u64| leaders.iter().filter(|leader| *leader == id).count();
         self.ids().into_iter().max_by_key(led).expect("a cluster has nodes")
     }
 
-    /// Every node of the running ones leads its share of the shards: none more than one above an
-    /// even share.
+    /// Checks that every shard has a running leader and that no node leads more than an even share plus one.
     ///
     /// # Errors
-    /// Who leads how many.
+    /// The number of leaders per node.
     pub fn leaders_are_spread(&self) -> Result<(), String> {
         let (leaders, running) = (self.status()?.shards, self.running());
         let led = |id: u64| leaders.iter().filter(|shard| shard.leader == Some(id)).count();
@@ -508,13 +509,13 @@ impl TestCluster {
             .ok_or_else(|| format!("leaders per node: {counts:?}"))
     }
 
-    /// All replicas of every shard have the same digest at the same index. Waits for replicas that
-    /// still catch up; two different digests at one index fail at once.
+    /// Asserts that all replicas of every shard have the same digest at the same index. Waits for lagging replicas;
+    /// different digests at one index fail immediately.
     pub fn assert_digests_agree(&self, deadline: Duration) {
         let replicas = self.file.nodes.len().min(3);
         for shard in 0..self.file.shards {
             eventually(&format!("replicas of shard {shard} agree"), deadline, || {
-                let node_id = *self.running().first().ok_or("no node runs")?;
+                let node_id = *self.running().first().ok_or("no node is running")?;
                 let path = format!("/api/v1/cluster/shards/{shard}/digest?timeout_ms=10000");
                 let response: HarnessShardDigest = self.get(node_id, &path)?;
                 let mut found: BTreeMap<u64, BTreeMap<String, u64>> = BTreeMap::new();
@@ -523,7 +524,7 @@ impl TestCluster {
                         (Some(digest), Some(applied)) => {
                             found.entry(applied).or_default().insert(digest.clone(), replica.node);
                         }
-                        _ => return Err(format!("node {} has none: {:?}", replica.node, replica.error)),
+                        _ => return Err(format!("node {} has no digest: {:?}", replica.node, replica.error)),
                     }
                 }
                 for (index, digests) in &found {
@@ -554,7 +555,7 @@ impl TestCluster {
         page.lines().filter_map(value).sum()
     }
 
-    /// The end of a node's log, for the message of a failing test.
+    /// The end of a node's log, for failure messages.
     pub fn log_tail(&self, id: u64) -> String {
         let log = &self.node(id).log;
         let bytes = fs::read(log).unwrap_or_default();
@@ -574,24 +575,24 @@ impl TestCluster {
 
 impl Drop for TestCluster {
     fn drop(&mut self) {
-        // Twice, for a process that was only just being started when the first look was taken.
+        // Scan twice to catch a process that was starting during the first scan.
         for _ in 0..2 {
             for process in with_argument_below(&self.dir, "node.toml") {
                 if let Err(error) = process.kill() {
-                    eprintln!("a node could not be ended: {error}");
+                    eprintln!("failed to kill a node: {error}");
                 }
             }
             std::thread::sleep(POLL);
         }
         if std::thread::panicking() && std::env::var_os("HOLDFAST_KEEP").is_some() {
             if let Some(kept) = self.temporary.take() {
-                eprintln!("kept for a look: {}", kept.keep().display());
+                eprintln!("kept for inspection: {}", kept.keep().display());
             }
         }
     }
 }
 
-/// A command that ends with its test, however that ends: by SIGKILL, so that it has no say in it.
+/// A child process that is killed with SIGKILL however the test ends.
 pub struct ChildGuard(pub Child);
 
 impl Drop for ChildGuard {
@@ -601,7 +602,7 @@ impl Drop for ChildGuard {
     }
 }
 
-/// An HTTP client that goes straight to the node.
+/// An HTTP client that bypasses proxies.
 pub fn client(deadline: Duration) -> reqwest::Client {
     reqwest::Client::builder()
         .timeout(deadline)

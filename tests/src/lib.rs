@@ -1,11 +1,11 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // tests run in real time
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on ends
-//! What the tests share: real processes, real clients, fixtures.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot continue panics
+//! Shared test infrastructure: real processes, real clients and fixtures.
 
-// Other people's clients.
+// Third-party clients.
 pub mod clients;
 
-// Faults: clusters of real processes, what breaks them, and who judges.
+// Fault testing: process clusters, fault injection and checkers.
 pub mod harness;
 pub mod message_workload;
 pub mod powercut;

@@ -1,5 +1,5 @@
-//! Messages to devices while a test breaks the cluster, and the judgement afterwards: what was
-//! queued reaches its device in order and is settled once; nothing acknowledged vanishes.
+//! Sends messages to devices while a test injects faults, then verifies that every acknowledged message was delivered
+//! in order and settled exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,10 +16,10 @@ use crate::harness::{eventually, TestCluster};
 
 const DEVICES: usize = 4;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between attempts at a cluster that is down; paces the test, asserts nothing.
+/// Retry delay while the cluster is down. It only paces the test.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Sends messages to a few devices, one after the other, until it is told to stop.
+/// Sends messages to a few devices in turn until it is stopped.
 pub struct MessageWorkload {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
@@ -54,7 +54,7 @@ impl MessageWorkload {
         }
     }
 
-    /// Waits until `more` messages were acknowledged from now on.
+    /// Waits until `more` further messages are acknowledged.
     #[track_caller]
     pub fn wait_for_acks(&self, more: u64) {
         let goal = self.acknowledged.load(Ordering::Relaxed) + more;
@@ -64,13 +64,13 @@ impl MessageWorkload {
         });
     }
 
-    /// Ends the load, lets the queues drain, and holds the product to its promises.
+    /// Stops the load, waits for the queues to drain, and verifies the delivery guarantees.
     ///
     /// # Panics
-    /// When a message that was acknowledged is nowhere, was settled twice, or came out of order.
+    /// If an acknowledged message was lost, settled twice, or delivered out of order.
     pub fn finish_and_verify(self, cluster: &TestCluster) {
         self.stop.store(true, Ordering::Relaxed);
-        let acknowledged = self.sender.join().expect("the sender goes on until it is stopped");
+        let acknowledged = self.sender.join().expect("the sender runs until it is stopped");
         let http = TestHttpClient::new(cluster.http()[0], &cluster.file.token);
         for at in 0..DEVICES {
             let path = format!("/api/v1/devices/{}/messages", device(&self.prefix, at));
@@ -84,14 +84,14 @@ impl MessageWorkload {
         let received: Vec<Vec<String>> = self
             .devices
             .into_iter()
-            .map(|device| device.join().expect("a device goes on until it is stopped"))
+            .map(|device| device.join().expect("a device runs until it is stopped"))
             .collect();
         let mut total = 0;
         for at in 0..DEVICES {
             total += acknowledged[at].len();
             verify_device(&http, &device(&self.prefix, at), &acknowledged[at], &received[at]);
         }
-        println!("judged: {total} messages acknowledged, all received in order and settled once");
+        println!("verified: {total} messages acknowledged, all received in order and settled once");
     }
 }
 
@@ -99,7 +99,7 @@ fn device(prefix: &str, at: usize) -> String {
     format!("{prefix}-inbox-{at}")
 }
 
-/// Sends each message until it is acknowledged, under the same id.
+/// Retries each message with the same id until it is acknowledged.
 fn send(nodes: &[SocketAddr], token: &str, prefix: &str, stop: &AtomicBool, count: &AtomicU64) -> Vec<Vec<String>> {
     let clients: Vec<TestHttpClient> = nodes.iter().map(|node| TestHttpClient::new(*node, token)).collect();
     let mut acknowledged = vec![Vec::new(); DEVICES];
@@ -129,8 +129,8 @@ fn send(nodes: &[SocketAddr], token: &str, prefix: &str, stop: &AtomicBool, coun
     acknowledged
 }
 
-/// A device that comes back to the next node whenever it is cut off, and acknowledges everything.
-/// Returns the ids in the order in which they came.
+/// A device that acknowledges every message and reconnects to the next node after a disconnect. Returns the ids in
+/// order of arrival.
 fn receive(nodes: &[SocketAddr], first: usize, id: &str, stop_devices: &AtomicBool) -> Vec<String> {
     let mut received = Vec::new();
     let filter = format!("devices/{id}/messages/#");
@@ -143,7 +143,7 @@ fn receive(nodes: &[SocketAddr], first: usize, id: &str, stop_devices: &AtomicBo
             std::thread::sleep(RETRY_DELAY);
             continue;
         };
-        // The subscription outlives the node: only a new session has to make it.
+        // The subscription survives a node failure; only a new session must subscribe.
         if !inbox.session_present && !inbox.try_subscribe(&filter, 1) {
             continue;
         }

@@ -1,5 +1,5 @@
-//! Cuts the power of a local cluster: after it, a node's directory holds what it had fsynced. The
-//! library that is preloaded, and the cut itself, are those of the drills (`chaos::powercut`).
+//! Simulates a power failure of a local cluster: afterwards, a node's directory contains only what it had fsynced. Uses
+//! the same preloaded library and procedure as the drills (`chaos::powercut`).
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -14,7 +14,7 @@ use crate::harness::{self, TestCluster};
 pub struct PowerCut {
     files: TempDir,
     env: Vec<(String, String)>,
-    /// The data directory itself stays, whether or not its parent was ever synced.
+    /// The data directory survives even if its parent was never synced.
     keeps_data_dir: bool,
 }
 
@@ -35,20 +35,19 @@ impl PowerCut {
         }
     }
 
-    /// From now on the name of the data directory counts like any other: it is gone unless the
-    /// directory that holds it was synced.
+    /// Treats the data directory like any other entry: it is lost unless its parent directory was synced.
     #[must_use]
     pub fn require_data_dir_sync(mut self) -> Self {
         self.keeps_data_dir = false;
         self
     }
 
-    /// Variables that put a node under the shim.
+    /// Environment variables that run a node under the shim.
     pub fn env(&self) -> Vec<(String, String)> {
         self.env.clone()
     }
 
-    /// A running cluster whose power can be cut.
+    /// Starts a cluster under the shim.
     pub fn cluster(&self, nodes: u16, env: &[(&str, &str)]) -> TestCluster {
         let extra = env
             .iter()
@@ -61,31 +60,37 @@ impl PowerCut {
         chaos::powercut::mirror(self.files.path(), node)
     }
 
-    /// What the shim of a node has seen so far.
+    /// Operations that a node's shim has counted so far.
     pub fn counted(&self, node: u64) -> ShimCounters {
         let counted = chaos::powercut::read_counters(&self.mirror(node));
         counted.unwrap_or_else(|error| panic!("node {node} does not run under the shim: {error}"))
     }
 
-    /// Lets no sync of a node begin until it is allowed again: a disk that has become very slow.
+    /// Blocks or unblocks all syncs of a node, to simulate a very slow disk.
     pub fn hold_syncs(&self, node: u64, hold: bool) {
         let control = OpenOptions::new().write(true).open(self.mirror(node).join("control"));
         let written = control.and_then(|file| file.write_all_at(&u64::from(hold).to_ne_bytes(), HOLD_AT));
         written.unwrap_or_else(|error| panic!("node {node} does not run under the shim: {error}"));
     }
 
-    /// The shim saw this node write and sync, and nothing that it cannot follow.
+    /// Asserts that the shim saw writes and syncs, and no operation that it cannot track.
     pub fn assert_tracked(&self, node: u64) {
         let counted = self.counted(node);
         let problems = fs::read_to_string(self.mirror(node).join("problems")).unwrap_or_default();
         assert_eq!(counted.problems, 0, "node {node}: {problems}");
         let worked = counted.writes > 0 && counted.file_syncs > 0 && counted.dir_syncs > 0 && counted.bytes > 0;
-        assert!(worked, "the shim of node {node} saw too little: {counted:?}");
+        assert!(
+            worked,
+            "the shim of node {node} recorded too few operations: {counted:?}"
+        );
     }
 
-    /// Cuts the power of every node. None may run.
+    /// Cuts the power of every node. All nodes must be stopped.
     pub fn cut(&self, cluster: &TestCluster, unsynced: UnsyncedDataModel) -> PowerCutLoss {
-        assert!(cluster.running().is_empty(), "the power goes for all nodes at once");
+        assert!(
+            cluster.running().is_empty(),
+            "all nodes must be stopped before the power cut"
+        );
         let mut lost = PowerCutLoss::default();
         for id in cluster.ids() {
             self.assert_tracked(id);

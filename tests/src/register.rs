@@ -1,10 +1,9 @@
-//! Operators who read and write twins while a test breaks the cluster, and what linearizability
-//! says about the answers.
+//! Reads and writes twins while a test injects faults, and checks the history for linearizability.
 //!
-//! Each twin is a register whose versions the server hands out, so that a history can be judged by
-//! sorting: (A) a version is acknowledged by one write only, and names what that write wrote;
-//! (B) nobody sees a version before its write began; (C) once a version was returned, no operation
-//! that starts later returns an older one. A write without an answer may have happened or not.
+//! Each twin is a register with server-assigned versions, so a history can be checked by sorting: (A) a version is
+//! acknowledged for only one write and identifies that write's value; (B) no version is observed before its write
+//! began; (C) once a version was returned, no later operation returns an older one. A write without a response may or
+//! may not have been applied.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,18 +18,18 @@ use serde::Deserialize;
 
 use crate::harness::{client, TestCluster};
 
-/// Operations one run records; far above what a test does.
+/// Maximum number of recorded operations, far above what a test performs.
 const OPS_MAX: usize = 2_000_000;
-/// Longer than any pause of a test, so that what a paused node answers on its return is seen.
+/// Longer than any pause in a test, so that the response of a resumed node is observed.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(12);
-/// Between two operations of one operator.
+/// Delay between two operations of one client.
 const PACE: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegisterOpKind {
-    /// `write` is what was written.
+    /// `write` is the value written.
     Write,
-    /// `write` is what was read.
+    /// `write` is the value read.
     Read,
 }
 
@@ -39,20 +38,20 @@ pub enum RegisterOpKind {
 pub struct RegisterOp {
     pub kind: RegisterOpKind,
     pub node: usize,
-    /// Since the history's start.
+    /// Time since the start of the history.
     pub began: Duration,
-    /// `None`: unknown.
+    /// `None` if the outcome is unknown.
     pub ended: Option<Duration>,
-    /// Of the twin; 0 when unknown.
+    /// Twin version; 0 if unknown.
     pub version: u64,
-    /// The number of the write; 0 before the first.
+    /// Number of the write; 0 before the first.
     pub write: u64,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct RegisterHistory {
     pub devices: BTreeMap<String, Vec<RegisterOp>>,
-    /// Requests that were not answered with 2xx.
+    /// Requests that did not get a 2xx response.
     pub failures: Vec<String>,
 }
 
@@ -61,7 +60,7 @@ impl RegisterHistory {
         self.devices.values().map(Vec::len).sum()
     }
 
-    /// Fails the test unless every twin behaved like one register.
+    /// Panics unless every twin behaved like a linearizable register.
     #[track_caller]
     pub fn assert_linearizable(&self) {
         for (device, ops) in &self.devices {
@@ -71,7 +70,7 @@ impl RegisterHistory {
     }
 }
 
-/// What one device's history breaks, in words; empty if nothing.
+/// Describes the violations in one device's history; empty if there are none.
 pub fn violations(ops: &[RegisterOp]) -> Vec<String> {
     let mut problems = Vec::new();
     let mut written: BTreeMap<u64, &RegisterOp> = BTreeMap::new();
@@ -100,7 +99,7 @@ pub fn violations(ops: &[RegisterOp]) -> Vec<String> {
             }
             Some(_) => {}
             None => {
-                // Then a write of unknown outcome made it, or nobody did.
+                // The version came from a write of unknown outcome, or from no write at all.
                 let is_source = |op: &&RegisterOp| op.kind == RegisterOpKind::Write && op.write == read.write;
                 match ops.iter().find(is_source) {
                     _ if read.write == 0 => {}
@@ -109,7 +108,7 @@ pub fn violations(ops: &[RegisterOp]) -> Vec<String> {
                         "A: write {} got version {}, a read returned it as {}",
                         write.write, write.version, read.version
                     )),
-                    None => problems.push(format!("B: a read returned {}, which nobody wrote", read.write)),
+                    None => problems.push(format!("B: a read returned {}, which was never written", read.write)),
                 }
             }
         }
@@ -118,7 +117,7 @@ pub fn violations(ops: &[RegisterOp]) -> Vec<String> {
     problems
 }
 
-/// Rule C.
+/// Checks rule C.
 fn stale_operations(ops: &[RegisterOp]) -> Vec<String> {
     let mut ends: Vec<(Duration, u64)> = ops.iter().filter_map(|op| Some((op.ended?, op.version))).collect();
     ends.sort_unstable();
@@ -142,7 +141,7 @@ fn stale_operations(ops: &[RegisterOp]) -> Vec<String> {
     problems
 }
 
-/// Operators at work until they are stopped.
+/// Clients that operate on twins until they are stopped.
 pub struct RegisterWorkload {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
@@ -150,7 +149,7 @@ pub struct RegisterWorkload {
 }
 
 impl RegisterWorkload {
-    /// Registers `devices` twins and lets `operators` of them loose on all nodes.
+    /// Registers `devices` devices and starts `operators` clients, spread over all nodes.
     pub fn start(cluster: &TestCluster, prefix: &str, devices: usize, operators: u64) -> Self {
         let names: Arc<Vec<String>> = Arc::new((0..devices).map(|i| format!("{prefix}-{i}")).collect());
         let http = client(REQUEST_DEADLINE);
@@ -160,7 +159,7 @@ impl RegisterWorkload {
             let response = cluster
                 .runtime()
                 .block_on(async { put.send().await?.error_for_status() });
-            response.unwrap_or_else(|error| panic!("device {name} cannot be registered: {error}"));
+            response.unwrap_or_else(|error| panic!("failed to register device {name}: {error}"));
         }
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let next_write = Arc::new(AtomicU64::new(1));
@@ -171,7 +170,7 @@ impl RegisterWorkload {
                     nodes: cluster.http(),
                     token: cluster.file.token.clone(),
                     names: names.clone(),
-                    // Each at one node, so that a node which does not answer holds up only its own.
+                    // Each client uses one node, so an unresponsive node blocks only its own clients.
                     node: number as usize % cluster.file.nodes.len(),
                     random: SmallRng::seed_from_u64(number),
                     next_write: next_write.clone(),
@@ -185,7 +184,7 @@ impl RegisterWorkload {
         Self { stop, done, threads }
     }
 
-    /// Operations answered so far.
+    /// Number of operations completed so far.
     pub fn done(&self) -> u64 {
         self.done.load(Ordering::Relaxed)
     }
@@ -230,7 +229,7 @@ struct RegisterTwin {
 
 enum RegisterOutcome {
     Applied(RegisterTwin),
-    /// Nothing was done.
+    /// The operation was definitely not applied.
     NotApplied(String),
     Unknown(String),
 }
@@ -324,7 +323,7 @@ async fn execute(request: reqwest::RequestBuilder) -> RegisterOutcome {
             Err(error) => RegisterOutcome::Unknown(error.to_string()),
         },
         429 | 503 => RegisterOutcome::NotApplied(status.to_string()),
-        // 504 says so itself; anything else was not to be expected and is taken as the worst.
+        // 504 means an unknown outcome; any other status is unexpected and treated the same way.
         _ => RegisterOutcome::Unknown(format!("{status}: {}", response.text().await.unwrap_or_default())),
     }
 }
@@ -367,9 +366,9 @@ mod tests {
     #[test]
     fn linearizable_histories_pass() {
         check("w1@0-10=1 r1@20-30=1 w2@40-50=2 r2@60-70=2", "");
-        check("w1@0-10=1 w2@20-90=2 r2@30-40=2 r2@45-60=2", ""); // seen before it was answered
-        check("w1@0-10=1 w2@20-?  r2@30-40=2", ""); // unknown and done
-        check("w1@0-10=1 w2@20-?  r1@30-40=1", ""); // unknown and not (yet) done
+        check("w1@0-10=1 w2@20-90=2 r2@30-40=2 r2@45-60=2", ""); // read before the write was acknowledged
+        check("w1@0-10=1 w2@20-?  r2@30-40=2", ""); // unknown and applied
+        check("w1@0-10=1 w2@20-?  r1@30-40=1", ""); // unknown and not (yet) applied
         check("w1@0-10=1 w2@20-30=2 r1@15-40=1", ""); // an old version in an overlapping read
         check("r0@0-10=0 w1@20-30=1", "");
     }
@@ -378,10 +377,10 @@ mod tests {
     fn planted_faults_are_caught() {
         check("w1@0-10=1 w2@20-30=2 r1@40-50=1", "C"); // a stale read
         check("w1@0-10=1 w2@5-30=1", "A"); // one version for two writes
-        check("w1@0-10=5 w2@20-30=4", "C"); // a write that goes back
+        check("w1@0-10=5 w2@20-30=4", "C"); // a write with a lower version
         check("w1@0-10=1 w2@20-?  r2@30-40=2 r1@50-60=1", "C"); // seen, then lost
         check("w1@50-60=1 r1@0-10=1", "BC"); // read from the future
-        check("w1@0-10=1 r7@20-30=2", "B"); // out of thin air
+        check("w1@0-10=1 r7@20-30=2", "B"); // a value that was never written
         check("w1@0-10=1 w2@12-15=2 r1@20-30=2", "A"); // the wrong content under a version
     }
 }

@@ -1,4 +1,4 @@
-//! Runs of the simulator against clusters of tests: driven in this process, then judged.
+//! Runs the simulator in this process against test clusters and evaluates the results.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,18 +13,18 @@ use simulator::run::directory::RunFile;
 use simulator::run::{RunControl, RunObserver, RunProgress, SimRunOptions};
 use simulator::scenario;
 
-/// Number of every run in message ids.
+/// Run number used in message ids.
 pub const RUN: u32 = 4_711;
 
-/// How long a run goes on after what it was for. Unit: µs.
+/// How long a run continues after its action, in µs.
 const SETTLE_US: u64 = 5_000_000;
 
-/// Watches without a word, and does one thing at one time.
+/// A silent watcher that runs one action during the run.
 struct OneShotWatcher<F: FnMut()> {
     at_us: u64,
-    /// So many devices have to be connected first, and again a while after the deed, when the run ends.
+    /// Number of devices that must be connected before the action, and again before the run ends.
     connected: Option<u32>,
-    /// When it was done; and whether that is long enough ago.
+    /// Time at which the action ran.
     done_us: Option<u64>,
     is_settled: bool,
     action: Option<F>,
@@ -65,7 +65,7 @@ impl<F: FnMut()> RunObserver for OneShotWatcher<F> {
     }
 }
 
-/// Drives `text` with its directory at `out`; `deed` happens once, so long after the beginning.
+/// Runs the scenario `text` in the directory `out`, and calls `action` once, `at` after the start.
 #[track_caller]
 pub fn drive_and(text: &str, out: &Path, at: std::time::Duration, note: &'static str, action: impl FnMut()) -> RunFile {
     let action = OneShotWatcher {
@@ -80,8 +80,8 @@ pub fn drive_and(text: &str, out: &Path, at: std::time::Duration, note: &'static
     run(text, out, action)
 }
 
-/// Drives `text` until `deed` has happened, as soon as so many devices are connected, and a while
-/// more: until as many are connected then.
+/// Runs the scenario `text` and calls `action` as soon as `connected` devices are connected. Ends a few seconds later,
+/// once as many are connected again.
 #[track_caller]
 pub fn drive_connected_and(
     text: &str,
@@ -113,24 +113,24 @@ fn run(text: &str, out: &Path, mut watcher: OneShotWatcher<impl FnMut()>) -> Run
         version: "test".into(),
         resume: false,
     };
-    simulator::run::run(loaded, &options, &mut watcher).expect("the run begins")
+    simulator::run::run(loaded, &options, &mut watcher).expect("the run starts")
 }
 
-/// Drives `text` undisturbed.
+/// Runs the scenario `text` without faults.
 #[track_caller]
 pub fn drive(text: &str, out: &Path) -> RunFile {
     drive_and(text, out, std::time::Duration::MAX, "", || {})
 }
 
-/// Reads the cluster back and judges the run in `out`.
+/// Reads the data back from the cluster and evaluates the run in `out`.
 #[track_caller]
 pub fn evaluate(out: &Path) -> SimulatorReport {
-    let (report, problem) = conclude(out, AuditMode::Now, &AtomicU64::new(0)).expect("the run can be judged");
+    let (report, problem) = conclude(out, AuditMode::Now, &AtomicU64::new(0)).expect("the run can be evaluated");
     assert!(problem.is_none(), "{problem:?}");
     report
 }
 
-/// The operations of a run by the id of the device or child that they are about.
+/// The operations of a run, by device or child id.
 #[track_caller]
 pub fn operations(out: &Path) -> BTreeMap<String, Vec<HistoryOp>> {
     let plan = plan(out);
@@ -145,7 +145,7 @@ pub fn operations(out: &Path) -> BTreeMap<String, Vec<HistoryOp>> {
     found
 }
 
-/// How many of `ops` are of a kind and went well.
+/// Number of successful operations of this kind.
 pub fn count_succeeded(ops: &[HistoryOp], kind: SimOpKind) -> usize {
     let succeeded = ops
         .iter()
@@ -153,9 +153,9 @@ pub fn count_succeeded(ops: &[HistoryOp], kind: SimOpKind) -> usize {
     succeeded.count()
 }
 
-/// The plan of a run, as it was driven.
+/// The plan that a run executed.
 #[track_caller]
 pub fn plan(out: &Path) -> LoadPlan {
     let file: PathBuf = out.join("scenario.toml");
-    LoadPlan::new(Arc::new(scenario::load(&file).expect("the scenario of a run is sound")))
+    LoadPlan::new(Arc::new(scenario::load(&file).expect("the scenario of a run is valid")))
 }

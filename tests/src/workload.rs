@@ -1,8 +1,8 @@
-//! A fleet that loads a cluster while a test breaks it, and the judgement afterwards.
+//! Runs the reference fleet against a cluster while a test injects faults, then verifies the stored data.
 //!
-//! Half of the devices speak MQTT 5 and give their messages ids, half speak 3.1.1 and have none;
-//! both send telemetry (QoS 1) and twin reports. What is judged: nothing acknowledged is lost,
-//! each message is stored once, in order, without a gap in seq, and receipts tell the truth.
+//! Half of the devices use MQTT 5 with message ids and half use 3.1.1 without. All send telemetry (QoS 1) and twin
+//! reports. Verification checks that no acknowledged write is lost, that each message is stored once, in order and
+//! without seq gaps, and that receipts match the stored data.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(60);
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(90);
 const DRAIN: Duration = Duration::from_secs(40);
 const READ_DEADLINE: Duration = Duration::from_secs(60);
-/// Below the packet ids a node remembers per device, so that 3.1.1 is stored once as well.
+/// Smaller than the number of packet ids a node retains per device, so MQTT 3.1.1 messages are deduplicated too.
 pub const WINDOW: u16 = 16;
 
-/// Who sends how much.
+/// Fleet size and load.
 #[derive(Clone, Debug)]
 pub struct WorkloadPlan {
-    /// Each run on one cluster needs a prefix of its own.
+    /// Must be unique among the runs on one cluster.
     pub prefix: String,
     pub devices: usize,
     pub load: WitnessLoad,
@@ -33,7 +33,7 @@ pub struct WorkloadPlan {
 }
 
 impl WorkloadPlan {
-    /// 48 devices (three per shard of a local cluster), as fast as answers come, four at a time.
+    /// 48 devices (three per shard of a local cluster) in a closed loop with a window of four.
     pub fn busy(prefix: &str) -> Self {
         Self {
             prefix: prefix.to_owned(),
@@ -50,7 +50,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Connects the fleet and lets it publish.
+    /// Connects the fleet and starts publishing.
     pub fn start(cluster: &TestCluster, plan: WorkloadPlan) -> Self {
         let devices = plan.devices;
         let fleet = WitnessFleet::start(FleetConfig {
@@ -67,7 +67,7 @@ impl Workload {
             shards: cluster.file.shards,
             ..Default::default()
         })
-        .expect("the fleet starts");
+        .expect("failed to start the fleet");
         assert!(
             fleet.wait_connected(devices, CONNECT_DEADLINE),
             "only {} of {devices} devices connected",
@@ -81,13 +81,13 @@ impl Workload {
         WitnessProgress::read(&self.fleet.progress.acknowledged)
     }
 
-    /// Waits until the fleet has got `more` acknowledgements from now on.
+    /// Waits for `more` additional acknowledgements.
     #[track_caller]
     pub fn wait_for_acks(&self, more: u64) {
         self.wait_for_acks_within(more, PROGRESS_DEADLINE);
     }
 
-    /// As [`Self::wait_for_acks`], for many.
+    /// Like [`Self::wait_for_acks`], with an explicit deadline.
     #[track_caller]
     pub fn wait_for_acks_within(&self, more: u64, deadline: Duration) {
         let goal = self.acknowledged() + more;
@@ -106,7 +106,7 @@ impl Workload {
         eventually("every shard acknowledges", PROGRESS_DEADLINE, || {
             let now = self.fleet.progress.started.elapsed();
             self.fleet.progress.reset_gaps();
-            // With the gaps reset, what is left is the present silence.
+            // After the reset, only the current gap remains.
             let silent: Vec<usize> = self
                 .fleet
                 .progress
@@ -119,7 +119,7 @@ impl Workload {
             silent
                 .is_empty()
                 .then_some(())
-                .ok_or_else(|| format!("shards {silent:?} are silent"))
+                .ok_or_else(|| format!("no acknowledgements from shards {silent:?}"))
         });
     }
 
@@ -129,47 +129,52 @@ impl Workload {
         gaps.filter(|(_, gap)| gap.is_some()).map(|(shard, _)| shard).collect()
     }
 
-    /// Devices that were told never to come back.
+    /// Number of permanent connection rejections.
     pub fn permanent_rejections(&self) -> u64 {
         WitnessProgress::read(&self.fleet.progress.permanent_rejections)
     }
 
-    /// Ends the fleet after its outstanding messages were answered, and returns what it saw.
+    /// Drains outstanding messages, stops the fleet and returns its ledger.
     pub fn finish(self) -> Arc<WitnessLedger> {
-        Arc::new(self.fleet.finish(DRAIN).expect("the fleet's record is complete").ledger)
-    }
-
-    /// Ends the fleet at once: what is outstanding stays unknown.
-    pub fn abandon(self) -> Arc<WitnessLedger> {
         Arc::new(
             self.fleet
-                .finish(Duration::ZERO)
-                .expect("the fleet's record is complete")
+                .finish(DRAIN)
+                .expect("failed to collect the fleet's ledger")
                 .ledger,
         )
     }
 
-    /// Ends the fleet and holds the product to its promises.
+    /// Stops the fleet immediately; outstanding messages have an unknown outcome.
+    pub fn abandon(self) -> Arc<WitnessLedger> {
+        Arc::new(
+            self.fleet
+                .finish(Duration::ZERO)
+                .expect("failed to collect the fleet's ledger")
+                .ledger,
+        )
+    }
+
+    /// Stops the fleet and verifies all invariants.
     #[track_caller]
     pub fn finish_and_verify(self, cluster: &TestCluster) -> WitnessFindings {
         verify(cluster, self.finish())
     }
 }
 
-/// Reads everything back and fails the test unless every fact holds.
+/// Reads all data back and panics unless every invariant holds.
 #[track_caller]
 pub fn verify(cluster: &TestCluster, ledger: Arc<WitnessLedger>) -> WitnessFindings {
     let findings = findings(cluster, ledger);
     let verdict = WitnessVerdict::of(&findings);
     assert!(matches!(verdict, WitnessVerdict::Pass), "{verdict:#?}\n{findings:#?}");
     println!(
-        "judged: {} messages and {} reports acknowledged, {} stored, {} unknown were stored",
+        "verified: {} messages and {} reports acknowledged, {} stored, {} with unknown outcome stored",
         findings.acknowledged, findings.twin_acknowledged, findings.stored, findings.unknown_stored
     );
     findings
 }
 
-/// Reads everything back and says what holds, whatever it is.
+/// Reads all data back and returns the findings without asserting on them.
 pub fn findings(cluster: &TestCluster, ledger: Arc<WitnessLedger>) -> WitnessFindings {
     let from = ReadBackConfig {
         nodes: cluster.http(),
@@ -177,5 +182,8 @@ pub fn findings(cluster: &TestCluster, ledger: Arc<WitnessLedger>) -> WitnessFin
         request_deadline: READ_DEADLINE,
     };
     let read = read_back(from, ledger, Arc::new(AtomicU64::new(0)));
-    cluster.runtime().block_on(read).expect("everything can be read back")
+    cluster
+        .runtime()
+        .block_on(read)
+        .expect("failed to read back stored data")
 }

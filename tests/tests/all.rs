@@ -1,4 +1,4 @@
-//! One program of all tests here, which is linked once; `make test` runs its modules side by side.
+//! Single binary for all process tests, so they are linked only once. `make test` runs its modules in parallel.
 
 mod chances;
 

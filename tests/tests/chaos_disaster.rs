@@ -1,6 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // real processes
-//! A cluster of which nothing but its backup is left: the fleet goes on with the restored one, and what is lost is
-//! counted. Killed in the middle of it, the drill leaves nothing behind.
+//! Disaster recovery drills: the cluster is destroyed and restored from its backup, the fleet continues, and lost
+//! writes are counted. A drill that is killed midway leaves no files or processes behind.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,14 +26,14 @@ impl DisasterFixture {
         self.0.path().canonicalize().unwrap()
     }
 
-    /// Twenty devices, and the disaster after some seconds.
+    /// Builds a drill with twenty devices that destroys the cluster after a few seconds.
     fn drill(&self, length: &str) -> Command {
         let text = format!(
-            "name = \"short\"\ntitle = \"Short\"\n[cluster]\nbackup = true\nshards = 4\nenv = {{ HOLDFAST_BACKUP_INTERVAL = \"3s\" }}\n\
-             [workload]\n[[workload.fleet]]\nname = \"lamp\"\nprofile = \"constant\"\ncount = 20\nrate = 60\n\
-             [workload.operator]\ndesired_rate = 2\nread_rate = 2\n\
-             [phases]\nramp = \"8s\"\nsteady = \"4s\"\nfaults = \"20s\"\nsettle = \"120s\"\n\
-             [[fault]]\nkind = \"cluster.lost\"\non = \"all\"\nat = \"3s\"\nspread = \"4s\"\nfor = \"{length}\"\n"
+            "name = \"short\"\ntitle = \"Short\"\n[cluster]\nbackup = true\nshards = 4\n\
+             env = {{ HOLDFAST_BACKUP_INTERVAL = \"3s\" }}\n[workload]\n[[workload.fleet]]\nname = \"lamp\"\n\
+             profile = \"constant\"\ncount = 20\nrate = 60\n[workload.operator]\ndesired_rate = 2\nread_rate = 2\n\
+             [phases]\nramp = \"8s\"\nsteady = \"4s\"\nfaults = \"20s\"\nsettle = \"120s\"\n[[fault]]\n\
+             kind = \"cluster.lost\"\non = \"all\"\nat = \"3s\"\nspread = \"4s\"\nfor = \"{length}\"\n"
         );
         let path = self.0.path().join("short.toml");
         fs::write(&path, text).unwrap();
@@ -56,7 +56,7 @@ impl DisasterFixture {
     }
 
     fn assert_cleaned_up(&self) {
-        eventually("nothing is left", DEADLINE, || {
+        eventually("all files and processes are cleaned up", DEADLINE, || {
             let entries = |dir: &Path| fs::read_dir(dir).map_or(0, Iterator::count);
             let root = self.root();
             let left = (
@@ -95,7 +95,7 @@ fn lost_cluster_is_restored_and_fleet_continues() {
     let findings = &result["findings"];
     let [lost, acked, stored] = ["/lost/messages", "/acked", "/stored"].map(|at| findings.pointer(at));
     let number = |value: Option<&Value>| value.and_then(Value::as_u64).unwrap_or(0);
-    // A restore that lost nothing had nothing to count, and one that kept nothing proves nothing.
+    // Most acknowledged messages must survive, and every one must be counted as stored or lost.
     assert!(number(acked) > number(lost) + 100, "{findings:#}");
     assert!(number(stored) + number(lost) >= number(acked), "{findings:#}");
     fixture.assert_cleaned_up();

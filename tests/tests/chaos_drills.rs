@@ -1,6 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // real processes
-//! A drill from its file to its verdict: one that passes, one with a planted violation, one whose
-//! injector dies.
+//! End-to-end drill tests, from drill file to verdict: passing drills, planted violations, and killed injectors.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +13,7 @@ use serde_json::Value;
 
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// One drill at a time: they share the machine's cores, and each wants a cluster that is well.
+/// Serializes the drills: they share the machine's cores and each needs a healthy cluster.
 static DRILL_LOCK: Mutex<()> = Mutex::new(());
 
 struct DrillFixture {
@@ -32,8 +31,7 @@ impl DrillFixture {
         }
     }
 
-    /// Runs a drill to its verdict. A bench that broke says nothing about the product, so it is
-    /// tried again.
+    /// Runs a drill and returns its stdout and exit code. Retries on harness failures, which are inconclusive.
     fn verdict(&self, drill: &Path, extra_args: &[&str], token: &str) -> (String, Option<i32>) {
         let mut outcome = (String::new(), None);
         for _ in 0..3 {
@@ -69,12 +67,12 @@ impl DrillFixture {
             .arg(self.out())
             .args(extra_args);
         command.env("HOLDFAST_WARDEN_STATE", self.state()).stdin(Stdio::null());
-        // Whatever it makes for itself is seen there, and nowhere else.
+        // Confine the drill's temporary files to a directory that the test can inspect.
         command.env("TMPDIR", self.dir.path().join("tmp"));
         command
     }
 
-    /// A drill with one fault, twenty devices, and no more time than it needs.
+    /// Writes a short drill with one fault and twenty devices.
     fn drill(&self, fault: &str) -> PathBuf {
         self.drill_for("10s", fault)
     }
@@ -102,8 +100,10 @@ impl DrillFixture {
 
     fn drill_for(&self, faults: &str, fault: &str) -> PathBuf {
         let text = format!(
-            "name = \"short\"\ntitle = \"Short\"\n[workload]\n[[workload.fleet]]\nname = \"lamp\"\nprofile = \"constant\"\ncount = 20\nrate = 60\n\
-             [workload.operator]\ndesired_rate = 2\nread_rate = 2\n[phases]\nramp = \"2s\"\nsteady = \"4s\"\nfaults = \"{faults}\"\nsettle = \"90s\"\n[[fault]]\n{fault}\n"
+            "name = \"short\"\ntitle = \"Short\"\n[workload]\n[[workload.fleet]]\nname = \"lamp\"\n\
+             profile = \"constant\"\ncount = 20\nrate = 60\n[workload.operator]\ndesired_rate = 2\nread_rate = 2\n\
+             [phases]\nramp = \"2s\"\nsteady = \"4s\"\nfaults = \"{faults}\"\nsettle = \"90s\"\n[[fault]]\n\
+             {fault}\n"
         );
         let path = self.dir.path().join("short.toml");
         fs::write(&path, text).unwrap();
@@ -115,14 +115,14 @@ impl DrillFixture {
         serde_json::from_slice(&bytes).unwrap()
     }
 
-    /// A drill, once its fault is there.
+    /// Starts a drill and waits until its fault is installed.
     fn start_until_fault(&self, drill: &Path, extra_args: &[&str]) -> ChildGuard {
         let mut command = self.command(drill, extra_args);
         command.stderr(Stdio::null()).stdout(Stdio::null());
         let mut running = ChildGuard(command.spawn().unwrap());
-        eventually("the fault is there", DEADLINE, || {
+        eventually("the fault is installed", DEADLINE, || {
             if let Some(status) = running.0.try_wait().unwrap() {
-                panic!("the drill ended before: {status}");
+                panic!("the drill exited early: {status}");
             }
             let log = fs::read_to_string(self.out().join("faults.jsonl")).unwrap_or_default();
             log.contains("\"installed\"").then_some(()).ok_or(log)
@@ -134,7 +134,7 @@ impl DrillFixture {
         fs::read_dir(self.state()).map_or(0, Iterator::count)
     }
 
-    /// Clusters, disks and files that drills have made for themselves.
+    /// Lists the temporary clusters, disks and files created by drills.
     fn temp_entries(&self) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.dir.path().join("tmp")).unwrap();
         entries.map(|entry| entry.unwrap().path()).collect()
@@ -147,11 +147,11 @@ fn invariant_result<'a>(result: &'a Value, name: &str) -> &'a Value {
     let found = rulings
         .iter()
         .find(|invariant_result| invariant_result["invariant"] == name);
-    found.unwrap_or_else(|| panic!("{name} was not judged: {result:#}"))
+    found.unwrap_or_else(|| panic!("{name} was not checked: {result:#}"))
 }
 
-/// A drill that ships, on a cluster of its own: it passes, says so in every form, and leaves nothing.
-/// Its thresholds are left out: how fast a machine is that runs tests is no promise of anybody's.
+/// A built-in drill on its own cluster passes in every output format and cleans up. Thresholds are removed because the
+/// speed of the test machine is not guaranteed.
 #[test]
 fn built_in_drill_passes_and_cleans_up() {
     let fixture = DrillFixture::new();
@@ -183,13 +183,13 @@ fn built_in_drill_passes_and_cleans_up() {
         .all(|fault| fault["problem"].is_null() && fault["healed_by"].is_string()));
     let page = fs::read_to_string(fixture.out().join("report.html")).unwrap();
     for text in ["Passed", "Availability of every shard", "process.kill", "acked_survive"] {
-        assert!(page.contains(text), "the report does not say {text:?}");
+        assert!(page.contains(text), "the report does not contain {text:?}");
     }
     assert!(
         !page.contains("src=\"http") && !page.contains("href=\"http"),
-        "the report needs something from elsewhere"
+        "the report references external resources"
     );
-    assert_eq!(fixture.journals(), 0, "a journal is left");
+    assert_eq!(fixture.journals(), 0, "a journal was not removed");
     assert_eq!(fixture.temp_entries(), Vec::<PathBuf>::new());
     let again = Command::new(program())
         .args(["chaos", "report"])
@@ -197,12 +197,12 @@ fn built_in_drill_passes_and_cleans_up() {
         .output()
         .unwrap();
     assert_eq!(again.status.code(), Some(0));
-    // A verdict is not overwritten.
+    // An existing result is not overwritten.
     let refused = fixture.command(&drill, &["--brief"]).output().unwrap();
     assert_eq!(refused.status.code(), Some(65), "{refused:?}");
 }
 
-/// A job goes on while the leaders die, and then all nodes: what it promises was judged, and held.
+/// The job invariants hold while the leaders, and then all nodes, are killed.
 #[test]
 fn job_survives_killing_all_nodes() {
     let fixture = DrillFixture::new();
@@ -229,8 +229,8 @@ fn each_crossing_raises_one_alarm_despite_node_kills() {
     }
 }
 
-/// Somebody deletes a device behind the drill's back: what it was acknowledged is gone, and the
-/// verdict is a violation that names invariant, device and receipt.
+/// The test deletes a device during the drill, which loses acknowledged data. The violation names the invariant, device
+/// and receipt.
 #[test]
 fn a_planted_loss_is_a_violation() {
     let (fixture, cluster) = (DrillFixture::new(), TestCluster::up(3));
@@ -273,7 +273,7 @@ fn a_planted_loss_is_a_violation() {
     assert_eq!(invariant_result(&result, "replicas_agree")["holds"], "yes");
 }
 
-/// `kill -9` of a drill in the middle of a fault: its warden mends and goes.
+/// After `kill -9` of a drill during a fault, the fault agent heals the fault and exits.
 #[test]
 fn a_killed_drill_heals() {
     let (fixture, cluster) = (DrillFixture::new(), TestCluster::up(3));
@@ -286,16 +286,16 @@ fn a_killed_drill_heals() {
     let paused = cluster.process(2);
     eventually_true("node 2 is paused", DEADLINE, || paused.is_stopped());
     drop(running);
-    eventually("the paused node answers again", DEADLINE, || {
+    eventually("the paused node responds again", DEADLINE, || {
         cluster.status_of(2).map(drop)
     });
-    eventually("the warden is done", DEADLINE, || {
+    eventually("the fault agent has finished", DEADLINE, || {
         let left = fixture.journals();
         (left == 0).then_some(()).ok_or(format!("{left} journals"))
     });
 }
 
-/// Somebody stops a node that no fault of the drill concerns: that is no violation, and the drill says who.
+/// Stopping a node outside the drill is reported as external interference, not as a violation.
 #[test]
 fn external_node_stop_is_not_a_violation() {
     let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
@@ -321,7 +321,7 @@ fn external_node_stop_is_not_a_violation() {
     assert!(reasons.contains("somebody else: node 3 was stopped"), "{result:#}");
 }
 
-/// The warden is killed in the middle of a fault: the node goes on at once, and the drill judges nothing.
+/// If the fault agent is killed during a fault, the node resumes immediately and the drill reports a harness failure.
 #[test]
 fn killed_fault_agent_is_reported_and_fault_healed() {
     let (fixture, cluster) = (DrillFixture::new(), TestCluster::up(3));
@@ -334,8 +334,12 @@ fn killed_fault_agent_is_reported_and_fault_healed() {
     let paused = cluster.process(2);
     eventually_true("node 2 is paused", DEADLINE, || paused.is_stopped());
     let left = chaos::agent::pending_cleanups(&fixture.state()).unwrap();
-    left[0].agent.expect("a drill has a warden").kill().unwrap();
-    eventually_true("node 2 goes on", DEADLINE, || !paused.is_stopped());
+    left[0]
+        .agent
+        .expect("the drill should have a fault agent")
+        .kill()
+        .unwrap();
+    eventually_true("node 2 resumes", DEADLINE, || !paused.is_stopped());
     assert_eq!(running.0.wait().unwrap().code(), Some(75));
     let result = fixture.result();
     assert_eq!(result["faults"][0]["healed_by"], "journal", "{result:#}");
@@ -343,16 +347,17 @@ fn killed_fault_agent_is_reported_and_fault_healed() {
         result["reasons"].to_string().contains("the warden has ended"),
         "{result:#}"
     );
-    assert_eq!(fixture.journals(), 0, "a journal is left");
+    assert_eq!(fixture.journals(), 0, "a journal was not removed");
 }
 
-/// A threshold that is broken for longer than allowed ends the drill: long before its fault would.
+/// Exceeding an abort threshold for too long stops the drill before its fault expires.
 #[test]
 fn abort_threshold_heals_faults_and_stops_drill() {
     let (fixture, cluster) = (DrillFixture::new(), TestCluster::up(3));
     let drill = fixture.drill_for(
         "50m",
-        "kind = \"process.pause\"\non = \"all\"\nat = \"1s\"\nfor = \"50m\"\n[abort]\nthroughput_share_min = 0.5\nwithin = \"2s\"",
+        "kind = \"process.pause\"\non = \"all\"\nat = \"1s\"\nfor = \"50m\"\n[abort]\nthroughput_share_min = 0.5\n\
+         within = \"2s\"",
     );
     let dir = cluster.dir().to_str().unwrap().to_owned();
     let (output, code) = fixture.verdict(&drill, &["--dir", &dir], "");
@@ -364,7 +369,7 @@ fn abort_threshold_heals_faults_and_stops_drill() {
     assert!(cluster.ids().iter().all(|id| !cluster.process(*id).is_stopped()));
 }
 
-/// The same with a cluster of its own: that is gone as well, processes and directory.
+/// A killed drill's own cluster is removed, including its processes and directory.
 #[test]
 fn killed_drill_removes_its_own_cluster() {
     let fixture = DrillFixture::new();
@@ -381,7 +386,7 @@ fn killed_drill_removes_its_own_cluster() {
         nodes()
     );
     drop(running);
-    eventually("nothing is left", DEADLINE, || {
+    eventually("all files and processes are cleaned up", DEADLINE, || {
         let left = (fixture.journals(), fixture.temp_entries(), nodes());
         match left {
             (0, files, processes) if files.is_empty() && processes.is_empty() => Ok(()),
@@ -390,7 +395,7 @@ fn killed_drill_removes_its_own_cluster() {
     });
 }
 
-/// Two that begin at the same moment find the same ports free, and only one of them can have them.
+/// Two drills that start concurrently see the same free ports, but only one can bind them.
 #[test]
 fn concurrent_drills_use_different_ports() {
     let fixture = DrillFixture::new();
@@ -420,7 +425,7 @@ fn concurrent_drills_use_different_ports() {
     assert_eq!((fixture.journals(), fixture.temp_entries()), (0, Vec::new()));
 }
 
-/// A cluster that is known by address only, and has traffic of its own: both hold.
+/// Drills a cluster by URL while it serves other traffic; the invariants hold for both workloads.
 #[test]
 fn drill_by_url_runs_alongside_other_traffic() {
     let (fixture, cluster) = (DrillFixture::new(), TestCluster::up(3));
@@ -446,7 +451,7 @@ fn drill_by_url_runs_alongside_other_traffic() {
     own.finish_and_verify(&cluster);
 }
 
-/// Mistakes are found before anything is started; a dry run starts nothing.
+/// An invalid drill file is rejected before anything starts, and a dry run starts nothing.
 #[test]
 fn invalid_drill_and_dry_run_start_nothing() {
     let fixture = DrillFixture::new();

@@ -1,6 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // real processes
-//! Faults of the catalogue on a real cluster, one after the other: each is installed, is what it
-//! says, and is undone.
+//! Injects catalogued faults into a real cluster one at a time, and checks that each is installed, takes effect and is
+//! healed.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -29,9 +29,9 @@ fn inject(dir: &Path, state: &Path, fault: &str, on: &str, seconds: u32) -> Valu
         .unwrap_or_else(|_| panic!("{fault}: {stdout}{}", String::from_utf8_lossy(&ran.stderr)))
 }
 
-/// Everybody runs, is up, and every shard is led.
+/// Waits until all nodes are up and every shard has a leader and no fault.
 fn wait_healthy(cluster: &mut TestCluster, after: &str) {
-    eventually(&format!("after {after} all is well"), DEADLINE, || {
+    eventually(&format!("the cluster is healthy after {after}"), DEADLINE, || {
         cluster.reload();
         for id in cluster.ids() {
             let status = cluster.status_of(id)?;
@@ -51,7 +51,7 @@ fn wait_healthy(cluster: &mut TestCluster, after: &str) {
     });
 }
 
-/// What was seen of a node, and of the cluster, while a fault lasted.
+/// Node and cluster state observed during a fault.
 #[derive(Default)]
 struct FaultObservations {
     pids: BTreeSet<u32>,
@@ -59,7 +59,7 @@ struct FaultObservations {
     drained: BTreeSet<u64>,
 }
 
-/// Looks again and again while a fault is injected, at node `victim` above all.
+/// Polls node `victim` and the cluster status while a fault is injected.
 fn observe_during(
     cluster: &mut TestCluster,
     victim: u64,
@@ -83,7 +83,7 @@ fn observe_during(
     })
 }
 
-/// Some are one deed after another: the first proves nothing of the others.
+/// These faults have several steps, so checking only the first step is not enough.
 #[test]
 fn multi_step_faults_continue_until_healed() {
     type EffectCheck = fn(&FaultObservations) -> bool;
@@ -120,11 +120,15 @@ fn multi_step_faults_continue_until_healed() {
         );
         wait_healthy(&mut cluster, fault);
     }
-    assert_eq!(std::fs::read_dir(state.path()).unwrap().count(), 0, "a journal is left");
+    assert_eq!(
+        std::fs::read_dir(state.path()).unwrap().count(),
+        0,
+        "a journal was not removed"
+    );
     cluster.assert_digests_agree(DEADLINE);
 }
 
-/// Rows: the fault, whom, for how many seconds, and what it says of itself.
+/// Columns: fault, target, duration in seconds, expected description.
 #[test]
 fn process_and_operator_faults_apply_and_heal() {
     let mut cluster = TestCluster::up(3);
@@ -151,11 +155,15 @@ fn process_and_operator_faults_apply_and_heal() {
         assert_eq!(result["healed"], true, "{fault}: {result:#}");
         wait_healthy(&mut cluster, fault);
     }
-    assert_eq!(std::fs::read_dir(state.path()).unwrap().count(), 0, "a journal is left");
+    assert_eq!(
+        std::fs::read_dir(state.path()).unwrap().count(),
+        0,
+        "a journal was not removed"
+    );
     cluster.assert_digests_agree(DEADLINE);
 }
 
-/// What cannot be done here is skipped, with the reason, and nothing is touched.
+/// An inapplicable fault is skipped with a reason and changes nothing.
 #[test]
 fn inapplicable_faults_are_skipped_with_reason() {
     let mut cluster = TestCluster::up(3);
@@ -172,10 +180,10 @@ fn inapplicable_faults_are_skipped_with_reason() {
         assert!(result["why"].as_str().unwrap().contains(reason), "{fault}: {result:#}");
     }
     assert_eq!(cluster.running(), cluster.ids());
-    wait_healthy(&mut cluster, "what was skipped");
+    wait_healthy(&mut cluster, "the skipped faults");
 }
 
-/// A node whose disk was put back to what it was a while ago is replaced, and the cluster is whole.
+/// A node whose disk is rolled back to an older copy is replaced, and the cluster recovers.
 #[test]
 fn disk_rollback_affects_only_that_node() {
     let mut cluster = TestCluster::up(4);
@@ -189,8 +197,8 @@ fn disk_rollback_affects_only_that_node() {
     cluster.assert_digests_agree(DEADLINE);
 }
 
-/// The node that is removed is replaced under another id, and a rebalance that is asked for while a
-/// node is added is taken or refused; either way the cluster is whole afterwards.
+/// A removed node is replaced under a new id. A rebalance requested while a node is being added may be accepted or
+/// rejected; the cluster is healthy afterwards in both cases.
 #[test]
 fn membership_faults_leave_a_healthy_cluster() {
     let mut cluster = TestCluster::up(4);
@@ -208,7 +216,7 @@ fn membership_faults_leave_a_healthy_cluster() {
         assert_eq!(result["healed"], true, "{fault}: {result:#}");
         wait_healthy(&mut cluster, fault);
         assert_eq!(cluster.ids().len(), nodes, "{fault}");
-        assert!(!cluster.ids().contains(&2), "node 2 is still there");
+        assert!(!cluster.ids().contains(&2), "node 2 is still a member");
     }
     cluster.assert_digests_agree(DEADLINE);
 }

@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // real processes
-//! Whatever becomes of the injector, and of its warden: every fault heals.
+//! Checks that faults are healed even if the injector or its fault agent is killed.
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
@@ -35,7 +35,7 @@ impl InjectorFixture {
         command
     }
 
-    /// Injects a fault for much longer than the test lasts, and returns once it is there.
+    /// Injects a fault that outlasts the test, and returns once it is installed.
     fn inject(&self, fault: &str) -> ChildGuard {
         let on = format!("node:{VICTIM}");
         let mut command = self.holdfast(&["chaos", "inject", fault, "--on", &on, "--for", "1h", "--dir"]);
@@ -55,18 +55,18 @@ impl InjectorFixture {
         entries.map(|entry| entry.unwrap().path()).collect()
     }
 
-    /// The warden of the only journal.
+    /// Returns the fault agent of the only journal.
     fn fault_agent(&self) -> ProcessHandle {
         let left = chaos::agent::pending_cleanups(self.state.path()).unwrap();
         assert_eq!(left.len(), 1, "{left:?}");
-        left[0].agent.expect("a fault has a warden")
+        left[0].agent.expect("the fault should have a fault agent")
     }
 
     fn is_paused(&self) -> bool {
         self.cluster.process(VICTIM).is_stopped()
     }
 
-    /// The kernel takes a moment to stop every thread of a busy process.
+    /// Waits for the pause: the kernel needs some time to stop all threads of a busy process.
     fn wait_paused(&self) {
         eventually_true("the victim is paused", DEADLINE, || self.is_paused());
     }
@@ -76,35 +76,38 @@ impl InjectorFixture {
             if self.cluster.running().contains(&VICTIM) && !self.is_paused() {
                 return Ok(());
             }
-            Err("the victim is still paused or away".to_owned())
+            Err("the target node is still paused or not running".to_owned())
         });
-        eventually(&format!("{what}: no journal is left"), DEADLINE, || {
+        eventually(&format!("{what}: all journals are removed"), DEADLINE, || {
             let left = self.journals();
             left.is_empty().then_some(()).ok_or(format!("{left:?}"))
         });
     }
 }
 
-/// `kill -9` of the injector: the warden sees it and mends, a paused node as well as a dead one.
+/// After `kill -9` of the injector, the fault agent resumes a paused node and restarts a killed one.
 #[test]
 fn faults_heal_when_the_injector_is_killed() {
     let mut fixture = InjectorFixture::new();
     let injector = fixture.inject("process.pause");
     fixture.wait_paused();
     drop(injector);
-    fixture.wait_healed("the paused node goes on");
+    fixture.wait_healed("the paused node resumes");
     let injector = fixture.inject("process.kill");
-    assert!(!fixture.cluster.running().contains(&VICTIM), "the fault bites");
+    assert!(
+        !fixture.cluster.running().contains(&VICTIM),
+        "the node should have been killed"
+    );
     drop(injector);
     eventually("the killed node runs again", DEADLINE, || {
         fixture.cluster.reload();
         let running = fixture.cluster.running();
         running.contains(&VICTIM).then_some(()).ok_or(format!("{running:?}"))
     });
-    fixture.wait_healed("the killed node is back");
+    fixture.wait_healed("the killed node is restarted");
 }
 
-/// Ctrl-C in a terminal reaches the injector alone.
+/// Ctrl-C in a terminal signals only the injector.
 #[test]
 fn faults_heal_on_ctrl_c() {
     let fixture = InjectorFixture::new();
@@ -115,27 +118,27 @@ fn faults_heal_on_ctrl_c() {
         .signal(Signal::SIGINT)
         .unwrap();
     assert!(injector.0.wait().unwrap().success());
-    fixture.wait_healed("the paused node goes on");
+    fixture.wait_healed("the paused node resumes");
 }
 
-/// The process that waits for the end of the warden.
+/// Returns the standby process that waits for the fault agent to exit.
 fn standby_process(fixture: &InjectorFixture) -> ProcessHandle {
     let journal = fixture.journals().remove(0);
     let (dir, name) = (journal.parent().unwrap(), journal.file_name().unwrap());
-    eventually("there is a second process", DEADLINE, || {
+    eventually("the standby process is running", DEADLINE, || {
         let found = chaos::process::with_argument_below(dir, name.to_str().unwrap());
         found.first().copied().ok_or_else(|| "none".to_owned())
     })
 }
 
-/// `kill -9` of the warden: somebody else mends, and whoever asked for the fault says so.
+/// After `kill -9` of the fault agent, another process heals the fault and the injector reports the failure.
 #[test]
 fn faults_heal_when_the_fault_agent_is_killed() {
     let fixture = InjectorFixture::new();
     let mut injector = fixture.inject("process.pause");
     fixture.wait_paused();
     fixture.fault_agent().kill().unwrap();
-    fixture.wait_healed("the paused node goes on");
+    fixture.wait_healed("the paused node resumes");
     assert_eq!(injector.0.wait().unwrap().code(), Some(75));
     let status = fixture.holdfast(&["chaos", "status"]).output().unwrap();
     let output = String::from_utf8_lossy(&status.stdout);
@@ -145,7 +148,7 @@ fn faults_heal_when_the_fault_agent_is_killed() {
     );
 }
 
-/// Everybody killed together: the journal knows, every command says so, and `chaos heal` finishes.
+/// If all processes are killed, the journal remains, chaos commands warn about it, and `chaos heal` cleans up.
 #[test]
 fn chaos_heal_cleans_up_from_the_journal() {
     let fixture = InjectorFixture::new();
@@ -158,7 +161,10 @@ fn chaos_heal_cleans_up_from_the_journal() {
         .unwrap();
     fixture.fault_agent().kill().unwrap();
     drop(injector);
-    assert!(fixture.is_paused(), "nobody is there to mend");
+    assert!(
+        fixture.is_paused(),
+        "the node should stay paused with no process left to heal it"
+    );
     assert_eq!(fixture.journals().len(), 1);
     let other = fixture.holdfast(&["chaos", "list", "faults"]).output().unwrap();
     let output = String::from_utf8_lossy(&other.stderr);
@@ -169,12 +175,12 @@ fn chaos_heal_cleans_up_from_the_journal() {
     let healed = fixture.holdfast(&["chaos", "heal"]).output().unwrap();
     let output = String::from_utf8_lossy(&healed.stdout);
     assert!(healed.status.success() && output.contains("process.pause"), "{output}");
-    fixture.wait_healed("the paused node goes on");
+    fixture.wait_healed("the paused node resumes");
     let again = fixture.holdfast(&["chaos", "heal"]).output().unwrap();
     assert!(String::from_utf8_lossy(&again.stdout).contains("nothing was left behind"));
 }
 
-/// The second fault on the same node, and a drill beside a fault, are refused and told who is there.
+/// A second fault on the same node, or a drill during a fault, is rejected with an error that names the active fault.
 #[test]
 fn conflicting_fault_is_rejected() {
     let fixture = InjectorFixture::new();

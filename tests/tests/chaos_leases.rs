@@ -1,6 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // real processes
-//! Faults inside nodes, ordered from outside: they bite, they end when they should, and a node that
-//! does not allow drills is left alone.
+//! Tests fault leases (faults injected inside a node through the API): they take effect, end on time, and are skipped
+//! on nodes that do not allow drills.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -49,7 +49,7 @@ impl LeaseFixture {
             .unwrap_or_else(|_| panic!("{fault}: {printed}{}", String::from_utf8_lossy(&ran.stderr)))
     }
 
-    /// A fault for much longer than the test lasts, once it is there.
+    /// Starts a fault that outlasts the test, and returns once it is installed.
     fn start_fault(&self, fault: &str) -> ChildGuard {
         let mut command = self.inject(fault, &[], "1h");
         command.stderr(Stdio::piped()).stdout(Stdio::null());
@@ -64,7 +64,7 @@ impl LeaseFixture {
         self.cluster.get(2, "/api/v1/chaos/leases")
     }
 
-    /// A lease that nobody but the node knows of.
+    /// Creates a lease that is not recorded in any journal.
     fn put_lease(&self) {
         let node = self.cluster.http()[1];
         let request = client(DEADLINE)
@@ -78,7 +78,8 @@ impl LeaseFixture {
         response.unwrap();
     }
 
-    /// A node that nobody asks anything, or that leads no shard, may look at no clock for seconds.
+    /// Runs `act` while sending requests to node 2. An idle node, or one that leads no shard, may not read its clock
+    /// for seconds.
     fn with_background_requests<T>(&self, act: impl FnOnce() -> T) -> T {
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
@@ -87,9 +88,9 @@ impl LeaseFixture {
                     if stop.load(Ordering::Relaxed) {
                         return;
                     }
-                    // There is no such device, which its shard's leader says.
+                    // The device does not exist, but the request still reaches its shard leader.
                     let _ = self.cluster.get::<Value>(2, &format!("/api/v1/devices/nobody-{n}"));
-                    // What is on the move, and until when, each node reckons by its own clock.
+                    // Each node uses its own clock to determine which moves are in progress.
                     let _ = self.cluster.get::<Value>(2, "/api/v1/cluster");
                 }
             });
@@ -108,7 +109,7 @@ impl LeaseFixture {
     }
 }
 
-/// Each is taken by the node, acts, and is gone afterwards.
+/// Each lease is accepted, takes effect and is removed afterwards.
 #[test]
 fn leases_take_effect_and_are_healed() {
     let fixture = LeaseFixture::new(true);
@@ -134,26 +135,26 @@ fn leases_take_effect_and_are_healed() {
         let leases = fixture.leases().unwrap();
         let past = leases["past"].as_array().unwrap().last().cloned().unwrap();
         assert_eq!(past["kind"], fault, "{leases:#}");
-        assert!(past["hits"].as_u64() > Some(0), "{fault} did nothing: {past:#}");
+        assert!(past["hits"].as_u64() > Some(0), "{fault} had no effect: {past:#}");
     }
     fixture.cluster.assert_digests_agree(DEADLINE);
 }
 
-/// The warden deletes the lease of a dead injector; without a warden it expires by itself.
+/// The fault agent deletes a killed injector's lease; without a fault agent, the lease expires.
 #[test]
 fn leases_end_when_injector_or_fault_agent_is_killed() {
     let fixture = LeaseFixture::new(true);
     drop(fixture.start_fault("link.cut"));
-    fixture.wait_no_leases("the warden deletes the lease of an injector that was killed");
+    fixture.wait_no_leases("the fault agent deletes the killed injector's lease");
     let injector = fixture.start_fault("link.cut");
     let left = chaos::agent::pending_cleanups(fixture.state.path()).unwrap();
     left.last()
         .and_then(|left| left.agent)
-        .expect("there is a warden")
+        .expect("a fault agent should be running")
         .kill()
         .unwrap();
     drop(injector);
-    fixture.wait_no_leases("the lease expires by itself");
+    fixture.wait_no_leases("the lease expires");
     let healed = Command::new(program())
         .args(["chaos", "heal"])
         .env("HOLDFAST_WARDEN_STATE", fixture.state.path())
@@ -163,7 +164,7 @@ fn leases_end_when_injector_or_fault_agent_is_killed() {
     fixture.cluster.assert_digests_agree(DEADLINE);
 }
 
-/// `chaos heal --dir` deletes leases that no journal knows of, and says of which node it does not know.
+/// `chaos heal --dir` deletes leases that have no journal, and reports unreachable nodes.
 #[test]
 fn heal_deletes_leases_and_reports_failures() {
     let fixture = LeaseFixture::new(true);
@@ -188,7 +189,7 @@ fn heal_deletes_leases_and_reports_failures() {
     drop(paused);
     let (code, printed) = heal();
     assert_eq!(code, Some(0), "{printed}");
-    fixture.wait_no_leases("a node that answers again has none left");
+    fixture.wait_no_leases("the resumed node has no leases");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Rules, alarms and notices against real receivers. What the scenarios assert is in `tests/python/alarms.py`.
+//! Tests rules, alarms and notifications against real receivers. The assertions are in `tests/python/alarms.py`.
 
 use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::python;

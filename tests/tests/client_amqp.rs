@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Programs and devices with those of Azure's SDKs that speak AMQP, unchanged. What they assert is in
+//! Tests applications and devices that use the unmodified Azure AMQP SDKs. The assertions are in
 //! `tests/python/amqp_reader.py` and `tests/node`.
 
 use holdfast_tests::clients::dev::DevCluster;

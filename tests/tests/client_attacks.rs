@@ -1,6 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Attacks by name, over real sockets on the shipped binary: those of `docs/reference/attacks.md`
-//! that no other test holds. Each has its expected outcome, and afterwards others are served.
+//! Runs the cases of `docs/reference/attacks.md` that no other test covers, over real sockets against the built binary.
+//! Each test checks the expected outcome, and that other clients are still served.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -12,7 +12,7 @@ use holdfast_tests::clients::raw::{connect, connect_as, packet, publish, subscri
 use holdfast_tests::clients::{eventually, tools};
 use serde_json::json;
 
-/// What a node may grow by under one attack; far below what the input would take if it were kept.
+/// Allowed growth of a node's resident memory per test; far less than retaining the input would take.
 const GROWTH_BYTES_MAX: u64 = 192 << 20;
 
 struct AttackFixture {
@@ -39,7 +39,8 @@ impl AttackFixture {
         RawMqttClient::connected(self.cluster.node(1).mqtt, version, id)
     }
 
-    /// The first packet that comes, as type and body; `None`: closed without a word.
+    /// Sends `bytes` and returns the type and body of the first response packet, or `None` if the server just closes
+    /// the connection.
     fn reply(&self, bytes: &[u8]) -> Option<(u8, Vec<u8>)> {
         let mut raw = self.open();
         raw.send(bytes);
@@ -52,13 +53,17 @@ impl AttackFixture {
         good.send(&publish(5, format!("devices/{id}/telemetry"), 1, false, b"{}"));
         assert_eq!(good.puback(1), 0);
         let grown = self.cluster.resident_bytes(1).saturating_sub(self.resident_before);
-        assert!(grown < GROWTH_BYTES_MAX, "{}: {grown} bytes more", self.name);
+        assert!(
+            grown < GROWTH_BYTES_MAX,
+            "{}: resident memory grew by {grown} bytes",
+            self.name
+        );
         self.cluster.assert_no_panic();
         assert!(self.cluster.is_running(1));
     }
 }
 
-/// CONNECT for MQTT 5 with these flags, properties, and payload behind the client id.
+/// Builds an MQTT 5 CONNECT with the given flags and properties; `rest` follows the client id.
 fn connect5(id: &[u8], flags: u8, properties: &[u8], rest: &[u8]) -> Vec<u8> {
     let mut body = text("MQTT");
     body.extend([5, flags, 0, 60]);
@@ -69,17 +74,17 @@ fn connect5(id: &[u8], flags: u8, properties: &[u8], rest: &[u8]) -> Vec<u8> {
     packet(0x10, &body)
 }
 
-/// Whether this CONNECT was let in; anything but a refusal or a close is not an answer.
+/// Returns whether a CONNECT was accepted. Panics on any response other than a CONNACK or a close.
 #[track_caller]
 fn is_accepted(reply: &Option<(u8, Vec<u8>)>) -> bool {
     match reply {
         None => false,
         Some((0x20, body)) => body[1] == 0,
-        Some(other) => panic!("{other:?} is no answer to a CONNECT"),
+        Some(other) => panic!("unexpected response to CONNECT: {other:?}"),
     }
 }
 
-/// Items 3 to 5, 9: lengths that lie, in the header, in properties and in a will.
+/// Items 3 to 5, 9: incorrect lengths in the header, in properties and in a will.
 #[test]
 fn incorrect_lengths_are_rejected() {
     let fixture = AttackFixture::new("lengths");
@@ -91,15 +96,18 @@ fn incorrect_lengths_are_rejected() {
     property_beyond.extend([5, 2, 0, 60, 0x7f, 0x21, 0, 1]);
     property_beyond.extend(text("lengths"));
     let rows: Vec<(&str, Vec<u8>)> = vec![
-        ("a length of more bytes than it takes", overlong),
+        ("overlong length encoding", overlong),
         ("properties longer than the packet", packet(0x10, &property_beyond)),
-        // A user property whose value is missing, and one that ends in its name.
+        // A user property without a value, and one truncated in its name.
         (
-            "half a user property",
+            "user property without a value",
             connect5(b"lengths", 2, &[0x26, 0, 1, b'k'], &[]),
         ),
-        ("a cut user property", connect5(b"lengths", 2, &[0x26, 0, 9, b'k'], &[])),
-        // Will properties that belong to other packets, and a will that is cut.
+        (
+            "truncated user property",
+            connect5(b"lengths", 2, &[0x26, 0, 9, b'k'], &[]),
+        ),
+        // Will properties that belong to other packets, and a truncated will.
         (
             "a will with a topic alias",
             connect5(
@@ -135,7 +143,7 @@ fn incorrect_lengths_are_rejected() {
     fixture.assert_still_serving();
 }
 
-/// Item 10: thousands of CONNECTs that are refused leave nothing behind.
+/// Item 10: thousands of rejected CONNECTs leak no resources.
 #[test]
 fn refused_connects_leak_nothing() {
     let fixture = AttackFixture::new("leak");
@@ -145,15 +153,15 @@ fn refused_connects_leak_nothing() {
         let reply = fixture.reply(&bytes);
         assert!(!is_accepted(&reply), "{reply:?}");
     }
-    eventually("all are gone", || {
+    eventually("the rejected connections are closed", || {
         let open = fixture.cluster.http(1).metric("holdfast_mqtt_connections ");
-        // Other tests of this program share the node.
+        // Other tests in this binary share the node.
         (open < 100.0).then_some(())
     });
     fixture.assert_still_serving();
 }
 
-/// Item 15: names that are no UTF-8 or hold what nobody can see.
+/// Item 15: names with invalid UTF-8 or invisible characters.
 #[test]
 fn invalid_names_are_rejected() {
     let fixture = AttackFixture::new("names");
@@ -161,14 +169,17 @@ fn invalid_names_are_rejected() {
         ("a surrogate", &b"a\xed\xa0\x80b"[..]),
         ("an overlong zero", b"a\xc0\x80b"),
         ("a control character", b"a\x01b"),
-        ("a line end", b"a\nb"),
+        ("a newline", b"a\nb"),
         ("a byte order mark", b"\xef\xbb\xbfa"),
-        ("letters that look alike", "l\u{0430}mp".as_bytes()),
+        ("a homoglyph", "l\u{0430}mp".as_bytes()),
     ] {
         let reply = fixture.reply(&connect5(id, 2, &[], &[]));
         assert!(!is_accepted(&reply), "{case} in the client id: {reply:?}");
     }
-    for (case, name) in [("a surrogate", &b"\xed\xa0\x80"[..]), ("half a letter", b"\xc3")] {
+    for (case, name) in [
+        ("a surrogate", &b"\xed\xa0\x80"[..]),
+        ("a truncated UTF-8 sequence", b"\xc3"),
+    ] {
         let reply = fixture.reply(&connect5(b"names", 0x82, &[], &text(name)));
         assert!(!is_accepted(&reply), "{case} in the user name: {reply:?}");
     }
@@ -179,14 +190,14 @@ fn invalid_names_are_rejected() {
     ] {
         let mut raw = fixture.connected(5, "names");
         raw.send(&publish(5, topic, 1, false, b"1"));
-        let (first, body) = raw.next_packet().expect("an answer");
+        let (first, body) = raw.next_packet().expect("expected a response");
         let refused = matches!((first, &body[..]), (0xe0, [0x81 | 0x90, ..]) | (0x40, [0, 1, 0x90, ..]));
         assert!(refused, "{topic:?}: {first:#x} {body:?}");
     }
     fixture.assert_still_serving();
 }
 
-/// Item 17: the longest topic there is, and one of nothing but levels. Neither recursion nor time.
+/// Item 17: a maximum-length topic and one with only separators cause neither deep recursion nor slow processing.
 #[test]
 fn huge_and_separator_only_topics_are_rejected() {
     let fixture = AttackFixture::new("levels");
@@ -195,18 +206,18 @@ fn huge_and_separator_only_topics_are_rejected() {
     for topic in [&long, &levels] {
         let mut raw = fixture.connected(5, "levels");
         raw.send(&publish(5, topic.as_str(), 1, false, b"1"));
-        let (first, body) = raw.next_packet().expect("an answer");
+        let (first, body) = raw.next_packet().expect("expected a response");
         let refused = matches!((first, &body[..]), (0xe0, [0x90, ..]) | (0x40, [0, 1, 0x90, ..]));
         assert!(refused, "{first:#x} {body:?}");
         let mut raw = fixture.connected(5, "levels");
         raw.send(&subscribe(5, 1, topic.as_str(), 0));
-        let (first, body) = raw.next_packet().expect("an answer");
+        let (first, body) = raw.next_packet().expect("expected a response");
         assert!(first == 0x90 && *body.last().unwrap() >= 0x80, "{first:#x} {body:?}");
     }
     fixture.assert_still_serving();
 }
 
-/// Items 18, 19, 41: wildcards in the wrong place, shared ones, and those for everybody's topics.
+/// Items 18, 19, 41: misplaced wildcards, shared subscriptions, and filters that match other devices' topics.
 #[test]
 fn filters_outside_device_topics_are_rejected() {
     let fixture = AttackFixture::new("filters");
@@ -238,7 +249,7 @@ fn filters_outside_device_topics_are_rejected() {
                 assert!(code >= 0x80, "{filter:?} is granted");
                 assert_eq!(format!("{code:#x}"), format!("{expected:#x}"), "{filter:?}");
             }
-            // What is malformed may end the connection.
+            // A malformed filter may close the connection.
             Some((0xe0, body)) if matches!(body[0], 0x81 | 0x82 | 0x8f) => {
                 println!("{filter:?}: closed with {:#x}", body[0]);
                 raw = fixture.connected(5, "filters");
@@ -249,7 +260,7 @@ fn filters_outside_device_topics_are_rejected() {
     fixture.assert_still_serving();
 }
 
-/// Items 22 to 24, 28: flags that contradict each other, other protocols, a bridge, a proxy's header.
+/// Items 22 to 24, 28: contradictory flags, other protocols, bridge mode and PROXY headers.
 #[test]
 fn contradictory_connects_are_rejected() {
     let fixture = AttackFixture::new("flags");
@@ -270,11 +281,11 @@ fn contradictory_connects_are_rejected() {
         ("will retain without a will", with(4, 0x22, &[])),
         ("will QoS without a will in 5", with(5, 0x0a, &[])),
         ("will QoS 3", with(4, 0x1e, &will)),
-        ("a bridge of no version", with(0x80, 2, &[])),
+        ("bridge flag without a protocol version", with(0x80, 2, &[])),
         ("level 0", with(0, 2, &[])),
-        ("a proxy's header", b"PROXY TCP4 10.0.0.1 10.0.0.2 1 2\r\n".to_vec()),
+        ("PROXY v1 header", b"PROXY TCP4 10.0.0.1 10.0.0.2 1 2\r\n".to_vec()),
         (
-            "a proxy's header in binary",
+            "PROXY v2 header",
             [&b"\r\n\r\n\0\r\nQUIT\n\x21\x11\xff\xff"[..], &[0; 64]].concat(),
         ),
     ];
@@ -285,7 +296,7 @@ fn contradictory_connects_are_rejected() {
     fixture.assert_still_serving();
 }
 
-/// Item 26: the largest subscription identifier is one, and there is none beyond.
+/// Item 26: the maximum subscription identifier is accepted and larger ones are rejected.
 #[test]
 fn subscription_identifier_range_is_enforced() {
     let fixture = AttackFixture::new("subid");
@@ -307,7 +318,7 @@ fn subscription_identifier_range_is_enforced() {
     fixture.assert_still_serving();
 }
 
-/// The frames of a client, masked with zeros.
+/// Builds a client WebSocket frame with an all-zero mask.
 fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     let mut out = vec![first];
     match payload.len() {
@@ -328,8 +339,9 @@ fn websocket(address: SocketAddr, extra: &str) -> (TcpStream, String) {
         .set_read_timeout(Some(std::time::Duration::from_secs(30)))
         .unwrap();
     let request = format!(
-        "GET /mqtt HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
-         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: mqtt\r\n{extra}\r\n"
+        "GET /mqtt HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: mqtt\r\n\
+         {extra}\r\n"
     );
     stream.write_all(request.as_bytes()).unwrap();
     let (mut head, mut byte) = (Vec::new(), [0]);
@@ -340,8 +352,8 @@ fn websocket(address: SocketAddr, extra: &str) -> (TcpStream, String) {
     (stream, String::from_utf8(head).unwrap())
 }
 
-/// Item 29: a compression bomb finds no compression; pings by the thousand and frames of a byte cost
-/// what they are.
+/// Item 29: compression is not negotiated, which rules out compression bombs. Ping floods and one-byte frames cost no
+/// more than their size.
 #[test]
 fn websocket_compression_is_not_offered_and_floods_are_bounded() {
     let fixture = AttackFixture::new("wsflood");
@@ -349,14 +361,14 @@ fn websocket_compression_is_not_offered_and_floods_are_bounded() {
     let (mut stream, head) = websocket(address, "Sec-WebSocket-Extensions: permessage-deflate\r\n");
     assert!(head.starts_with("HTTP/1.1 101 "), "{head}");
     assert!(!head.to_ascii_lowercase().contains("permessage-deflate"), "{head}");
-    // A frame that says it is compressed all the same.
+    // Send a frame with the compression bit set anyway.
     stream.write_all(&frame(0xc2, &connect(5, "wsflood", 60))).unwrap();
     let mut reply = Vec::new();
     let _ = stream.read_to_end(&mut reply);
     // Closed with 1002, protocol error.
     assert_eq!(reply[..4], [0x88, reply[1], 0x03, 0xea], "{reply:?}");
 
-    // A packet whose frames have a byte each, all of one message, with pings between them.
+    // One packet fragmented into one-byte frames of one message, with pings in between.
     let (mut stream, _) = websocket(address, "");
     let bytes = connect(5, "wsflood", 60);
     for (at, byte) in bytes.iter().enumerate() {
@@ -365,11 +377,11 @@ fn websocket_compression_is_not_offered_and_floods_are_bounded() {
         stream.write_all(&frame(first | last, &[*byte])).unwrap();
         stream.write_all(&frame(0x89, b"")).unwrap();
     }
-    // Of pings that came together the last has to be answered, and need not be the others.
+    // For a burst of pings, only the last one must be answered.
     let flood = frame(0x89, &[b'p'; 125]).repeat(100);
     let mut reader = stream.try_clone().unwrap();
     let reading = std::thread::spawn(move || {
-        // Until a PINGRESP: it comes behind the answers to all pings.
+        // Read until the PINGRESP, which follows all pongs.
         let (mut received, mut buffer) = (Vec::new(), vec![0; 64 * 1024]);
         while !received.ends_with(&[0x82, 2, 0xd0, 0]) {
             match reader.read(&mut buffer) {
@@ -383,12 +395,12 @@ fn websocket_compression_is_not_offered_and_floods_are_bounded() {
         stream.write_all(&flood).unwrap();
     }
     stream.write_all(&frame(0x82, &packet(0xc0, &[]))).unwrap();
-    let received = reading.join().unwrap().expect("the connection goes on");
+    let received = reading.join().unwrap().expect("the connection should stay open");
     assert!(received > 127, "{received} bytes");
     fixture.assert_still_serving();
 }
 
-/// Item 30: names that look right, and certificates that are not for this: none proves a device.
+/// Item 30: untrusted certificates do not authenticate a device, even with a matching name.
 #[test]
 fn untrusted_certificates_are_rejected() {
     let fixture = AttackFixture::new("certs");
@@ -400,7 +412,7 @@ fn untrusted_certificates_are_rejected() {
         let (code, printed) = exit_and_output(&output);
         assert_eq!(code, 0, "{line}: {printed}");
     };
-    // The device must prove itself by an authority that the nodes trust; they trust none of these.
+    // The device requires a certificate from a trusted CA; none of these has one.
     let http = cluster.http(1);
     http.send("PUT", "/api/v1/devices/certs", &[], "{}");
     let kind = [("content-type", "application/json")];
@@ -420,7 +432,8 @@ fn untrusted_certificates_are_rejected() {
         ("ca", "/CN=certs", "-addext basicConstraints=critical,CA:TRUE"),
     ] {
         let mut line = format!(
-            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout {name}.key -out {name}.pem -days 1 -subj {subject}"
+            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout {name}.key -out {name}.pem \
+             -days 1 -subj {subject}"
         );
         if !more.is_empty() {
             line += &format!(" {more}");
@@ -435,16 +448,16 @@ fn untrusted_certificates_are_rejected() {
         command.arg("--cert").arg(dir.path().join(format!("{name}.pem")));
         command.arg("--key").arg(dir.path().join(format!("{name}.key")));
         let (code, printed) = exit_and_output(&command.output().unwrap());
-        assert!(code != 0, "{name} proves a device: {printed}");
+        assert!(code != 0, "certificate {name} authenticated the device: {printed}");
     }
     assert!(http.telemetry("certs").is_empty());
     let log = fs::read_to_string(cluster.node(1).log).unwrap();
-    assert!(!log.contains("rustls::"), "a stranger writes lines into the log");
+    assert!(!log.contains("rustls::"), "an unauthenticated client caused log output");
     fixture.assert_still_serving();
 }
 
-/// Item 36: keep-alive 0 and the longest are taken at their word. What bounds such connections is their number, and
-/// that TCP asks whether their clients are there.
+/// Item 36: keep-alive 0 and the maximum are accepted unchanged. The connection limit and TCP keepalive bound such
+/// connections.
 #[test]
 fn zero_and_maximum_keep_alive_are_accepted() {
     let fixture = AttackFixture::new("alive");
@@ -457,7 +470,7 @@ fn zero_and_maximum_keep_alive_are_accepted() {
     fixture.assert_still_serving();
 }
 
-/// Item 37: a session that shall live for ever is told how long it does.
+/// Item 37: an unlimited session expiry is capped, and the CONNACK reports the cap.
 #[test]
 fn unlimited_session_expiry_is_capped() {
     let fixture = AttackFixture::new("forever");
@@ -468,14 +481,13 @@ fn unlimited_session_expiry_is_capped() {
     let at = body
         .windows(5)
         .position(|five| five[0] == 0x11)
-        .expect("the session's end");
+        .expect("expected a session expiry property");
     let secs = u32::from_be_bytes([body[at + 1], body[at + 2], body[at + 3], body[at + 4]]);
     assert_eq!(secs, 7 * 86_400);
     fixture.assert_still_serving();
 }
 
-/// Item 38: two clients throw each other out hundreds of times; in the end one is in, it works, and
-/// the cluster knows of exactly one session.
+/// Item 38: after hundreds of takeovers, one working connection and exactly one session remain.
 #[test]
 fn repeated_takeovers_leave_one_session() {
     let fixture = AttackFixture::new("pingpong");
@@ -483,7 +495,7 @@ fn repeated_takeovers_leave_one_session() {
     for round in 0..300u32 {
         let version = if round % 2 == 0 { 4 } else { 5 };
         let next = fixture.connected(version, "pingpong");
-        // The former one is told, or just closed.
+        // The previous connection gets a DISCONNECT or is just closed.
         while let Some((first, body)) = last.next_packet() {
             assert!(first == 0xe0 && body.first() == Some(&0x8e), "{first:#x} {body:?}");
         }
@@ -507,7 +519,7 @@ fn repeated_takeovers_leave_one_session() {
     fixture.assert_still_serving();
 }
 
-/// Item 40: as many filters as a packet holds: each is answered, few are granted, and no time is lost.
+/// Item 40: a SUBSCRIBE filled with filters promptly gets a code for each, and only a few are granted.
 #[test]
 fn large_subscribe_gets_a_code_per_filter() {
     let fixture = AttackFixture::new("filling");
@@ -532,7 +544,7 @@ fn large_subscribe_gets_a_code_per_filter() {
     fixture.assert_still_serving();
 }
 
-/// Item 27: more filters than the client takes codes for. Their answer cannot be given.
+/// Item 27: the SUBACK would exceed the client's maximum packet size and cannot be sent.
 #[test]
 fn oversized_response_closes_the_connection() {
     let fixture = AttackFixture::new("smallest");
@@ -550,7 +562,7 @@ fn oversized_response_closes_the_connection() {
     fixture.assert_still_serving();
 }
 
-/// Items 42, 43: nothing is retained, and nobody hears another device's publishes.
+/// Items 42, 43: messages are not retained or forwarded to other devices.
 #[test]
 fn retained_publish_is_not_retained() {
     let fixture = AttackFixture::new("retained");
@@ -562,14 +574,13 @@ fn retained_publish_is_not_retained() {
     assert_eq!(raw.puback(1), 0);
     raw.send(&subscribe(5, 2, "devices/retained/#", 1));
     assert_eq!(raw.next_packet().unwrap().0, 0x90);
-    // A ping's answer comes behind whatever would have been retained.
+    // The PINGRESP would follow any retained message.
     raw.send(&packet(0xc0, &[]));
     assert_eq!(raw.next_packet().unwrap().0, 0xd0);
     fixture.assert_still_serving();
 }
 
-/// Items 44, 50: ends of time, in expiry and in the device's own clock, are taken as they are and
-/// change nobody's order.
+/// Items 44, 50: extreme expiry intervals and device timestamps do not affect message order.
 #[test]
 fn extreme_timestamps_do_not_affect_order() {
     let fixture = AttackFixture::new("times");
@@ -603,7 +614,7 @@ fn extreme_timestamps_do_not_affect_order() {
     let rows = fixture.cluster.http(1).telemetry("times");
     let seqs: Vec<u64> = rows.iter().map(|row| row["seq"].as_u64().unwrap()).collect();
     let expected: Vec<u64> = (1..=rows.len() as u64).collect();
-    assert_eq!(seqs, expected, "no time made a gap or another order");
+    assert_eq!(seqs, expected, "seq should be ordered and gap-free");
     let path = "/api/v1/devices/times/messages";
     for body in [
         json!({"payload": 1, "ttl_ms": u64::MAX}),
@@ -617,7 +628,7 @@ fn extreme_timestamps_do_not_affect_order() {
     fixture.assert_still_serving();
 }
 
-/// Item 45: a will that would outlive its session, and one of a client that is taken over.
+/// Item 45: a will that would outlive its session, on a connection that is taken over.
 #[test]
 fn will_is_stored_at_most_once() {
     let fixture = AttackFixture::new("will");
@@ -628,7 +639,7 @@ fn will_is_stored_at_most_once() {
     ]
     .concat();
     let mut raw = fixture.open();
-    // Will delay for ever, a will that expires at once, and a session that ends with the connection.
+    // Maximum will delay, a will that expires immediately, and a session that ends with the connection.
     raw.send(&connect5(b"will", 0x0e, &[0x11, 0, 0, 0, 0], &will));
     assert_eq!(raw.next_packet().unwrap().1[1], 0);
     let next = fixture.connected(5, "will");
@@ -642,8 +653,8 @@ fn will_is_stored_at_most_once() {
     fixture.assert_still_serving();
 }
 
-/// Item 46: bodies are bytes: what is no sane JSON is stored and read back as it came, and what is
-/// packed is not unpacked.
+/// Item 46: bodies are opaque bytes. Invalid JSON is stored and returned unchanged, and compressed data is not
+/// decompressed.
 #[test]
 fn bodies_are_opaque_bytes() {
     let fixture = AttackFixture::new("bodies");
@@ -653,7 +664,7 @@ fn bodies_are_opaque_bytes() {
         deep_nesting.into_bytes(),
         b"{\"a\":1e400,\"a\":-1e999999999}".to_vec(),
         b"{\"__proto__\":{},\"a\":\"\\ud800\"}".to_vec(),
-        // CBOR: an array that announces 2^64 - 1 items; a gzip head; zeros.
+        // A CBOR array that declares 2^64 - 1 items; a gzip header; zeros.
         vec![0x9b, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],
         vec![0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3],
         vec![0; 1_000],
@@ -669,7 +680,7 @@ fn bodies_are_opaque_bytes() {
         bodies.len(),
         "the page can be read as JSON"
     );
-    // Over HTTP nothing is inflated.
+    // HTTP bodies are not decompressed.
     let response = http.send(
         "POST",
         "/api/v1/devices/bodies/telemetry",
@@ -680,7 +691,7 @@ fn bodies_are_opaque_bytes() {
     fixture.assert_still_serving();
 }
 
-/// Item 47: patches that are deep, wide, empty, or named after what programs are made of.
+/// Item 47: patches that are deep, wide or empty, or use special keys such as `__proto__`.
 #[test]
 fn twin_patches_cannot_break_a_document() {
     let fixture = AttackFixture::new("patches");
@@ -693,7 +704,7 @@ fn twin_patches_cannot_break_a_document() {
         (0..1_000).map(|n| (format!("key-{n}"), json!(null))).collect();
     for (case, body, statuses) in [
         ("10,000 keys", json!({ "desired": wide }).to_string(), &[413][..]),
-        ("a storm of nulls", json!({ "desired": nulls }).to_string(), &[200, 204]),
+        ("many nulls", json!({ "desired": nulls }).to_string(), &[200, 204]),
         (
             "a prototype",
             r#"{"desired":{"__proto__":{"admin":true}}}"#.to_owned(),
@@ -701,10 +712,26 @@ fn twin_patches_cannot_break_a_document() {
         ),
         ("a dollar", r#"{"desired":{"$version":7}}"#.to_owned(), &[200, 400]),
         ("a dot", r#"{"desired":{"a.b":1}}"#.to_owned(), &[200, 400]),
-        ("a zero", r#"{"desired":{"a\u0000b":1}}"#.to_owned(), &[200, 400]),
-        ("half a surrogate", r#"{"desired":{"a":"\ud800"}}"#.to_owned(), &[400]),
-        ("a key twice", r#"{"desired":{"a":1,"a":2}}"#.to_owned(), &[200, 400]),
-        ("a number beyond all", r#"{"desired":{"a":1e400}}"#.to_owned(), &[400]),
+        (
+            "a NUL character",
+            r#"{"desired":{"a\u0000b":1}}"#.to_owned(),
+            &[200, 400],
+        ),
+        (
+            "an unpaired surrogate",
+            r#"{"desired":{"a":"\ud800"}}"#.to_owned(),
+            &[400],
+        ),
+        (
+            "a duplicate key",
+            r#"{"desired":{"a":1,"a":2}}"#.to_owned(),
+            &[200, 400],
+        ),
+        (
+            "an out-of-range number",
+            r#"{"desired":{"a":1e400}}"#.to_owned(),
+            &[400],
+        ),
     ] {
         let response = http.send("PATCH", path, &[], body);
         println!("{case}: {}", response.status);
@@ -723,7 +750,7 @@ fn twin_patches_cannot_break_a_document() {
     fixture.assert_still_serving();
 }
 
-/// Item 48: headers that grow without end: of a trace, of baggage, of anything.
+/// Item 48: oversized trace, baggage and other headers.
 #[test]
 fn oversized_headers_are_rejected() {
     let fixture = AttackFixture::new("headers");
@@ -732,19 +759,16 @@ fn oversized_headers_are_rejected() {
     let many: String = (0..5_000).map(|n| format!("x-{n}: y\r\n")).collect();
     let log = || fs::read_to_string(fixture.cluster.node(1).log).unwrap();
     for (case, headers) in [
-        ("a trace without end", format!("traceparent: {long}\r\n")),
-        (
-            "baggage without end",
-            format!("baggage: {}\r\n", "k=v,".repeat(100_000)),
-        ),
+        ("oversized traceparent", format!("traceparent: {long}\r\n")),
+        ("oversized baggage", format!("baggage: {}\r\n", "k=v,".repeat(100_000))),
         ("thousands of headers", many),
-        ("a host without end", format!("host: {long}{long}{long}\r\n")),
+        ("oversized host", format!("host: {long}{long}{long}\r\n")),
     ] {
         let mut stream = TcpStream::connect(address).unwrap();
         stream
             .set_read_timeout(Some(std::time::Duration::from_secs(30)))
             .unwrap();
-        // It may be refused before all of it is sent.
+        // The server may reject the request before it is fully sent.
         let _ = stream.write_all(format!("GET /api/v1/cluster HTTP/1.1\r\n{headers}\r\n").as_bytes());
         let mut reply = Vec::new();
         let _ = stream.read_to_end(&mut reply);
@@ -752,11 +776,14 @@ fn oversized_headers_are_rejected() {
         let status = status.split(' ').nth(1).unwrap_or_default().to_owned();
         assert!(status.is_empty() || status.starts_with('4'), "{case}: {status}");
     }
-    assert!(!log().contains("actix_http"), "a stranger writes lines into the log");
+    assert!(
+        !log().contains("actix_http"),
+        "an unauthenticated client caused log output"
+    );
     fixture.assert_still_serving();
 }
 
-/// Items 53, 59, 65: ids that are patterns or paths name nobody, in any interface.
+/// Items 53, 59, 65: ids that contain patterns or paths match no device on any interface.
 #[test]
 fn pattern_and_path_ids_are_rejected() {
     let fixture = AttackFixture::new("paths");
@@ -787,17 +814,21 @@ fn pattern_and_path_ids_are_rejected() {
         }
     }
     for user in ["#", "+", "../admin", "admin\u{1b}[31m"] {
-        // A user name says nothing about who a native device is.
+        // The user name does not determine a native device's identity.
         let reply = fixture.reply(&connect_as(5, "paths", Some(user), None));
         assert!(is_accepted(&reply), "{user}: {reply:?}");
     }
     let mut raw = fixture.connected(5, "paths");
     raw.send(&publish(5, "devices/admin/telemetry", 1, false, b"1"));
-    assert_eq!(raw.puback(1), 0x87, "whatever the user name was, the device is itself");
+    assert_eq!(
+        raw.puback(1),
+        0x87,
+        "the user name must not change the device's identity"
+    );
     fixture.assert_still_serving();
 }
 
-/// Item 66: what clients name themselves cannot write log lines or markup of its own.
+/// Item 66: client-supplied names cannot inject log lines or escape sequences.
 #[test]
 fn names_cannot_inject_log_lines() {
     let fixture = AttackFixture::new("inject");
@@ -818,13 +849,13 @@ fn names_cannot_inject_log_lines() {
     let log = fs::read_to_string(fixture.cluster.node(1).log).unwrap();
     assert!(
         log.lines().all(|entry| !entry.trim_start().starts_with("INJECTED")),
-        "a line of a client's own"
+        "a client injected a log line"
     );
     assert!(!log.contains("\u{1b}[31mINJECTED"));
     fixture.assert_still_serving();
 }
 
-/// Item 67: whoever knocks learns nothing from the answer, and guessing locks nobody out.
+/// Item 67: authentication failures are indistinguishable, and wrong guesses do not lock a device out.
 #[test]
 fn auth_failures_are_uniform_and_cause_no_lockout() {
     let fixture = AttackFixture::new("oracle");
@@ -845,7 +876,7 @@ fn auth_failures_are_uniform_and_cause_no_lockout() {
     let try_connect = |id: &str, password: &str| fixture.reply(&connect_as(5, id, Some(id), Some(password.as_bytes())));
     let wrong = try_connect("oracle-1", &of_disabled);
     assert_eq!(wrong.as_ref().map(|(_, body)| body[1]), Some(0x87), "{wrong:?}");
-    // A disabled device with its own key, with another's, and without any.
+    // A disabled device with its own key, another device's key, and no valid key.
     for password in [&of_disabled[..], &right, "", "guess"] {
         assert_eq!(try_connect("oracle-2", password), wrong, "disabled, {password:?}");
     }
@@ -854,7 +885,7 @@ fn auth_failures_are_uniform_and_cause_no_lockout() {
     }
     assert!(
         is_accepted(&try_connect("oracle-1", &right)),
-        "guesses of others locked the device out"
+        "wrong guesses locked the device out"
     );
     let token = |text: &str| http_status(&fixture, text);
     assert_eq!([token("wrong"), token(""), token(&"x".repeat(5_000))], [401; 3]);
@@ -873,7 +904,7 @@ fn http_status(fixture: &AttackFixture, token: &str) -> u16 {
         .status
 }
 
-/// Item 69: a device that was disabled comes back by no way that it had prepared.
+/// Item 69: a disabled device cannot regain access through its session or will.
 #[test]
 fn disabled_device_cannot_regain_access() {
     let fixture = AttackFixture::new("banned");
@@ -887,18 +918,21 @@ fn disabled_device_cannot_regain_access() {
     http.send("PATCH", "/api/v1/devices/banned", &[], r#"{"status":"disabled"}"#)
         .expect(200);
     assert_eq!(raw.disconnect_reason(), 0x87);
-    // Neither as a new session, nor as the old one, nor by taking itself over.
+    // Both a new session and resuming the old one are rejected.
     for clean in [0x02, 0x00] {
         let reply = fixture.reply(&connect5(b"banned", clean, &[], &[]));
         assert!(!is_accepted(&reply), "{reply:?}");
     }
     let sent = http.send("POST", "/api/v1/devices/banned/telemetry", &[], "1");
     assert!((400..500).contains(&sent.status), "{}", sent.status);
-    assert!(http.telemetry("banned").is_empty(), "its will was not its own any more");
+    assert!(
+        http.telemetry("banned").is_empty(),
+        "the will of a disabled device must not be stored"
+    );
     fixture.assert_still_serving();
 }
 
-/// Item 56: an empty secret is no secret: the program does not start with one.
+/// Item 56: a configuration with an empty secret is rejected.
 #[test]
 fn empty_secrets_are_rejected() {
     let cluster = DevCluster::shared(1);

@@ -1,6 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Devices and back ends written with Azure's own SDKs, unchanged, over TLS against three nodes. What
-//! they assert is in `tests/python/azure_device.py` and `azure_service.py`.
+//! Tests devices and applications that use the unmodified Azure SDKs, over TLS against three nodes. The assertions are
+//! in `tests/python/azure_device.py` and `azure_service.py`.
 
 use std::path::Path;
 use std::sync::{Arc, Once};
@@ -8,7 +8,7 @@ use std::sync::{Arc, Once};
 use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
 use holdfast_tests::clients::{lab, python};
 
-/// The cluster's names, as devices are told them.
+/// Hub host name and ID scope that the devices are configured with.
 const NAMES: [(&str, &str); 2] = [
     ("HOLDFAST_AZURE_HUB_HOSTS", "localhost"),
     ("HOLDFAST_AZURE_ID_SCOPE", "0ne00000001"),
@@ -16,11 +16,11 @@ const NAMES: [(&str, &str); 2] = [
 
 fn cluster() -> Arc<DevCluster> {
     static INIT: Once = Once::new();
-    // Before the first node starts: each inherits it.
+    // Set before the first node starts, so that every node inherits the variables.
     INIT.call_once(|| {
         NAMES.iter().for_each(|(name, value)| std::env::set_var(name, value));
         let ca = Path::new(env!("CARGO_TARGET_TMPDIR")).join("device-ca");
-        let _ = std::fs::remove_dir_all(&ca); // of an earlier run
+        let _ = std::fs::remove_dir_all(&ca); // left by an earlier run
         let (code, text) = exit_and_output(&holdfast(&[
             "cert",
             "init",
@@ -64,25 +64,25 @@ fn messages_keep_properties_and_are_settled() {
     scenario("messages");
 }
 
-/// A wrong key is refused for good, and a session ends with the key that opened it.
+/// A wrong key is rejected permanently, and rotating a key closes the sessions that used it.
 #[test]
 fn wrong_keys_are_rejected_and_rotation_closes_sessions() {
     scenario("refusals");
 }
 
-/// By thumbprint, or by an authority for its id.
+/// Devices authenticate by thumbprint or with a CA-signed certificate for their id.
 #[test]
 fn certificates_authenticate_devices() {
     scenario("certificates");
 }
 
-/// A device that knows a key derived from its group's registers itself and works.
+/// A device with a key derived from its enrollment group's key can register and operate.
 #[test]
 fn devices_register_themselves() {
     scenario("provisioning");
 }
 
-/// One with a certificate of its group's authority, too, and with the next one.
+/// A device can also register with a certificate from its group's CA, and with the next certificate.
 #[test]
 fn devices_register_themselves_by_certificate() {
     scenario("certified");
@@ -97,7 +97,7 @@ fn service_scenario(name: &str) {
     cluster.assert_no_panic();
 }
 
-/// Registration, twin, method, telemetry, query and the end: one device, seen from both SDKs.
+/// Registration, twin, method, telemetry, query and deletion of one device, using both SDKs.
 #[test]
 fn service_sdk_manages_a_fleet() {
     service_scenario("fleet");
@@ -118,14 +118,14 @@ fn policy_rights_are_enforced() {
     service_scenario("rights");
 }
 
-/// For as long as the key that signed is the policy's.
+/// A policy's signature is valid only while the policy still has the signing key.
 #[test]
 fn policy_key_authenticates_devices() {
     service_scenario("vouching");
 }
 
-/// Through the death of the node that holds the connection nothing that the SDK calls sent is
-/// lost or doubled, and it need not subscribe again.
+/// When its node is killed, no message that the SDK reported as sent is lost or duplicated, and the device need not
+/// resubscribe.
 #[test]
 fn device_survives_node_failure() {
     cluster();

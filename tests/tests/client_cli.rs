@@ -1,6 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Wrong words, files and directories given to the shipped binary: each ends with the documented
-//! code and a text that names what is wrong.
+//! Runs the binary with invalid arguments, files and directories. Each case must exit with the documented code and an
+//! error that names the cause.
 
 use std::fs;
 use std::net::TcpListener;
@@ -17,7 +17,7 @@ const BAD_INPUT: i32 = 65;
 const UNAVAILABLE: i32 = 69;
 const DISK: i32 = 74;
 
-/// A node's directory with a configuration that is right but for what a test changes.
+/// A single node's directory with a valid configuration for tests to modify.
 struct SingleNodeDir {
     dir: TempDir,
     base: u16,
@@ -38,9 +38,10 @@ impl SingleNodeDir {
         let [mqtt, http, peer] = [base, base + 1, base + 2].map(|port| format!("127.0.0.1:{port}"));
         format!(
             "[node]\nid = 1\ndata_dir = \"data\"\n\n[cluster]\nid = \"lone\"\nsecret = \"0123456789abcdef\"\n\
-             shards = 2\nreplication = 1\nmembers = [\n  {{ id = 1, peer = \"{peer}\", mqtt = \"{mqtt}\", http = \"{http}\" }},\n]\n\n\
-             [listen]\nmqtt = \"{mqtt}\"\nhttp = \"{http}\"\npeer = \"{peer}\"\n\n\
-             [security]\nmode = \"development\"\noperator_token = \"0123456789abcdef\"\n"
+             shards = 2\nreplication = 1\nmembers = [\n  \
+             {{ id = 1, peer = \"{peer}\", mqtt = \"{mqtt}\", http = \"{http}\" }},\n]\n\n[listen]\n\
+             mqtt = \"{mqtt}\"\nhttp = \"{http}\"\npeer = \"{peer}\"\n\n[security]\nmode = \"development\"\n\
+             operator_token = \"0123456789abcdef\"\n"
         )
     }
 
@@ -50,7 +51,7 @@ impl SingleNodeDir {
         file
     }
 
-    /// Runs the node, which must end by itself.
+    /// Runs the node, which must exit without being stopped.
     fn run_to_failure(&self, text: &str) -> (i32, String) {
         let file = self.write(text);
         exit_and_output(&holdfast(&["node".as_ref(), "--config".as_ref(), file.as_os_str()]))
@@ -61,7 +62,7 @@ fn check(result: (i32, String), code: i32, parts: &[&str]) {
     let (got, printed) = result;
     assert_eq!(got, code, "{printed}");
     for part in parts {
-        assert!(printed.contains(part), "{part:?} is not in: {printed}");
+        assert!(printed.contains(part), "{part:?} not found in: {printed}");
     }
     assert!(!printed.contains("panicked"), "{printed}");
 }
@@ -158,8 +159,8 @@ fn port_in_use_exits_with_69() {
     );
 }
 
-/// Without the right to write into the data directory the node says so. Root has every right, so
-/// that root becomes nobody first.
+/// The node reports an unwritable data directory. Root bypasses permissions, so as root the test switches to the
+/// `nobody` user.
 #[test]
 fn permission_denied_exits_with_74() {
     let node_dir = SingleNodeDir::new();
@@ -170,8 +171,8 @@ fn permission_denied_exits_with_74() {
         for readable in [node_dir.dir.path(), &file] {
             fs::set_permissions(readable, fs::Permissions::from_mode(0o755)).unwrap();
         }
-        // The program may lie where nobody may look. Not `fs::copy`: whatever another test starts at the same moment
-        // would have the copy open for writing as well, and until it lets go the copy cannot be run.
+        // The binary may be in a directory that `nobody` cannot read. Use `cp`, not `fs::copy`: a process spawned
+        // concurrently by another test would inherit the open write handle and prevent the copy from being executed.
         let copy = node_dir.dir.path().join("holdfast");
         let copied = Command::new("cp").arg("-p").arg(binary()).arg(&copy).output().unwrap();
         check(exit_and_output(&copied), 0, &[]);
@@ -187,21 +188,19 @@ fn permission_denied_exits_with_74() {
     check(exit_and_output(&output), DISK, &["data", "ermission denied"]);
 }
 
-/// A disk without room at start. A limit on the size of files stands in for the full disk: the
-/// kernel refuses the write in the same place.
+/// The disk is full at startup. A file size limit simulates this, because the same write fails.
 #[test]
 fn full_disk_at_start_exits_with_74() {
     let node_dir = SingleNodeDir::new();
     let file = node_dir.write(&node_dir.text());
-    // SIGXFSZ is ignored, so that the write fails with EFBIG instead of ending the program.
+    // Ignore SIGXFSZ so that the write fails with EFBIG instead of killing the process.
     let script = "trap '' XFSZ; ulimit -f 0; exec \"$0\" node --config \"$1\"";
     let mut command = Command::new("bash");
     let output = command.args(["-c", script]).arg(binary()).arg(&file).output().unwrap();
     check(exit_and_output(&output), DISK, &["error"]);
 }
 
-/// The same on a real full disk: a file system of 512 KiB, which root may mount where only this
-/// process sees it.
+/// The disk is really full at startup: a 512 KiB tmpfs in a private mount namespace, which requires root.
 #[test]
 fn full_file_system_at_start_exits_with_74() {
     let unshare = tools::require("unshare", "util-linux");
@@ -218,7 +217,7 @@ fn full_file_system_at_start_exits_with_74() {
             .unwrap()
     };
     if !run(mount, &[]).status.success() {
-        // Without that right the limit on file sizes above stands in for it.
+        // Without mount privileges, only the file size limit test above covers this case.
         eprintln!("not tested: mounting a file system is not allowed here");
         return;
     }
@@ -237,7 +236,7 @@ fn data_of(cluster: &DevCluster, id: usize) -> PathBuf {
     cluster.node(id).dir.join("data")
 }
 
-/// Starts node `id` directly; it must refuse, with its own code.
+/// Starts node `id` directly and returns its exit code and output; the start must fail.
 fn run_to_failure(cluster: &DevCluster, id: usize) -> (i32, String) {
     let config = cluster.node(id).config;
     exit_and_output(&holdfast(&["node".as_ref(), "--config".as_ref(), config.as_os_str()]))
@@ -258,8 +257,8 @@ fn swap(a: &Path, b: &Path) {
     fs::rename(&aside, b).unwrap();
 }
 
-/// Directories of another node and of another cluster: each is refused with the reason, and the
-/// others keep serving. Damaged and wiped ones are in fault_damage.rs.
+/// A data directory of another node or cluster is rejected with the reason, and the other nodes keep serving.
+/// `fault_damage.rs` covers corrupt and wiped directories.
 #[test]
 fn foreign_directories_are_refused() {
     let cluster = DevCluster::up(3);
@@ -278,7 +277,7 @@ fn foreign_directories_are_refused() {
     let mut others_serve = || wait_serving(&cluster, 1, &format!("still-{}", keys.next().unwrap()));
 
     cluster.kill(3);
-    // Of another cluster.
+    // Data directory of another cluster.
     let other = DevCluster::up(1);
     other.kill(1);
     swap(&data_of(&cluster, 3), &data_of(&other, 1));
@@ -286,7 +285,7 @@ fn foreign_directories_are_refused() {
     others_serve();
     swap(&data_of(&cluster, 3), &data_of(&other, 1));
 
-    // Of another node.
+    // Data directory of another node.
     let config = fs::read_to_string(cluster.node(3).config).unwrap();
     let stolen = config.replace("data_dir = \"data\"", "data_dir = \"stolen\"");
     let from = data_of(&cluster, 2);
@@ -298,7 +297,7 @@ fn foreign_directories_are_refused() {
     others_serve();
     fs::write(cluster.node(3).config, config).unwrap();
 
-    // Unharmed again, it starts.
+    // The node starts with its own directory.
     cluster.start(3);
     cluster.assert_no_panic();
 }

@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! The console in a real browser. What is asserted is in `tests/node/console.js`.
+//! Tests the console in a real browser. The assertions are in `tests/node/console.js`.
 
 use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::node;

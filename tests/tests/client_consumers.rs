@@ -1,6 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! What holds for consumers on every protocol: permissions, quotas, retryable errors, isolation from stalled consumers,
-//! and lag metrics.
+//! Consumer guarantees on every protocol: permissions, quotas, retryable errors, isolation from stalled consumers, and
+//! lag metrics.
 
 use std::collections::BTreeMap;
 
@@ -200,7 +200,7 @@ impl PermissionProbe<'_> {
                 client.send(&raw::publish(5, "devices/pump/telemetry", 1, false, b"1"));
                 Some(client.puback(1)).filter(|code| *code != 0).map_or(Ok(()), Err)
             }),
-            _ => panic!("the table offers {operation:?} over {protocol}, and this test does not try it"),
+            _ => panic!("no test case for {operation:?} over {protocol}, which the table lists"),
         }
     }
 }
@@ -385,7 +385,7 @@ fn an_isolated_or_starting_node_gives_retryable_errors() {
     let cluster = cluster(3);
     let (admin, node) = (cluster.http(1), cluster.node(1));
     let token = create_token(&admin, None, json!({"role": "auditor"})).secret;
-    // Another node accepts a new token at once.
+    // Another node accepts a new token immediately.
     assert_ne!(
         kafka(&cluster.node(3), &token).err(),
         Some(Some(SASL_AUTHENTICATION_FAILED))
@@ -444,7 +444,7 @@ fn stalled_consumers_and_bad_records_block_no_other_consumer() {
     let stalled: Vec<RawKafkaClient> = (0..20)
         .map(|_| {
             let mut client = kafka(&node, &token).unwrap();
-            // More than the socket buffers take.
+            // More than the socket buffers can hold.
             for _ in 0..4 {
                 client.send((1, 4), &kafka::fetch_request(0, 50 << 20));
             }
@@ -483,7 +483,7 @@ fn each_groups_lag_is_exported_by_one_node() {
     admin
         .send("POST", "/api/v1/groups/b/cursors", &[], r#"{"to":"end"}"#)
         .expect(200);
-    eventually("the lag follows", || {
+    eventually("the lag is updated", || {
         (groups.map(&lag) == [0.0, 0.0, 5.0, 5.0]).then_some(())
     });
     for http in &nodes {
@@ -518,7 +518,7 @@ fn a_persistent_session_resumes_each_of_its_subscriptions() {
     subscribe_to(&mut client, "pump");
     subscribe_to(&mut client, "lamp");
     drop(client);
-    eventually("the first connection has ended", || {
+    eventually("the first connection is closed", || {
         (admin.metric("holdfast_mqtt_readers ") == 0.0).then_some(())
     });
     send(&admin, "1");
@@ -558,7 +558,7 @@ fn kafka_responses_match_kafka() {
     assert_eq!(describe("nothing"), (3, BTreeMap::new()));
 
     assert!(client.request((1, 3), &[]).is_none());
-    eventually("the log names the remedy", || {
+    eventually("the log names the setting to change", || {
         cluster.log(1).contains("kafka_version").then_some(())
     });
 }
@@ -588,7 +588,7 @@ fn event_hubs_responses_match_azure() {
     let event = reader.expect(amqp::TRANSFER).unwrap();
     assert!(event.contains("last_enqueued_sequence_number"), "{event}");
 
-    // The claim of an epoch ends with its connection.
+    // An epoch's ownership of the partition ends when its connection closes.
     assert!(connect()
         .receiver(PARTITION, after("-1"))
         .unwrap_err()

@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Live events through the shipped binary: filters, slow readers, both protocols, a dead leader.
+//! Tests live event streams end to end: filters, slow readers, both protocols and failover.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -26,7 +26,7 @@ fn telemetry(device: &mut RawMqttClient, id: &str, stream: &str, packet_id: u16,
     assert_eq!(device.puback(packet_id), 0);
 }
 
-/// One feed per filter on different nodes; each hears of what it asked for, and of nothing else.
+/// Opens one stream per filter on different nodes; each receives only matching events.
 #[test]
 fn feeds_are_filtered_by_device_stream_and_kind() {
     let cluster = DevCluster::shared(3);
@@ -73,7 +73,7 @@ fn feeds_are_filtered_by_device_stream_and_kind() {
     }
     let stored = &cluster.http(2).telemetry("ev-1")[0];
     for name in ["seq", "enqueued_at", "receipt", "stream", "body"] {
-        assert_eq!(&event[name], &stored[name], "as the read API has it");
+        assert_eq!(&event[name], &stored[name], "the event should match the read API");
     }
     let event = one.event();
     assert_eq!(
@@ -96,7 +96,7 @@ fn feeds_are_filtered_by_device_stream_and_kind() {
         (&json!("twin"), &json!("desired"), &json!({ "lit": true }))
     );
 
-    // Registered, connected, two messages, subscribed; registered, connected, two messages, a twin.
+    // ev-1: registered, connected, two messages, subscribed. ev-2: registered, connected, two messages, twin update.
     let mut kinds: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for _ in 0..10 {
         let event = all.event();
@@ -137,12 +137,12 @@ fn invalid_queries_are_rejected() {
     cluster.http(1).without_token().get("/api/v1/events").problem(401);
 }
 
-/// What a slow reader is told and what it is told to have missed is all there was.
+/// For a slow reader, delivered plus reported-missed events equal the total.
 #[test]
 fn slow_reader_gets_a_missed_count() {
     let cluster = DevCluster::shared(3);
-    // Soon after the start leads go where they shall be. That is told as well, and would count as missed.
-    eventually("every shard is led by whom it shall be", || {
+    // Leaders move to their preferred nodes shortly after startup. Those events would count as missed.
+    eventually("every shard has its preferred leader", || {
         let status = cluster.http(1).get("/api/v1/cluster").expect(200).json();
         let shards = status["shards"].as_array().unwrap();
         let settled = shards.iter().all(|shard| shard["leader"] == shard["target"][0]);
@@ -174,12 +174,12 @@ fn slow_reader_gets_a_missed_count() {
         missed > 0 && seen > 0 && seen + missed == u64::from(COUNT),
         "{seen} seen, {missed} missed"
     );
-    // And it goes on.
+    // The stream continues afterwards.
     telemetry(&mut device, "flood", "", 1, "1");
     assert_eq!(slow.event()["seq"], u64::from(COUNT) + 1);
 }
 
-/// A feed that broke off goes on at another node behind what it has seen.
+/// An interrupted stream resumes on another node after the last received event.
 #[test]
 fn stream_resumes_on_another_node() {
     let cluster = DevCluster::shared(3);
@@ -248,9 +248,9 @@ fn device_watch_prints_events() {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    // It prints nothing when it begins to watch, so something is sent until it has seen enough.
+    // The command prints nothing when it starts watching, so publish until it exits.
     let mut packet_id = 0;
-    eventually("the watch ends by itself", || {
+    eventually("the watch command exits", || {
         packet_id += 1;
         telemetry(&mut device, "watched", "", packet_id, "1");
         child.try_wait().unwrap()
@@ -264,7 +264,7 @@ fn device_watch_prints_events() {
     assert!(seqs.len() == 2 && seqs[1] == seqs[0] + 1, "{stdout}");
 }
 
-/// A WebSocket client that reads text messages; the server's are never masked.
+/// Minimal WebSocket client that reads text messages. Server frames are never masked.
 struct EventWebSocket(TcpStream);
 
 impl EventWebSocket {

@@ -1,6 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Gateway devices written with paho-mqtt, acting for children in every shard. What they assert is
-//! in `tests/python/paho_gateway.py`.
+//! Tests paho-mqtt gateway devices that act for children in every shard. The assertions are in
+//! `tests/python/paho_gateway.py`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ fn scenario(name: &str) {
     cluster.assert_no_panic();
 }
 
-/// Telemetry and twins of children are theirs, and so is their presence.
+/// Telemetry, twins and connection state are attributed to the children.
 #[test]
 fn a_gateway_acts_for_its_children() {
     scenario("acting:3");
@@ -29,13 +29,13 @@ fn message_ids_of_children_are_stored_once() {
     scenario("ids:5");
 }
 
-/// A gateway that may not act for a device is told, and goes on; also when it may no longer.
+/// A gateway that is not, or no longer, authorized for a device gets a rejection and stays connected.
 #[test]
 fn gateway_is_denied_for_unrelated_devices() {
     scenario("refusals:5");
 }
 
-/// One live session per device, whoever holds it.
+/// A device has one live session, whether direct or through a gateway.
 #[test]
 fn the_newer_of_child_and_gateway_holds_the_session() {
     scenario("takeover:3");
@@ -49,22 +49,21 @@ fn child_subscriptions_survive_gateway_reconnect() {
     scenario("reconnect:5");
 }
 
-/// Methods of a child go through its gateway.
 #[test]
 fn methods_of_children_go_through_their_gateway() {
     scenario("methods:3");
     scenario("methods:5");
 }
 
-/// So do messages; but never to both.
+/// Messages go through the gateway, and never to both the gateway and the child.
 #[test]
 fn messages_of_children_go_through_their_gateway() {
     scenario("messages:3");
     scenario("messages:5");
 }
 
-/// A gateway that comes back to its session gets what it left unacknowledged as MQTT has it: under the
-/// same packet id, with DUP. So do several children whose queues count alike.
+/// When a gateway resumes its session, unacknowledged messages are redelivered with the same packet id and DUP set, as
+/// MQTT requires. This also applies to children whose queues use the same sequence numbers.
 #[test]
 fn child_messages_are_redelivered_with_same_packet_id() {
     let cluster = DevCluster::shared(3);
@@ -86,13 +85,13 @@ fn child_messages_are_redelivered_with_same_packet_id() {
             .expect(201);
     }
     let take = |hub: &mut InboxDevice| {
-        let deliveries = children.map(|_| hub.take().expect("a message, and not the end"));
+        let deliveries = children.map(|_| hub.take().expect("the connection closed before the message arrived"));
         deliveries.map(|delivery| (delivery.message_id, (delivery.packet_id, delivery.dup)))
     };
     let first = BTreeMap::from(take(&mut hub));
     assert!(first.values().all(|(_, dup)| !dup), "{first:?}");
     let ids: BTreeSet<u16> = first.values().map(|(id, _)| *id).collect();
-    assert_eq!(ids.len(), children.len(), "one packet id each: {first:?}");
+    assert_eq!(ids.len(), children.len(), "packet ids should be distinct: {first:?}");
     hub.disconnect();
     for node in [2, 3] {
         let mut hub = InboxDevice::open(cluster.node(node).mqtt, "again-hub", InboxConnectOptions::RESUMED);
@@ -104,7 +103,7 @@ fn child_messages_are_redelivered_with_same_packet_id() {
     cluster.assert_no_panic();
 }
 
-/// What the gateway acknowledged is settled, what it did not comes again, at another node.
+/// Acknowledged messages are settled; the others are redelivered through another node.
 #[test]
 fn child_messages_survive_gateway_node_failure() {
     let cluster = DevCluster::up(3);
@@ -113,7 +112,7 @@ fn child_messages_survive_gateway_node_failure() {
     cluster.assert_no_panic();
 }
 
-/// Nothing acknowledged is lost, nothing is stored twice, each child's order holds.
+/// No acknowledged message is lost or duplicated, and each child's order is preserved.
 #[test]
 fn children_survive_leader_failure() {
     let cluster = DevCluster::up(3);

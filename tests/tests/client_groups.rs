@@ -22,7 +22,7 @@ const MQTT_SESSION_TAKEN_OVER: u8 = 0x8e;
 const MQTT_QUOTA_EXCEEDED: u8 = 0x97;
 const SESSION_EXPIRY_PROPERTY: u8 = 0x11;
 
-/// The CONNECT of an MQTT 5 back end.
+/// CONNECT options of an MQTT 5 application.
 #[derive(Clone, Copy)]
 pub(super) struct SessionOptions<'a> {
     client_id: &'a str,
@@ -287,9 +287,11 @@ fn consumers_that_never_commit_have_a_lag_series() {
     eventually("both have a lag", || (lags() == [Some(3.0), Some(2.0)]).then_some(()));
     assert_eq!(member.commit("billing", (generation, &member_id), 2), 0);
     reader.flow(handle, 10);
-    eventually("the lag follows", || (lags() == [Some(1.0), Some(0.0)]).then_some(()));
+    eventually("the lag is updated", || {
+        (lags() == [Some(1.0), Some(0.0)]).then_some(())
+    });
     drop(reader);
-    eventually("the reader's series ends", || {
+    eventually("the reader's series is removed", || {
         (lags() == [Some(1.0), None]).then_some(())
     });
 }
@@ -305,7 +307,7 @@ fn application_publish_is_rejected() {
     let mut v3 = RawMqttClient::open(address);
     v3.send(&raw::connect_as(4, "v3", Some("test"), Some(token.as_bytes())));
     assert_eq!(v3.next_packet().unwrap().1[1], 0);
-    // QoS 0 promises nothing, and keeps the connection.
+    // QoS 0 has no delivery guarantee, so the connection stays open.
     v3.send(&raw::packet(0x30, &raw::text("homeassistant/status")));
     v3.send(&raw::packet(0xc0, &[]));
     assert_eq!(v3.next_packet().unwrap().0, 0xd0);

@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! G3, G4 and G5 over real sockets on three nodes: stored once, linearizable, one owner.
+//! Tests guarantees G3 (stored once), G4 (linearizable) and G5 (one owner) over real sockets on three nodes.
 
 use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::raw::{publish, publish_with, RawMqttClient};
@@ -14,7 +14,7 @@ fn bodies(cluster: &DevCluster, node: usize, device: &str) -> Vec<Value> {
         .collect()
 }
 
-/// G3: a message id is acknowledged again and stored once, through every node, and over HTTP too.
+/// G3: a repeated message id is acknowledged but stored only once, on every node and over HTTP.
 #[test]
 fn retry_with_the_same_message_id_is_stored_once() {
     let cluster = DevCluster::shared(3);
@@ -39,7 +39,7 @@ fn retry_with_the_same_message_id_is_stored_once() {
     assert_eq!(bodies(&cluster, 2, "retry"), [json!("one"), json!("two")]);
 }
 
-/// G3: without an id, DUP resends are told from first sends, at another node and after a kill.
+/// G3: without a message id, DUP resends are deduplicated, even on another node after a kill.
 #[test]
 fn dup_resend_after_gateway_kill_is_stored_once() {
     let cluster = DevCluster::up(3);
@@ -74,7 +74,7 @@ fn dup_resend_after_gateway_kill_is_stored_once() {
         // A first send with a used packet id and the same payload is another message.
         raw.send(&publish(version, topic, 5, false, b"5"));
         assert_eq!(raw.puback(5), 0);
-        // So is a DUP that differs from what was stored under its packet id.
+        // A DUP with a different payload than the one stored under its packet id is also a new message.
         raw.send(&publish(version, topic, 6, true, b"\"other\""));
         assert_eq!(raw.puback(6), 0);
         let rows = bodies(&cluster, 2, "dup");
@@ -94,8 +94,8 @@ fn bodies_or_none(cluster: &DevCluster, node: usize) -> Vec<Value> {
     }
 }
 
-/// G4: of two writers with the same condition, at different nodes and at once, exactly one wins,
-/// every time; and whoever reads next, anywhere, sees it.
+/// G4: of two concurrent conditional writes on different nodes, exactly one succeeds, and subsequent reads on any node
+/// return it.
 #[test]
 fn one_of_two_conditional_writers_wins() {
     let cluster = DevCluster::shared(3);
@@ -131,8 +131,8 @@ fn one_of_two_conditional_writers_wins() {
     }
 }
 
-/// G5: the newer connection takes over, at whichever node; the older one is told, and nothing that
-/// it sends afterwards is acknowledged or stored.
+/// G5: a newer connection on any node takes over. The older one is notified, and its later publishes are neither
+/// acknowledged nor stored.
 #[test]
 fn older_connection_is_closed_and_its_later_publish_refused() {
     let cluster = DevCluster::shared(3);
@@ -159,7 +159,7 @@ fn older_connection_is_closed_and_its_later_publish_refused() {
     cluster.assert_no_panic();
 }
 
-/// A connected device that is disabled loses its session, with the reason, and cannot come back.
+/// Disabling a connected device closes its session with a reason code and rejects reconnects.
 #[test]
 fn disabled_device_is_disconnected() {
     let cluster = DevCluster::shared(3);

@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! The HTTP API over real sockets: good use through any node, and bad input with a clear answer.
+//! Tests the HTTP API over real sockets: valid requests through any node, and clear errors for invalid input.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use holdfast_tests::clients::dev::{exit_and_output, DevCluster};
 use holdfast_tests::clients::tools;
 use serde_json::{json, Value};
 
-/// Every kind of bad request gets its own status, as a problem document, and changes nothing.
+/// Each kind of invalid request returns a problem document with the right status and changes nothing.
 #[test]
 fn invalid_requests_return_problem_documents() {
     let cluster = DevCluster::shared(3);
@@ -66,7 +66,7 @@ fn invalid_requests_return_problem_documents() {
     cluster.assert_no_panic();
 }
 
-/// Everything under `/api` wants the token; no spelling gets around it.
+/// Every path under `/api` requires a token, however the path is encoded.
 #[test]
 fn token_is_required() {
     let cluster = DevCluster::shared(3);
@@ -91,7 +91,7 @@ fn token_is_required() {
     }
 }
 
-/// Conditional writes: what was read can be changed once, by whoever comes first.
+/// Only the first conditional write with a given ETag succeeds.
 #[test]
 fn etags_guard_writes() {
     let cluster = DevCluster::shared(3);
@@ -121,7 +121,7 @@ fn etags_guard_writes() {
     assert_eq!(
         written.header("etag"),
         two.get(twin).header("etag"),
-        "the write's own ETag is the next condition"
+        "a write should return the current ETag"
     );
     two.send("PATCH", twin, &[("If-Match", &etag)], r#"{"desired":{"a":2}}"#)
         .problem(412);
@@ -130,7 +130,7 @@ fn etags_guard_writes() {
     two.get(path).problem(404);
 }
 
-/// 2,500 devices in pages: each once, in the order of their ids, also with a filter.
+/// Paging through 2,500 devices with a filter returns each once, ordered by id.
 #[test]
 fn devices_are_listed_in_pages() {
     let cluster = DevCluster::up(1);
@@ -204,7 +204,7 @@ fn telemetry_is_read_in_pages_and_stored_once() {
             |receipt: &str| http.get(&format!("/api/v1/receipts/{receipt}")).expect(200).json()["state"].clone();
         assert_eq!(state(&receipt), "committed");
         let mut parts: Vec<u64> = receipt.split('-').map(|part| part.parse().unwrap()).collect();
-        parts[1] += 5; // a term that never was at this index
+        parts[1] += 5; // a term that never wrote this index
         let forged = parts.iter().map(u64::to_string).collect::<Vec<_>>().join("-");
         assert_eq!(state(&forged), "absent", "{forged}");
     }
@@ -227,7 +227,7 @@ fn telemetry_is_read_in_pages_and_stored_once() {
     assert!(!digests.contains("null"), "{digest}");
 }
 
-/// Every path and method of the OpenAPI document is there, and none of them fails inside.
+/// Every operation in the OpenAPI document is routed, and none returns an internal error.
 #[test]
 fn every_openapi_operation_is_routed() {
     let cluster = DevCluster::shared(3);
@@ -237,7 +237,7 @@ fn every_openapi_operation_is_routed() {
     http.send("PUT", "/api/v1/devices/lamp-openapi", &[], "{}");
     let paths = api["paths"].as_object().unwrap();
     assert!(paths.len() >= 10, "{:?}", paths.keys());
-    // The feed of events does not end; client_events.rs reads it.
+    // The event stream never ends; client_events.rs covers it.
     for (path, item) in paths.iter().filter(|(path, _)| *path != "/api/v1/events") {
         for method in ["get", "put", "post", "patch", "delete"]
             .into_iter()
@@ -258,7 +258,7 @@ fn every_openapi_operation_is_routed() {
                 .replace("{shard}", "0")
                 .replace("{id}", id);
             if path.ends_with("drain") {
-                real = path.replace("{id}", "0"); // nobody is to be drained here
+                real = path.replace("{id}", "0"); // avoid draining a real node
             }
             let response = http.send(&method.to_uppercase(), &real, &[], "");
             assert!(
@@ -266,9 +266,9 @@ fn every_openapi_operation_is_routed() {
                 "{method} {real}: {}",
                 response.status
             );
-            // What is named may not exist; the path itself must.
+            // The resource may not exist, but the route must.
             let is_unrouted = response.status == 404 && response.json()["type"] == "urn:holdfast:problem:not-found";
-            assert!(!is_unrouted, "{method} {real} is not there");
+            assert!(!is_unrouted, "{method} {real} is not routed");
             if method == "delete" {
                 http.send("PUT", &real, &[], "{}");
             }
@@ -277,7 +277,7 @@ fn every_openapi_operation_is_routed() {
     cluster.assert_no_panic();
 }
 
-/// What curl, and no library, sees: a problem document for an error, headers, an upload cut short.
+/// Checks raw responses with curl: problem documents, headers and a truncated upload.
 #[test]
 fn curl_is_served() {
     let cluster = DevCluster::shared(3);
@@ -313,7 +313,7 @@ fn curl_is_served() {
         response.contains("415") && response.contains("problem+json"),
         "{response}"
     );
-    // One byte of a hundred, then nothing: other requests are served meanwhile.
+    // Send one of 100 declared bytes and stall; other requests are still served.
     let mut cut = tools::curl();
     let slow = cut
         .args(["-H", &token, "-H", "Content-Length: 100", "--max-time", "1", "-d", "x"])

@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Devices that have to prove who they are, over real sockets against three nodes.
+//! Tests device authentication over real sockets against three nodes.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ const ACCEPTED: u8 = 0;
 const NOT_AUTHORISED: u8 = 5;
 const BAD_ID: u8 = 2;
 
-/// What one device presents.
+/// Credentials that a device sends in its CONNECT.
 #[derive(Clone, Copy)]
 struct DeviceLogin<'a> {
     id: &'a str,
@@ -22,7 +22,7 @@ struct DeviceLogin<'a> {
     password: Option<&'a str>,
 }
 
-/// The code of the CONNACK, and the connection.
+/// Connects and returns the CONNACK code and the connection.
 fn try_login(address: SocketAddr, login: DeviceLogin<'_>) -> (u8, RawMqttClient) {
     let mut raw = RawMqttClient::open(address);
     let password = login.password.map(str::as_bytes);
@@ -74,7 +74,7 @@ fn cli(cluster: &DevCluster, args: &[&str]) -> String {
     text.trim().to_owned()
 }
 
-/// Any node knows the keys; whoever has none of them is told so and disturbs nobody.
+/// Every node accepts both keys. Other credentials are rejected without affecting the live session.
 #[test]
 fn device_authenticates_with_either_key_only() {
     let cluster = DevCluster::shared(3);
@@ -107,7 +107,7 @@ fn device_authenticates_with_either_key_only() {
             );
         }
     }
-    // The one that is in has not been thrown out by any of them.
+    // The failed attempts did not disconnect the authenticated client.
     let raw = &mut live[0];
     raw.send(&publish(4, "devices/keyed/telemetry", 1, false, b"{}"));
     assert_eq!(raw.puback(1), 0);
@@ -127,7 +127,7 @@ fn token_authenticates_only_its_device() {
     };
     assert_eq!(try_login(cluster.node(2).mqtt, of("token-a")).0, ACCEPTED);
     assert_eq!(try_login(cluster.node(2).mqtt, of("token-b")).0, NOT_AUTHORISED);
-    // Signed for a hub, it is good for that hub only.
+    // A token signed for one hub is valid only for that hub.
     let token = cli(&cluster, &["token", "token-a", "--host", "hub.test"]);
     let at = |host: &str| {
         let username = format!("{host}/token-a/?api-version=2021-04-12");
@@ -141,7 +141,7 @@ fn token_authenticates_only_its_device() {
     assert_eq!(at("hub.test"), ACCEPTED);
     assert_eq!(at("HUB.TEST"), ACCEPTED);
     assert_eq!(at("other.test"), NOT_AUTHORISED);
-    // An end that was moved is not what was signed.
+    // Changing the expiry invalidates the signature.
     let later = token.replace("se=", "se=9");
     let login = DeviceLogin {
         id: "token-a",
@@ -156,7 +156,7 @@ fn token_authenticates_only_its_device() {
     assert_eq!(try_login(cluster.node(1).mqtt, contradicting).0, BAD_ID);
 }
 
-/// Whichever node holds the connection, and whichever is asked.
+/// Revocation works regardless of which node holds the connection and which receives the request.
 #[test]
 fn revocation_closes_connections_on_every_node() {
     let cluster = DevCluster::shared(3);
@@ -201,7 +201,6 @@ fn revocation_closes_connections_on_every_node() {
     println!("slowest of nine: closed {slowest:?} after the request was sent");
 }
 
-/// Credentials are as durable as everything else.
 #[test]
 fn credentials_survive_leader_failure() {
     let cluster = DevCluster::up(3);
@@ -215,10 +214,13 @@ fn credentials_survive_leader_failure() {
     cluster.kill(usize::try_from(leader).unwrap());
     let other = if leader == 1 { 2 } else { 1 };
     let address = cluster.node(other).mqtt;
-    // While nobody leads, it is told to come back: real clients take a 5 as final.
-    holdfast_tests::clients::eventually("the device comes in again", || {
+    // Without a leader the device must get a retryable code, because real clients treat 5 as permanent.
+    holdfast_tests::clients::eventually("the device reconnects", || {
         let (code, raw) = try_login(address, with_key("survivor", &primary));
-        assert!(matches!(code, ACCEPTED | 3), "told {code} while an election is on");
+        assert!(
+            matches!(code, ACCEPTED | 3),
+            "unexpected CONNACK code {code} during a leader election"
+        );
         (code == ACCEPTED).then_some(raw)
     });
     let wrong = with_key("survivor", "d3Jvbmcga2V5IG9mIDMyIGJ5dGVzLi4uLi4uLi4uLi4=");

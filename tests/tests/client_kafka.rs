@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Back ends written for Kafka read the feeds unchanged. What they assert is in `tests/python/kafka_reader.py`.
+//! Tests that unmodified Kafka clients can read the feeds. The assertions are in `tests/python/kafka_reader.py`.
 
 use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
 use holdfast_tests::clients::{eventually, python};
@@ -9,7 +9,7 @@ fn scenario(name: &str) {
     run_scenario(&DevCluster::shared(3), name);
 }
 
-/// On a cluster of its own: nodes die.
+/// Uses a dedicated cluster, because the scenario kills nodes.
 fn scenario_with_faults(name: &str) {
     run_scenario(&DevCluster::up(3), name);
 }
@@ -32,17 +32,17 @@ fn consumers_read_only_authorized_records() {
     scenario("strangers");
 }
 
-/// A consumer of three is killed, then a node: nothing acknowledged is missing.
+/// One of three consumers is killed, then a node; no acknowledged record is missed.
 #[test]
 fn group_misses_nothing_on_consumer_and_node_failure() {
     scenario_with_faults("group:confluent");
     scenario_with_faults("group:kafka-python");
 }
 
-/// Without a Kafka client: everything from one device, once and in order; and a group that is moved.
+/// Reads one device's records over HTTP and the CLI, once and in order, and resets a group's offsets.
 #[test]
 fn feeds_are_readable_over_http_and_cli() {
-    // Nobody else writes to this one.
+    // Use a dedicated cluster, so that no other test writes to the feed.
     let cluster = DevCluster::up(3);
     let http = cluster.http(1);
     let device = format!("tail-{}", std::process::id());
@@ -58,8 +58,8 @@ fn feeds_are_readable_over_http_and_cli() {
         assert_eq!(code, 0, "{args:?}: {text}");
         text
     };
-    // A replica tells what it has applied.
-    let records = eventually("all are in the feed", || {
+    // A replica reports only the records it has applied.
+    let records = eventually("all records are in the feed", || {
         let all = http.get("/api/v1/feeds/telemetry").expect(200).json();
         let part = |part: &Value| part["end"].as_u64().unwrap() - part["oldest"].as_u64().unwrap();
         let records: u64 = all["parts"].as_array().unwrap().iter().map(part).sum();
@@ -72,7 +72,7 @@ fn feeds_are_readable_over_http_and_cli() {
     let bodies: Vec<&Value> = mine.iter().map(|item| &item["event"]["body"]).collect();
     assert_eq!(bodies, [0, 1, 2, 3, 4]);
 
-    // After the last but one there is one left; and what begins later waits.
+    // Reading after the second-to-last record returns the last one; an offset beyond the end is rejected.
     let last = &mine[4];
     let (shard, number) = (&last["event"]["shard"], last["number"].as_u64().unwrap());
     let after = |after: u64| {

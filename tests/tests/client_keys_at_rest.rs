@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Keys of devices and enrollment groups on the disks of production nodes: never as they are.
+//! Tests encryption at rest: production nodes never store device or enrollment group keys in plaintext.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -15,7 +15,7 @@ const TOKEN: &str = "a-token-that-the-owner-chose";
 const ACCEPTED: u8 = 0;
 const SERVER_UNAVAILABLE: u8 = 3;
 
-/// By chance, as people make one.
+/// Generates a random root key the way an operator would.
 fn root_key() -> String {
     let created = Command::new("openssl")
         .args(["rand", "-base64", "32"])
@@ -42,7 +42,7 @@ fn wait_ready(founders: &ProductionCluster, id: usize) {
     });
 }
 
-/// The base64 text and the bytes of a key that a device has been given.
+/// Registers a device and returns its primary key as base64 text and as bytes.
 fn register(founders: &ProductionCluster, id: &str) -> (String, Vec<u8>) {
     let http = founders.http(1, TOKEN);
     http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "{}")
@@ -71,12 +71,12 @@ fn try_login(founders: &ProductionCluster, node: usize, id: &str, key: &str) -> 
 }
 
 fn wait_for_connack(founders: &ProductionCluster, node: usize, (id, key): (&str, &str), expected: u8) {
-    eventually("the device is answered as it should be", || {
+    eventually("the device gets the expected CONNACK code", || {
         (try_login(founders, node, id, key) == Some(expected)).then_some(())
     });
 }
 
-/// Everything that holds a key is written, the nodes die, and somebody looks through their disks.
+/// Writes every kind of key, kills the nodes, and returns the files that contain a plaintext key.
 fn find_plaintext_keys(founders: &mut ProductionCluster) -> Vec<std::path::PathBuf> {
     founders.start_all();
     founders.ids().for_each(|id| wait_ready(founders, id));
@@ -95,8 +95,12 @@ fn find_plaintext_keys(founders: &mut ProductionCluster) -> Vec<std::path::PathB
         r#"{"key":"secondary"}"#,
     );
     let rotated = rotated.expect(200).json();
-    assert_eq!(rotated["primary_key"], text.as_str(), "the other key goes on");
-    // What is read is what was written, from any node.
+    assert_eq!(
+        rotated["primary_key"],
+        text.as_str(),
+        "the primary key should be unchanged"
+    );
+    // Every node returns the keys as written.
     let read = founders
         .http(3, TOKEN)
         .get("/api/v1/devices/lamp/credentials")
@@ -109,7 +113,7 @@ fn find_plaintext_keys(founders: &mut ProductionCluster) -> Vec<std::path::PathB
         .expect(200)
         .json();
     assert_eq!(read["primary_key"], group["primary_key"]);
-    // Through the log into the state, and again from both.
+    // Restart twice: first to replay the log into the state store, then to load from both.
     for _ in 0..2 {
         founders.ids().for_each(|id| founders.kill(id));
         founders.start_all();
@@ -119,7 +123,7 @@ fn find_plaintext_keys(founders: &mut ProductionCluster) -> Vec<std::path::PathB
     founders.ids().for_each(|id| founders.kill(id));
     assert!(
         !founders.files_with(&[b"lamp"]).is_empty(),
-        "the search finds what is there"
+        "the search should find known content"
     );
     founders.files_with(&[text.as_bytes(), &bytes, group_text.as_bytes(), &group_bytes])
 }
@@ -133,7 +137,7 @@ fn no_plaintext_key_is_stored_on_disk() {
     assert_eq!(founders.files_with(&[root.as_bytes()]), [] as [std::path::PathBuf; 0]);
 }
 
-/// The same search finds them where they are not wrapped.
+/// Control test: the same search finds keys that are not wrapped.
 #[test]
 fn plain_mode_stores_plaintext_keys() {
     let mut founders = founders(3, "keys_at_rest = \"plain\"");
@@ -148,18 +152,18 @@ fn node_with_wrong_root_key_fails_to_start() {
     founders.start_all();
     founders.ids().for_each(|id| wait_ready(&founders, id));
     let (text, _) = register(&founders, "lamp");
-    // The leader of the catalog has told the others by the time they are connected and ready.
-    eventually("every node knows which root key wraps", || {
+    // The catalog leader has notified the other nodes by the time they are connected and ready.
+    eventually("the active root key is announced", || {
         let knows = |id| founders.output(id).1.contains("new keys are wrapped by this root key");
         founders.ids().any(knows).then_some(())
     });
     founders.kill(3);
-    // By the environment in place of the file, which would contradict it.
+    // Pass the key in the environment and remove the file setting, which would conflict.
     let other = root_key();
     let config = fs::read_to_string(founders.config(3)).unwrap();
     fs::write(founders.config(3), config.replace("root_key_file = \"root.key\"\n", "")).unwrap();
     founders.start_with(3, &[("HOLDFAST_SECURITY_ROOT_KEY", &other)]);
-    let code = eventually("it ends", || founders.exit_code(3));
+    let code = eventually("the node exits", || founders.exit_code(3));
     assert_ne!(code, 0);
     let (_, log) = founders.output(3);
     assert!(
@@ -167,7 +171,7 @@ fn node_with_wrong_root_key_fails_to_start() {
         "{log}"
     );
     wait_for_connack(&founders, 1, ("lamp", &text), ACCEPTED);
-    // A bundle of the others knows nothing of root keys.
+    // A support bundle from the other nodes contains no keys.
     let bundle = founders.path().join("bundle.tar.gz");
     let (url, file) = (format!("http://{}", founders.http_at(1)), bundle.to_str().unwrap());
     let created = holdfast(&["support-bundle", "--url", &url, "--token", TOKEN, "--file", file]);
@@ -200,7 +204,7 @@ fn write_rewraps_key_after_root_key_rotation() {
     assert_eq!(
         http.send("PUT", path, &[], same).expect(200).header("etag"),
         etag,
-        "it is wrapped anew once"
+        "the key should be rewrapped only once"
     );
     eventually("the new root key is announced", || {
         founders
@@ -211,7 +215,7 @@ fn write_rewraps_key_after_root_key_rotation() {
     });
     restart(&mut founders, &[&new]);
     wait_for_connack(&founders, 1, ("lamp", &lamp), ACCEPTED);
-    // Its key is out of reach until the former root key is back: told to come back, not to go away.
+    // Its key cannot be unwrapped without the old root key, so the device gets a retryable code.
     wait_for_connack(&founders, 1, ("fan", &fan), SERVER_UNAVAILABLE);
     let http = founders.http(1, TOKEN);
     let problem = http.get("/api/v1/devices/fan/credentials").problem(503);
@@ -223,7 +227,7 @@ fn write_rewraps_key_after_root_key_rotation() {
     wait_for_connack(&founders, 1, ("fan", &fan), ACCEPTED);
 }
 
-/// One command wraps everything anew, whoever's it is; then the former root key can go.
+/// One command rewraps the keys of all tenants, after which the old root key can be removed.
 #[test]
 fn old_root_key_is_unneeded_after_rewrap() {
     let (old, new) = (root_key(), root_key());
@@ -256,7 +260,7 @@ fn old_root_key_is_unneeded_after_rewrap() {
         )
     };
     restart(&mut founders, &[&new, &old]);
-    // Before that the cluster uses the former one, and the node refuses.
+    // Until then the cluster uses the old root key and the node rejects the command.
     eventually("the new root key is announced", || {
         founders
             .output(1)

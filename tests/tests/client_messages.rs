@@ -1,6 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Messages to devices through the shipped program: queued over HTTP at one node, delivered over
-//! MQTT by another, settled by PUBACK, and never gone without a word.
+//! End-to-end tests of cloud-to-device messages: queued over HTTP on one node, delivered over MQTT by another, settled
+//! by PUBACK, and never dropped without feedback.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use holdfast_tests::clients::http::{TestHttpClient, TestHttpResponse};
 use holdfast_tests::clients::inbox::{InboxConnectOptions, InboxDevice, ReceivedMessage};
 use serde_json::{json, Value};
 
-/// A device of one test, and the ways to it.
+/// One test's device, with HTTP and MQTT helpers.
 struct Inbox {
     cluster: Arc<DevCluster>,
     http: TestHttpClient,
@@ -37,7 +37,7 @@ impl Inbox {
         self.http.send("POST", &self.path(""), &[], body.to_string())
     }
 
-    /// Queues messages under these ids, with themselves as payload.
+    /// Queues one message per id, with the id as payload.
     fn queue(&self, ids: &[&str]) {
         for id in ids {
             self.post(json!({"payload": id, "message_id": id})).expect(201);
@@ -57,7 +57,7 @@ impl Inbox {
         InboxDevice::subscribed(self.cluster.node(node).mqtt, &self.id, login)
     }
 
-    /// Waits until the device's feedback says this, as `id outcome deliveries`.
+    /// Waits until the device's feedback equals `expected`, formatted as `id outcome deliveries`.
     fn wait_for_feedback(&self, expected: &[&str]) {
         eventually(&format!("feedback {expected:?}"), || {
             let actual: Vec<String> = self.items("/feedback").iter().map(feedback).collect();
@@ -77,7 +77,11 @@ fn ids(items: &[Value]) -> Vec<&str> {
 
 fn take(mailbox: &mut InboxDevice, count: usize) -> Vec<ReceivedMessage> {
     (0..count)
-        .map(|_| mailbox.take().expect("a message, and not the end"))
+        .map(|_| {
+            mailbox
+                .take()
+                .expect("the connection closed before the message arrived")
+        })
         .collect()
 }
 
@@ -112,7 +116,7 @@ fn queued_messages_are_delivered_in_order() {
     assert_eq!(waiting[0]["payload"], json!({"open": true}));
     assert_eq!(waiting[0]["properties"], json!({"urgent": "yes"}));
 
-    // The queue is the device's: a clean session gets it as well, once it subscribes.
+    // The queue belongs to the device, so a clean session also receives it after subscribing.
     let mut mailbox = inbox.connect(
         2,
         InboxConnectOptions {
@@ -130,7 +134,7 @@ fn queued_messages_are_delivered_in_order() {
         let text = String::from_utf8_lossy(&received[0].properties).into_owned();
         assert!(text.contains(property), "{property} is missing in {text:?}");
     }
-    // Message Expiry Interval: at most what was asked for.
+    // Message Expiry Interval: at most the requested TTL.
     let at = received[0]
         .properties
         .iter()
@@ -145,17 +149,17 @@ fn queued_messages_are_delivered_in_order() {
     }
     inbox.wait_for_feedback(&["first completed 1", "second completed 1", "third completed 1"]);
     assert!(inbox.items("").is_empty());
-    // And while it is connected, at once.
+    // A connected device receives new messages immediately.
     inbox.queue(&["live"]);
     let live = take(&mut mailbox, 1);
     assert_eq!(names(&live), ["live"]);
     mailbox.acknowledge(&live[0]);
-    eventually("it is settled", || inbox.items("").is_empty().then_some(()));
+    eventually("the message is settled", || inbox.items("").is_empty().then_some(()));
     inbox.http.get(&inbox.path("/live")).problem(404);
 }
 
-/// MQTT: in one session what was not acknowledged comes again with DUP and its packet id; in a
-/// new session as if for the first time.
+/// Within an MQTT session, an unacknowledged message is redelivered with DUP and the same packet id. A new session
+/// receives it as a first delivery.
 #[test]
 fn unacknowledged_messages_are_redelivered_on_another_node() {
     let inbox = Inbox::new("again");
@@ -170,13 +174,13 @@ fn unacknowledged_messages_are_redelivered_on_another_node() {
     let again = take(&mut resumed, 1);
     assert_eq!((again[0].dup, again[0].packet_id), (true, first[1].packet_id));
     assert_eq!(names(&again), ["b"]);
-    // Left without an answer once more, and then a session of its own.
+    // Disconnect again without acknowledging, then start a clean session.
     resumed.disconnect();
     let mut clean_session = inbox.subscribed(3, InboxConnectOptions::CLEAN);
     let fresh = take(&mut clean_session, 1);
     assert_eq!((names(&fresh), fresh[0].dup), (vec!["b"], false));
     clean_session.acknowledge(&fresh[0]);
-    // The answer counts though the device leaves with it.
+    // The acknowledgement counts even if the device disconnects right after it.
     clean_session.disconnect();
     inbox.wait_for_feedback(&["a completed 1", "b completed 3"]);
 }
@@ -203,7 +207,7 @@ fn an_expired_message_is_a_dead_letter_and_can_be_replayed() {
     let replay = inbox.path("/dead/short/replay");
     let replayed = inbox.http.send("POST", &replay, &[], r#"{"ttl_secs":500}"#).expect(201);
     assert!(!replayed.header("x-holdfast-receipt").is_empty());
-    // Asked for twice, done once.
+    // Replay is idempotent.
     inbox.http.send("POST", &replay, &[], "").expect(200);
     assert_eq!(ids(&inbox.items("")), ["long", "short"]);
     assert!(inbox.items("/dead").is_empty());
@@ -226,7 +230,7 @@ fn full_queue_rejects_until_purged() {
     let problem = refused.problem(429);
     assert_eq!(problem["type"], "urn:holdfast:problem:message-queue-full");
     assert!(!refused.header("retry-after").is_empty());
-    // Page by page.
+    // Pagination.
     let page = inbox.http.get(&inbox.path("?limit=20")).expect(200).json();
     assert_eq!(page["items"].as_array().unwrap().len(), 20);
     let rest = inbox.items(&format!("?limit=100&cursor={}", page["next"]));
@@ -243,7 +247,7 @@ fn full_queue_rejects_until_purged() {
     let all = inbox.http.send("DELETE", &inbox.path(""), &[], "").expect(200).json();
     assert_eq!(all, json!({"purged": 50}));
     assert!(inbox.items("").is_empty());
-    // Fifty-one died, fifty are kept: the oldest gave way.
+    // Of 51 dead letters only 50 are retained; the oldest was evicted.
     let dead = inbox.items("/dead");
     assert_eq!(dead.len(), 50);
     assert!(dead
@@ -259,7 +263,7 @@ fn full_queue_rejects_until_purged() {
     assert_eq!(inbox.items("/feedback?after_seq=50").len(), 1);
 }
 
-/// A device that acknowledges nothing: a bounded window, and an end after ten deliveries.
+/// A device that never acknowledges gets at most its window, and each message is dead-lettered after ten deliveries.
 #[test]
 fn unacknowledged_deliveries_are_limited() {
     let inbox = Inbox::new("mute");
@@ -318,7 +322,7 @@ fn a_message_sent_twice_is_queued_once() {
         sent.expect(status);
     }
     assert_eq!(inbox.items("").len(), 2);
-    // Settled, it is still known.
+    // The id is still deduplicated after the message is settled.
     let mut mailbox = inbox.subscribed(2, InboxConnectOptions::CLEAN);
     for delivery in take(&mut mailbox, 2) {
         mailbox.acknowledge(&delivery);
@@ -328,7 +332,7 @@ fn a_message_sent_twice_is_queued_once() {
     assert_eq!((&late["state"], &late["repeated"]), (&json!("ended"), &json!(true)));
 }
 
-/// QoS 0: nothing to wait for, so sending settles.
+/// QoS 0 has no acknowledgement, so sending settles the message.
 #[test]
 fn a_subscription_at_qos_0_settles_by_sending() {
     let inbox = Inbox::new("qos0");
@@ -338,7 +342,7 @@ fn a_subscription_at_qos_0_settles_by_sending() {
     let received = take(&mut mailbox, 1);
     assert_eq!((names(&received), received[0].packet_id), (vec!["a"], 0));
     inbox.wait_for_feedback(&["a completed 1"]);
-    // What it did not subscribe to waits.
+    // A message that matches no subscription stays queued.
     inbox.queue(&["b"]);
     assert!(mailbox.is_quiet());
     assert_eq!(inbox.items("")[0]["delivery_count"], 0);

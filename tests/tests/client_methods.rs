@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Method calls through the shipped binary: from any node to a device on any node, at most once.
+//! End-to-end tests of method calls: delivered at most once, from any node to a device on any node.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -10,14 +10,14 @@ use holdfast_tests::clients::http::TestHttpResponse;
 use holdfast_tests::clients::raw::{packet, publish, subscribe, text, RawMqttClient};
 use serde_json::{json, Value};
 
-/// A connected device that listens for its methods.
+/// A connected device that handles method calls.
 struct MethodDevice {
     raw: RawMqttClient,
     version: u8,
     id: String,
 }
 
-/// A call as the device got it.
+/// A call as received by the device.
 #[derive(Debug)]
 struct ReceivedCall {
     name: String,
@@ -77,14 +77,14 @@ impl MethodDevice {
         }
     }
 
-    /// Answers with QoS 1 and waits for the PUBACK, so that the node has seen it.
+    /// Responds with QoS 1 and waits for the PUBACK, so the node has processed the response.
     fn respond(&mut self, rid: &str, body: &str) {
         let topic = format!("devices/{}/methods/res/{rid}", self.id);
         self.raw.send(&publish(self.version, topic, 3, false, body.as_bytes()));
         assert_eq!(self.raw.puback(3), 0);
     }
 
-    /// Answers with correlation data in MQTT 5, QoS 0.
+    /// Responds with MQTT 5 correlation data at QoS 0.
     fn respond_correlated(&mut self, topic: &str, correlation: &[u8], body: &str) {
         let properties = [&[0x09][..], &text(correlation)].concat();
         let mut bytes = text(topic);
@@ -95,7 +95,7 @@ impl MethodDevice {
     }
 }
 
-/// A text or binary property of a publish that holds only such.
+/// Extracts a string or binary property. All properties of the publish must be of those types.
 fn property(mut properties: &[u8], property_id: u8) -> Vec<u8> {
     while let [id, high, low, rest @ ..] = properties {
         let length = usize::from(u16::from_be_bytes([*high, *low]));
@@ -112,7 +112,7 @@ fn invoke(cluster: &DevCluster, node: usize, device: &str, name: &str, body: &Va
     cluster.http(node).send("POST", &path, &[], body.to_string())
 }
 
-/// Calls from a thread of its own, because the device has to answer meanwhile.
+/// Invokes the method on a separate thread, so that the test can respond as the device.
 fn spawn_call(cluster: &Arc<DevCluster>, node: usize, device: &str, body: Value) -> JoinHandle<TestHttpResponse> {
     let (cluster, device) = (cluster.clone(), device.to_owned());
     std::thread::spawn(move || invoke(&cluster, node, &device, "blink", &body))
@@ -122,7 +122,7 @@ fn ignored_responses(cluster: &DevCluster, node: usize) -> f64 {
     cluster.http(node).metric("holdfast_mqtt_method_answers_ignored_total")
 }
 
-/// The problem's name.
+/// Returns the last segment of the problem type.
 fn problem(response: &TestHttpResponse, status: u16) -> String {
     let problem = response.problem(status);
     problem["type"].as_str().unwrap().rsplit(':').next().unwrap().to_owned()
@@ -149,7 +149,7 @@ fn calls_work_between_any_nodes() {
     }
 }
 
-/// MQTT 5: the response topic leads back, and so does the correlation data alone.
+/// MQTT 5: a response is matched by its correlation data, with or without the given response topic.
 #[test]
 fn correlation_data_matches_response_to_call() {
     let cluster = DevCluster::shared(3);
@@ -162,7 +162,7 @@ fn correlation_data_matches_response_to_call() {
         assert_eq!(topic, format!("devices/correlated/methods/res/{}", call.rid));
         let before = ignored_responses(&cluster, 1);
         device.respond_correlated(&topic, b"another", r#"{"status":500}"#);
-        eventually("an answer to nothing is counted", || {
+        eventually("the unmatched response is counted", || {
             (ignored_responses(&cluster, 1) > before).then_some(())
         });
         let to = if own_topic {
@@ -178,7 +178,7 @@ fn correlation_data_matches_response_to_call() {
     }
 }
 
-/// Each way not to be sent says so, and none is "unknown".
+/// Each reason for not sending a call has its own error, and none is "unknown".
 #[test]
 fn undeliverable_calls_fail_before_sending() {
     let cluster = DevCluster::shared(3);
@@ -218,7 +218,7 @@ fn undeliverable_calls_fail_before_sending() {
     );
 }
 
-/// Sent once; unanswered it is unknown, and what comes later, or answers nothing, is counted.
+/// A call is sent once. Without a response its outcome is unknown; late and unmatched responses are counted.
 #[test]
 fn a_call_is_sent_once_and_answered_once() {
     let cluster = DevCluster::shared(3);
@@ -228,7 +228,11 @@ fn a_call_is_sent_once_and_answered_once() {
     assert_eq!(problem(&caller.join().unwrap(), 504), "unknown");
     let before = ignored_responses(&cluster, 2);
     device.respond(&first.rid, r#"{"status":200}"#);
-    assert_eq!(ignored_responses(&cluster, 2), before + 1.0, "a late answer");
+    assert_eq!(
+        ignored_responses(&cluster, 2),
+        before + 1.0,
+        "the late response should be counted as ignored"
+    );
 
     // The next packet is the next call: the first was not sent again.
     let caller = spawn_call(&cluster, 3, "slow", json!({ "payload": 2 }));
@@ -250,7 +254,7 @@ fn a_call_is_sent_once_and_answered_once() {
     }
 }
 
-/// A session that ends takes its calls with it; the next one does not answer them.
+/// Pending calls end with their session, and the next session cannot respond to them.
 #[test]
 fn a_takeover_ends_calls_as_unknown() {
     let cluster = DevCluster::shared(3);
@@ -314,8 +318,8 @@ fn cli_invokes_a_method() {
     assert_eq!(code, 64);
 }
 
-/// The node that holds the connection dies with a call on its way: unknown, and told at once
-/// rather than at the timeout. The device comes back elsewhere and is called there.
+/// If the device's node is killed during a call, the caller gets "unknown" immediately instead of at the timeout. The
+/// device can be called again after it reconnects to another node.
 #[test]
 fn node_failure_ends_pending_calls() {
     let cluster = Arc::new(DevCluster::up(3));
@@ -324,7 +328,7 @@ fn node_failure_ends_pending_calls() {
     device.call();
     cluster.kill(2);
     assert_eq!(problem(&caller.join().unwrap(), 504), "unknown");
-    let mut device = eventually("the device connects elsewhere", || {
+    let mut device = eventually("the device reconnects to another node", || {
         std::panic::catch_unwind(|| MethodDevice::subscribed(&cluster, 3, 4, "lost")).ok()
     });
     let caller = spawn_call(&cluster, 1, "lost", json!({ "timeout_ms": 30_000 }));

@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! `mosquitto_pub` and `mosquitto_sub`, as Debian packs them, against three nodes.
+//! Tests Debian's `mosquitto_pub` and `mosquitto_sub` against three nodes.
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use serde_json::json;
 const VERSIONS: [&str; 2] = ["mqttv311", "mqttv5"];
 
 fn client(program: &str, node: SocketAddr, version: &str, id: &str) -> Command {
-    // By the line, or a line that is waited for would stay in the program's buffer.
+    // Force line buffering; otherwise an awaited line could stay in the client's buffer.
     let mut command = Command::new(tools::require("stdbuf", "coreutils"));
     command.arg("-oL").arg(tools::require(program, "mosquitto-clients"));
     let (host, port) = (node.ip().to_string(), node.port().to_string());
@@ -33,7 +33,7 @@ struct MosquittoSubscriber {
 }
 
 impl MosquittoSubscriber {
-    /// Returns once the broker has granted what is asked for.
+    /// Returns once the subscription is granted.
     fn start(mut command: Command) -> Self {
         let mut child = command
             .arg("-d")
@@ -54,7 +54,7 @@ impl MosquittoSubscriber {
         subscriber
     }
 
-    /// The next line that holds `part`.
+    /// Returns the next line that contains `part`.
     fn line_with(&self, part: &str) -> String {
         loop {
             let line = self
@@ -115,7 +115,7 @@ fn published_telemetry_is_read_back_with_curl() {
     }
 }
 
-/// MQTT 5 properties arrive where the API shows them; a message id is stored once.
+/// MQTT 5 properties appear in the API, and a repeated message id is stored once.
 #[test]
 fn properties_of_mqtt_5_are_kept_and_a_message_id_is_stored_once() {
     let cluster = DevCluster::shared(3);
@@ -152,12 +152,12 @@ fn properties_of_mqtt_5_are_kept_and_a_message_id_is_stored_once() {
     assert_eq!(items[0]["message_id"], "m-1");
 }
 
-/// A foreign topic, a foreign tree and QoS 2 get the protocol's own answer.
+/// Other devices' topics and QoS 2 are rejected with MQTT reason codes.
 #[test]
 fn violations_are_rejected_with_mqtt_codes() {
     let cluster = DevCluster::shared(3);
     let node = cluster.node(1).mqtt;
-    // The program prints the reason, and ends with 0 all the same; what counts is that nothing is stored.
+    // The client prints the reason but exits with 0, so check that nothing was stored.
     let (_, printed) = exit_and_output(&publish(
         node,
         "mqttv5",
@@ -234,7 +234,7 @@ fn desired_changes_reach_a_subscriber_at_another_node() {
     }
 }
 
-/// A will is recorded when the connection breaks, and not when it ends properly.
+/// A will is recorded when the connection is lost, but not after a clean disconnect.
 #[test]
 fn will_is_recorded_only_on_connection_loss() {
     let cluster = DevCluster::shared(3);
@@ -262,7 +262,7 @@ fn will_is_recorded_only_on_connection_loss() {
         let filter = format!("devices/{id}/#");
         command.args(will).args(["-t", &filter]);
         let mut subscriber = MosquittoSubscriber::start(command);
-        assert_eq!(http.telemetry(&id).len(), 1, "no will after a proper end");
+        assert_eq!(http.telemetry(&id).len(), 1, "no will after a clean disconnect");
         subscriber.kill();
         let items = eventually("the will is recorded", || {
             let items = http.telemetry(&id);
@@ -276,8 +276,7 @@ fn will_is_recorded_only_on_connection_loss() {
     }
 }
 
-/// A session that is to persist keeps its subscriptions, also when the client comes to another
-/// node and subscribes to nothing again.
+/// A persistent session keeps its subscriptions when the client reconnects to another node without resubscribing.
 #[test]
 fn persistent_session_keeps_its_subscriptions_across_nodes() {
     let cluster = DevCluster::shared(3);
@@ -294,7 +293,7 @@ fn persistent_session_keeps_its_subscriptions_across_nodes() {
                 .unwrap(),
         );
         assert_eq!(code, 0, "{printed}");
-        // The program insists on a subscription of its own; another one than the one that is to be kept.
+        // `mosquitto_sub` requires a filter, so use one that differs from the persisted subscription.
         let other = format!("devices/{id}/nothing");
         let mut command = client("mosquitto_sub", file.nodes[1].mqtt, version, &id);
         command.args(&keep).args(["-q", "1", "-t", &other]);
@@ -305,7 +304,7 @@ fn persistent_session_keeps_its_subscriptions_across_nodes() {
     }
 }
 
-/// The newer connection takes over, whichever node it comes to, and the older one ends.
+/// A newer connection on any node takes over, and the older one is closed.
 #[test]
 fn newer_connection_takes_over() {
     let cluster = DevCluster::shared(3);
@@ -321,8 +320,8 @@ fn newer_connection_takes_over() {
         for (older, newer) in [(0, 0), (0, 1)] {
             let first = subscribe(older);
             let second = subscribe(newer);
-            // In 3.1.1 the client sees the end of the connection only, and comes back: each takes over
-            // from the other, as real clients do. What is told is that the first one did not stay.
+            // In 3.1.1 the client sees only a closed connection and reconnects, so the two keep taking over from each
+            // other. The reconnect shows that the first one was disconnected.
             if version == "mqttv5" {
                 first.line_with("DISCONNECT");
             } else {

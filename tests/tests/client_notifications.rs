@@ -4,7 +4,7 @@
 use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
 use holdfast_tests::clients::{lab, python};
 
-/// A line `holdfast ARGS` of the script runs that command, and leaves its exit code and output in `command.txt`.
+/// When the script prints `holdfast ARGS`, runs that command and writes its exit code and output to `command.txt`.
 #[track_caller]
 fn run_scenario(name: &str) {
     let cluster = DevCluster::up(1);

@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Devices written with paho-mqtt, in 3.1.1 and 5, against three nodes. What they assert is in
+//! Tests paho-mqtt devices over MQTT 3.1.1 and 5 against three nodes. The assertions are in
 //! `tests/python/paho_device.py`.
 
 use holdfast_tests::clients::dev::DevCluster;
@@ -24,20 +24,20 @@ fn in_flight_window_is_acknowledged_in_order() {
     scenario("window:5");
 }
 
-/// Get, reported and desired, as the design writes them.
+/// Covers twin get, reported updates and desired updates.
 #[test]
 fn twin_is_one_document_for_device_and_operator() {
     scenario("twin:3");
     scenario("twin:5");
 }
 
-/// Refusals come with the protocol's own reason codes.
+/// Rejections use the standard MQTT reason codes.
 #[test]
 fn rejections_use_mqtt_reason_codes() {
     scenario("reasons");
 }
 
-/// MQTT over WebSocket, on every path that is understood.
+/// MQTT over WebSocket, on every supported path.
 #[test]
 fn devices_connect_over_websocket() {
     scenario("websocket:3");
@@ -50,22 +50,22 @@ fn mqtt5_properties_are_honoured() {
     scenario("mqtt5");
 }
 
-/// Wills are recorded after an abrupt end only.
+/// Wills are recorded only when the connection is lost.
 #[test]
 fn wills_are_recorded() {
     scenario("wills:3");
     scenario("wills:5");
 }
 
-/// Message ids, ours and Azure's, are stored once.
+/// Both native and Azure message ids are deduplicated.
 #[test]
 fn message_ids_are_stored_once() {
     scenario("ids:3");
     scenario("ids:5");
 }
 
-/// A device whose node is killed goes on at another one: nothing acknowledged is lost, nothing is
-/// stored twice, the order holds. On a cluster of its own, for the others must not notice.
+/// A device fails over to another node without losing, duplicating or reordering acknowledged messages. Uses a
+/// dedicated cluster so that other tests are unaffected.
 #[test]
 fn device_survives_node_failure() {
     let cluster = DevCluster::up(3);

@@ -1,6 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! The port between nodes, as a stranger sees it: everything but a peer is closed, and the cluster
-//! goes on.
+//! Tests the peer port: connections from anything but a cluster member are closed, and the cluster keeps serving.
 
 use std::fs;
 use std::io::Write;
@@ -11,7 +10,7 @@ use holdfast_tests::clients::dev::{binary, exit_and_output, holdfast, DevCluster
 use holdfast_tests::clients::raw::RawMqttClient;
 use holdfast_tests::clients::{eventually, tools};
 
-/// What nodes of today say; see `cluster::transport::hello`.
+/// Current peer protocol version; see `cluster::transport::hello`.
 const VERSION: u16 = 4 + actors::level::Level::MAX_SUPPORTED.0;
 
 /// `magic 8 | version u16 | tag u8 | len u16 | body`, as in `cluster::transport::hello`.
@@ -38,8 +37,8 @@ fn hello(cluster_id: &str, node: u64) -> Vec<u8> {
     handshake(VERSION, 1, body.len() as u16, &body)
 }
 
-/// Garbage, other protocols, wrong versions, foreign clusters, frames without a handshake: closed,
-/// bounded in memory, and the cluster serves.
+/// Garbage, other protocols, wrong versions, other clusters and frames without a handshake are closed with bounded
+/// memory use, while the cluster keeps serving.
 #[test]
 fn invalid_peer_connections_are_closed() {
     let cluster = DevCluster::shared(3);
@@ -74,18 +73,18 @@ fn invalid_peer_connections_are_closed() {
     ];
     let node_2 = PeerClientCert::of_node(&cluster, 2);
     for (name, bytes) in &rows {
-        // Also from somebody who has a node's certificate, and does not know the secret.
+        // Also send it as a client that has a node certificate but not the cluster secret.
         let reply = node_2.exchange(&cluster, 1, bytes);
-        assert!(reply.len() < 4096, "{name} over TLS: {} bytes of answer", reply.len());
+        assert!(reply.len() < 4096, "{name} over TLS: {} response bytes", reply.len());
         let mut raw = RawMqttClient::open(peer);
         raw.send(bytes);
         if name.starts_with("truncated") {
             raw.finish();
         }
         let reply = raw.until_closed();
-        assert!(reply.len() < 4096, "{name}: {} bytes of answer", reply.len());
+        assert!(reply.len() < 4096, "{name}: {} response bytes", reply.len());
     }
-    // Many at once that say nothing: the others still get through.
+    // Many idle connections do not block real peers.
     let idle: Vec<_> = (0..200).map(|_| RawMqttClient::open(peer)).collect();
     let http = cluster.http(2);
     for n in 0..32 {
@@ -101,7 +100,7 @@ fn invalid_peer_connections_are_closed() {
     cluster.assert_no_panic();
 }
 
-/// Refused strangers are counted by reason, where dashboards look.
+/// Rejected connections are counted in a metric, by reason.
 #[test]
 fn rejected_connections_are_counted() {
     let cluster = DevCluster::shared(3);
@@ -111,7 +110,7 @@ fn rejected_connections_are_counted() {
         raw.send(b"GET / HTTP/1.1\r\n\r\n");
         raw.until_closed();
     }
-    eventually("five are counted", || {
+    eventually("five rejections are counted", || {
         (http.metric("holdfast_peer_rejected_total{") >= 5.0).then_some(())
     });
 }
@@ -131,7 +130,7 @@ impl PeerClientCert {
         }
     }
 
-    /// Of the CA in `ca`, made by the program itself.
+    /// Issues a certificate from the CA in `ca` with `holdfast cert issue`.
     fn issued(ca: &Path, out: &Path, subject_args: &[&str], stem: &str) -> Self {
         let (ca, to) = (ca.to_str().unwrap(), out.to_str().unwrap());
         let issue = [&["cert", "issue", "--dir", ca, "--out", to][..], subject_args].concat();
@@ -145,7 +144,7 @@ impl PeerClientCert {
         cert
     }
 
-    /// Says `bytes` to a node over TLS, then nothing more. Returns what it said until it had enough.
+    /// Sends `bytes` to a node over TLS and returns everything received until the node closes the connection.
     fn exchange(&self, cluster: &DevCluster, id: usize, bytes: &[u8]) -> Vec<u8> {
         client(
             cluster,
@@ -167,7 +166,7 @@ fn client(cluster: &DevCluster, id: usize, arguments: &[&Path], bytes: &[u8]) ->
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     let mut client = client.spawn().unwrap();
-    // It may be gone before it has read all.
+    // The client may exit before it has read all input.
     let _ = client.stdin.take().unwrap().write_all(bytes);
     client.wait_with_output().unwrap().stdout
 }
@@ -178,8 +177,7 @@ fn rejected_certificates(cluster: &DevCluster, id: usize) -> f64 {
         .metric("holdfast_peer_rejected_total{reason=\"certificate\"}")
 }
 
-/// Attack list 70: nobody comes in without the certificate of a node of this cluster, and it is
-/// the one of the node he says he is.
+/// Attack list item 70: the peer port requires a node certificate of this cluster that matches the claimed node id.
 #[test]
 fn peer_port_requires_matching_node_certificate() {
     let cluster = DevCluster::shared(3);
@@ -205,34 +203,39 @@ fn peer_port_requires_matching_node_certificate() {
     let foreign = PeerClientCert::issued(&other, dir.path(), &foreign, "node-2");
     let rows: [(&str, &dyn Fn()); 4] = [
         ("none", &|| drop(client(&cluster, 1, &[], &as_node_2))),
-        ("a device's", &|| drop(device.exchange(&cluster, 1, &as_node_2))),
-        ("another cluster's node 2", &|| {
+        ("a device certificate is rejected", &|| {
+            drop(device.exchange(&cluster, 1, &as_node_2))
+        }),
+        ("another cluster's node certificate is rejected", &|| {
             drop(foreign.exchange(&cluster, 1, &as_node_2))
         }),
-        ("node 3's, for a caller that says it is node 2", &|| {
-            drop(PeerClientCert::of_node(&cluster, 3).exchange(&cluster, 1, &as_node_2));
-        }),
+        (
+            "node 3's certificate is rejected for a client that claims to be node 2",
+            &|| {
+                drop(PeerClientCert::of_node(&cluster, 3).exchange(&cluster, 1, &as_node_2));
+            },
+        ),
     ];
     for (case, call) in rows {
         let before = rejected_certificates(&cluster, 1);
         call();
         eventually(case, || (rejected_certificates(&cluster, 1) > before).then_some(()));
     }
-    // With node 2's own one is heard, and has the secret to prove.
+    // With node 2's certificate the handshake proceeds to the proof of the cluster secret.
     let before = rejected_certificates(&cluster, 1);
     let reply = PeerClientCert::of_node(&cluster, 2).exchange(&cluster, 1, &as_node_2);
     assert!(reply.starts_with(b"HFPEER\r\n"), "{reply:?}");
     assert!(
         rejected_certificates(&cluster, 1) <= before,
-        "it was refused for its certificate"
+        "a valid certificate was rejected"
     );
     let http = cluster.http(1);
-    eventually("its peers are still there", || {
+    eventually("the peers are still connected", || {
         (http.metric("holdfast_peer_connected{") >= 2.0).then_some(())
     });
 }
 
-/// Starts a node that has ended, with the mode in which it speaks to the others.
+/// Restarts a node with the given peer TLS mode.
 fn restart(cluster: &DevCluster, id: usize, mode: &str) {
     cluster.kill(id);
     let mut start = Command::new(binary());
@@ -252,13 +255,12 @@ fn restart(cluster: &DevCluster, id: usize, mode: &str) {
     assert!(written.status < 300, "{}", String::from_utf8_lossy(&written.body));
 }
 
-/// A cluster without TLS between its nodes gets it node by node and goes on; at the end a node
-/// without it is left out.
+/// Enables peer TLS with rolling restarts while the cluster keeps serving. Afterwards a node without TLS is rejected.
 #[test]
 fn peer_tls_is_enabled_by_rolling_restart() {
     let cluster = DevCluster::up(3);
     for mode in ["off", "accept", "require"] {
-        // From `require` to `off` there is no way while others run.
+        // Switching from `require` to `off` needs a full restart.
         if mode == "off" {
             (1..=3).for_each(|id| cluster.kill(id));
             let mut up = Command::new(binary());
@@ -286,14 +288,14 @@ fn peer_tls_is_enabled_by_rolling_restart() {
         .stdout(Stdio::null())
         .stderr(Stdio::null());
     let mut plain = plain.spawn().unwrap();
-    eventually("it is refused", || (magic(1) > before).then_some(()));
+    eventually("the plaintext node is rejected", || (magic(1) > before).then_some(()));
     plain.kill().unwrap();
     plain.wait().unwrap();
     cluster.assert_no_panic();
 }
 
-/// The whole drill of the documentation: another root, with two trusted meanwhile, and at the end
-/// each node is restarted, so that every connection has met the new certificates.
+/// Follows the documented CA rotation, during which both roots are trusted. Each node is then restarted so that every
+/// connection uses the new certificates.
 #[test]
 fn peer_ca_is_rotated_online() {
     let cluster = DevCluster::up(3);
@@ -337,7 +339,7 @@ fn peer_ca_is_rotated_online() {
     for id in 1..=3 {
         restart(&cluster, id, "require");
     }
-    // Trusted until the rotation is finished; not afterwards.
+    // The old root is trusted only until the rotation is finished.
     let before = rejected_certificates(&cluster, 1);
     let id = fs::read_to_string(cluster.path().join("cluster.json")).unwrap();
     let id: serde_json::Value = serde_json::from_str(&id).unwrap();
@@ -346,7 +348,7 @@ fn peer_ca_is_rotated_online() {
     cert(&["rotate", "--finish"]);
     reload();
     old_cert.exchange(&cluster, 1, &as_node_2);
-    eventually("the former root's certificate is refused", || {
+    eventually("the old root's certificate is rejected", || {
         (rejected_certificates(&cluster, 1) > before).then_some(())
     });
     for id in 1..=3 {

@@ -1,7 +1,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Bad MQTT input over real sockets on the shipped binary.
+//! Sends invalid MQTT input over real sockets to the built binary.
 //!
-//! After each kind of abuse a good client is served, memory is bounded and no log speaks of a panic.
+//! Each test then checks that a valid client is served, memory use is bounded and no panic was logged.
 
 use std::sync::Arc;
 
@@ -9,11 +9,11 @@ use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::raw::{connect, packet, publish, publish_with, subscribe, text, RawMqttClient};
 
-/// What a node of no load may grow by under all of this. Far above what the bounds allow one
-/// client, far below what the input would take if it were kept.
+/// Allowed growth of an idle node's resident memory: well above the limits for one client, and well below what
+/// retaining the input would take.
 const GROWTH_BYTES_MAX: u64 = 192 << 20;
 
-/// A node under abuse; what must hold afterwards is checked at the end.
+/// A node that receives invalid input, with its memory baseline for the final check.
 struct BadInputFixture {
     cluster: Arc<DevCluster>,
     resident_before: u64,
@@ -53,7 +53,7 @@ impl BadInputFixture {
         let grown = self.cluster.resident_bytes(1).saturating_sub(self.resident_before);
         assert!(
             grown < GROWTH_BYTES_MAX,
-            "{}: {grown} bytes more are resident",
+            "{}: resident memory grew by {grown} bytes",
             self.name
         );
         self.cluster.assert_no_panic();
@@ -61,10 +61,10 @@ impl BadInputFixture {
     }
 }
 
-/// A name, what is sent, and the exact answer where there is one.
+/// Case name, input, and the exact expected response if there is one.
 type FirstPacket = (&'static str, Vec<u8>, Option<Vec<u8>>);
 
-/// What is not a CONNECT, or a bad one: closed without a word, or with a CONNACK that says why.
+/// A first packet that is not a valid CONNECT closes the connection, either silently or with a CONNACK reason code.
 #[test]
 fn invalid_first_packets_are_rejected() {
     let fixture = BadInputFixture::new("first");
@@ -110,7 +110,7 @@ fn invalid_first_packets_are_rejected() {
         ("empty CONNECT", packet(0x10, &[]), None),
         ("length of five bytes", vec![0x10, 0xff, 0xff, 0xff, 0xff, 0x01], None),
         (
-            "256 MiB before anything is known",
+            "256 MiB before authentication",
             vec![0x10, 0xff, 0xff, 0xff, 0x7f],
             None,
         ),
@@ -119,7 +119,7 @@ fn invalid_first_packets_are_rejected() {
         ("slash in the id", id(b"a/b"), connack3(2)),
         ("wildcard in the id", id(b"a+"), connack3(2)),
         ("no id", id(b""), None),
-        ("id of 129", id(&[b'a'; 129]), connack3(2)),
+        ("129-byte id", id(&[b'a'; 129]), connack3(2)),
     ];
     for (name, bytes, expected) in rows {
         let mut raw = fixture.open();
@@ -147,7 +147,7 @@ fn invalid_first_packets_are_rejected() {
     fixture.assert_still_serving();
 }
 
-/// 256 MiB announced before authentication: refused from the header, whatever follows.
+/// A CONNECT that declares 256 MiB is rejected from its header alone.
 #[test]
 fn huge_connect_is_refused_before_it_is_read() {
     let fixture = BadInputFixture::new("huge");
@@ -163,7 +163,7 @@ fn huge_connect_is_refused_before_it_is_read() {
     fixture.assert_still_serving();
 }
 
-/// One bad packet on a live MQTT 5 connection, and the reason its DISCONNECT gives.
+/// An invalid packet on an MQTT 5 connection causes a DISCONNECT with the matching reason code.
 #[test]
 fn violations_end_the_connection_with_their_reason() {
     let fixture = BadInputFixture::new("violation");
@@ -216,11 +216,7 @@ fn violations_end_the_connection_with_their_reason() {
         ),
         ("subscription identifier 0", packet(0x82, &identified), 0x81),
         ("topic alias 0", packet(0x32, &no_alias), 0x94),
-        (
-            "topic alias that stands for nothing",
-            packet(0x32, &unknown_alias),
-            0x82,
-        ),
+        ("undefined topic alias", packet(0x32, &unknown_alias), 0x82),
         ("PINGREQ with a body", packet(0xc0, &[1]), 0x81),
         ("AUTH", packet(0xf0, &[0x18, 0]), 0x82),
     ];
@@ -235,7 +231,7 @@ fn violations_end_the_connection_with_their_reason() {
     fixture.assert_still_serving();
 }
 
-/// 3.1.1 has no words for it: the connection is closed, and nothing was acknowledged.
+/// MQTT 3.1.1 has no reason codes, so the connection is closed without an acknowledgement.
 #[test]
 fn violations_close_a_311_connection() {
     let fixture = BadInputFixture::new("violation3");
@@ -258,7 +254,7 @@ fn violations_close_a_311_connection() {
     fixture.assert_still_serving();
 }
 
-/// A foreign or unknown topic is refused in its PUBACK, in turn, and the connection stays.
+/// Another device's topic or an unknown topic is rejected in the PUBACK, in order, and the connection stays open.
 #[test]
 fn foreign_topics_are_refused_and_the_connection_stays() {
     let fixture = BadInputFixture::new("foreign");
@@ -277,12 +273,12 @@ fn foreign_topics_are_refused_and_the_connection_stays() {
         assert_eq!(raw.puback(packet_id), code, "{topic}");
     }
     let rows = fixture.cluster.http(1).telemetry("foreign");
-    assert_eq!(rows.len(), 2, "only what was acknowledged is stored");
+    assert_eq!(rows.len(), 2, "only accepted messages should be stored");
     fixture.assert_still_serving();
 }
 
-/// A packet id that is in use: the same packet is answered, another one is an offence or is
-/// stored as a message of its own once the first was answered. Nothing is lost, nothing crashes.
+/// Reusing an in-flight packet id for another message is either a protocol error or, if the first was already
+/// acknowledged, a new message. No acknowledged message is lost.
 #[test]
 fn packet_id_reuse_never_loses_a_message() {
     let fixture = BadInputFixture::new("reuse");
@@ -312,7 +308,7 @@ fn packet_id_reuse_never_loses_a_message() {
     fixture.assert_still_serving();
 }
 
-/// 10,000 user properties are refused, 65 too; 64 are fine.
+/// 64 user properties are accepted; 65 and 10,000 are rejected.
 #[test]
 fn user_properties_are_bounded() {
     let fixture = BadInputFixture::new("properties");
@@ -325,8 +321,7 @@ fn user_properties_are_bounded() {
     fixture.assert_still_serving();
 }
 
-/// More unacknowledged publishes than the announced receive maximum: disconnected with 0x93, or
-/// served as fast as they come.
+/// A client that exceeds the receive maximum is disconnected with 0x93, unless the server keeps up.
 #[test]
 fn receive_maximum_is_enforced() {
     let fixture = BadInputFixture::new("window");
@@ -365,11 +360,11 @@ fn never_acknowledging_subscriber_is_bounded() {
         http.send("PATCH", "/api/v1/devices/unacked/twin/desired", &[], body)
             .expect(200);
     }
-    // The connection answers a ping behind at most a window of downlinks.
+    // At most one window of downlinks precedes the PINGRESP.
     raw.send(&packet(0xc0, &[]));
     let mut received = 0;
     loop {
-        match raw.next_packet().expect("the connection stays") {
+        match raw.next_packet().expect("the connection should stay open") {
             (0xd0, _) => break,
             (first, _) => {
                 assert_eq!(first & 0xf6, 0x32, "a first send with QoS 1");
@@ -379,11 +374,12 @@ fn never_acknowledging_subscriber_is_bounded() {
     }
     assert!((1..=16).contains(&received), "{received} downlinks in flight");
     raw.send(&publish(5, fixture.topic(), 9, false, b"1"));
-    assert_eq!(raw.puback(9), 0, "its own publishes go on");
+    assert_eq!(raw.puback(9), 0, "the device should still be able to publish");
     fixture.assert_still_serving();
 }
 
-/// Who asks and never reads is not read from; memory stays bounded, and it is closed in the end.
+/// The server stops reading from a client that never reads its responses, keeps memory bounded, and eventually closes
+/// it.
 #[test]
 fn slow_reader_is_throttled_and_closed() {
     let fixture = BadInputFixture::new("slow");
@@ -396,10 +392,10 @@ fn slow_reader_is_throttled_and_closed() {
         .expect(200);
     let request = packet(0x30, &[text("devices/slow/twin/get/1"), vec![0]].concat());
     let requests: Vec<u8> = request.iter().copied().cycle().take(request.len() * 1000).collect();
-    // Gigabytes of answers would pile up if nothing held it back; the socket stops taking requests.
+    // Without backpressure, gigabytes of responses would be buffered. The socket must stop accepting requests.
     raw.set_write_timeout(std::time::Duration::from_secs(2));
     let thousands = (0..10_000).take_while(|_| raw.try_send(&requests)).count();
-    assert!(thousands < 10_000, "the server reads on and on");
+    assert!(thousands < 10_000, "the server applied no backpressure");
     assert!(
         fixture
             .cluster
@@ -415,7 +411,7 @@ fn slow_reader_is_throttled_and_closed() {
     fixture.assert_still_serving();
 }
 
-/// A half-open socket goes away after one and a half keep-alives, and its will is recorded.
+/// A half-open connection is closed after 1.5 keep-alive intervals.
 #[test]
 fn silent_client_is_closed_after_its_keep_alive() {
     let fixture = BadInputFixture::new("silent");
@@ -436,8 +432,8 @@ fn silent_client_is_closed_after_its_keep_alive() {
     fixture.assert_still_serving();
 }
 
-/// Each packet type cut after every byte, and with each byte damaged: it is understood, refused or
-/// waited for, and nobody else notices.
+/// Truncates and corrupts every packet type at each byte. The server accepts, rejects or waits for the packet, and
+/// other clients are unaffected.
 #[test]
 fn truncated_and_corrupt_packets_are_harmless() {
     let fixture = BadInputFixture::new("mangled");
@@ -470,12 +466,12 @@ fn truncated_and_corrupt_packets_are_harmless() {
         ];
         for good in &packets {
             for at in 0..good.len() {
-                // Cut: the client goes away in the middle of a packet.
+                // Truncated: the client disconnects in the middle of a packet.
                 let mut cut = fixture.connected(version, &id);
                 cut.send(&good[..at]);
                 cut.finish();
                 cut.until_closed();
-                // Damaged: at most one more packet may be needed until the server has decided.
+                // Corrupted: the server may need more input to decide, so close the write side.
                 let mut corrupted = good.clone();
                 corrupted[at] ^= 0x55;
                 let mut raw = fixture.connected(version, &id);
@@ -490,13 +486,16 @@ fn truncated_and_corrupt_packets_are_harmless() {
             let mut raw = fixture.open();
             raw.send(&good[..at]);
             raw.finish();
-            assert!(raw.until_closed().is_empty(), "half a CONNECT is not answered");
+            assert!(
+                raw.until_closed().is_empty(),
+                "a partial CONNECT should get no response"
+            );
         }
     }
     fixture.assert_still_serving();
 }
 
-/// Connections that never finish their CONNECT are closed, and do not keep others out.
+/// Connections that never finish their CONNECT are closed and do not block other clients.
 #[test]
 fn partial_connect_times_out() {
     let fixture = BadInputFixture::new("half");

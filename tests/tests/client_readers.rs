@@ -1,5 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Back ends read what all devices send over MQTT. What they assert is in `tests/python/mqtt_reader.py`.
+//! Tests applications that consume all devices' messages over MQTT. The assertions are in
+//! `tests/python/mqtt_reader.py`.
 
 use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::python;
@@ -8,7 +9,7 @@ fn scenario(name: &str) {
     run_scenario(&DevCluster::shared(3), name);
 }
 
-/// On a cluster of its own: nodes die.
+/// Uses a dedicated cluster, because the scenario kills nodes.
 fn scenario_with_faults(name: &str) {
     run_scenario(&DevCluster::up(3), name);
 }
@@ -29,7 +30,7 @@ fn session_resumes_at_its_offset() {
     scenario("session");
 }
 
-/// One of three members goes, and two nodes die: nothing acknowledged is missing.
+/// One of three members leaves and two nodes are killed; no acknowledged message is missed.
 #[test]
 fn shared_subscription_misses_nothing_on_failures() {
     scenario_with_faults("shared");

@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Routes send records of the feeds to real destinations. What the scenarios assert is in `tests/python/routes.py`.
+//! Tests routes that deliver feed records to real destinations. The assertions are in `tests/python/routes.py`.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
@@ -8,7 +8,7 @@ use holdfast_tests::clients::dev::{exit_and_output, free_ports, holdfast, DevClu
 use holdfast_tests::clients::python;
 use serde_json::json;
 
-/// On a cluster of its own: nodes die, and their configurations change.
+/// Uses a dedicated cluster, because the scenarios kill and reconfigure nodes.
 #[track_caller]
 fn run_scenario(name: &str) {
     let cluster = DevCluster::up(3);
@@ -31,7 +31,7 @@ fn kafka_route_survives_node_failures() {
     run_scenario("kafka");
 }
 
-/// And one record that is refused for good holds up nothing behind it.
+/// Also checks that a permanently rejected record does not block later ones.
 #[test]
 fn a_route_sends_what_its_condition_selects() {
     run_scenario("selected");
@@ -74,12 +74,12 @@ fn added_partitions_move_a_device_once() {
     run_failure_scenario(1, "more_partitions");
 }
 
-/// Mistakes are named, others' destinations are not, and what was there before a reload is gone after it.
+/// Errors name the invalid field without revealing other tenants' destinations, and a reload can remove a destination.
 #[test]
 fn invalid_routes_are_rejected_with_a_reason() {
     let cluster = DevCluster::up(1);
     let http = cluster.http(1);
-    // Nobody is there, and nothing is sent.
+    // Nothing listens on this port, and nothing is sent.
     let url = format!("https://127.0.0.1:{}", free_ports(1));
     let destinations = format!(
         "\n[destinations.pager]\nurl = \"{url}/T0/hidden\"\n\
@@ -117,7 +117,7 @@ fn invalid_routes_are_rejected_with_a_reason() {
     http.send("PUT", "/api/v1/routes/a%2Fb", &[], good.clone()).problem(400);
     http.get("/api/v1/routes/a").problem(404);
 
-    // The same by the command.
+    // The same checks through the CLI.
     let dir = cluster.path().to_str().unwrap();
     let file = cluster.path().join("route.toml");
     let run = |args: &[&str]| exit_and_output(&holdfast(&[&["route"], args, &["--dir", dir]].concat()));
@@ -146,7 +146,7 @@ fn invalid_routes_are_rejected_with_a_reason() {
     let (code, output) = run(&["list"]);
     assert!(code == 0 && output.contains("pager"), "{output}");
 
-    // What is a secret at many services is shown to nobody.
+    // The URL path is a secret at many services, so it is never shown.
     for path in ["/api/v1/node/config", "/api/v1/routes", "/api/v1/audit"] {
         let response = http.get(path).expect(200);
         assert!(!String::from_utf8_lossy(&response.body).contains("hidden"), "{path}");

@@ -1,6 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! TLS listeners of the shipped binary: clients that nobody here wrote, attacks on the handshake,
-//! and certificates that change while devices are connected.
+//! Tests the TLS listeners with third-party clients, invalid handshakes, and certificate rotation while devices are
+//! connected.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -14,8 +14,7 @@ use holdfast_tests::clients::raw::{connect, RawMqttClient};
 use holdfast_tests::clients::{eventually, python, tools};
 use reqwest::Method;
 
-/// As in the limits: from the connection to the end of a handshake. Far from it the tests begin
-/// to doubt that there is a bound.
+/// The documented handshake timeout. The tests wait much longer before they conclude that it is not enforced.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_DEADLINE: Duration = Duration::from_secs(40);
 
@@ -24,7 +23,7 @@ fn openssl(arguments: &[&str], dir: &Path) -> Output {
     command.args(arguments).current_dir(dir).output().unwrap()
 }
 
-/// `mosquitto_pub` over TLS, which trusts `ca`.
+/// Runs `mosquitto_pub` over TLS, trusting `ca`.
 fn publish(host: &str, port: u16, ca: &Path, id: &str, version: &str) -> (i32, String) {
     let mut command = Command::new(tools::require("mosquitto_pub", "mosquitto-clients"));
     command.args(["-h", host, "-p", &port.to_string(), "--cafile"]).arg(ca);
@@ -41,7 +40,7 @@ fn publish(host: &str, port: u16, ca: &Path, id: &str, version: &str) -> (i32, S
     exit_and_output(&command.args(["-m", "{\"on\":true}"]).output().unwrap())
 }
 
-/// What the node's only certificate has left.
+/// Metric for the days until the node's certificate expires.
 const DAYS_LEFT: &str = "holdfast_certificate_expiry_days{role=\"listeners\"}";
 
 fn handshakes(cluster: &DevCluster, result: &str) -> f64 {
@@ -55,7 +54,7 @@ fn run_scenario(scenario: &str) {
     cluster.assert_no_panic();
 }
 
-/// By name and by address, in both versions of MQTT; without the CA there is no connection.
+/// Connects by host name and by IP address, with both MQTT versions. Fails with another CA.
 #[test]
 fn mosquitto_clients_connect_by_the_ca() {
     let cluster = DevCluster::shared(1);
@@ -77,10 +76,13 @@ fn mosquitto_clients_connect_by_the_ca() {
         "tls-stranger",
         "mqttv5",
     );
-    assert_ne!(code, 0, "another cluster's CA vouches for this one: {printed}");
+    assert_ne!(
+        code, 0,
+        "the certificate was accepted with another cluster's CA: {printed}"
+    );
 }
 
-/// With the CA and under its own name the API answers; otherwise curl refuses the certificate.
+/// curl succeeds only with the CA and a host name that the certificate covers.
 #[test]
 fn curl_works_over_https() {
     let cluster = DevCluster::shared(1);
@@ -110,7 +112,7 @@ fn curl_works_over_https() {
     }
 }
 
-/// With the CA the commands do the same as over HTTP; without it they say why there is no answer.
+/// CLI commands work over HTTPS with the right CA, and explain the failure with a wrong one.
 #[test]
 fn cli_works_over_https() {
     let cluster = DevCluster::shared(1);
@@ -147,7 +149,7 @@ fn tls_1_2_and_1_3_are_supported() {
     let cluster = DevCluster::shared(1);
     run_scenario("versions");
     let address = cluster.node(1).mqtts.to_string();
-    // With everything the library still has switched on.
+    // Enable every cipher that OpenSSL still supports.
     let old = [
         "s_client",
         "-connect",
@@ -167,8 +169,8 @@ fn sessions_are_resumed() {
     assert!(handshakes(&cluster, "resumed") >= 2.0);
 }
 
-/// Self-signed, expired, of another CA, with a chain: whoever holds the key is let through, and
-/// judged later. A chain that is too large is not.
+/// The handshake accepts any client certificate whose key the client holds; the certificate is validated later. An
+/// oversized chain is rejected.
 #[test]
 fn client_certificates_are_optional() {
     let cluster = DevCluster::shared(1);
@@ -212,11 +214,11 @@ fn client_certificates_are_optional() {
         .arg(cluster.file().ca)
         .args(["--cert", &path("many.pem"), "--key", &path("self.key")]);
     let (code, printed) = exit_and_output(&command.output().unwrap());
-    assert_ne!(code, 0, "nine certificates are let through: {printed}");
+    assert_ne!(code, 0, "a chain of nine certificates was accepted: {printed}");
     cluster.assert_no_panic();
 }
 
-/// A thumbprint says which certificate a device has, and does not extend its validity period.
+/// A thumbprint identifies a device's certificate but does not extend its validity period.
 #[test]
 fn a_device_certificate_counts_only_within_its_validity_period() {
     let cluster = DevCluster::up(1);
@@ -255,7 +257,7 @@ fn a_device_certificate_counts_only_within_its_validity_period() {
         let credentials = serde_json::json!({"type": "thumbprints", "primary_thumbprint": thumbprint});
         http.send("PUT", &format!("{path}/credentials"), &json, credentials.to_string())
             .expect(200);
-        // It reconnects when it is disconnected, and exits when it is refused.
+        // The client reconnects when it is disconnected and exits when it is rejected.
         let mut subscriber = Command::new(tools::require("mosquitto_sub", "mosquitto-clients"));
         subscriber
             .args(["-h", "127.0.0.1", "-p", &cluster.node(1).mqtts.port().to_string()])
@@ -273,7 +275,7 @@ fn a_device_certificate_counts_only_within_its_validity_period() {
     cluster.assert_no_panic();
 }
 
-/// A self-signed certificate whose time is over.
+/// Creates an expired self-signed certificate.
 fn expired(dir: &Path, name: &str, subject: &str) {
     self_signed(dir, name, subject, ("20200101000000Z", "20200201000000Z"));
 }
@@ -319,7 +321,7 @@ fn slow_reader_receives_complete_responses() {
     run_scenario("slow_reader");
 }
 
-/// The first bytes of a real handshake, as OpenSSL sends them.
+/// Captures a real ClientHello from OpenSSL.
 fn client_hello() -> Vec<u8> {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -341,14 +343,14 @@ fn client_hello() -> Vec<u8> {
     [&head[..], &body].concat()
 }
 
-/// A node under attack; what must hold afterwards is checked at the end.
+/// A node that receives invalid handshakes, with its memory baseline.
 struct HandshakeFixture {
     cluster: std::sync::Arc<DevCluster>,
     node: DevClusterNode,
     resident_before: u64,
 }
 
-/// What the handshakes of an attack may make a node grow by, for a while.
+/// Allowed temporary growth of a node's resident memory.
 const GROWTH_BYTES_MAX: u64 = 192 << 20;
 
 impl HandshakeFixture {
@@ -365,7 +367,7 @@ impl HandshakeFixture {
         [self.node.mqtts, self.node.wss, self.node.https]
     }
 
-    /// Beside the attack and after it.
+    /// Asserts that valid clients are served; called during and after the invalid traffic.
     fn assert_clients_served(&self, id: &str) {
         let (code, printed) = publish(
             "127.0.0.1",
@@ -377,7 +379,7 @@ impl HandshakeFixture {
         assert_eq!(code, 0, "{id}: {printed}");
         RawMqttClient::connected(self.node.mqtt, 5, id);
         let grown = self.cluster.resident_bytes(1).saturating_sub(self.resident_before);
-        assert!(grown < GROWTH_BYTES_MAX, "{id}: {grown} bytes more are resident");
+        assert!(grown < GROWTH_BYTES_MAX, "{id}: resident memory grew by {grown} bytes");
         self.cluster.assert_no_panic();
         assert!(self.cluster.is_running(1));
     }
@@ -389,7 +391,7 @@ fn open(address: SocketAddr) -> TcpStream {
     stream
 }
 
-/// Everything until the end, however that comes.
+/// Reads until the connection is closed or reset.
 fn read_until_closed(stream: &mut TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     match stream.read_to_end(&mut bytes) {
@@ -405,7 +407,7 @@ fn read_until_closed(stream: &mut TcpStream) -> Vec<u8> {
     }
 }
 
-/// A TLS alert and nothing else, or nothing.
+/// Returns whether `bytes` is empty or exactly one TLS alert.
 fn is_alert(bytes: &[u8]) -> bool {
     bytes.is_empty() || (bytes[0] == 0x15 && bytes.len() == 7)
 }
@@ -419,7 +421,7 @@ fn partial_handshake_times_out() {
         stream.write_all(&hello[..hello.len() / 2]).unwrap();
         stream
     };
-    // Nothing at all, half a hello, and a hello whose answer is never followed up.
+    // Send nothing, half a ClientHello, or a full ClientHello with no follow-up.
     let mut streams: Vec<TcpStream> = fixture.tls_listeners().map(open).into();
     streams.extend(fixture.tls_listeners().map(half));
     for address in fixture.tls_listeners() {
@@ -427,7 +429,7 @@ fn partial_handshake_times_out() {
         stream.write_all(&hello).unwrap();
         let mut first = [0];
         stream.read_exact(&mut first).unwrap();
-        assert_eq!(first, [0x16], "the server's part of the handshake");
+        assert_eq!(first, [0x16], "expected a handshake record from the server");
         streams.push(stream);
     }
     fixture.assert_clients_served("tls-half");
@@ -437,7 +439,7 @@ fn partial_handshake_times_out() {
     fixture.assert_clients_served("tls-half");
 }
 
-/// Bytes that come one by one do not prolong what a handshake may take.
+/// Sending one byte at a time does not extend the handshake timeout.
 #[test]
 fn byte_by_byte_handshake_times_out() {
     let fixture = HandshakeFixture::new();
@@ -445,10 +447,13 @@ fn byte_by_byte_handshake_times_out() {
     let mut streams = fixture.tls_listeners().map(open);
     let started = Instant::now();
     let mut sent = 0;
-    // Until each of them has found out; a hello would last for minutes.
+    // Continue until all connections are closed; the full ClientHello would take minutes.
     let mut open = [true; 3];
     while open.contains(&true) {
-        assert!(started.elapsed() < CLOSE_DEADLINE, "byte {sent} is still taken");
+        assert!(
+            started.elapsed() < CLOSE_DEADLINE,
+            "the connection is still open at byte {sent}"
+        );
         for (stream, open) in streams.iter_mut().zip(&mut open).filter(|(_, open)| **open) {
             stream.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
             let mut byte = [0];
@@ -458,11 +463,14 @@ fn byte_by_byte_handshake_times_out() {
         }
         sent += 1;
     }
-    assert!(started.elapsed() >= HANDSHAKE_TIMEOUT / 2, "cut off after {sent} bytes");
+    assert!(
+        started.elapsed() >= HANDSHAKE_TIMEOUT / 2,
+        "closed too early, after {sent} bytes"
+    );
     fixture.assert_clients_served("tls-slowloris");
 }
 
-/// Speaks another protocol: no answer in it, and no way around the handshake.
+/// Plaintext protocols get no protocol response and cannot bypass the handshake.
 #[test]
 fn plain_text_at_a_tls_port_is_refused() {
     let fixture = HandshakeFixture::new();
@@ -475,7 +483,7 @@ fn plain_text_at_a_tls_port_is_refused() {
             assert!(is_alert(&reply), "{address}: {reply:?}");
         }
     }
-    // And TLS at the plain ports.
+    // TLS on the plaintext ports is rejected too.
     for address in [fixture.node.mqtt, fixture.node.ws, fixture.node.http] {
         let mut stream = open(address);
         stream.write_all(&client_hello()).unwrap();
@@ -485,7 +493,7 @@ fn plain_text_at_a_tls_port_is_refused() {
     fixture.assert_clients_served("tls-plain");
 }
 
-/// Records of every type with every kind of nonsense in them, and hellos with one byte changed.
+/// Sends malformed records of every type, and ClientHellos with one byte changed.
 #[test]
 fn garbage_ends_with_an_alert() {
     let fixture = HandshakeFixture::new();
@@ -493,11 +501,11 @@ fn garbage_ends_with_an_alert() {
     let mut cases: Vec<Vec<u8>> = vec![
         vec![0; 64],
         vec![0xff; 64],
-        // Longer than any record may be.
+        // Exceeds the maximum record length.
         [&[0x16, 3, 1, 0xff, 0xff][..], &[1; 100]].concat(),
         // A handshake message of 16 MiB.
         [&[0x16, 3, 1, 0x40, 0][..], &[1, 0xff, 0xff, 0xff], &vec![0; 0x3ffc]].concat(),
-        // Empty records, without end.
+        // Many empty records.
         [0x16, 3, 1, 0, 0].repeat(200),
         // An alert, application data, a key update before anything else.
         vec![0x15, 3, 1, 0, 2, 2, 40],
@@ -512,22 +520,22 @@ fn garbage_ends_with_an_alert() {
     }
     for (number, bytes) in cases.iter().enumerate() {
         let mut stream = open(fixture.node.mqtts);
-        // It may be refused before all of it is sent.
+        // The server may reject it before it is fully sent.
         let _ = stream.write_all(bytes);
         let _ = stream.shutdown(std::net::Shutdown::Write);
         let reply = read_until_closed(&mut stream);
-        // What was bent where it does not matter gets an answer.
+        // A change in an insignificant byte still yields a ServerHello.
         assert!(is_alert(&reply) || reply[0] == 0x16, "case {number}: {reply:?}");
     }
     fixture.assert_clients_served("tls-garbage");
 }
 
-/// Hundreds of handshakes that stop in the middle cost little, and keep nobody out.
+/// Hundreds of stalled handshakes use little memory and do not block other clients.
 #[test]
 fn stalled_handshakes_do_not_block_clients() {
     let fixture = HandshakeFixture::new();
     let hello = client_hello();
-    // As many as a process may have open by default, and room for the other tests of this one.
+    // Stay below the default file descriptor limit, with headroom for the other tests in this process.
     let count = 600;
     let mut streams = Vec::new();
     for number in 0..count {
@@ -537,24 +545,24 @@ fn stalled_handshakes_do_not_block_clients() {
         } else {
             &hello[..hello.len() / 2]
         };
-        // Those that were first may be over already.
+        // The earliest connections may already have timed out.
         let _ = stream.write_all(part);
         streams.push(stream);
     }
     fixture.assert_clients_served("tls-half-open");
     drop(streams);
-    eventually("all of them are over", || {
+    eventually("all handshakes are closed or timed out", || {
         let finished = handshakes(&fixture.cluster, "closed") + handshakes(&fixture.cluster, "timeout");
         (finished >= f64::from(count)).then_some(())
     });
     fixture.assert_clients_served("tls-half-open");
 }
 
-/// A node whose certificate has expired runs and says so; clients refuse it. A reload mends it, and
-/// never puts an expired one in the place of a valid one.
+/// A node with an expired certificate starts and logs a warning, and clients reject it. A reload can fix this, and
+/// never replaces a valid certificate with an expired one.
 #[test]
 fn expired_certificate_is_reported_and_rejected() {
-    // To other nodes a certificate has to name this one, which the expired one does not.
+    // Peer TLS needs a certificate that names this node, which the expired one does not.
     const PLAIN_PEERS: (&str, &str) = ("HOLDFAST_TLS_PEER_MODE", "off");
     let cluster = DevCluster::up_with(1, &[PLAIN_PEERS]);
     let node = cluster.node(1);
@@ -593,7 +601,7 @@ fn expired_certificate_is_reported_and_rejected() {
     assert!(cluster.http(1).metric(DAYS_LEFT) < -300.0);
     let log = fs::read_to_string(log).unwrap();
     assert!(log.contains("EXPIRED"), "{log}");
-    // Trusted, and too old.
+    // The certificate is trusted but expired.
     let trusted = cluster.path().join("expired.pem");
     let (code, printed) = publish("127.0.0.1", node.mqtts.port(), &trusted, "tls-expired", "mqttv5");
     assert_ne!(code, 0, "{printed}");
@@ -609,7 +617,7 @@ fn expired_certificate_is_reported_and_rejected() {
     assert!(cluster.http(1).metric(DAYS_LEFT) > 300.0);
 }
 
-/// A process of this test, ended with it.
+/// A child process that is killed on drop.
 struct TlsNodeProcess(std::process::Child);
 
 impl Drop for TlsNodeProcess {
@@ -619,8 +627,8 @@ impl Drop for TlsNodeProcess {
     }
 }
 
-/// Two hundred devices stay connected while a bad certificate is refused, the root is rotated, the
-/// certificate is issued anew, and the former root is dropped.
+/// Two hundred devices stay connected while an invalid certificate is rejected, the root is rotated, the certificate is
+/// reissued and the old root is removed.
 #[test]
 fn certificate_rotation_keeps_connections() {
     let cluster = DevCluster::up(1);

@@ -1,7 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // tests run in real time
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on ends
-//! The deployment files under `deploy/`, checked by those who will read them: systemd, hadolint,
-//! the schemas of Kubernetes, and the program itself.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // tests panic on failure
+//! Validates the files under `deploy/` with systemd, hadolint, the Kubernetes schemas and the `holdfast` binary.
 
 use std::fs;
 use std::process::Command;
@@ -12,7 +11,7 @@ use holdfast_tests::harness::{self, TestCluster, TestClusterOptions};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-/// The unit with the program under test in place of the installed one.
+/// Writes the systemd unit with the binary under test in place of the installed one.
 fn unit(change: impl Fn(String) -> String) -> (tempfile::TempDir, std::path::PathBuf) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("holdfast.service");
@@ -23,7 +22,7 @@ fn unit(change: impl Fn(String) -> String) -> (tempfile::TempDir, std::path::Pat
     (dir, file)
 }
 
-/// What systemd has to say about our unit; other units of the machine are not our business.
+/// Returns systemd's diagnostics for the Holdfast unit, ignoring other units.
 fn verify(file: &std::path::Path) -> Vec<String> {
     let program = tools::require("systemd-analyze", "systemd");
     let (_, output) = deploy::run(Command::new(program).args(["verify", "--man=no"]).arg(file));
@@ -38,7 +37,7 @@ fn verify(file: &std::path::Path) -> Vec<String> {
 fn systemd_accepts_the_unit() {
     let (_dir, file) = unit(|text| text);
     assert_eq!(verify(&file), [] as [&str; 0]);
-    // It does look: a misspelt key is told of.
+    // Negative control: a misspelt key is reported.
     let (_dir, wrong) = unit(|text| text.replace("LimitNOFILE", "LimitNOFILES"));
     assert!(verify(&wrong).iter().any(|line| line.contains("LimitNOFILES")));
 }
@@ -47,7 +46,7 @@ fn systemd_accepts_the_unit() {
 fn systemd_rates_the_unit_as_sandboxed() {
     let (_dir, file) = unit(|text| text);
     let program = tools::require("systemd-analyze", "systemd");
-    // 0 is a program in a vault, 100 one without any confinement.
+    // The exposure score ranges from 0 (fully sandboxed) to 100 (unconfined).
     let (confined, output) = deploy::run(
         Command::new(program)
             .args(["security", "--offline=true", "--no-pager", "--threshold=20"])
@@ -57,7 +56,7 @@ fn systemd_rates_the_unit_as_sandboxed() {
     assert!(confined, "{verdict}");
 }
 
-/// The unit waits longer for the end than the node allows itself.
+/// The unit's stop timeout exceeds the node's own shutdown deadline.
 #[test]
 fn systemd_waits_for_a_graceful_stop() {
     let unit = deploy::text("deploy/systemd/holdfast.service");
@@ -69,7 +68,7 @@ fn systemd_waits_for_a_graceful_stop() {
     let deadline = seconds(&deploy::text("deploy/config/node.toml"), "stop_deadline = ");
     assert!(
         stop > deadline + 2,
-        "{stop} s are too few for a deadline of {deadline} s"
+        "stop timeout of {stop} s is too short for a shutdown deadline of {deadline} s"
     );
 }
 
@@ -81,9 +80,9 @@ fn hadolint_accepts_the_dockerfile() {
     let dockerfile = deploy::text("deploy/docker/Dockerfile");
     assert!(
         dockerfile.lines().any(|line| line.starts_with("USER 10001")),
-        "not as root"
+        "the image must not run as root"
     );
-    assert!(dockerfile.contains("HEALTHCHECK"), "its health can be seen");
+    assert!(dockerfile.contains("HEALTHCHECK"), "the image must have a health check");
 }
 
 #[test]
@@ -93,7 +92,7 @@ fn kubernetes_manifests_fit_their_schemas() {
     let manifests = deploy::file("deploy/kubernetes/holdfast.yaml");
     let (accepted, output) = deploy::run(Command::new(&python).arg(&script).arg(&manifests));
     assert!(accepted, "{output}");
-    // It does look: an unknown field is refused.
+    // Negative control: an unknown field is rejected.
     let dir = tempfile::tempdir().expect("a temporary directory");
     let wrong = dir.path().join("wrong.yaml");
     let text = deploy::text("deploy/kubernetes/holdfast.yaml");
@@ -102,7 +101,7 @@ fn kubernetes_manifests_fit_their_schemas() {
     assert!(!accepted && output.contains("maxUnavailables"), "{output}");
 }
 
-/// The commands in hooks and probes are commands of this program.
+/// The commands used in hooks and probes exist.
 #[test]
 fn hooks_and_probes_name_real_commands() {
     for command in [
@@ -138,13 +137,12 @@ fn hooks_and_probes_name_real_commands() {
     }
 }
 
-/// The configuration in the ConfigMap holds no key that a node would not know, and no value out of
-/// range. What is missing are the secrets.
+/// The ConfigMap has no unknown keys or out-of-range values; only the secrets are missing.
 #[test]
 fn config_map_is_valid() {
     let text = deploy::text("deploy/kubernetes/holdfast.yaml");
     let (_, after) = text.split_once("  node.toml: |\n").expect("the ConfigMap");
-    let (toml, _) = after.split_once("---\n").expect("its end");
+    let (toml, _) = after.split_once("---\n").expect("the end of the ConfigMap");
     let toml: String = toml.lines().map(|line| format!("{}\n", line.trim_start())).collect();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("node.toml");
@@ -153,7 +151,7 @@ fn config_map_is_valid() {
         .args(["config", "check", "--output", "json"])
         .arg(&file)
         .output()
-        .expect("the program can be started");
+        .expect("failed to run the binary");
     let report: Value = serde_json::from_slice(&result.stdout).expect("JSON");
     for problem in report["problems"].as_array().expect("a list") {
         let reason = problem["reason"].as_str().expect("a reason");
@@ -161,7 +159,7 @@ fn config_map_is_valid() {
     }
 }
 
-/// Whoever copies a line gets the image of these sources.
+/// The image tags in the deployment files match the crate version.
 #[test]
 fn image_tags_match_the_version() {
     let image = concat!("holdfast:", env!("CARGO_PKG_VERSION"));
@@ -170,7 +168,7 @@ fn image_tags_match_the_version() {
     }
 }
 
-/// Packed twice, it is the same; and what is in it runs.
+/// Packaging is reproducible, and the packaged binary runs.
 #[test]
 #[ignore = "part of make soak"]
 fn packages_are_reproducible_and_complete() {
@@ -205,8 +203,8 @@ fn packages_are_reproducible_and_complete() {
     }
 }
 
-/// The manifest's pods, with networks and mounts of their own, find each other by name, also when all
-/// of them come back at other addresses. Needs root, and a machine that has little else to do.
+/// The manifest's pods, each with its own network and mount namespace, find each other by name even after all restart
+/// with new addresses. Needs root and a mostly idle machine.
 #[test]
 #[ignore = "part of make soak"]
 fn pods_come_back_at_other_addresses() {
@@ -226,8 +224,7 @@ fn pods_come_back_at_other_addresses() {
     assert!(succeeded, "{output}");
 }
 
-/// What `Type=notify` is about: the node says when its doors are open, when it reads its
-/// configuration again, and that it is on its way out.
+/// For `Type=notify`, the node notifies systemd when it is ready, reloading and stopping.
 #[test]
 fn node_notifies_systemd() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -249,7 +246,10 @@ fn node_notifies_systemd() {
     let env = vec![("NOTIFY_SOCKET".to_owned(), path.to_str().expect("text").to_owned())];
     let mut cluster = TestCluster::start_with(TestClusterOptions { nodes: 1, env });
     wait_for("READY=1");
-    cluster.process(1).signal(Signal::SIGHUP).expect("it runs");
+    cluster
+        .process(1)
+        .signal(Signal::SIGHUP)
+        .expect("failed to signal the node");
     wait_for("RELOADING=1\nMONOTONIC_USEC=");
     wait_for("READY=1");
     cluster.stop(1);

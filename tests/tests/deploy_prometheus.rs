@@ -1,6 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // tests run in real time
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on ends
-//! Scrape configuration, alerts and dashboard, read by a real Prometheus that scrapes a real cluster.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // tests panic on failure
+//! Checks the scrape configuration, alerts and dashboard with a real Prometheus that scrapes a real cluster.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,7 +18,7 @@ use serde_json::Value;
 const TOOLS: &str = "prometheus/usr/bin";
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Panels that show what goes wrong: nothing to see while all is well.
+/// Panels that show only errors, and are empty on a healthy cluster.
 const ERROR_PANELS: [&str; 2] = ["Answers other than success", "Contained faults"];
 
 #[test]
@@ -39,7 +39,7 @@ fn promtool_accepts_configuration_and_rules() {
     assert!(accepted, "{output}");
 }
 
-/// When alerts fire, and that they do not fire too soon.
+/// Alerts fire when they should, and not earlier.
 #[test]
 fn promtool_alert_tests_pass() {
     let promtool = deploy::tool(TOOLS, "promtool");
@@ -48,7 +48,7 @@ fn promtool_alert_tests_pass() {
     assert!(passed, "{output}");
 }
 
-/// Each alert says how bad it is, for how long it lasts, and where it is explained.
+/// Each alert has a severity, a `for` duration, a summary and a runbook link.
 #[test]
 fn every_alert_links_to_the_runbook() {
     let rules = deploy::text("deploy/prometheus/alerts.yml");
@@ -68,7 +68,7 @@ fn every_alert_links_to_the_runbook() {
     }
 }
 
-/// What rules and panels name is what the program counts.
+/// Alerts and panels use only documented metrics.
 #[test]
 fn rules_and_panels_use_only_documented_metrics() {
     let documented: BTreeSet<String> = deploy::text("docs/reference/metrics.md")
@@ -85,7 +85,7 @@ fn rules_and_panels_use_only_documented_metrics() {
             let known = documented.contains(&metric) || base.is_some_and(|base| documented.contains(base));
             assert!(
                 known,
-                "{source} names {metric}, which is not in docs/reference/metrics.md"
+                "{source} uses {metric}, which is not in docs/reference/metrics.md"
             );
         }
     }
@@ -109,26 +109,25 @@ fn prometheus_scrapes_the_cluster_and_fires_alerts() {
             .unwrap_or_else(|error| panic!("{name}: {error}"));
     }
     for panel in panels() {
-        eventually(
-            &format!("the panel {:?} shows something", panel.title),
-            PATIENCE,
-            || {
-                let found = prometheus.query(&panel.query)?;
-                let may_be_empty = ERROR_PANELS.contains(&panel.title.as_str());
-                (may_be_empty || !found.is_empty())
-                    .then_some(())
-                    .ok_or_else(|| panel.query.clone())
-            },
-        );
+        eventually(&format!("the panel {:?} has data", panel.title), PATIENCE, || {
+            let found = prometheus.query(&panel.query)?;
+            let may_be_empty = ERROR_PANELS.contains(&panel.title.as_str());
+            (may_be_empty || !found.is_empty())
+                .then_some(())
+                .ok_or_else(|| panel.query.clone())
+        });
     }
 
-    // A refused configuration and a node that is down, told of by name.
+    // A rejected configuration and a stopped node each fire an alert for the right instance.
     assert_eq!(prometheus.firing("HoldfastNodeDown"), Ok(vec![]));
     assert_eq!(prometheus.firing("HoldfastConfigRefused"), Ok(vec![]));
     let file = cluster.node(1).dir.join("node.toml");
     let text = fs::read_to_string(&file).expect("a configuration");
     fs::write(&file, format!("{text}no_such_key = 1\n")).expect("written");
-    cluster.process(1).signal(Signal::SIGHUP).expect("it runs");
+    cluster
+        .process(1)
+        .signal(Signal::SIGHUP)
+        .expect("failed to signal the node");
     cluster.stop(3);
     for (alert, target) in [
         ("HoldfastNodeDown", &targets[2]),
@@ -144,11 +143,11 @@ fn prometheus_scrapes_the_cluster_and_fires_alerts() {
     assert_eq!(
         prometheus.firing("HoldfastShardWithoutLeader"),
         Ok(vec![]),
-        "two of three serve"
+        "the two remaining nodes should lead every shard"
     );
 }
 
-/// A few devices that publish until it is dropped.
+/// Background load from a few devices; stops on drop.
 struct BackgroundPublishers {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -165,7 +164,7 @@ impl BackgroundPublishers {
                     return;
                 }
                 let (at, id) = (nodes[number % nodes.len()], format!("lamp-{}", number % 9));
-                // A node that is down refuses it; the others take theirs.
+                // Publishing to a stopped node fails, which is expected.
                 let _ = Command::new(&program)
                     .args([
                         "-h",
@@ -207,7 +206,7 @@ impl Drop for BackgroundPublishers {
     }
 }
 
-/// The files of `deploy/prometheus` with these targets and a clock that suits a test.
+/// Copies `deploy/prometheus` with the given targets and shorter intervals.
 fn write_test_config(targets: &[String], token: &str) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut config = deploy::text("deploy/prometheus/prometheus.yml");
@@ -222,7 +221,7 @@ fn write_test_config(targets: &[String], token: &str) -> tempfile::TempDir {
     let (before, _) = config.split_once("      - targets:\n").expect("targets");
     let list: String = targets.iter().map(|target| format!("          - {target}\n")).collect();
     let config = format!("{before}      - targets:\n{list}");
-    // 15 s are right for people; how long an alert waits is asserted by promtool.
+    // Shorten the 15 s wait for this test; the promtool test verifies the real durations.
     let alerts = deploy::text("deploy/prometheus/alerts.yml").replace("for: 15s", "for: 1s");
     fs::write(dir.path().join("prometheus.yml"), config).expect("written");
     fs::write(dir.path().join("alerts.yml"), alerts).expect("written");
@@ -272,7 +271,7 @@ fn panels() -> Vec<Panel> {
     found
 }
 
-/// The names of figures in an expression.
+/// Extracts the metric names from an expression.
 fn metric_names(expression: &str) -> BTreeSet<String> {
     expression
         .split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'))
@@ -292,7 +291,7 @@ struct Prometheus {
 
 impl Prometheus {
     fn start(dir: tempfile::TempDir) -> Self {
-        // Free now; nobody else asks the kernel for this very port in the next moment.
+        // Pick a free port; another process is unlikely to take it before Prometheus starts.
         let port = std::net::TcpListener::bind("127.0.0.1:0")
             .and_then(|l| l.local_addr())
             .expect("a port")
@@ -305,10 +304,10 @@ impl Prometheus {
             .arg(format!("--web.listen-address=127.0.0.1:{port}"))
             .args(["--log.level=warn", "--storage.tsdb.retention.time=1h"])
             .stdin(Stdio::null())
-            .stdout(output.try_clone().expect("a descriptor is left"))
+            .stdout(output.try_clone().expect("failed to duplicate the log file descriptor"))
             .stderr(output)
             .spawn()
-            .expect("prometheus can be started");
+            .expect("failed to start prometheus");
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -321,7 +320,7 @@ impl Prometheus {
             log,
             _dir: dir,
         };
-        eventually("prometheus answers", PATIENCE, || {
+        eventually("prometheus responds", PATIENCE, || {
             started.get("/api/v1/status/buildinfo", &[]).map(drop)
         });
         started
@@ -339,7 +338,7 @@ impl Prometheus {
         }
     }
 
-    /// The labels of what an expression finds now.
+    /// Runs an instant query and returns the labels of each series.
     fn query(&self, expression: &str) -> Result<Vec<Value>, String> {
         let data = self.get("/api/v1/query", &[("query", expression)])?;
         let found = data["result"].as_array().cloned().unwrap_or_default();
@@ -361,7 +360,7 @@ impl Prometheus {
         }
     }
 
-    /// The nodes for which an alert fires.
+    /// Returns the instances for which an alert is firing.
     fn firing(&self, alert: &str) -> Result<Vec<String>, String> {
         let found = self.query(&format!("ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}}"))?;
         let instance = |labels: Value| labels["instance"].as_str().unwrap_or_default().to_owned();
@@ -375,7 +374,7 @@ fn log_of(log: &Path) -> String {
 
 impl Drop for Prometheus {
     fn drop(&mut self) {
-        // It is our child and not reaped, so its pid is still its own.
+        // The child is not reaped yet, so its pid cannot have been reused.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

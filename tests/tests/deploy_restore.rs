@@ -1,7 +1,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // tests run in real time
 #![allow(clippy::unwrap_used, clippy::panic)] // a failed step fails the test
-//! Backups of production clusters as they are deployed: the guide's commands under the systemd unit, drills beside a
-//! live node, and restores machine by machine.
+//! Tests backups of production deployments: the guide's commands under the systemd unit, drills next to a live node,
+//! and node-by-node restores.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -134,7 +134,7 @@ fn guide(part: &str) -> String {
     block.unwrap_or_else(|| panic!("no commands with {part:?}")).to_owned()
 }
 
-/// A machine with the package, simulated by `tests/systemd`.
+/// A host with the package installed, simulated by `tests/systemd`.
 struct SystemdHost {
     root: PathBuf,
     mnt: PathBuf,
@@ -228,7 +228,7 @@ fn the_guide_restores_a_cluster_under_the_systemd_unit() {
     expect(&mut machine.shell(drill), 0, "passed");
     machine.kill_service();
 
-    // Root forgets both the user and the variable.
+    // Run the restore as root, without switching the user or setting the variable.
     let as_root = format!(
         "rm -r /var/lib/holdfast/data
          holdfast backup restore --config /etc/holdfast/node.toml --this-node --to {time}
@@ -265,7 +265,7 @@ fn no_command_touches_the_data_of_a_node_that_has_run() {
     expect(&mut in_local("cluster down"), 0, "");
     assert_eq!(started.0, 0, "{}", started.1);
 
-    // As the drill of release 85a7ab0b left it.
+    // Recreate the marker that the drill of release 85a7ab0b left behind.
     fs::create_dir(&marker).unwrap();
     expect(&mut restore(), 65, "in use");
     drop(node);
@@ -280,7 +280,7 @@ fn no_command_touches_the_data_of_a_node_that_has_run() {
     assert!(!marker.exists());
     drop(node);
 
-    // An interrupted restore is refused by the node, and can be repeated.
+    // The node refuses to start after an interrupted restore, and the restore can be repeated.
     fs::remove_dir_all(&data).unwrap();
     expect(&mut restore(), 0, "");
     fs::create_dir(&marker).unwrap();
@@ -318,7 +318,7 @@ fn drills_test_their_own_cluster_and_report_failures() {
         });
     };
 
-    // A file is in the way, so the report cannot be stored.
+    // A file blocks the report directory, so the report cannot be stored.
     let scratch = work.path().join("scratch");
     let reports = backup_dir.join(&name).join("drills");
     fs::write(&reports, "").unwrap();

@@ -1,9 +1,7 @@
 #![allow(clippy::unwrap_used)]
-//! A node that was away while the others wrote catches up while they go on, from the log or, when
-//! that has been purged, from a snapshot.
+//! A restarted node catches up under load, from the log or, if the log was purged, from a snapshot.
 //!
-//! CATCHUP_PER_SHARD messages are written to each shard meanwhile (2,000; 100,000 under `make
-//! soak`).
+//! CATCHUP_PER_SHARD messages are written to each shard during the outage (2,000; 100,000 under `make soak`).
 
 use std::time::Duration;
 
@@ -12,7 +10,7 @@ use holdfast_tests::witness::WitnessLoad;
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 
 const ACKS_PER_STEP: u64 = 1_000;
-/// Long enough for the soak's count on a small machine.
+/// Long enough for the soak test's message count on a small machine.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(300);
 
 fn plan(prefix: &str, window: u16) -> WorkloadPlan {
@@ -41,8 +39,8 @@ fn restarted_node_catches_up_under_load() {
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// What the returning node lacks is in no log any more: the others have flushed their state and
-/// purged below it (they keep 500 entries and flush every 30 s), so they must send snapshots.
+/// The other nodes have flushed their state and purged the missing entries (they retain 500 entries and flush every 30
+/// s), so they must send snapshots.
 #[test]
 fn restarted_node_catches_up_by_snapshot_under_load() {
     let mut cluster = TestCluster::up(3);
@@ -62,13 +60,14 @@ fn restarted_node_catches_up_by_snapshot_under_load() {
     let before: Vec<f64> = others.iter().map(|id| flushed(*id)).collect();
     eventually("the others flush their state", Duration::from_secs(120), || {
         let all = others.iter().zip(&before).all(|(id, before)| flushed(*id) > *before);
-        all.then_some(()).ok_or_else(|| "not both".to_owned())
+        all.then_some(())
+            .ok_or_else(|| "not both nodes have flushed".to_owned())
     });
     cluster.start(offline);
     work.wait_for_acks(ACKS_PER_STEP);
     wait_caught_up(&cluster, offline);
     let sent = others.iter().any(|id| cluster.log_contains(*id, "network: installed"));
-    assert!(sent, "no snapshot was sent: this test tested nothing");
+    assert!(sent, "no snapshot was sent, so the snapshot path was not tested");
     work.finish_and_verify(&cluster);
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
@@ -83,7 +82,8 @@ fn applied(cluster: &TestCluster, id: u64) -> Vec<u64> {
         .collect()
 }
 
-/// Every shard of `id` reaches what was applied elsewhere when this is called; the load goes on.
+/// Waits, under load, until every shard of node `id` reaches the index that another node had applied at the time of the
+/// call.
 fn wait_caught_up(cluster: &TestCluster, id: u64) {
     let other = cluster.ids().into_iter().find(|other| *other != id).unwrap();
     let goal = applied(cluster, other);

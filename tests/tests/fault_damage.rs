@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
-//! Damage to one node's directory: bytes flipped, files cut, a directory wiped, an older copy put
-//! back. The damaged node says so and never counts towards a majority; the others serve; nothing
-//! acknowledged is lost and all replicas agree in the end.
+//! Corrupts one node's data directory: flipped bytes, truncated files, a wiped directory, or a rollback to an older
+//! copy. The node reports the corruption and never counts towards a quorum, the others keep serving, no acknowledged
+//! write is lost, and all replicas converge.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 const VICTIM: u64 = 2;
 
-/// State is flushed, and the log below it let go of, every second.
+/// Starts a cluster that flushes its state and purges its log every second.
 fn cluster() -> TestCluster {
     let env = vec![("HOLDFAST_STORAGE_FLUSH_INTERVAL".to_owned(), "1s".to_owned())];
     TestCluster::start_with(ClusterPlan { nodes: 3, env })
@@ -40,12 +40,12 @@ fn files(dir: &Path, end: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Flips a byte in every 200 of the file, but for its first and last hundred.
+/// Corrupts every 200th byte of the file, except in the first and last 100 bytes.
 fn flip(file: &Path) {
     let mut bytes = fs::read(file).unwrap();
     assert!(
         bytes.len() > 400,
-        "{} is too short to be damaged in the middle",
+        "{} is too short to corrupt in the middle",
         file.display()
     );
     let end = bytes.len() - 100;
@@ -74,7 +74,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The victim, as node 1 sees it.
+/// Returns the victim's status as reported by node 1.
 fn victim_status(cluster: &TestCluster) -> Result<HarnessNodeStatus, String> {
     let status = cluster.status_of(1)?;
     let victim = status.nodes.into_iter().find(|node| node.id == VICTIM);
@@ -93,7 +93,7 @@ fn wait_for_state(cluster: &TestCluster, state: &str) -> HarnessNodeStatus {
     })
 }
 
-/// Applied state can be had again: the node does it by itself, under load, and says what happened.
+/// The node rebuilds corrupt applied state automatically, under load, and reports the repair.
 #[test]
 fn corrupt_state_is_rebuilt_automatically() {
     let mut cluster = cluster();
@@ -102,7 +102,7 @@ fn corrupt_state_is_rebuilt_automatically() {
     wait_log_purged(&cluster, &work);
     let state = data(&cluster, VICTIM).join("state");
     for damage in ["flipped", "manifest", "missing"] {
-        println!("damage: {damage}");
+        println!("corruption: {damage}");
         work.wait_for_acks(ACKS_PER_STEP);
         cluster.stop(VICTIM);
         match damage {
@@ -115,14 +115,14 @@ fn corrupt_state_is_rebuilt_automatically() {
         }
         cluster.start(VICTIM);
         work.wait_for_acks(ACKS_PER_STEP);
-        let healed = eventually("the victim is whole again", CONVERGENCE_TIMEOUT, || {
+        let healed = eventually("the victim has recovered", CONVERGENCE_TIMEOUT, || {
             let node = victim_status(&cluster)?;
             let healed = node.state == "up" && rebuilt_replicas(&cluster) > 0.0;
             healed
                 .then_some(node.clone())
                 .ok_or(format!("{node:?}\n{}", cluster.log_tail(VICTIM)))
         });
-        // What is missing is no damage to tell of; what was told before is told on.
+        // Missing state is not reported as corruption, although an earlier report may persist.
         assert!(healed.repaired.is_some() || damage == "missing", "{healed:?}");
         cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
     }
@@ -130,8 +130,8 @@ fn corrupt_state_is_rebuilt_automatically() {
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// Two nodes have one replica of each shard: what one of them loses, nobody could send it. Its damaged
-/// state stays where it is, and it says so and ends.
+/// With two nodes each shard has one replica, so lost state cannot be rebuilt. The node leaves the corrupt state in
+/// place, reports it and exits.
 #[test]
 fn sole_corrupt_replica_is_left_in_place() {
     let mut cluster = TestCluster::start_with(ClusterPlan { nodes: 2, env: vec![] });
@@ -163,8 +163,8 @@ fn plan(prefix: &str) -> WorkloadPlan {
     }
 }
 
-/// Waits until the victim has let go of the beginning of every loaded shard's log: what the state
-/// says is then nowhere else on its disk.
+/// Waits until the victim has purged the start of every loaded shard's log, so that its state store holds the only
+/// local copy of that data.
 fn wait_log_purged(cluster: &TestCluster, work: &Workload) {
     let shards = work.shards();
     eventually("every log has grown", Duration::from_secs(120), || {
@@ -185,9 +185,8 @@ fn wait_log_purged(cluster: &TestCluster, work: &Workload) {
     });
 }
 
-/// What a replica has promised by is not repaired in place: the node says that it is damaged, takes
-/// no part, and does not count: with a second node gone nothing more is acknowledged. It is replaced
-/// by one command.
+/// A corrupt Raft log is not repaired in place. The node is quarantined and does not count towards the quorum, so
+/// writes stop when a second node fails. One command replaces it.
 #[test]
 fn corrupt_log_quarantines_the_node() {
     let mut cluster = cluster();
@@ -203,7 +202,7 @@ fn corrupt_log_quarantines_the_node() {
     let ready: Result<serde_json::Value, String> = cluster.get(VICTIM, "/readyz");
     assert!(ready.unwrap_err().contains("503"));
     cluster.kill(3);
-    // One whole node of three: nothing can be committed, in any shard.
+    // With one intact node of three, no shard can commit.
     for shard in 0..4 {
         let path = format!("/api/v1/cluster/shards/{shard}/digest?timeout_ms=1500");
         let marked: Result<serde_json::Value, String> = cluster.get(1, &path);
@@ -213,11 +212,15 @@ fn corrupt_log_quarantines_the_node() {
     cluster.stop(VICTIM);
     cluster.start(VICTIM);
     wait_for_state(&cluster, "damaged");
-    assert_eq!(work.acknowledged(), acknowledged, "acknowledged without a majority");
+    assert_eq!(
+        work.acknowledged(),
+        acknowledged,
+        "writes were acknowledged without a quorum"
+    );
     cluster.start(3);
     work.wait_for_acks(ACKS_PER_STEP);
     assert_eq!(victim_status(&cluster).unwrap().leads, 0);
-    // One command, under load: a node with a new id takes its place.
+    // One command replaces the node with a new id, under load.
     cluster.command(&["cluster", "repair", &VICTIM.to_string()]);
     cluster.reload();
     assert_eq!(cluster.ids(), [1, 3, 4]);
@@ -227,7 +230,7 @@ fn corrupt_log_quarantines_the_node() {
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// What no checksum shows: an empty directory, an older copy, a log that is missing.
+/// Data loss that checksums cannot detect: an empty directory, an older copy, a missing log.
 #[test]
 fn incomplete_data_directory_quarantines_the_node() {
     let mut cluster = cluster();
@@ -242,7 +245,7 @@ fn incomplete_data_directory_quarantines_the_node() {
     cluster.stop(VICTIM);
     copy(&data, &newer);
     for damage in ["older", "wiped", "identity", "log files"] {
-        println!("damage: {damage}");
+        println!("corruption: {damage}");
         fs::remove_dir_all(&data).unwrap();
         match damage {
             "older" => copy(&older, &data),
@@ -259,7 +262,7 @@ fn incomplete_data_directory_quarantines_the_node() {
         work.wait_for_acks(ACKS_PER_STEP / 4);
         cluster.stop(VICTIM);
     }
-    // The directory as it was: nothing of it was lost, so nothing has to be repaired.
+    // With the intact directory restored, no repair is needed.
     fs::remove_dir_all(&data).unwrap();
     copy(&newer, &data);
     cluster.start(VICTIM);
@@ -268,7 +271,7 @@ fn incomplete_data_directory_quarantines_the_node() {
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// Shortens a file to a part of what it holds, in thousandths, or by so many bytes.
+/// Truncation of a file: keep a fraction in thousandths, or remove a number of bytes.
 enum FileTruncation {
     Keep(u64),
     Remove(u64),
@@ -280,25 +283,25 @@ fn truncate(file: &Path, truncation: &FileTruncation) {
         FileTruncation::Keep(thousandths) => len * thousandths / 1_000,
         FileTruncation::Remove(bytes) => len.saturating_sub(*bytes),
     };
-    assert!(new_len < len, "{} holds nothing that could be cut off", file.display());
+    assert!(new_len < len, "{} is too short to truncate", file.display());
     let opened = fs::OpenOptions::new().write(true).open(file).unwrap();
     opened.set_len(new_len).unwrap();
 }
 
-/// A file of the log that lost its end after a clean stop. Whatever checksums say: the node knows
-/// how much it had written, and takes no part with less.
+/// A log file is truncated after a clean stop. Even with valid checksums, the node knows how much it had written and
+/// quarantines itself.
 #[test]
 fn truncated_log_quarantines_the_node() {
     let mut cluster = cluster();
     let work = Workload::start(&cluster, plan("cut"));
     work.wait_for_acks(ACKS_PER_STEP);
-    // A second run: what the first one left lies before it.
+    // Restart, so that the log contains data from two runs.
     cluster.stop(VICTIM);
     cluster.start(VICTIM);
     work.wait_for_acks(ACKS_PER_STEP);
     let data = data(&cluster, VICTIM);
     eventually(
-        "the victim has written enough to lose some",
+        "the victim's log is long enough to truncate",
         CONVERGENCE_TIMEOUT,
         || {
             let written: u64 = files(&data.join("log"), ".log")
@@ -325,7 +328,7 @@ fn truncated_log_quarantines_the_node() {
         let found: Vec<PathBuf> = files(&log, "").into_iter().filter(named).collect();
         assert!(!found.is_empty(), "there is no {name} in the log");
         for file in &found {
-            println!("damage: {}", file.display());
+            println!("truncating: {}", file.display());
             truncate(file, &truncation);
         }
         let output = cluster.command_output(&["cluster", "start", &VICTIM.to_string()]);
@@ -348,8 +351,8 @@ fn truncated_log_quarantines_the_node() {
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// The first node of a cluster that has grown is configured as if it were alone. With its disk gone
-/// it must not begin a cluster of its own.
+/// The first node of a scaled-out cluster still has a single-node configuration. After losing its disk it must not
+/// bootstrap a new cluster.
 #[test]
 fn wiped_first_node_does_not_bootstrap_again() {
     let mut cluster = TestCluster::up(1);
@@ -372,8 +375,7 @@ fn wiped_first_node_does_not_bootstrap_again() {
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// Starts node 1 and returns what the command says; whoever writes there meanwhile is never told that it
-/// was done.
+/// Starts node 1 and returns the command's output, asserting that the node acknowledges no write meanwhile.
 fn start_and_assert_no_acks(cluster: &TestCluster) -> String {
     let http = TestHttpClient::new(cluster.node(1).http, &cluster.file.token);
     let (stop_tx, stop_rx) = mpsc::channel::<()>();
@@ -395,9 +397,8 @@ fn start_and_assert_no_acks(cluster: &TestCluster) -> String {
     })
 }
 
-/// Put back on the first node: a copy of its disk from before the cluster grew, in which it is the only
-/// voter of everything. One is from before its last start; the other one is a snapshot taken while it ran,
-/// whose next run nobody can tell from the node's own.
+/// Rolls the first node's disk back to before the scale-out, when it was the only voter. One copy predates its last
+/// start. The other is a snapshot of the running node, so starting from it looks like a normal restart.
 #[test]
 fn disk_copy_from_before_scale_out_acknowledges_nothing() {
     let mut cluster = TestCluster::up(1);
@@ -433,8 +434,8 @@ fn disk_copy_from_before_scale_out_acknowledges_nothing() {
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// By address only, as where a supervisor runs the nodes: the command says what must be run on the
-/// damaged node's host, and does all the rest.
+/// Repair by URL, as with supervised nodes: the command prints what to run on the corrupt node's host and does the
+/// rest.
 #[test]
 fn corrupt_node_is_replaced_in_place_by_url() {
     let mut cluster = cluster();
@@ -457,7 +458,7 @@ fn corrupt_node_is_replaced_in_place_by_url() {
     let (join_token, join) = (output["token"].as_str().unwrap(), output["join"][0].as_str().unwrap());
     let command = output["commands"][0].as_str().unwrap();
     assert!(command.contains(join_token) && command.contains(join), "{command}");
-    // What the command says, on the victim's host: same addresses, another id.
+    // Run the printed command on the victim's host: same addresses, new id.
     let config = cluster.node(VICTIM).dir.join("node.toml");
     let path = config.display().to_string();
     let rejoin = [
@@ -475,9 +476,9 @@ fn corrupt_node_is_replaced_in_place_by_url() {
     cluster.stop(VICTIM);
     cluster.command(&rejoin);
     cluster.supervise(&config);
-    // Its certificate names node 2, which it is no longer; it says who it is now.
+    // The certificate still names node 2, so the node logs its new id.
     let log = config.with_file_name("node.log");
-    eventually_true("node 4 wants a certificate of its own", STATUS_TIMEOUT, || {
+    eventually_true("node 4 reports that it needs a new certificate", STATUS_TIMEOUT, || {
         let log = fs::read_to_string(&log).unwrap_or_default();
         log.contains("this is node 4, and stays it")
     });
@@ -497,7 +498,7 @@ fn corrupt_node_is_replaced_in_place_by_url() {
         fs::copy(issued, config.with_file_name(format!("node-2.{kind}"))).unwrap();
     }
     cluster.supervise(&config);
-    // Nobody can say any more how node 2 is: it is stopped.
+    // Node 2 is stopped, so its state is unknown and `--replace` is required.
     let unknown_state = cluster.try_command(&repair).unwrap_err();
     assert!(unknown_state.contains("--replace"), "{unknown_state}");
     cluster.command(&[&repair[..], &["--replace"]].concat());
@@ -509,7 +510,7 @@ fn corrupt_node_is_replaced_in_place_by_url() {
         assert!(!shard.voters.contains(&VICTIM), "{shard:?}");
     }
     work.wait_for_acks(ACKS_PER_STEP);
-    // Two of three are a majority: the new one counts.
+    // The new node counts towards the quorum of two.
     cluster.kill(3);
     work.wait_for_acks_on_all_shards();
     work.finish_and_verify(&cluster);

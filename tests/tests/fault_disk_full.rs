@@ -1,9 +1,8 @@
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)] // a second is a second
-//! Somebody fills the disk under load: telemetry is refused, twins and operations go on in the
-//! room that was held back, nothing is torn, and service resumes once there is room.
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)] // tests run in real time
+//! Fills the disk under load. Telemetry is rejected, twin and operator writes continue in the reserved space, nothing
+//! is corrupted, and service resumes when space is freed.
 //!
-//! On a small file system in memory, which takes the right to mount: there is nothing else to fill
-//! but the machine's own disk.
+//! The test uses a small tmpfs so that it does not fill the machine's own disk, which requires mount privileges.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,7 +14,7 @@ use holdfast_tests::workload::{Workload, WorkloadPlan};
 
 const DISK: &str = "1g";
 
-/// A small disk of its own, gone when the test ends.
+/// A small tmpfs, unmounted on drop.
 struct DiskFullFixture {
     dir: tempfile::TempDir,
 }
@@ -43,7 +42,7 @@ impl DiskFullFixture {
         disk.blocks_available() * disk.fragment_size()
     }
 
-    /// Takes all room there is, at once.
+    /// Fills all free space.
     fn fill(&self) {
         use std::io::Write;
         let mut file = std::fs::OpenOptions::new()
@@ -55,7 +54,7 @@ impl DiskFullFixture {
         while file.write_all(&block).is_ok() {}
     }
 
-    /// How many nodes hold room back.
+    /// Counts the nodes that have a reserve file.
     fn reserves(&self) -> usize {
         let below = |dir: PathBuf| dir.read_dir().into_iter().flatten().flatten().map(|e| e.path());
         // <test>/cluster/node-N/data/reserve
@@ -79,8 +78,8 @@ impl Drop for DiskFullFixture {
 
 #[test]
 fn full_disk_rejects_only_telemetry() {
-    let disk = DiskFullFixture::mount().expect("the right to mount a file system in memory: run the tests as root");
-    // Where the harness makes the cluster's directory.
+    let disk = DiskFullFixture::mount().expect("failed to mount a tmpfs; run the tests as root");
+    // The harness creates the cluster directory under TMPDIR.
     std::env::set_var("TMPDIR", disk.path());
     let cluster = TestCluster::up(3);
     let work = Workload::start(&cluster, WorkloadPlan::busy("full"));
@@ -89,18 +88,19 @@ fn full_disk_rejects_only_telemetry() {
     println!("{} MiB free before", disk.free() >> 20);
 
     for round in 1..=count("DISK_FILLS", 2, 20) {
-        // Taken back some time after there is room again; a disk that is filled sooner serves reads.
-        eventually_true("room is held back", Duration::from_secs(30), || {
+        // Nodes recreate the reserve some time after space is freed. If the disk fills before that, only reads are
+        // served.
+        eventually_true("every node has reserved disk space", Duration::from_secs(30), || {
             disk.reserves() == cluster.ids().len()
         });
         disk.fill();
-        eventually("telemetry is refused", Duration::from_secs(30), || {
+        eventually("telemetry is rejected", Duration::from_secs(30), || {
             let before = work.acknowledged();
             std::thread::sleep(Duration::from_secs(1));
             let more = work.acknowledged() - before;
             (more == 0).then_some(()).ok_or(format!("{more} were acknowledged"))
         });
-        println!("round {round}: refused with {} MiB free", disk.free() >> 20);
+        println!("round {round}: rejected with {} MiB free", disk.free() >> 20);
         let done = operators.done();
         eventually_true("twins are served", Duration::from_secs(30), || {
             cluster.assert_all_running();

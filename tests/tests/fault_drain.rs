@@ -1,6 +1,5 @@
 #![allow(clippy::unwrap_used)]
-//! Taking a node out of service and back under load: no failed request, nothing lost, leaders
-//! move away and come back.
+//! Drains and undrains a node under load: no request fails, nothing is lost, and leaders move away and back.
 
 use std::time::Duration;
 
@@ -22,13 +21,13 @@ fn drain_and_undrain_fail_no_request_and_lose_nothing() {
     let mut attempts = 0;
     for round in 0..count("DRAIN_ROUNDS", 1, 10) {
         let victim = cluster.ids()[round as usize % 3];
-        // A successor that gets no processor does not take over, and requests fail meanwhile.
-        assert_with_retries("a drain and its end fail no request", || {
+        // On a busy machine, a new leader without CPU time may not take over, which fails requests.
+        assert_with_retries("drain and undrain fail no request", || {
             attempts += 1;
             let operators = RegisterWorkload::start(&cluster, &format!("twin-{attempts}"), 32, 6);
             drain_and_undrain(&cluster, &work, victim);
             let history = operators.finish();
-            assert!(history.operations() > 100, "too few to say anything");
+            assert!(history.operations() > 100, "too few operations for a meaningful check");
             history.assert_linearizable();
             let failed = &history.failures;
             if failed.is_empty() {
@@ -43,7 +42,7 @@ fn drain_and_undrain_fail_no_request_and_lose_nothing() {
             ))
         });
     }
-    assert_eq!(work.permanent_rejections(), 0, "a device was told never to come back");
+    assert_eq!(work.permanent_rejections(), 0, "a device was rejected permanently");
     work.finish_and_verify(&cluster);
     cluster.assert_digests_agree(REBALANCE_TIMEOUT);
 }
@@ -59,11 +58,13 @@ fn drain_and_undrain(cluster: &TestCluster, work: &Workload, victim: u64) {
     work.wait_for_acks_on_all_shards();
     work.wait_for_acks(ACKS_PER_STEP);
     cluster.command(&["cluster", "undrain", &victim.to_string()]);
-    eventually("leaders come back", REBALANCE_TIMEOUT, || cluster.leaders_are_spread());
+    eventually("leaders are rebalanced", REBALANCE_TIMEOUT, || {
+        cluster.leaders_are_spread()
+    });
     work.wait_for_acks_on_all_shards();
 }
 
-/// A restarted node leads its share again.
+/// Leadership is rebalanced after a node restarts.
 #[test]
 fn leaders_are_spread_evenly_after_a_restart() {
     let mut cluster = TestCluster::up(3);
@@ -74,5 +75,7 @@ fn leaders_are_spread_evenly_after_a_restart() {
         cluster.leaders_are_spread()
     });
     cluster.start(victim);
-    eventually("leaders come back", REBALANCE_TIMEOUT, || cluster.leaders_are_spread());
+    eventually("leaders are rebalanced", REBALANCE_TIMEOUT, || {
+        cluster.leaders_are_spread()
+    });
 }

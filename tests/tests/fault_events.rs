@@ -1,5 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Live events while leaders die: everything acknowledged is told, once, in order, and marked.
+//! Tests live events during leader failover: every acknowledged message is delivered once and in order, and each
+//! failover is announced.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,11 +13,11 @@ use holdfast_tests::witness::WitnessLoad;
 use holdfast_tests::workload::{verify, Workload, WorkloadPlan};
 use serde_json::Value;
 
-/// Messages told before and after the kill.
+/// Number of events to receive before and after the kill.
 const EVENTS_PER_STEP: u64 = 1_000;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What a feed told: the last seq of each device, each one more than the one before.
+/// Events received from a stream. Tracks each device's last seq, which must increase by one.
 #[derive(Default)]
 struct ReceivedEvents {
     last: BTreeMap<String, u64>,
@@ -40,8 +41,8 @@ impl ReceivedEvents {
     }
 }
 
-/// The subscriber is at another node than the leader that dies. Nothing is missing, nothing comes
-/// twice, and each shard that got another leader says so.
+/// The subscriber is not on the killed node. No event is missed or duplicated, and each affected shard emits a failover
+/// event.
 #[test]
 fn subscriber_gets_each_event_once_across_failover() {
     let cluster = TestCluster::up(3);
@@ -58,7 +59,7 @@ fn subscriber_gets_each_event_once_across_failover() {
         None,
     );
     let mut received = ReceivedEvents::default();
-    // At a pace that can be read at on a busy machine too: what a feed has no room for is told as missed.
+    // Use a rate that the reader can sustain on a busy machine, because overflowing events are reported as missed.
     let work = Workload::start(
         &cluster,
         WorkloadPlan {
@@ -93,7 +94,7 @@ fn subscriber_gets_each_event_once_across_failover() {
     }
 }
 
-/// A node without a replica of the shard follows it at a peer, and at another when that dies.
+/// A node without a replica streams the shard from a peer, and switches peers when that one fails.
 #[test]
 fn node_without_replica_streams_across_failover() {
     let cluster = TestCluster::up(5);
@@ -117,7 +118,7 @@ fn node_without_replica_streams_across_failover() {
     let mut received = ReceivedEvents::default();
     let mut packet_id = 0;
     let mut publish_and_receive = |received: &mut ReceivedEvents, feed: &mut EventStreamClient| {
-        // A connection that breaks off is no matter here: what counts is what was acknowledged.
+        // Connection failures are retried; only acknowledged messages matter here.
         let mut raw = eventually("the device connects", PATIENCE, || {
             let mut raw = RawMqttClient::open(cluster.node(publishing).mqtt);
             raw.send(&connect(4, "afar", 60));
@@ -139,7 +140,7 @@ fn node_without_replica_streams_across_failover() {
     let leader = cluster.leaders()[shard["id"].as_u64().unwrap() as usize];
     cluster.kill(leader);
     publish_and_receive(&mut received, &mut feed);
-    // On a busy machine there may be another election: each is told once.
+    // A busy machine may have further elections; each is announced once.
     let terms: Vec<u64> = received.failovers.iter().map(|e| e["term"].as_u64().unwrap()).collect();
     let rising = terms.is_sorted_by(|before, after| before < after);
     assert!(!terms.is_empty() && rising, "{:?}", received.failovers);

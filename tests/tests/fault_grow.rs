@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
-//! Nodes come and go while devices write: nothing acknowledged is lost, order is kept, pauses are
-//! those of a drain, and the replicas are where they shall be in the end.
+//! Adds and removes nodes under load. No acknowledged write is lost, order is preserved, pauses are comparable to a
+//! drain, and replicas reach their target placement.
 
 use std::time::Duration;
 
@@ -11,10 +11,9 @@ use holdfast_tests::workload::{Workload, WorkloadPlan};
 const ACKS_PER_STEP: u64 = 1_000;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
-/// While nodes come and go, a shard may pause so many times as long as in a drain, and a while more:
-/// there is more to do, and new processes start on the same machine. Whoever had to wait until a
-/// replica is copied, or for a connection to time out, would wait for longer. A hand-over that comes to
-/// nothing costs its shard 2 s, and then an election.
+/// During membership changes, a shard may pause this many times as long as during a drain, plus a margin for the extra
+/// work and for new processes on the same machine. Waiting for a replica copy or a connection timeout would exceed this
+/// limit. A failed leadership transfer costs its shard 2 s plus an election.
 const PAUSE_RATIO_MAX: u32 = 5;
 const PAUSE_MARGIN: Duration = Duration::from_secs(4);
 
@@ -30,10 +29,10 @@ fn ids(status: &HarnessClusterStatus) -> Vec<u64> {
     status.nodes.iter().map(|node| node.id).collect()
 }
 
-/// Every shard has `replicas` voters, all of them among `nodes`, and shares are even.
+/// Waits until every shard has `replicas` voters among `nodes`, and asserts that they are evenly distributed.
 #[track_caller]
 fn assert_placement(cluster: &TestCluster, nodes: &[u64], replicas: usize) {
-    let status = eventually("replicas are where they shall be", SETTLE_TIMEOUT, || {
+    let status = eventually("replicas reach their target placement", SETTLE_TIMEOUT, || {
         let status = cluster.status()?;
         let settled = status.moves.is_empty() && status.rebalance.is_none();
         settled
@@ -59,15 +58,17 @@ fn assert_placement(cluster: &TestCluster, nodes: &[u64], replicas: usize) {
 
 #[track_caller]
 fn assert_rejected(cluster: &TestCluster, arguments: &[&str], reason: &str) {
-    let output = cluster.try_command(arguments).expect_err("this must be refused");
+    let output = cluster
+        .try_command(arguments)
+        .expect_err("the command should be rejected");
     assert!(
         output.contains("exit status: 65") && output.contains(reason),
         "{output}"
     );
 }
 
-/// Devices that send little and all the time, so that the silence of a shard is its pause. (A
-/// [`Workload`] measures its own silences anew whenever it waits for every shard.)
+/// Starts a light, steady load, so that a shard's acknowledgement gap measures its pause. ([`Workload`] resets its own
+/// gaps whenever it waits for all shards.)
 fn pulse(cluster: &TestCluster) -> WitnessFleet {
     let devices = 96;
     let config = FleetConfig {
@@ -81,12 +82,15 @@ fn pulse(cluster: &TestCluster) -> WitnessFleet {
         ..Default::default()
     };
     let fleet = WitnessFleet::start(config).unwrap();
-    assert!(fleet.wait_connected(devices, SETTLE_TIMEOUT), "devices connect");
+    assert!(
+        fleet.wait_connected(devices, SETTLE_TIMEOUT),
+        "devices failed to connect"
+    );
     fleet.publish();
     fleet
 }
 
-/// The longest time without an acknowledgement of any shard while `change` happens.
+/// Returns the longest acknowledgement gap of any shard while `change` runs.
 fn longest_pause(pulse: &WitnessFleet, change: impl FnOnce()) -> Duration {
     pulse.progress.reset_gaps();
     change();
@@ -99,13 +103,15 @@ fn scales_from_three_to_five_and_back_under_load() {
     let mut cluster = TestCluster::up(3);
     let work = Workload::start(&cluster, plan("grow"));
     let pulse = pulse(&cluster);
-    // Copies of replicas take a while when there is something in them.
+    // Write enough data that copying replicas takes time.
     work.wait_for_acks_within(count("GROW_MESSAGES", ACKS_PER_STEP, 200_000), Duration::from_secs(600));
     let drained = longest_pause(&pulse, || {
         cluster.command(&["cluster", "drain", "2"]);
         work.wait_for_acks_on_all_shards();
         cluster.command(&["cluster", "undrain", "2"]);
-        eventually("leaders come back", SETTLE_TIMEOUT, || cluster.leaders_are_spread());
+        eventually("leaders are rebalanced", SETTLE_TIMEOUT, || {
+            cluster.leaders_are_spread()
+        });
     });
     assert_rejected(
         &cluster,
@@ -118,7 +124,7 @@ fn scales_from_three_to_five_and_back_under_load() {
         assert_placement(&cluster, &[1, 2, 3, 4, 5], 3);
         work.wait_for_acks_on_all_shards();
     });
-    // Any node answers for any device, whether it has a replica or not.
+    // Any node serves any device, with or without a local replica.
     for id in cluster.ids() {
         eventually("a node knows who leads each shard", SETTLE_TIMEOUT, || {
             let shards = cluster.status_of(id)?.shards;
@@ -136,7 +142,7 @@ fn scales_from_three_to_five_and_back_under_load() {
         assert_placement(&cluster, &[2, 3, 5], 3);
         work.wait_for_acks_on_all_shards();
     });
-    assert_eq!(cluster.ids(), [2, 3, 5], "who has left is not in cluster.json");
+    assert_eq!(cluster.ids(), [2, 3, 5], "removed nodes should not be in cluster.json");
     println!("longest pause of a shard: {drained:?} in a drain, {grown:?} growing, {shrunk:?} shrinking");
     let allowed = drained * PAUSE_RATIO_MAX + PAUSE_MARGIN;
     assert!(
@@ -144,12 +150,12 @@ fn scales_from_three_to_five_and_back_under_load() {
         "a shard paused for {grown:?} growing and {shrunk:?} shrinking; a drain took {drained:?}"
     );
     pulse.finish(Duration::from_secs(20)).unwrap();
-    assert_eq!(work.permanent_rejections(), 0, "nobody was told never to come back");
+    assert_eq!(work.permanent_rejections(), 0, "a device was rejected permanently");
     work.finish_and_verify(&cluster);
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// From one replica of each shard to three, and then any node may die.
+/// After scaling from one replica per shard to three, any node can fail.
 #[test]
 fn single_node_scales_to_three_and_tolerates_any_failure() {
     let mut cluster = TestCluster::up(1);
@@ -160,7 +166,7 @@ fn single_node_scales_to_three_and_tolerates_any_failure() {
     assert_placement(&cluster, &[1, 2, 3], 3);
     assert_eq!(cluster.status().unwrap().replication, 3);
     work.wait_for_acks_on_all_shards();
-    // Its devices know the first node only, which is to die.
+    // This fleet knows only the first node, which is about to be killed.
     work.finish_and_verify(&cluster);
     let work = Workload::start(&cluster, plan("grown"));
     for id in [1, 2, 3] {
@@ -173,10 +179,10 @@ fn single_node_scales_to_three_and_tolerates_any_failure() {
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// Every node is up, every shard has a leader, and no replica is far behind.
+/// Waits until every node is up, every shard has a leader, and no replica lags far behind.
 #[track_caller]
 fn wait_healthy(cluster: &TestCluster) {
-    eventually("every node is whole again", SETTLE_TIMEOUT, || {
+    eventually("every node is healthy", SETTLE_TIMEOUT, || {
         let mut applied = Vec::new();
         for id in cluster.ids() {
             let status = cluster.status_of(id)?;
@@ -218,7 +224,7 @@ fn stepwise_scale_out_reports_replication() {
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// The only replica of a shard and the driver of its move are the same process here.
+/// The same process holds a shard's only replica and coordinates its move.
 #[test]
 fn scale_out_survives_killing_the_only_replica() {
     let mut cluster = TestCluster::up(1);
@@ -227,17 +233,21 @@ fn scale_out_survives_killing_the_only_replica() {
     cluster.command(&["cluster", "add", "--nodes", "2", "--no-rebalance"]);
     cluster.reload();
     cluster.command(&["cluster", "rebalance", "--no-wait"]);
-    // Once at the very beginning, once when some is done; the second time all of it may be.
+    // Kill once at the start and once after some progress, when the rebalance may already be complete.
     for min in [0, 1] {
-        let coordinator = eventually("somebody drives", SETTLE_TIMEOUT, || {
-            let status = cluster.status()?;
-            let leader = status.catalog.leader.ok_or("the catalog has no leader")?;
-            let far_enough = |moving: &HarnessRebalanceStatus| moving.replicas_done >= min;
-            let is_due = status.rebalance.as_ref().is_none_or(far_enough);
-            is_due
-                .then_some(leader)
-                .ok_or_else(|| format!("{:?}", status.rebalance))
-        });
+        let coordinator = eventually(
+            "the rebalance has a coordinator and enough progress",
+            SETTLE_TIMEOUT,
+            || {
+                let status = cluster.status()?;
+                let leader = status.catalog.leader.ok_or("the catalog has no leader")?;
+                let far_enough = |moving: &HarnessRebalanceStatus| moving.replicas_done >= min;
+                let is_due = status.rebalance.as_ref().is_none_or(far_enough);
+                is_due
+                    .then_some(leader)
+                    .ok_or_else(|| format!("{:?}", status.rebalance))
+            },
+        );
         cluster.kill(coordinator);
         cluster.start(coordinator);
     }
@@ -258,7 +268,7 @@ fn rebalance_survives_coordinator_failure() {
     cluster.command(&["cluster", "rebalance", "--no-wait"]);
     let coordinator = eventually("some replicas are moved, not all", SETTLE_TIMEOUT, || {
         let status = cluster.status()?;
-        let moving = status.rebalance.as_ref().ok_or("nothing moves")?;
+        let moving = status.rebalance.as_ref().ok_or("no rebalance is running")?;
         let middle = moving.replicas_done > 0 && moving.replicas_done < moving.replicas_total;
         let leader = status.catalog.leader.filter(|_| middle);
         leader.ok_or_else(|| format!("{moving:?}"))

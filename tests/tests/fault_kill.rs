@@ -1,8 +1,8 @@
 #![allow(clippy::unwrap_used)]
-//! `kill -9` under load: of one node, of a leader, of two in turn, of all at once.
+//! Tests `kill -9` under load: one node, a leader, two nodes in turn, and all nodes together.
 //!
-//! After each: nothing acknowledged is lost, nothing stored twice, order and seq hold, and all
-//! replicas agree. Messages to devices are held to the same. KILL_ROUNDS repeats each matrix (1; 10 under `make soak`).
+//! Afterwards no acknowledged write is lost or duplicated, order and seq are intact, and all replicas agree. The same
+//! applies to cloud-to-device messages. KILL_ROUNDS sets the number of repetitions (1; 10 under `make soak`).
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn rounds() -> u64 {
     count("KILL_ROUNDS", 1, 10)
 }
 
-/// Any one node of three may die under load, and come back.
+/// Any one of three nodes can be killed and restarted under load.
 #[test]
 fn nothing_is_lost_when_one_node_is_killed() {
     let mut cluster = TestCluster::up(3);
@@ -45,8 +45,8 @@ fn nothing_is_lost_when_one_node_is_killed() {
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// The node that leads most shards dies while it is busiest, and is not yet back when the fleet
-/// is judged: what it had acknowledged is on the others.
+/// The node that leads the most shards is killed under load and stays down during verification, so its acknowledged
+/// writes must be on the other nodes.
 #[test]
 fn acked_messages_survive_their_leader() {
     let mut cluster = TestCluster::up(3);
@@ -63,7 +63,7 @@ fn acked_messages_survive_their_leader() {
     }
 }
 
-/// Two nodes die in turn, the first back and caught up before the second goes.
+/// Two nodes are killed in turn; the first catches up before the second is killed.
 #[test]
 fn nothing_is_lost_when_two_nodes_are_killed_in_turn() {
     let mut cluster = TestCluster::up(3);
@@ -87,7 +87,7 @@ fn nothing_is_lost_when_two_nodes_are_killed_in_turn() {
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// All three die at once and start again: what was acknowledged was on disk.
+/// All three nodes are killed together and restarted, so acknowledged writes must be on disk.
 #[test]
 fn nothing_is_lost_when_all_nodes_are_killed_at_once() {
     let mut cluster = TestCluster::up(3);
@@ -106,8 +106,8 @@ fn nothing_is_lost_when_all_nodes_are_killed_at_once() {
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// A device holds messages that it has not acknowledged while the leader of its shard dies, and
-/// then the node it is connected to. It gets all of them again, in order, and each ends once.
+/// A device has unacknowledged messages while its shard leader and then its gateway node are killed. All are
+/// redelivered in order, and each is settled once.
 #[test]
 fn messages_survive_their_leader_and_their_gateway() {
     let mut cluster = TestCluster::up(3);
@@ -119,7 +119,9 @@ fn messages_survive_their_leader_and_their_gateway() {
         .as_u64()
         .unwrap();
     let status = cluster.status_of(1).unwrap();
-    let leader = status.shards[shard as usize].leader.expect("every shard is led");
+    let leader = status.shards[shard as usize]
+        .leader
+        .expect("every shard should have a leader");
     let gateway = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     let third = cluster
         .ids()
@@ -151,24 +153,27 @@ fn messages_survive_their_leader_and_their_gateway() {
     received.extend(
         after
             .iter()
-            .map(|_| mailbox.take().expect("it stays connected").message_id),
+            .map(|_| mailbox.take().expect("the device should stay connected").message_id),
     );
-    assert_eq!(received, ids, "the new leader's come over the same connection");
+    assert_eq!(
+        received, ids,
+        "messages from the new leader should arrive on the same connection"
+    );
     cluster.start(leader);
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 
     cluster.kill(gateway);
     let login = InboxConnectOptions::RESUMED;
-    let mut again = eventually("another node lets it in", CONVERGENCE_TIMEOUT, || {
+    let mut again = eventually("another node accepts the device", CONVERGENCE_TIMEOUT, || {
         InboxDevice::try_open(cluster.node(third).mqtt, device, login).ok_or_else(|| "refused".to_owned())
     });
     assert!(again.session_present);
     for id in ids {
-        let delivery = again.take().expect("all of them come again");
+        let delivery = again.take().expect("every message should be redelivered");
         assert_eq!((delivery.message_id.as_str(), delivery.dup), (id, true));
         again.acknowledge(&delivery);
     }
-    eventually("each has ended", CONVERGENCE_TIMEOUT, || {
+    eventually("every message is completed", CONVERGENCE_TIMEOUT, || {
         let feedback = http(&cluster, third)
             .get(&format!("{path}/messages/feedback"))
             .expect(200)
@@ -181,7 +186,7 @@ fn messages_survive_their_leader_and_their_gateway() {
     });
 }
 
-/// The judge is awake: with one replica of three and its data gone, losses are reported.
+/// Negative control: the checker reports losses after a single-node cluster's data is deleted.
 #[test]
 fn checker_reports_loss_after_data_is_deleted() {
     let mut cluster = TestCluster::up(1);

@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
-//! Fault leases on the shipped program: only where they are allowed, real while they last, and
-//! over by themselves.
+//! End-to-end tests of fault leases: they require `chaos.allow_drills`, take effect while active, and expire
+//! automatically.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use serde_json::{json, Value};
 const PATIENCE: Duration = Duration::from_secs(60);
 const LEASES: &str = "/api/v1/chaos/leases";
 
-/// One request to one node: status and body.
+/// Sends one request to a node and returns the status and body.
 fn send_request(cluster: &TestCluster, id: u64, method: Method, path: &str, body: Option<Value>) -> (u16, Value) {
     let request = client(Duration::from_secs(20)).request(method, format!("http://{}{path}", cluster.node(id).http));
     let request = request.bearer_auth(&cluster.file.token);
@@ -22,7 +22,7 @@ fn send_request(cluster: &TestCluster, id: u64, method: Method, path: &str, body
         None => request,
     };
     cluster.runtime().block_on(async {
-        let response = request.send().await.expect("the node answers");
+        let response = request.send().await.expect("the node should respond");
         let status = response.status().as_u16();
         (status, response.json().await.unwrap_or_default())
     })
@@ -62,7 +62,7 @@ fn leases_are_rejected_unless_drills_are_allowed() {
     let refused = cluster
         .runtime()
         .block_on(async { anonymous.json(&drop_all(1_000)).send().await });
-    let refused = refused.expect("the node answers");
+    let refused = refused.expect("the node should respond");
     assert_eq!(refused.status(), 401);
 }
 
@@ -101,20 +101,20 @@ fn invalid_lease_names_its_key_and_valid_lease_can_be_healed() {
         (status, &lease["kind"], &lease["node"]),
         (200, &json!("disk.full"), &json!(1))
     );
-    eventually("a write is refused", PATIENCE, || {
+    eventually("a write is rejected", PATIENCE, || {
         match send_request(&cluster, 1, Method::PUT, "/api/v1/devices/lamp", Some(json!({}))).0 {
             429 => Ok(()),
-            other => Err(format!("answered {other}")),
+            other => Err(format!("status {other}")),
         }
     });
     assert_eq!(
         send_request(&cluster, 1, Method::DELETE, &format!("{LEASES}/full"), None).0,
         204
     );
-    eventually("a write is taken", PATIENCE, || {
+    eventually("a write is accepted", PATIENCE, || {
         match send_request(&cluster, 1, Method::PUT, "/api/v1/devices/lamp", Some(json!({}))).0 {
             200 | 201 => Ok(()),
-            other => Err(format!("answered {other}")),
+            other => Err(format!("status {other}")),
         }
     });
     let (_, leases) = send_request(&cluster, 1, Method::GET, LEASES, None);
@@ -125,8 +125,8 @@ fn invalid_lease_names_its_key_and_valid_lease_can_be_healed() {
     assert!(cluster.counter(1, "holdfast_chaos_hits_total") > 0.0);
 }
 
-/// Black hole around a leader: the others lead, nothing acknowledged is lost, and the lease ends
-/// without anybody's help.
+/// All of a leader's traffic is dropped: the other nodes take over, no acknowledged write is lost, and the lease
+/// expires automatically.
 #[test]
 fn partitioned_leader_is_replaced_and_rejoins() {
     let cluster = start_with_drills(3);
@@ -136,7 +136,7 @@ fn partitioned_leader_is_replaced_and_rejoins() {
     let other = cluster.ids().into_iter().find(|id| *id != victim).unwrap();
     let (status, lease) = install(&cluster, victim, "hole", drop_all(15_000));
     assert_eq!(status, 200, "{lease}");
-    eventually("the others lead everything", PATIENCE, || {
+    eventually("the other nodes lead every shard", PATIENCE, || {
         let status = cluster.status_of(other)?;
         let led: Vec<_> = status.shards.iter().map(|shard| shard.leader).collect();
         match led.iter().all(|leader| leader.is_some_and(|leader| leader != victim)) {
@@ -145,7 +145,7 @@ fn partitioned_leader_is_replaced_and_rejoins() {
         }
     });
     work.wait_for_acks(500);
-    let past = eventually("the lease ends by itself", PATIENCE, || {
+    let past = eventually("the lease expires", PATIENCE, || {
         let (_, leases) = send_request(&cluster, victim, Method::GET, LEASES, None);
         match leases["leases"].as_array().is_some_and(Vec::is_empty) {
             true => Ok(leases["past"][0].clone()),
@@ -159,9 +159,9 @@ fn partitioned_leader_is_replaced_and_rejoins() {
     work.finish_and_verify(&cluster);
 }
 
-/// A device at one node whose shard is led by another.
+/// Registers a device whose shard is led by a node other than `here`; returns its id and that leader.
 fn device_led_elsewhere(cluster: &TestCluster, here: u64) -> (String, u64) {
-    let status = cluster.status().expect("a node answers");
+    let status = cluster.status().expect("a node should respond");
     let found = (0..200).find_map(|n| {
         let id = format!("far-{n}");
         let (code, device) = send_request(
@@ -176,11 +176,11 @@ fn device_led_elsewhere(cluster: &TestCluster, here: u64) -> (String, u64) {
         let led = status.shards.iter().find(|s| u64::from(s.id) == shard)?.leader?;
         (led != here).then_some((id, led))
     });
-    found.expect("some shard is led elsewhere")
+    found.expect("some shard should be led by another node")
 }
 
-/// Found by the drill flapping-link: a change of desired properties that was acknowledged while the
-/// leader could not reach the node of the device's connection was never heard of there.
+/// Regression test from the flapping-link drill: a desired change that was acknowledged while the leader could not
+/// reach the device's gateway never reached the device.
 #[test]
 fn lost_desired_notification_is_detected() {
     let cluster = start_with_drills(3);
@@ -197,7 +197,7 @@ fn lost_desired_notification_is_detected() {
         let path = format!("/api/v1/devices/{id}/twin");
         match send_request(&cluster, leader, Method::PATCH, &path, Some(patch.clone())).0 {
             200 => Ok(()),
-            other => Err(format!("answered {other}")),
+            other => Err(format!("status {other}")),
         }
     });
     assert_eq!(
@@ -205,7 +205,7 @@ fn lost_desired_notification_is_detected() {
         204
     );
 
-    // It hears of it after all, or is told to come back and read.
+    // The device receives the change, or is disconnected so that it reconnects and reads the twin.
     eventually("the device learns of the change", PATIENCE, || {
         match device.poll_packet() {
             None | Some(Some((0xe0, _))) => Ok(()),
@@ -215,8 +215,8 @@ fn lost_desired_notification_is_detected() {
     });
 }
 
-/// A device's node is cut off until its shard's leader takes the device for gone.
-/// The same one leads afterwards, and a client that only listens has no reason to say anything.
+/// A device's gateway is partitioned until the shard leader marks the device disconnected.
+/// The leader does not change, and a receive-only client sends nothing that would reveal the stale session.
 #[test]
 fn device_marked_disconnected_recovers_after_partition() {
     let env = [
@@ -225,7 +225,7 @@ fn device_marked_disconnected_recovers_after_partition() {
     ];
     let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
     let cluster = TestCluster::start_with(TestClusterOptions { nodes: 3, env });
-    eventually("leaders are where they stay", PATIENCE, || {
+    eventually("every shard has its preferred leader", PATIENCE, || {
         let shards = cluster.status()?.shards;
         let moves =
             |shard: &&HarnessShardStatus| shard.target.first().is_some_and(|first| shard.leader != Some(*first));
@@ -237,7 +237,7 @@ fn device_marked_disconnected_recovers_after_partition() {
     let path = format!("/api/v1/devices/{id}");
     let mut device = RawMqttClient::open(cluster.node(here).mqtt);
     let mut hello = connect(4, &id, 60);
-    // No clean session: it outlives its connection.
+    // Clear the clean-session flag, so that the session persists.
     hello[9] = 0;
     device.send(&hello);
     assert_eq!(device.next_packet().expect("a CONNACK"), (0x20, vec![0, 0]));
@@ -246,7 +246,7 @@ fn device_marked_disconnected_recovers_after_partition() {
 
     let silence = json!({ "fault": { "kind": "link.drop", "peer": "*" }, "ttl_ms": 120_000 });
     assert_eq!(install(&cluster, here, "silence", silence).0, 200);
-    eventually("the device is taken for gone", PATIENCE, || {
+    eventually("the device is marked disconnected", PATIENCE, || {
         let (_, found) = send_request(&cluster, leader, Method::GET, &path, None);
         match found["connection"]["state"] == "disconnected" {
             true => Ok(()),
@@ -261,8 +261,8 @@ fn device_marked_disconnected_recovers_after_partition() {
     let message = Some(json!({ "payload": "x" }));
     let (status, queued) = send_request(&cluster, leader, Method::POST, &format!("{path}/messages"), message);
     assert_eq!(status, 201, "{queued}");
-    // It gets it, or is closed so that it comes back for it.
-    eventually("the device hears of its message", PATIENCE, || {
+    // The device receives the message, or is disconnected so that it reconnects for it.
+    eventually("the device receives the message or is disconnected", PATIENCE, || {
         device.send(&[0xc0, 0]);
         match device.poll_packet() {
             None => Ok(()),
@@ -275,6 +275,6 @@ fn device_marked_disconnected_recovers_after_partition() {
     assert_eq!(
         cluster.leaders()[shard],
         leader,
-        "another leader would have been told anyway"
+        "the leader changed, so the stale session was not tested"
     );
 }

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
-//! A connected majority serves with a broken link, a hung disk and distant nodes, and the status names the fault.
+//! A connected majority keeps serving despite a broken link, a hung disk or high latency, and the cluster status names
+//! the fault.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ fn start() -> TestCluster {
     TestCluster::start_with(TestClusterOptions { nodes: 3, env })
 }
 
-/// The body of a successful answer.
+/// Sends a request and returns the body of a successful response.
 fn call(cluster: &TestCluster, node: u64, method: Method, path: &str, body: &Value) -> Result<Value, String> {
     let request = client(Duration::from_secs(20)).request(method, format!("http://{}{path}", cluster.node(node).http));
     let request = request.bearer_auth(&cluster.file.token).json(body);
@@ -51,7 +52,7 @@ fn write(cluster: &TestCluster, node: u64, number: u32) -> Result<Value, String>
     call(cluster, node, Method::PATCH, &format!("{path}/twin"), &patch)
 }
 
-/// Waits until the node writes `devices` devices in a row, and answers a read of all shards.
+/// Waits until the node can write `devices` devices in a row and serve a read across all shards.
 fn wait_serving(cluster: &TestCluster, node: u64, devices: u32) {
     eventually("the node serves", PATIENCE, || {
         (0..devices).try_for_each(|number| write(cluster, node, number).map(drop))?;
@@ -96,7 +97,7 @@ fn a_node_that_is_three_hops_from_a_leader_is_not_ready() {
     }
     let is_cut_off = |node| cluster.counter(node, "holdfast_node_unfit{reason=\"shard_unreachable\"}") == 1.0;
     // One end may lose the catalog's leader and hand its shards over; the other end then reaches all leaders.
-    let end = eventually("one end reports it", PATIENCE, || {
+    let end = eventually("one end reports unreachable shards", PATIENCE, || {
         let end = [1, 4].into_iter().find(|node| is_cut_off(*node));
         let end = end.ok_or(String::new())?;
         match get(&cluster, end, "/readyz") {
@@ -125,7 +126,7 @@ fn a_node_with_a_hung_disk_is_not_ready_and_leads_nothing() {
                 other => Err(format!("{other:?}")),
             }
         });
-        eventually("the others lead everything", PATIENCE, || {
+        eventually("the other nodes lead every group", PATIENCE, || {
             let status = get(&cluster, 2, "/api/v1/cluster")?;
             let mut groups = status["shards"].as_array().unwrap().iter().chain([&status["catalog"]]);
             let moved = groups.all(|group| group["leader"] == 2 || group["leader"] == 3);

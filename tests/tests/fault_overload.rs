@@ -1,9 +1,9 @@
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)] // load lasts as long as it says
-//! More than the cluster takes (G7): what is admitted is carried out, the rest is told so, memory
-//! stays where the configuration put it, and no leader changes.
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)] // tests run in real time
+//! Overload tests (G7): admitted requests complete, the rest are rejected explicitly, memory stays within its
+//! configured limit, and no leader changes.
 //!
-//! Figures are compared within one attempt: the maximum is measured right before, on the same cluster,
-//! so that a slow machine is slow in both.
+//! Results are compared within one attempt. Peak throughput is measured just before on the same cluster, so a slow
+//! machine affects both equally.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -20,22 +20,21 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-/// Whoever compares figures has the machine for itself, as far as this program goes.
+/// Tests that compare measurements take the write lock, which excludes the other tests of this module.
 static MEASUREMENT_LOCK: RwLock<()> = RwLock::new(());
 
 const DEVICES: usize = 300;
-/// What the server allows a device to have unacknowledged.
+/// The server's limit on unacknowledged publishes per device.
 const WINDOW: u16 = 32;
 const MEASUREMENT_DURATION: Duration = Duration::from_secs(5);
-/// Of each node; far below the default, so that a leak shows.
+/// Per-node limit; far below the default, so that a leak is detected.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
-/// Share of the maximum that is left when more is offered. The target is 0.8, and not asked for
-/// here: a fleet that does not wait for answers takes more of the processors that the nodes need, so
-/// that 0.8 is all there can be on two of them, and less on a busy machine. What the nodes
-/// themselves lose is told by `holdfast bench --section overload` (ADR 0025).
+/// Minimum fraction of peak throughput under overload. The target of 0.8 is not required here: an open-loop fleet takes
+/// CPU from the nodes, so 0.8 is the ceiling on two cores, and a busy machine gets less. `holdfast bench --section
+/// overload` measures the nodes' own loss (ADR 0025).
 const GOODPUT_MIN: f64 = 0.5;
 
-/// A fleet that does not spare the server: half MQTT 5, half 3.1.1.
+/// Connects a load-generating fleet: half MQTT 5, half 3.1.1.
 fn fleet(cluster: &TestCluster, prefix: &str, devices: usize, load: WitnessLoad) -> WitnessFleet {
     let config = FleetConfig {
         endpoints: cluster.mqtt(),
@@ -53,7 +52,7 @@ fn fleet(cluster: &TestCluster, prefix: &str, devices: usize, load: WitnessLoad)
     let fleet = WitnessFleet::start(config).unwrap();
     assert!(
         fleet.wait_connected(devices, Duration::from_secs(60)),
-        "devices connect"
+        "devices failed to connect"
     );
     fleet
 }
@@ -80,7 +79,7 @@ impl FleetCounters {
     }
 }
 
-/// What came of a load in the measured time.
+/// Results of one measurement interval.
 #[derive(Debug)]
 struct LoadMeasurement {
     goodput: f64,
@@ -120,9 +119,9 @@ fn p99(report: &FleetReport) -> Duration {
     latency(report, 0.99)
 }
 
-/// The term of each shard, once it is led by whom it shall be: until then leads change without a reason.
+/// Returns each shard's term once all shards have their preferred leader. Before that, leaders still move.
 fn terms(cluster: &TestCluster) -> Vec<u64> {
-    eventually("leads are where they shall be", Duration::from_secs(60), || {
+    eventually("every shard has its preferred leader", Duration::from_secs(60), || {
         let shards = cluster.status()?.shards;
         let settled =
             |shard: &HarnessShardStatus| shard.leader.is_some() && shard.leader == shard.target.first().copied();
@@ -133,18 +132,18 @@ fn terms(cluster: &TestCluster) -> Vec<u64> {
     })
 }
 
-/// Which of the facts do not hold, with the figures that say so.
+/// Returns an error that lists the failed checks with the measurements.
 fn check_all(checks: &[(&str, bool)], summary: &str) -> Result<(), String> {
     let failed = checks.iter().filter(|(_, passed)| !passed).map(|(check, _)| *check);
     let failed: Vec<&str> = failed.collect();
     match failed.is_empty() {
         true => Ok(()),
-        false => Err(format!("not so: {failed:?}; {summary}")),
+        false => Err(format!("failed checks: {failed:?}; {summary}")),
     }
 }
 
-/// At two and at five times the maximum, goodput stays, nobody is elected, and half a load is
-/// served in time again as soon as the overload is over.
+/// At two and five times peak throughput, goodput is sustained and no election occurs. Normal load is served promptly
+/// once the overload ends.
 #[test]
 fn overload_preserves_goodput_leaders_and_memory_limit() {
     let _exclusive = MEASUREMENT_LOCK.write().unwrap_or_else(PoisonError::into_inner);
@@ -153,13 +152,14 @@ fn overload_preserves_goodput_leaders_and_memory_limit() {
         env: vec![("HOLDFAST_LIMITS_MEMORY_BYTES_MAX".into(), MEMORY_BYTES_MAX.to_string())],
     });
     for factor in [2.0, 5.0] {
-        assert_with_retries(&format!("{factor} times the maximum is borne"), || {
-            overload(&cluster, factor)
-        });
+        assert_with_retries(
+            &format!("the cluster tolerates {factor} times its peak throughput"),
+            || overload(&cluster, factor),
+        );
     }
 }
 
-/// What the cluster does for a fleet that waits for answers.
+/// Measures peak throughput with a closed-loop fleet.
 fn measure_peak(cluster: &TestCluster) -> LoadMeasurement {
     let busy = fleet(cluster, "busy", DEVICES, WitnessLoad::Closed { window: 16 });
     busy.publish();
@@ -169,8 +169,8 @@ fn measure_peak(cluster: &TestCluster) -> LoadMeasurement {
     max
 }
 
-/// Measures the maximum, offers `factor` times as much, and says what did not stay as it shall. Memory has no
-/// second chance.
+/// Measures peak throughput, offers `factor` times as much, and returns the failed checks. Exceeding the memory limit
+/// panics and is not retried.
 fn overload(cluster: &TestCluster, factor: f64) -> Result<(), String> {
     let max = measure_peak(cluster);
     let before = terms(cluster);
@@ -188,30 +188,37 @@ fn overload(cluster: &TestCluster, factor: f64) -> Result<(), String> {
     light_fleet.finish(Duration::from_secs(20)).unwrap();
     assert!(
         measured.resident_max < MEMORY_BYTES_MAX,
-        "a node held {} bytes",
+        "a node used {} bytes",
         measured.resident_max
     );
 
-    // All windows full, at this goodput; a queue that grows would go on from here.
+    // Expected latency with all windows full at this goodput; an unbounded queue would exceed it.
     let window_full = DEVICES as f64 * f64::from(WINDOW) / measured.goodput.max(1.0);
     let latency_limit = Duration::from_secs_f64(window_full * 3.0 + 1.0);
     let p99_latency = p99(&report);
-    let summary =
-        format!("{factor} times {max:?}: {measured:?}, p99 {p99_latency:?} of {latency_limit:?} explained, {reconnects} reconnects");
+    let summary = format!(
+        "{factor} times {max:?}: {measured:?}, p99 {p99_latency:?} (limit {latency_limit:?}), {reconnects} reconnects"
+    );
     println!("{summary}");
     let checks = [
-        ("this was an overload", measured.offered > max.goodput * 1.2),
-        ("some were held back or refused", measured.not_admitted > 0),
-        ("goodput stayed", measured.goodput > max.goodput * GOODPUT_MIN),
-        ("connections stayed", reconnects == 0),
-        ("full windows explain who waited", p99_latency < latency_limit),
-        ("half a load was served in time within ten seconds", recovered),
-        ("leaders stayed", terms(cluster) == before),
+        (
+            "offered load exceeded peak throughput",
+            measured.offered > max.goodput * 1.2,
+        ),
+        ("some messages were dropped or rejected", measured.not_admitted > 0),
+        ("goodput was sustained", measured.goodput > max.goodput * GOODPUT_MIN),
+        ("no device reconnected", reconnects == 0),
+        (
+            "p99 latency was within the full-window limit",
+            p99_latency < latency_limit,
+        ),
+        ("the cluster recovered within ten seconds", recovered),
+        ("no leader changed", terms(cluster) == before),
     ];
     check_all(&checks, &summary)
 }
 
-/// Whether within ten seconds there is a half second in which nothing is held back, refused or late.
+/// Returns whether, within ten seconds, there is a 500 ms interval with no dropped, rejected or late messages.
 fn recovered(light_fleet: &WitnessFleet, since: Instant) -> bool {
     let mut before = FleetCounters::of(light_fleet);
     loop {
@@ -234,14 +241,14 @@ fn recovered(light_fleet: &WitnessFleet, since: Instant) -> bool {
 
 /// How long a client waits for its CONNACK.
 const CONNACK_TIMEOUT: Duration = Duration::from_secs(4);
-/// A client whose session is not committed by then is told to come back (`docs/reference/limits.md`).
+/// A client whose session is not committed within this time gets a retryable rejection (`docs/reference/limits.md`).
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
-/// Connections of a crowd; each costs a file here and one in a node.
+/// Maximum connections in a storm; each uses a file descriptor here and one in a node.
 const STORM_CONNECTS_MAX: usize = 15_000;
-/// Clients that come again and again, to see how many are let in when there is no crowd.
+/// Number of closed-loop clients that measure the baseline connect rate.
 const BASELINE_CLIENTS: usize = 6;
 
-/// One attempt to connect; the code of its CONNACK, `None` when there was none.
+/// Connects once and returns the CONNACK code, or `None` if there was no CONNACK.
 async fn try_connect(address: SocketAddr, version: u8, id: &str) -> Option<u8> {
     let attempt = async {
         let mut stream = TcpStream::connect(address).await.ok()?;
@@ -253,11 +260,11 @@ async fn try_connect(address: SocketAddr, version: u8, id: &str) -> Option<u8> {
     tokio::time::timeout(CONNACK_TIMEOUT, attempt).await.ok().flatten()
 }
 
-/// Version and answer of each attempt.
+/// Protocol version and CONNACK code of each attempt.
 type ConnectResults = Vec<(u8, Option<u8>)>;
 
-/// Devices of the storm: so many that each comes back at another node, in another version, and takes
-/// over from itself.
+/// Device count of the storm, chosen so that each device reconnects to another node with another version and takes over
+/// its own session.
 const STORM_DEVICES: usize = 3_001;
 
 async fn connect_device(address: SocketAddr, number: usize) -> (u8, Option<u8>) {
@@ -266,7 +273,7 @@ async fn connect_device(address: SocketAddr, number: usize) -> (u8, Option<u8>) 
     (version, try_connect(address, version, &id).await)
 }
 
-/// Each client comes again as soon as it was answered, for `time`.
+/// Each client reconnects as soon as it gets a response, for `time`.
 async fn closed_loop_connects(addresses: &[SocketAddr], time: Duration) -> ConnectResults {
     let until = Instant::now() + time;
     let client = |first: usize| async move {
@@ -284,8 +291,7 @@ async fn closed_loop_connects(addresses: &[SocketAddr], time: Duration) -> Conne
         .concat()
 }
 
-/// `per_second` clients for `time`, at most [`STORM_CONNECTS_MAX`]; each comes when it is due, whatever
-/// becomes of the others.
+/// Starts `per_second` connects per second for `time` in an open loop, at most [`STORM_CONNECTS_MAX`].
 async fn open_loop_connects(addresses: &[SocketAddr], per_second: f64, time: Duration) -> ConnectResults {
     let count = (per_second * time.as_secs_f64()) as usize;
     let begins = tokio::time::Instant::now();
@@ -301,7 +307,7 @@ async fn open_loop_connects(addresses: &[SocketAddr], per_second: f64, time: Dur
     attempts.join_all().await
 }
 
-/// What connected devices see while others come.
+/// Measures a connected fleet while `others` connect.
 fn measure_during(
     cluster: &TestCluster,
     prefix: &str,
@@ -312,9 +318,13 @@ fn measure_during(
     connected.publish();
     connected.measure();
     let results = cluster.runtime().block_on(others);
-    // Still measuring: who waits until the others are gone shall count.
+    // Keep measuring during the drain, so that messages delayed by the storm are counted.
     let report = connected.finish(Duration::from_secs(20)).unwrap();
-    assert_eq!(report.ledger.unknown(), 0, "others cost acknowledgements");
+    assert_eq!(
+        report.ledger.unknown(),
+        0,
+        "concurrent connects left messages unacknowledged"
+    );
     (report, results)
 }
 
@@ -323,23 +333,23 @@ fn raise_file_limit() {
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
 }
 
-/// Ten times as many clients as are let in otherwise cost those who are connected little, and none
-/// of them is told anything that it would take as final.
+/// A storm at ten times the baseline connect rate barely affects connected devices, and no client is rejected
+/// permanently.
 #[test]
 fn connect_storm_does_not_affect_connected_devices() {
     let _exclusive = MEASUREMENT_LOCK.write().unwrap_or_else(PoisonError::into_inner);
     raise_file_limit();
     let cluster = TestCluster::up(3);
-    assert_with_retries("a storm of connects spares the connected", || storm(&cluster));
+    assert_with_retries("a connect storm does not affect connected devices", || storm(&cluster));
 }
 
-/// Lets in a few clients, then sends ten times as many, and says what that cost the connected. A wrong answer has
-/// no second chance.
+/// Measures the baseline connect rate, offers ten times as much, and checks the effect on connected devices. A
+/// permanent rejection panics and is not retried.
 fn storm(cluster: &TestCluster) -> Result<(), String> {
     let (addresses, time) = (cluster.mqtt(), Duration::from_secs(3));
     let (baseline, few) = measure_during(cluster, "usual", closed_loop_connects(&addresses, time));
     let accepted = few.iter().filter(|(_, code)| *code == Some(0)).count();
-    assert!(accepted > 0, "nobody is let in");
+    assert!(accepted > 0, "no connect was accepted");
     let per_second = accepted as f64 / time.as_secs_f64();
 
     let before = terms(cluster);
@@ -350,34 +360,38 @@ fn storm(cluster: &TestCluster) -> Result<(), String> {
         *results.entry(*response).or_default() += 1;
     }
     for (version, code) in results.keys() {
-        assert!(is_retryable(*version, *code), "version {version} was answered {code:?}");
+        assert!(
+            is_retryable(*version, *code),
+            "version {version} got the permanent code {code:?}"
+        );
     }
-    assert!(many.len() > 100, "{} clients are no storm", many.len());
+    assert!(many.len() > 100, "{} clients are too few for a storm", many.len());
 
     let (median, p99_latency) = (latency(&stormed, 0.5), p99(&stormed));
     let summary = format!(
-        "{per_second:.0} connects a second, then {} clients: p99 {:?}, then p50 {median:?}, p99 {p99_latency:?}; {results:?}",
+        "{per_second:.0} connects a second, then {} clients: p99 {:?}, then p50 {median:?}, p99 {p99_latency:?}; \
+         {results:?}",
         many.len(),
         p99(&baseline)
     );
     println!("{summary}");
-    // Whoever stands behind the crowd waits until the crowd is turned away. The crowd itself takes
-    // processor time of this machine, so that the margins are wide.
+    // A request queued behind the storm waits until the storm's connects are rejected. The margins are wide because
+    // generating the storm uses CPU on this machine.
     let limit = p99(&baseline) * 5 + Duration::from_millis(500);
     let reconnects = baseline.ledger.reconnects() + stormed.ledger.reconnects();
     let checks = [
-        ("connections stayed", reconnects == 0),
-        ("most answers came as always", median < limit),
+        ("no device reconnected", reconnects == 0),
+        ("p50 latency was within the limit", median < limit),
         (
-            "the others came behind the crowd",
+            "p99 latency was within the admission timeout plus the limit",
             p99_latency < ADMISSION_TIMEOUT + limit,
         ),
-        ("leaders stayed", terms(cluster) == before),
+        ("no leader changed", terms(cluster) == before),
     ];
     check_all(&checks, &summary)
 }
 
-/// Whether a client comes back after this answer, or without one.
+/// Returns whether this CONNACK code, or its absence, allows a retry.
 fn is_retryable(version: u8, code: Option<u8>) -> bool {
     let retryable: &[u8] = if version == 5 {
         &[0, 0x88, 0x89, 0x97, 0x9f]
@@ -387,7 +401,7 @@ fn is_retryable(version: u8, code: Option<u8>) -> bool {
     code.is_none_or(|code| retryable.contains(&code))
 }
 
-/// A full node says so in the client's own words instead of cutting it off.
+/// At its connection limit, a node sends a retryable CONNACK for the client's protocol version instead of just closing.
 #[test]
 fn connection_over_limit_gets_a_retryable_code() {
     let _shared = MEASUREMENT_LOCK.read().unwrap_or_else(PoisonError::into_inner);
@@ -402,19 +416,19 @@ fn connection_over_limit_gets_a_retryable_code() {
     assert_eq!(third(5), Some(0x97));
     assert_eq!(third(4), Some(3));
     drop(second);
-    eventually("there is room again", Duration::from_secs(20), || {
+    eventually("a connection is accepted again", Duration::from_secs(20), || {
         let response = third(5);
         (response == Some(0)).then_some(()).ok_or(format!("{response:?}"))
     });
 }
 
-/// What one client that does not read may cost: answers and what is written, and as much again
-/// because buffers grow by doubling.
+/// Memory allowed per non-reading client: queued responses and the write buffer, times two because buffers grow by
+/// doubling.
 const UNREAD_BYTES_MAX: u64 = 2 * (256 << 10);
-/// What the memory of a busy node moves by anyway.
+/// Normal memory fluctuation of a busy node.
 const NOISE_BYTES: u64 = 48 << 20;
 
-/// Clients that ask again and again for large answers, and read none of them.
+/// Connects clients that repeatedly request large responses and never read them.
 fn non_reading_clients(cluster: &TestCluster, count: usize) -> Vec<RawMqttClient> {
     let large = format!(r#"{{"large":"{}"}}"#, "x".repeat(30_000));
     let mut clients: Vec<RawMqttClient> = (0..count)
@@ -437,7 +451,7 @@ fn non_reading_clients(cluster: &TestCluster, count: usize) -> Vec<RawMqttClient
     for (number, raw) in clients.iter_mut().enumerate() {
         raw.set_write_timeout(Duration::from_millis(50));
         for rid in 0..200 {
-            // QoS 0, or the client would wait for room to send.
+            // QoS 0, so that the receive maximum does not limit the requests.
             let mut body = raw::text(format!("devices/deaf-{number}/twin/get/{rid}"));
             body.push(0);
             if !raw.try_send(&raw::packet(0x30, &body)) {
@@ -448,8 +462,7 @@ fn non_reading_clients(cluster: &TestCluster, count: usize) -> Vec<RawMqttClient
     clients
 }
 
-/// Clients that never read what they asked for are closed in time, and cost no more than their
-/// buffers; everybody else is served meanwhile.
+/// Clients that never read are closed on timeout and use no more than their buffers, while other clients are served.
 #[test]
 fn clients_that_never_read_cost_bounded_memory() {
     let _shared = MEASUREMENT_LOCK.read().unwrap_or_else(PoisonError::into_inner);
@@ -467,7 +480,7 @@ fn clients_that_never_read_cost_bounded_memory() {
         assert_eq!(healthy.puback(packet_id), 0);
     }
     let mut peak = resident();
-    eventually("those who do not read are closed", Duration::from_secs(60), || {
+    eventually("non-reading clients are closed", Duration::from_secs(60), || {
         peak = peak.max(resident());
         let open = cluster.counter(1, "holdfast_mqtt_connections");
         (open <= 1.0).then_some(()).ok_or(format!("{open} are open"))
@@ -481,7 +494,7 @@ fn clients_that_never_read_cost_bounded_memory() {
     drop(clients);
 }
 
-/// Where room is short, those who do not read make room at once, and nobody else is closed.
+/// When buffer memory runs out, non-reading clients are evicted immediately and other clients stay connected.
 #[test]
 fn non_reading_clients_are_evicted_under_memory_pressure() {
     let _shared = MEASUREMENT_LOCK.read().unwrap_or_else(PoisonError::into_inner);
@@ -497,18 +510,22 @@ fn non_reading_clients_are_evicted_under_memory_pressure() {
     healthy.send(&raw::subscribe(5, 1, "devices/healthy/twin/res/#", 0));
     healthy.next_packet();
     let clients = non_reading_clients(&cluster, 60);
-    eventually("there is room for an answer", Duration::from_secs(60), || {
-        healthy.send(&raw::publish(5, "devices/healthy/twin/get/1", 7, false, b""));
-        let accepted = healthy.puback(7) == 0;
-        let (_, response) = healthy.next_packet().expect("an answer");
-        let response = String::from_utf8_lossy(&response).into_owned();
-        assert_eq!(accepted, response.contains(r#""status":200"#), "{response}");
-        accepted.then_some(()).ok_or(response)
-    });
+    eventually(
+        "buffer space is available for a response",
+        Duration::from_secs(60),
+        || {
+            healthy.send(&raw::publish(5, "devices/healthy/twin/get/1", 7, false, b""));
+            let accepted = healthy.puback(7) == 0;
+            let (_, response) = healthy.next_packet().expect("expected a response");
+            let response = String::from_utf8_lossy(&response).into_owned();
+            assert_eq!(accepted, response.contains(r#""status":200"#), "{response}");
+            accepted.then_some(()).ok_or(response)
+        },
+    );
     drop(clients);
 }
 
-/// Clients that read and never acknowledge are kept, at the price of their window.
+/// Clients that read but never acknowledge stay connected and use at most their window.
 #[test]
 fn clients_that_never_acknowledge_cost_bounded_memory() {
     let _shared = MEASUREMENT_LOCK.read().unwrap_or_else(PoisonError::into_inner);
@@ -549,12 +566,12 @@ fn clients_that_never_acknowledge_cost_bounded_memory() {
     );
     assert!(
         cluster.counter(1, "holdfast_mqtt_downlinks_dropped_total") > 0.0,
-        "nothing was bounded"
+        "no downlinks were dropped"
     );
     for raw in &mut clients {
         raw.send(&[0xc0, 0]);
         let mut downlinks = 0;
-        while raw.next_packet().expect("it is still connected").0 != 0xd0 {
+        while raw.next_packet().expect("the client should still be connected").0 != 0xd0 {
             downlinks += 1;
         }
         assert!(downlinks <= 16, "{downlinks} were sent without an acknowledgement");

@@ -1,6 +1,6 @@
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)] // a pause lasts as long as it says
-//! A leader that stops for five seconds and comes back (SIGSTOP, SIGCONT): another owner takes
-//! over, and the old one, which knows nothing of it, serves nothing stale.
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)] // tests run in real time
+//! Pauses a leader for five seconds (SIGSTOP, SIGCONT). Another node takes over, and the old leader serves no stale
+//! data after it resumes.
 
 use std::time::{Duration, Instant};
 
@@ -22,9 +22,9 @@ fn paused_leader_causes_no_loss_or_stale_reads() {
         println!("round {round}: node {victim}");
         let paused = Instant::now();
         cluster.pause(victim);
-        // Its shards go on without it.
+        // Its shards fail over to other nodes.
         work.wait_for_acks_on_all_shards();
-        // The stop lasts as long as promised, however fast the others were.
+        // Keep the node paused for the full duration, however fast the failover was.
         std::thread::sleep(PAUSE.saturating_sub(paused.elapsed()));
         cluster.resume(victim);
         work.wait_for_acks_on_all_shards();
@@ -33,7 +33,7 @@ fn paused_leader_causes_no_loss_or_stale_reads() {
             operators.done() > done + 200
         });
     }
-    eventually_true("there is enough to judge", Duration::from_secs(60), || {
+    eventually_true("enough operations have completed", Duration::from_secs(60), || {
         operators.done() > 700
     });
     let history = operators.finish();
@@ -44,7 +44,7 @@ fn paused_leader_causes_no_loss_or_stale_reads() {
     );
     assert!(
         history.operations() > 500,
-        "too few to say anything: {:#?}",
+        "too few operations for a meaningful check: {:#?}",
         history.failures
     );
     history.assert_linearizable();

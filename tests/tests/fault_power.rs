@@ -1,9 +1,8 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)] // tests run in real time
-//! Power cuts on the shipped program: what was not fsynced is gone, nothing acknowledged is.
+//! Simulates power cuts: data that was not fsynced is lost, but acknowledged writes survive.
 //!
-//! POWER_CUTS cuts under load (3; 20 under `make soak`), by turns with a disk that loses all that
-//! was not synced and one that leaves torn writes behind. That the test would notice is shown by
-//! switching off the fsync of the log, and that of votes.
+//! POWER_CUTS sets the number of cuts under load (3; 20 under `make soak`). They alternate between losing all unsynced
+//! data and leaving torn writes. Negative controls disable fsync for the log and for votes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,8 +17,8 @@ const ACKS_PER_STEP: u64 = 1_000;
 /// Messages queued before each cut.
 const MESSAGES: u64 = 20;
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long disks are held for somebody to win an election without them. An election takes less
-/// than a second where votes need no disk.
+/// How long syncs are blocked while waiting for an election to be won without them. An election takes less than a
+/// second if votes are not synced.
 const SYNC_BLOCK_DURATION: Duration = Duration::from_secs(5);
 
 #[test]
@@ -47,7 +46,7 @@ fn nothing_acknowledged_is_lost_when_the_power_is_cut() {
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// The name of a new data directory is made durable before anything in it is promised.
+/// A new data directory's entry is synced before any write in it is acknowledged.
 #[test]
 fn new_data_directory_survives_a_power_cut() {
     let power = PowerCut::prepare().require_data_dir_sync();
@@ -64,7 +63,7 @@ fn new_data_directory_survives_a_power_cut() {
     work.finish_and_verify(&cluster);
 }
 
-/// Without the log's fsync the same procedure ends in losses, or in nodes that refuse to start.
+/// Negative control: without log fsync, a power cut causes data loss or nodes that refuse to start.
 #[test]
 fn missing_log_fsync_is_detected() {
     let power = PowerCut::prepare();
@@ -94,15 +93,14 @@ fn missing_log_fsync_is_detected() {
     }
 }
 
-/// A term in which a node was elected is remembered by a majority after a power cut that comes
-/// before anything else was written in that term.
+/// After an election, a majority still has the new term even if the power is cut before any other write in that term.
 #[test]
 fn a_granted_vote_survives_a_power_cut() {
     let lost_votes = votes_lost_in_power_cut(&[]);
     assert!(lost_votes.is_empty(), "{lost_votes:#?}");
 }
 
-/// Whatever else is synced in time takes the votes along: then the cut has nothing to take, and comes again.
+/// Negative control. An unrelated sync can persist the votes by chance, so the cut is retried.
 #[test]
 fn missing_vote_fsync_is_detected() {
     const CUTS: usize = 3;
@@ -115,15 +113,14 @@ fn missing_vote_fsync_is_detected() {
         println!("{lost_votes:#?}");
         !lost_votes.is_empty()
     });
-    assert!(is_detected, "the cuts took unsynced votes and nothing was noticed");
+    assert!(is_detected, "the loss of unsynced votes was not detected");
 }
 
-/// Elections on disks whose syncs do not begin, then a cut: says which leaderships a majority of
-/// the voters forgot.
+/// Runs elections while syncs are blocked, cuts the power, and returns the leader terms that a majority of voters lost.
 ///
-/// With its leader killed, a shard elects another. As long as syncs are held, nobody may win: the
-/// votes are not durable. Who wins all the same has votes that a cut takes away. If nobody wins,
-/// the disks are let go and the cut comes right after the elections.
+/// Killing a leader triggers elections. While syncs are blocked, no node may win, because votes are not durable; a node
+/// that does win relies on votes that the cut discards. If no node wins, syncs are unblocked and the power is cut right
+/// after the elections.
 fn votes_lost_in_power_cut(env: &[(&str, &str)]) -> Vec<String> {
     let power = PowerCut::prepare();
     let mut cluster = power.cluster(3, env);
@@ -137,17 +134,19 @@ fn votes_lost_in_power_cut(env: &[(&str, &str)]) -> Vec<String> {
     });
     let mut won = claims_within(SYNC_BLOCK_DURATION, || claims(&cluster, &voters, &before));
     if won.is_empty() {
-        println!("nobody won while votes could not reach the disk");
+        println!("no election was won while syncs were blocked");
         voters.iter().for_each(|id| power.hold_syncs(*id, false));
-        won = eventually("somebody wins", Duration::from_secs(60), || {
+        won = eventually("an election is won", Duration::from_secs(60), || {
             let won = claims(&cluster, &voters, &before);
-            (!won.is_empty()).then_some(won).ok_or_else(|| "nobody".to_owned())
+            (!won.is_empty())
+                .then_some(won)
+                .ok_or_else(|| "no new leader".to_owned())
         });
     }
     cluster.kill_all();
     let discarded = power.cut(&cluster, UnsyncedDataModel::Lost);
     println!("won: {won:?}; cut: {discarded:?}");
-    // Each voter alone: what it says then is what it had on disk.
+    // Start each voter alone, so that it reports only what it had on disk.
     let mut persisted_terms: BTreeMap<u64, BTreeMap<u16, u64>> = BTreeMap::new();
     for id in &voters {
         cluster.start(*id);
@@ -160,16 +159,16 @@ fn votes_lost_in_power_cut(env: &[(&str, &str)]) -> Vec<String> {
     };
     won.into_iter()
         .map(|((shard, term), leader)| (shard, term, leader, lost_by(shard, term)))
-        // Two of three voters elected it; the third is down. If one of them forgot, no majority is left.
+        // Two of three voters elected this leader and the third is down, so losing one vote loses the majority.
         .filter(|(_, _, _, lost_by)| !lost_by.is_empty())
         .map(|(shard, term, leader, lost_by)| {
-            format!("node {leader} led shard {shard} in term {term}, of which nodes {lost_by:?} know nothing")
+            format!("node {leader} led shard {shard} in term {term}, which nodes {lost_by:?} lost")
         })
         .collect()
 }
 
-/// Looks for claims until there are some, or for `patience`: what waits for a disk at first need
-/// not be a vote, so that one look alone may come before anybody stood for election.
+/// Polls for new leaders until there are some or `timeout` passes. The first blocked sync need not be a vote, so a
+/// single poll could come before any election.
 fn claims_within(timeout: Duration, poll: impl Fn() -> BTreeMap<(u16, u64), u64>) -> BTreeMap<(u16, u64), u64> {
     let until = std::time::Instant::now() + timeout;
     loop {
@@ -181,11 +180,11 @@ fn claims_within(timeout: Duration, poll: impl Fn() -> BTreeMap<(u16, u64), u64>
     }
 }
 
-/// The term of each shard as a node that is asked tells it. One that has only just started lists
-/// shards before it has opened its replicas of them; one that forgot its votes goes on telling 0.
+/// Returns each shard's term as reported by node `id`. A starting node lists shards before it opens their replicas; a
+/// node that lost its votes keeps reporting 0.
 fn terms(cluster: &TestCluster, id: u64) -> BTreeMap<u16, u64> {
     let opened_by = std::time::Instant::now() + Duration::from_secs(5);
-    eventually("a node tells its terms", Duration::from_secs(30), || {
+    eventually("the node reports its terms", Duration::from_secs(30), || {
         let status = cluster.status_of(id)?;
         let terms: BTreeMap<u16, u64> = status.shards.iter().map(|shard| (shard.id, shard.term)).collect();
         let all = !terms.is_empty() && terms.values().all(|term| *term > 0);
@@ -195,7 +194,7 @@ fn terms(cluster: &TestCluster, id: u64) -> BTreeMap<u16, u64> {
     })
 }
 
-/// Shards and terms newly led by one of `nodes`, as they say themselves.
+/// Returns the shards and new terms that one of `nodes` leads, as reported by those nodes.
 fn claims(cluster: &TestCluster, nodes: &[u64], before: &BTreeMap<u16, u64>) -> BTreeMap<(u16, u64), u64> {
     let mut claims = BTreeMap::new();
     for id in nodes {

@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)] // tests run in real time
-//! Whoever reads nothing costs a bounded amount of memory: devices and their downlinks, operators
-//! and their pages, subscribers of live events (G7). `limits.md` says how much.
+//! Clients that never read use bounded memory (G7): devices with downlinks, HTTP clients with pages, and live event
+//! subscribers. See `limits.md` for the limits.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use holdfast_tests::clients::raw::{self, RawMqttClient};
 use holdfast_tests::harness::{client, eventually, TestCluster, TestClusterOptions};
 
-/// What the memory of a busy node moves by anyway: tables that are not flushed, and the allocator.
+/// Normal memory fluctuation of a busy node, from unflushed memtables and the allocator.
 const NOISE_BYTES: u64 = 64 << 20;
 
 fn cluster(limits: &[(&str, &str)]) -> TestCluster {
@@ -42,7 +42,7 @@ fn post(cluster: &TestCluster, bodies: &[(String, String)]) {
     });
 }
 
-/// A request whose answer is not read.
+/// Sends a request without reading the response.
 fn send_unread(cluster: &TestCluster, path: &str, extra_headers: &str) -> TcpStream {
     let mut stream = TcpStream::connect(cluster.http()[0]).unwrap();
     let token = &cluster.file.token;
@@ -51,7 +51,7 @@ fn send_unread(cluster: &TestCluster, path: &str, extra_headers: &str) -> TcpStr
     stream
 }
 
-/// Megabytes of telemetry in one device.
+/// Writes `megabytes` of telemetry to one device.
 fn fill(cluster: &TestCluster, device: &str, megabytes: usize) {
     RawMqttClient::connected(cluster.mqtt()[0], 5, device);
     let body = format!("\"{}\"", "x".repeat(200 << 10));
@@ -61,7 +61,7 @@ fn fill(cluster: &TestCluster, device: &str, megabytes: usize) {
     }
 }
 
-/// As [`fill`], a megabyte at a time; returns the most memory the node had meanwhile, in bytes.
+/// Like [`fill`], one megabyte at a time; returns the node's peak resident memory in bytes.
 fn peak_memory_during_fill(cluster: &TestCluster, device: &str, megabytes: usize) -> u64 {
     let filled = (0..megabytes).map(|_| {
         fill(cluster, device, 1);
@@ -70,8 +70,8 @@ fn peak_memory_during_fill(cluster: &TestCluster, device: &str, megabytes: usize
     filled.max().unwrap_or(0)
 }
 
-/// Pages that nobody reads fill the room for answers, and no more; after a while the kernel gives
-/// those clients up, and there is room again.
+/// Unread pages use at most the response memory budget. The kernel eventually times out those connections, which frees
+/// the budget.
 #[test]
 fn pages_that_are_not_read_cost_bounded_memory() {
     const CLIENTS: usize = 60;
@@ -90,16 +90,12 @@ fn pages_that_are_not_read_cost_bounded_memory() {
         Ok::<_, String>(response.status().as_u16())
     };
     let mut peak = 0;
-    eventually(
-        "a client is told that there is no room",
-        Duration::from_secs(30),
-        || {
-            peak = peak.max(resident(&cluster));
-            let status = status()?;
-            (status == 429).then_some(()).ok_or(status.to_string())
-        },
-    );
-    eventually("there is room again", Duration::from_secs(60), || {
+    eventually("a request is rejected with 429", Duration::from_secs(30), || {
+        peak = peak.max(resident(&cluster));
+        let status = status()?;
+        (status == 429).then_some(()).ok_or(status.to_string())
+    });
+    eventually("requests are served again", Duration::from_secs(60), || {
         peak = peak.max(resident(&cluster));
         let status = status()?;
         (status == 200).then_some(()).ok_or(status.to_string())
@@ -115,8 +111,8 @@ fn pages_that_are_not_read_cost_bounded_memory() {
 fn live_events_that_are_not_read_cost_bounded_memory() {
     const EACH: usize = 20;
     let cluster = cluster(&[("SLOW_READER_TIMEOUT", "1h")]);
-    // The highest that the same load takes without subscribers, so that they are measured. The first
-    // time fills what stays full.
+    // Measure a baseline peak under the same load without subscribers. The first fill warms up memory that stays
+    // allocated.
     fill(&cluster, "loud", 30);
     let before = peak_memory_during_fill(&cluster, "loud", 30);
     let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
@@ -131,8 +127,8 @@ fn live_events_that_are_not_read_cost_bounded_memory() {
         assert!(head.ends_with(b"200") || head.ends_with(b"101"), "{head:?}");
     }
     let peak = peak_memory_during_fill(&cluster, "loud", 30);
-    // The load is 30 MB, which kept for each subscriber alone would be 1.2 GB. What moves a node by
-    // itself are the log's tables of 64 MB each, one or two of which may wait for the disk.
+    // Buffering the 30 MB load for each subscriber would take 1.2 GB. The limit allows for the log's 64 MB memtables,
+    // one or two of which may be waiting to be flushed.
     let (grown, limit) = (peak.saturating_sub(before), 400 << 20);
     println!("resident memory grew by {} KiB of {}", grown >> 10, limit >> 10);
     assert!(
@@ -142,8 +138,8 @@ fn live_events_that_are_not_read_cost_bounded_memory() {
     );
 }
 
-/// Devices that subscribe and read nothing: calls and changes wait up to their bounds, the rest is
-/// refused or dropped, and in the end the device is closed.
+/// Devices that subscribe but never read: calls and changes queue up to their limits, the rest are rejected or dropped,
+/// and the device is eventually disconnected.
 #[test]
 fn downlinks_that_are_not_read_cost_bounded_memory() {
     const DEVICES: usize = 30;
@@ -163,7 +159,7 @@ fn downlinks_that_are_not_read_cost_bounded_memory() {
     let payload = "x".repeat(100 << 10);
     let mut refused = 0;
     for _ in 0..20 {
-        // Each device is called more often than a connection holds calls.
+        // Each device gets more calls than its connection can queue.
         let calls = (0..DEVICES * 2).map(|number| {
             let device = number % DEVICES;
             let url = format!(
@@ -190,7 +186,7 @@ fn downlinks_that_are_not_read_cost_bounded_memory() {
         limit >> 10
     );
     assert!(grown < limit, "{DEVICES} devices that do not read cost {grown} bytes");
-    eventually("those who do not read are closed", Duration::from_secs(60), || {
+    eventually("non-reading devices are disconnected", Duration::from_secs(60), || {
         let open = cluster.counter(1, "holdfast_mqtt_connections");
         (open == 0.0).then_some(()).ok_or(format!("{open} are open"))
     });

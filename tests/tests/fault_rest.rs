@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
-//! A cluster whose groups rest, because nothing happens: it notices a leader that stops or dies although nobody asks
-//! for it, and comes to rest again, also without that node.
+//! Tests an idle cluster whose Raft groups are quiescent. It replaces a paused or killed leader without any client
+//! traffic and becomes quiescent again, even without that node.
 
 use std::time::Duration;
 
@@ -9,16 +9,23 @@ use holdfast_tests::workload::{Workload, WorkloadPlan};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Waits until every replica of these nodes rests and one of them leads each group. Metrics ask no group for anything.
+/// Waits until all replicas on `nodes` are quiescent and one of those nodes leads each group. Reading metrics does not
+/// wake any group.
 fn wait_quiescent(cluster: &TestCluster, nodes: &[u64]) {
-    // The catalog's, too.
+    // Including the catalog group.
     let groups = f64::from(cluster.file.shards + 1);
-    eventually(&format!("nodes {nodes:?} lead and rest"), DEADLINE, || {
-        let sum = |name| nodes.iter().map(|id| cluster.counter(*id, name)).sum::<f64>();
-        let (led, quiescent) = (sum("holdfast_raft_leader"), sum("holdfast_raft_resting"));
-        let settled = led == groups && quiescent == groups * nodes.len() as f64;
-        settled.then_some(()).ok_or(format!("{led} are led, {quiescent} rest"))
-    });
+    eventually(
+        &format!("nodes {nodes:?} lead all groups and are quiescent"),
+        DEADLINE,
+        || {
+            let sum = |name| nodes.iter().map(|id| cluster.counter(*id, name)).sum::<f64>();
+            let (led, quiescent) = (sum("holdfast_raft_leader"), sum("holdfast_raft_resting"));
+            let settled = led == groups && quiescent == groups * nodes.len() as f64;
+            settled
+                .then_some(())
+                .ok_or(format!("{led} leaders, {quiescent} quiescent replicas"))
+        },
+    );
 }
 
 fn without(cluster: &TestCluster, victim: u64) -> Vec<u64> {
@@ -40,7 +47,7 @@ fn quiescent_leaders_are_replaced_without_traffic() {
     cluster.kill(killed);
     wait_quiescent(&cluster, &without(&cluster, killed));
     cluster.start(killed);
-    eventually("it leads its share again", DEADLINE, || cluster.leaders_are_spread());
+    eventually("leaders are rebalanced", DEADLINE, || cluster.leaders_are_spread());
     wait_quiescent(&cluster, &cluster.ids());
 
     let work = Workload::start(&cluster, WorkloadPlan::busy("rest"));

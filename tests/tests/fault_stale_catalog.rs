@@ -15,7 +15,7 @@ fn start(nodes: u16) -> TestCluster {
     TestCluster::start_with(TestClusterOptions { nodes, env })
 }
 
-/// The API of one node, as one token sees it.
+/// HTTP client for one node and token.
 struct NodeApiClient<'a> {
     cluster: &'a TestCluster,
     node: u64,
@@ -37,7 +37,7 @@ impl<'a> NodeApiClient<'a> {
         format!("http://{}/api/v1/{path}", self.cluster.node(self.node).http)
     }
 
-    /// Status 0: no answer.
+    /// Returns status 0 if there was no response.
     fn call(&self, method: Method, path: &str, body: &Value) -> (u16, Value) {
         let mut request = client(Duration::from_secs(15)).request(method, self.url(path));
         if let Some(tenant) = self.tenant {
@@ -95,7 +95,7 @@ fn is_unhealthy(cluster: &TestCluster, node: u64, reason: &str) -> bool {
     cluster.counter(node, &format!("holdfast_node_unfit{{reason=\"{reason}\"}}")) == 1.0
 }
 
-/// Asserts that `count` stays as it is for several rounds of a running job.
+/// Asserts that `count` does not change for several dispatch rounds of a running job.
 fn assert_unchanged(count: impl Fn() -> usize) {
     let (before, since) = (count(), Instant::now());
     eventually_true("some rounds pass", PATIENCE, || {
@@ -147,7 +147,7 @@ fn a_revocation_and_a_stop_take_effect_across_a_broken_link() {
         .as_str()
         .unwrap()
         .to_owned();
-    eventually_true("the job begins", PATIENCE, || middle.count(TAGGED) > 0);
+    eventually_true("the job starts", PATIENCE, || middle.count(TAGGED) > 0);
 
     let fault = json!({ "fault": { "kind": "link.drop", "peer": partitioned }, "ttl_ms": 600_000 });
     NodeApiClient::of(&cluster, leader).call_until_ok(Method::PUT, "chaos/leases/link", &fault);
@@ -162,15 +162,20 @@ fn a_revocation_and_a_stop_take_effect_across_a_broken_link() {
         assert_ne!(
             new.status("session"),
             401,
-            "a token that is unknown here is not a wrong one"
+            "a token that this node has not received yet must not be rejected as invalid"
         );
         matches!(leaked.status("session"), 401 | 503)
     });
     let ended = cluster.runtime().block_on(events.bytes());
-    assert!(!ended.is_err_and(|error| error.is_timeout()), "live events continue");
-    eventually_true("the far node has the stop or says that it is behind", PATIENCE, || {
-        is_unhealthy(&cluster, partitioned, "catalog_behind") || leaked.status("session") == 401
-    });
+    assert!(
+        !ended.is_err_and(|error| error.is_timeout()),
+        "the event stream was not closed after the revocation"
+    );
+    eventually_true(
+        "the partitioned node applies the stop or reports that it lags",
+        PATIENCE,
+        || is_unhealthy(&cluster, partitioned, "catalog_behind") || leaked.status("session") == 401,
+    );
     assert_unchanged(|| middle.count(TAGGED));
 
     NodeApiClient::of(&cluster, leader).call_until_ok(Method::DELETE, "chaos/leases", &Value::Null);
@@ -196,7 +201,7 @@ fn without_a_catalog_leader_devices_and_diagnosis_work_and_tokens_wait() {
     others.for_each(|node| cluster.kill(node));
 
     let node = survivors[0];
-    eventually_true("the node reports it", PATIENCE, || {
+    eventually_true("the node reports an unconfirmed catalog", PATIENCE, || {
         is_unhealthy(&cluster, node, "catalog_unconfirmed")
     });
     assert_eq!(operator(node).status("devices/pump-0"), 503);
@@ -222,10 +227,10 @@ fn a_disabled_tenants_job_and_rules_wait_until_it_is_enabled() {
         &json!({ "on": "twin", "raise": "tags.hot = true" }),
     );
     acme.call_until_ok(Method::POST, "jobs", &tagging_job());
-    eventually_true("the job begins", PATIENCE, || acme.count(TAGGED) > 0);
+    eventually_true("the job starts", PATIENCE, || acme.count(TAGGED) > 0);
 
     admin.call_until_ok(Method::PATCH, "tenants/acme", &json!({ "enabled": false }));
-    // Answered once the node's devices use every earlier change of the catalog.
+    // This returns once the node's devices have applied all earlier catalog changes.
     admin.call_until_ok(Method::PUT, "rules/barrier", &json!({ "raise": "body.t > 80" }));
     acme.call_until_ok(Method::PATCH, "devices/pump-0/twin/tags", &json!({ "hot": true }));
     assert_unchanged(|| acme.count(TAGGED));

@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
-//! One node's trouble is its own: it gives its leaderships away and says that it is not ready, and why; status and
-//! figures say the same, and nobody claims what only was so.
+//! An unhealthy node transfers its leaderships and reports why it is not ready. The cluster status and metrics agree,
+//! and no node reports a stale leader.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ fn send_request(
     })
 }
 
-/// What `/readyz` names, if the node is not ready.
+/// Returns the reasons from `/readyz`, or an empty string if the node is ready.
 fn reasons(cluster: &TestCluster, id: u64) -> Result<String, String> {
     let (status, body) = send_request(cluster, id, Method::GET, "/readyz", &Value::Null)?;
     Ok(match status {
@@ -59,7 +59,7 @@ fn heal(cluster: &TestCluster, id: u64) {
     wait_ready(cluster, id);
 }
 
-/// What another node says of it.
+/// Returns the status of node `id` as reported by node `by`.
 fn node_status(cluster: &TestCluster, by: u64, id: u64) -> Result<Value, String> {
     let (_, body) = send_request(cluster, by, Method::GET, "/api/v1/cluster", &Value::Null)?;
     let nodes = body["nodes"].as_array().cloned().unwrap_or_default();
@@ -73,7 +73,7 @@ fn unhealthy_node_steps_down_and_reports_why() {
     cluster.ids().into_iter().for_each(|id| wait_ready(&cluster, id));
 
     install(&cluster, 2, json!({ "kind": "disk.full" }));
-    eventually("node 2 leads nothing, and everybody knows why", PATIENCE, || {
+    eventually("node 2 leads no shard and the reason is reported", PATIENCE, || {
         let (own, reported) = (reasons(&cluster, 2)?, node_status(&cluster, 1, 2)?);
         let stepped_down =
             reported["leads"] == 0 && reported["ready"] == false && reported["unfit"][0]["reason"] == "disk_full";
@@ -85,22 +85,22 @@ fn unhealthy_node_steps_down_and_reports_why() {
     let unhealthy_metric = "holdfast_node_unfit{reason=\"disk_full\"}";
     assert_eq!(cluster.counter(2, unhealthy_metric), 1.0);
     heal(&cluster, 2);
-    eventually("node 2 leads its share again", PATIENCE, || {
+    eventually("node 2 leads shards again", PATIENCE, || {
         let reported = node_status(&cluster, 1, 2)?;
         (reported["leads"] != 0).then_some(()).ok_or(reported.to_string())
     });
 
     install(&cluster, 3, json!({ "kind": "link.drop", "peer": "*" }));
-    eventually("node 3 knows that it is alone", PATIENCE, || {
+    eventually("node 3 reports that it is isolated", PATIENCE, || {
         let own = reasons(&cluster, 3)?;
         own.contains("hear").then_some(()).ok_or(own)
     });
     heal(&cluster, 3);
 
-    // Without a majority nobody leads, and nobody says so.
+    // Without a quorum there is no leader, and none is reported.
     cluster.kill(2);
     cluster.kill(3);
-    eventually("the last node claims no leader", PATIENCE, || {
+    eventually("the last node reports no leader", PATIENCE, || {
         let (_, body) = send_request(&cluster, 1, Method::GET, "/api/v1/cluster", &Value::Null)?;
         let led = body["shards"]
             .as_array()

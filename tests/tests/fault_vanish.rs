@@ -1,9 +1,8 @@
 #![allow(clippy::unwrap_used)]
-//! A host that vanishes: no reset, no closed connection, only silence.
+//! Tests a host that becomes unreachable without resetting or closing its connections.
 //!
-//! From the others' side a process that is stopped for good is just that: its kernel holds the
-//! sockets open and nothing answers. It never comes back to life; it is killed while still
-//! stopped, and later started from its disk.
+//! A stopped process simulates this: its kernel keeps the sockets open, but nothing responds. The process is never
+//! resumed; it is killed and later restarted from its disk.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // real processes
-//! Names that programs outside rely on stay: routes, the command line, configuration keys, metrics, topics, exit
-//! codes, fields of `cluster.json` and of reports.
+//! Backward compatibility tests for public names: routes, CLI commands, configuration keys, metrics, topics, exit
+//! codes, and the fields of `cluster.json` and reports.
 //!
-//! `tests/names/` holds all that were ever there, one a line. What the program has beyond them passes; `make names`
-//! adds it. Nothing takes a name out.
+//! `tests/names/` lists every name that ever existed, one per line. New names pass the tests, and `make names` adds
+//! them. Names are never removed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -27,7 +27,7 @@ fn stored(list: &str) -> PublicNames {
     text.lines().map(str::to_owned).collect()
 }
 
-/// Compares what there is with the list, or adds to the list.
+/// Asserts that `found` contains every listed name, or adds to the list if `HOLDFAST_BLESS` is set.
 fn assert_names_retained(list: &str, found: &PublicNames) {
     let (file, stored) = (file(list), stored(list));
     if std::env::var_os("HOLDFAST_BLESS").is_some() {
@@ -55,14 +55,14 @@ fn json(args: &[&str]) -> Value {
     serde_json::from_str(&output(args)).unwrap()
 }
 
-/// Every command with its options, their values and how many arguments it takes, and all variables, as its help has
-/// them. What stands for a value in the help is no name.
+/// Collects all commands, options, values, argument counts and environment variables from the help text. Value
+/// placeholders are not names and are ignored.
 fn commands(path: &[&str], names: &mut PublicNames) {
     let at = [&["holdfast"], path].concat().join(" ");
     names.insert(at.clone());
     let help = output(&[path, &["-h"]].concat());
     let mut section = "";
-    // What is said of one thing may go on in further lines, which begin where the texts do.
+    // A description may continue on further lines, indented to the description column.
     let mut entries: Vec<(&str, &str, String)> = Vec::new();
     for line in help.lines() {
         if !line.starts_with(' ') {
@@ -161,14 +161,18 @@ fn commands_and_exit_codes_are_stable() {
     hidden_aliases(&mut names);
     assert_names_retained("commands", &names);
     let help = output(&["--help"]).replace('\n', " ");
-    let codes = help.split_once("Exit codes: ").expect("they are told").1.split(',');
+    let codes = help
+        .split_once("Exit codes: ")
+        .expect("the help should list the exit codes")
+        .1
+        .split(',');
     assert_names_retained(
         "exit-codes",
         &codes.map(|code| code.trim().trim_end_matches('.').to_owned()).collect(),
     );
 }
 
-/// The names in the table, which another test compares with the program.
+/// Reads the documented table, which another test compares with the binary.
 #[test]
 fn metric_names_are_stable() {
     let page = deploy::text("docs/reference/metrics.md");
@@ -183,8 +187,8 @@ fn metric_names_are_stable() {
     assert_names_retained("metrics", &names);
 }
 
-/// Paths of all fields below `value`. The keys of some maps are no names of ours. Where there is nothing this time,
-/// the known fields below it are taken for there.
+/// Collects the paths of all fields below `value`, skipping maps with dynamic keys. Known fields below a null or an
+/// empty array are assumed to exist.
 fn fields(value: &Value, at: &str, known: &PublicNames, names: &mut PublicNames) {
     match value {
         Value::Object(members) => {
@@ -210,7 +214,7 @@ fn fields(value: &Value, at: &str, known: &PublicNames, names: &mut PublicNames)
     }
 }
 
-/// Routes with their parameters and successes, and the fields and values of documents.
+/// Collects routes with their parameters and success codes, and the fields and enum values of schemas.
 fn routes(api: &Value) -> PublicNames {
     let mut names = PublicNames::new();
     let object = |value: &Value| value.as_object().cloned().unwrap_or_default();
@@ -252,7 +256,7 @@ fn members(schema: &Value, at: &str, names: &mut PublicNames) {
     }
 }
 
-/// Topics that the documents name and a node takes: from devices, and from those that speak Azure's dialect.
+/// Collects the documented topics that a node accepts, both native and Azure-compatible.
 fn topics(node: SocketAddr) -> PublicNames {
     let page = deploy::text("docs/reference/mqtt.md");
     let quoted = page.split('`').skip(1).step_by(2);
@@ -277,7 +281,7 @@ fn topics(node: SocketAddr) -> PublicNames {
             client.send(&raw::connect_as(version, "names", user, None));
             assert_eq!(client.next_packet().expect("a CONNACK").1[1], 0, "{topic}");
             client.send(&request);
-            // A publish that is refused has a reason in MQTT 5, and ends a connection in Azure's dialect.
+            // A rejected publish gets a reason code in MQTT 5, and closes the connection in the Azure dialect.
             let accepted = loop {
                 match client.next_packet() {
                     None => break false,
@@ -345,7 +349,7 @@ at = "100ms"
 for = "200ms"
 "#;
 
-/// A drill leaves its verdict, and below it the report of a simulated fleet.
+/// A drill writes its result and, in a subdirectory, the simulator's report.
 #[test]
 fn report_fields_are_stable() {
     let dir = tempfile::tempdir().unwrap();

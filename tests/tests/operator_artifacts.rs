@@ -1,7 +1,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // tests run in real time
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on ends
-//! Images of firmware on real nodes: one that was away gets them, any node hands them out, and a kill leaves
-//! nothing half.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // tests panic on failure
+//! Tests firmware images on real nodes: a node that was offline fetches them, any node serves them, and a kill leaves
+//! no partial upload.
 
 use std::fs;
 use std::io::Write as _;
@@ -18,7 +18,7 @@ fn run_json(cluster: &TestCluster, arguments: &[&str]) -> Value {
     serde_json::from_str(&output).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {output}"))
 }
 
-/// Status and body of what `url` gives, asked of another node.
+/// Requests the path of `url` from `node` and returns the status and body.
 fn fetch(cluster: &TestCluster, node: u64, url: &str, range: Option<&str>) -> (u16, Vec<u8>) {
     let (_, path) = url.split_once("/artifacts/").expect("a link");
     let url = format!("http://{}/artifacts/{path}", cluster.node(node).http);
@@ -27,15 +27,18 @@ fn fetch(cluster: &TestCluster, node: u64, url: &str, range: Option<&str>) -> (u
         request = request.header("range", range);
     }
     cluster.runtime().block_on(async {
-        let response = request.send().await.expect("an answer");
+        let response = request.send().await.expect("the request failed");
         let status = response.status().as_u16();
-        (status, response.bytes().await.expect("all of it").to_vec())
+        (
+            status,
+            response.bytes().await.expect("failed to read the body").to_vec(),
+        )
     })
 }
 
 fn images_of(cluster: &TestCluster, node: u64) -> Vec<String> {
     let dir = cluster.node(node).dir.join("data/images");
-    let entries = dir.read_dir().expect("a directory of images");
+    let entries = dir.read_dir().expect("failed to list the image directory");
     entries
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect()
@@ -55,7 +58,7 @@ fn images_are_replicated_and_served_by_every_node() {
         (&"pump-2.4.1.bin".into(), &2.into(), &3.into())
     );
     cluster.start(3);
-    eventually("the node that was away has it", PATIENCE, || {
+    eventually("the restarted node has the image", PATIENCE, || {
         let shown = run_json(&cluster, &["artifact", "show", "pump-2.4.1.bin"]);
         (shown["copies"] == 3).then_some(()).ok_or_else(|| shown.to_string())
     });
@@ -68,7 +71,7 @@ fn images_are_replicated_and_served_by_every_node() {
     assert!(fetch(&cluster, 3, &url, Some("bytes=2999990-")) == (206, bytes[2_999_990..].to_vec()));
     cluster.start_all();
 
-    // A kill in the middle of another one.
+    // Kill the node in the middle of another upload.
     let mut upload = TcpStream::connect(cluster.node(1).http).unwrap();
     let head = format!(
         "POST /api/v1/artifacts HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {}\r\ncontent-length: 9000000\r\n\r\n",
@@ -76,13 +79,15 @@ fn images_are_replicated_and_served_by_every_node() {
     );
     upload.write_all(head.as_bytes()).unwrap();
     upload.write_all(&bytes).unwrap();
-    eventually_true("a part is on the disk", PATIENCE, || images_of(&cluster, 1).len() == 2);
+    eventually_true("the partial upload is on disk", PATIENCE, || {
+        images_of(&cluster, 1).len() == 2
+    });
     cluster.kill(1);
     cluster.start(1);
     assert_eq!(images_of(&cluster, 1), [link["sha256"].as_str().unwrap()]);
 
     cluster.command_output(&["artifact", "remove", "pump-2.4.1.bin"]);
-    eventually_true("no node hands it out any more", PATIENCE, || {
+    eventually_true("no node serves the deleted image", PATIENCE, || {
         cluster
             .ids()
             .into_iter()

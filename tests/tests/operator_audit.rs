@@ -1,7 +1,7 @@
-//! The audit log, from outside: every change stands in it once, with who made it, from where, and
-//! what there was before and after; refusals stand in it; and nothing can be changed in it unseen.
+//! End-to-end tests of the audit log. Every change is recorded once with its actor, source address and before and after
+//! values; rejections are recorded; and tampering is detected.
 
-#![allow(clippy::unwrap_used)] // a test that cannot go on ends
+#![allow(clippy::unwrap_used)] // tests panic on failure
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
@@ -24,7 +24,7 @@ struct AuditCommandOutput {
 }
 
 impl AuditLogFixture {
-    /// Asks one node, with the operator's token unless another is given.
+    /// Sends a request to one node, with the operator token unless another is given.
     fn send(&self, node: u64, method: Method, path: &str, body: Option<Value>, token: Option<&str>) -> (u16, Value) {
         let url = format!("http://{}/api/v1{path}", self.cluster.node(node).http);
         let token = token.unwrap_or(&self.cluster.file.token).to_owned();
@@ -53,7 +53,7 @@ impl AuditLogFixture {
         self.send(node, Method::PATCH, &path, Some(body), None).0
     }
 
-    /// All records that fit a query.
+    /// Returns all records that match a query.
     fn records(&self, query: &str) -> Vec<Value> {
         let (mut all, mut cursor) = (Vec::new(), String::new());
         loop {
@@ -72,7 +72,7 @@ impl AuditLogFixture {
     fn holdfast(&self, arguments: &[&str]) -> AuditCommandOutput {
         let mut command = std::process::Command::new(program());
         command.args(arguments).env("NO_COLOR", "1");
-        let output = command.output().expect("the program starts");
+        let output = command.output().expect("failed to run the binary");
         let text = [&output.stdout[..], &output.stderr[..]].concat();
         AuditCommandOutput {
             code: output.status.code(),
@@ -95,7 +95,7 @@ impl AuditCommandOutput {
     fn expect(&self, code: i32, words: &[&str]) {
         assert_eq!(self.code, Some(code), "{}", self.text);
         for word in words {
-            assert!(self.text.contains(word), "{word:?} is not in:\n{}", self.text);
+            assert!(self.text.contains(word), "{word:?} not found in:\n{}", self.text);
         }
     }
 }
@@ -104,7 +104,7 @@ fn text<'a>(record: &'a Value, name: &str) -> &'a str {
     record[name].as_str().unwrap_or_default()
 }
 
-/// Patches go to every node in turn, and one of them is killed in the middle.
+/// Sends patches to each node in turn and kills one node midway.
 #[test]
 fn changes_are_audited_once_and_tampering_is_detected() {
     let mut fixture = AuditLogFixture {
@@ -158,9 +158,9 @@ fn changes_are_audited_once_and_tampering_is_detected() {
     check_tamper_detection(&fixture);
 }
 
-/// An auditor may look, and may not change; a stranger may nothing.
+/// An auditor can read but not write; an invalid token is rejected.
 fn rejected(fixture: &AuditLogFixture, auditor_token: &str) {
-    eventually("the token is known", DEADLINE, || {
+    eventually("the token is accepted", DEADLINE, || {
         let status = fixture.send(1, Method::GET, "/audit", None, Some(auditor_token)).0;
         (status == 200).then_some(()).ok_or(format!("{status}"))
     });
@@ -189,7 +189,7 @@ fn check_each_patch_recorded_once(fixture: &AuditLogFixture, device: &str, ackno
         );
         assert_eq!(text(record, "what"), "PATCH /api/v1/devices/{id}/twin");
         let n = record["after"]["desired"]["values"]["n"].as_u64().unwrap();
-        // What was before is what the last one left.
+        // Each record's `before` equals the previous record's `after`.
         assert_eq!(record["before"]["desired"]["values"]["n"].as_u64(), before, "{record}");
         assert_eq!(
             record["after"]["desired"]["version"].as_u64(),
@@ -206,14 +206,14 @@ fn check_each_patch_recorded_once(fixture: &AuditLogFixture, device: &str, ackno
     for n in 1..=60 {
         let times = actual.get(&n).copied().unwrap_or(0);
         match acknowledged.contains_key(&(device, n)) {
-            true => assert_eq!(times, 1, "patch {n} of {device} stands in the log {times} times"),
-            // It may have been committed or not: nobody was told.
+            true => assert_eq!(times, 1, "patch {n} of {device} is in the log {times} times"),
+            // An unacknowledged patch may or may not have been committed.
             false => assert!(times <= 1),
         }
     }
 }
 
-/// Keys are never in the log; that somebody saw them is.
+/// Keys never appear in the log, but reads of them are recorded.
 fn check_keys_are_redacted(fixture: &AuditLogFixture) {
     let (status, keys) = fixture.send(
         1,
@@ -244,7 +244,7 @@ fn check_keys_are_redacted(fixture: &AuditLogFixture) {
     assert_eq!(kinds, ["changed", "read"], "{records:?}");
 }
 
-/// That a device was to be called stands there before it is; who is not that device stands there too.
+/// A method call is recorded before it is sent, and failed device authentication is recorded too.
 fn check_calls_and_auth_failures(fixture: &AuditLogFixture) {
     let call = Some(json!({ "payload": { "secret": "s3cr3t" } }));
     assert_eq!(
@@ -259,7 +259,7 @@ fn check_calls_and_auth_failures(fixture: &AuditLogFixture) {
     assert_eq!(calls[0]["after"]["request"]["method"], "blink");
     assert!(!format!("{calls:?}").contains("s3cr3t"));
 
-    // CONNECT of MQTT 3.1.1 as the device that has keys by now, without any.
+    // An MQTT 3.1.1 CONNECT without credentials, for a device that now has keys.
     let connect = b"\x10\x10\x00\x04MQTT\x04\x02\x00\x3c\x00\x04lamp";
     let mut stream = std::net::TcpStream::connect(fixture.cluster.node(1).mqtt).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
@@ -267,7 +267,7 @@ fn check_calls_and_auth_failures(fixture: &AuditLogFixture) {
     let mut response = [0; 4];
     stream.read_exact(&mut response).unwrap();
     assert_eq!(response, [0x20, 2, 0, 5], "not authorised");
-    eventually("it is in the log", DEADLINE, || {
+    eventually("the rejection is in the audit log", DEADLINE, || {
         let rejected = fixture.records("kind=refused&device=lamp&what=MQTT%20CONNECT");
         (rejected.len() == 1).then_some(()).ok_or(format!("{rejected:?}"))
     });
@@ -296,22 +296,22 @@ fn check_tenant_isolation(fixture: &AuditLogFixture) {
             .send(node, Method::PUT, "/devices/lamp", Some(json!({})), Some(token))
             .0
     };
-    eventually("the token is known", DEADLINE, || {
+    eventually("node 1 accepts the token", DEADLINE, || {
         let status = put(1);
         (status == 201).then_some(()).ok_or(format!("{status}"))
     });
-    eventually("the token is known there too", DEADLINE, || {
+    eventually("node 2 accepts the token", DEADLINE, || {
         let (status, actual) = fixture.send(2, Method::GET, "/audit", None, Some(token));
         (status == 200).then_some(()).ok_or(format!("{status}, {actual}"))
     });
     let (_, own) = fixture.send(2, Method::GET, "/audit?kind=changed", None, Some(token));
     let items = own["items"].as_array().unwrap();
-    // In the order of their times, and two leaders may be a millisecond apart.
+    // Compare as a set: records are ordered by time, and two leaders' clocks may differ by a millisecond.
     let actual: BTreeSet<(&str, &str)> = items
         .iter()
         .map(|item| (text(item, "object"), text(item, "name")))
         .collect();
-    // The token itself was made by the operator, and is the tenant's.
+    // The operator created the token, but its record belongs to the tenant.
     let token_object = format!("token {}", text(&created, "id"));
     let expected = [(token_object.as_str(), ""), ("device lamp", "theirs")].into();
     assert_eq!(actual, expected, "{own}");
@@ -332,7 +332,7 @@ fn check_tenant_isolation(fixture: &AuditLogFixture) {
 
 fn check_rejections(fixture: &AuditLogFixture, id: &str) {
     let who = format!("token:{id}");
-    let (known, anonymous) = eventually("refusals are written", DEADLINE, || {
+    let (known, anonymous) = eventually("the rejections are recorded", DEADLINE, || {
         let records = fixture.records("kind=refused");
         let find = |who: &str, node: u64| {
             let of = |record: &&Value| text(record, "who") == who && record["node"] == node;
@@ -347,7 +347,7 @@ fn check_rejections(fixture: &AuditLogFixture, id: &str) {
         anonymous["after"],
         json!({ "refused": "unauthenticated", "status": 401 })
     );
-    eventually("all of them are counted", Duration::from_secs(90), || {
+    eventually("all rejections are counted", Duration::from_secs(90), || {
         let records = fixture.records(&format!("kind=refused&who={who}"));
         let count: u64 = records.iter().filter_map(|record| record["count"].as_u64()).sum();
         (count == 5).then_some(()).ok_or(format!("{count}"))
@@ -382,7 +382,7 @@ fn check_cluster_changes(fixture: &AuditLogFixture, id: &str) {
 fn check_tamper_detection(fixture: &AuditLogFixture) {
     let (file, heads) = (fixture.path("audit.jsonl"), fixture.path("heads.json"));
     let (file, heads) = (file.to_str().unwrap(), heads.to_str().unwrap());
-    eventually("every replica says the same", DEADLINE, || {
+    eventually("all replicas agree", DEADLINE, || {
         let result = fixture.audit(&["verify", "--save-heads", heads]);
         let intact = result.code == Some(0) && result.text.contains("replicas of nodes 1, 2, 3 say the same");
         intact.then_some(()).ok_or(result.text)
@@ -417,7 +417,7 @@ fn check_tamper_detection(fixture: &AuditLogFixture) {
     let cut = &lines[..lines.len() - 1];
     offline(&write_export(fixture, "cut", cut)).expect(1, &["is the last one there"]);
 
-    // Somebody forgets a whole chain, and mends the first line.
+    // Remove whole chains and adjust the header line to match.
     let mut header: Value = serde_json::from_str(&lines[0]).unwrap();
     header["chains"] = json!(1);
     let chain: Vec<String> = lines

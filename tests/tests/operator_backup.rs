@@ -1,5 +1,5 @@
-//! Backups from outside: what is acknowledged can soon be restored, damage is named, and a depot that is away loses
-//! nothing; with a directory and with a real S3-compatible store.
+//! End-to-end backup tests with a directory and a real S3-compatible store: acknowledged writes soon become restorable,
+//! corruption is reported, and a store outage loses nothing.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
 
 use std::path::{Path, PathBuf};
@@ -42,7 +42,7 @@ fn holdfast(args: &[&str], variables: &[(&str, String)]) -> BackupCommandOutput 
     }
 }
 
-/// A cluster that writes what is new every second.
+/// Starts a cluster that writes an incremental backup every second.
 fn cluster(nodes: u16, backup_dir: &str, store: &[(&str, String)]) -> DevCluster {
     let mut variables = vec![
         ("HOLDFAST_BACKUP_DEPOT", backup_dir),
@@ -52,14 +52,14 @@ fn cluster(nodes: u16, backup_dir: &str, store: &[(&str, String)]) -> DevCluster
     DevCluster::up_with(nodes, &variables)
 }
 
-/// Waits until everything until now can be restored.
+/// Waits until all writes so far are restorable, and returns the restore point.
 fn wait_backed_up(cluster: &DevCluster) -> String {
     let http = cluster.http(1);
     let since = http.send("PUT", "/api/v1/devices/clock", &[], "").json()["updated_at"]
         .as_str()
         .unwrap()
         .to_owned();
-    eventually("this moment can be restored", || {
+    eventually("all writes so far are restorable", || {
         let backup = http.get("/api/v1/backups").expect(200).json();
         let restorable = backup["restorable"].as_str()?.to_owned();
         (restorable > since).then_some(restorable)
@@ -97,9 +97,13 @@ fn acknowledged_writes_are_restorable_and_corruption_is_reported() {
     let backups = listed["backups"].as_array().unwrap();
     assert_eq!((backups.len(), &backups[0]["name"]), (1, &created["name"]), "{listed}");
     let ranges = backups[0]["moments"].as_array().unwrap();
-    assert_eq!(ranges.len(), 1, "without a gap: {listed}");
+    assert_eq!(
+        ranges.len(),
+        1,
+        "expected one contiguous range of restore points: {listed}"
+    );
     assert!(ranges[0]["to"].as_str() >= created["restorable"].as_str(), "{listed}");
-    // Without a depot the command takes that of the cluster.
+    // Without `--from`, the command uses the cluster's backup location.
     let own = holdfast(
         &["backup", "list", "--dir", &dir],
         &[("HOLDFAST_BACKUP_DEPOT", location.to_owned())],
@@ -160,7 +164,7 @@ fn erasure_is_recorded_in_the_backup_before_the_response() {
     for times in 1..=2 {
         http.send("DELETE", "/api/v1/devices/lamp-1?erase=true", &[], "")
             .expect(204);
-        assert_eq!(erased(), times, "repeating it is safe");
+        assert_eq!(erased(), times, "repeating an erasure should succeed");
     }
     http.get("/api/v1/devices/lamp-1").problem(404);
 
@@ -193,7 +197,7 @@ fn backup_catches_up_after_a_store_outage() {
         let path = format!("/api/v1/devices/meter-{number}");
         http.send("PUT", &path, &[], "").expect(201);
     }
-    let failure = eventually("the trouble is told", || {
+    let failure = eventually("the status reports the backup failure", || {
         let backup = http.get("/api/v1/backups").expect(200).json();
         backup["trouble"]["error"].as_str().map(str::to_owned)
     });
@@ -242,7 +246,7 @@ fn backup_catches_up_after_a_store_outage() {
     cluster.assert_no_panic();
 }
 
-/// A cluster without a depot is copied by the command, and restored from that.
+/// `backup create --to` backs up a cluster that has no configured backup store, and the result can be restored.
 #[test]
 fn cli_backs_up_a_cluster_without_a_backup_store() {
     let (backup_dir, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -276,8 +280,8 @@ fn cli_backs_up_a_cluster_without_a_backup_store() {
     assert_eq!(holdfast(&restored, &[]).json()["devices"], 20);
 }
 
-/// The leader of a shard ends while its base is on the way: nothing half is taken for a backup, and the next leader
-/// writes a whole one.
+/// A shard leader is killed while uploading a full backup. The partial upload is ignored, and the next leader writes a
+/// complete one.
 #[test]
 fn kill_during_upload_leaves_a_valid_backup() {
     if !lab::has(lab::SEAWEEDFS) {
@@ -293,7 +297,7 @@ fn kill_during_upload_leaves_a_valid_backup() {
     let shard = http.send("PUT", "/api/v1/devices/camera", &[], "").json()["shard"].clone();
     let mut rng = StdRng::seed_from_u64(7);
     for _ in 0..48 {
-        // Nothing that could be compressed.
+        // Incompressible data.
         let mut body = vec![0; 240 << 10];
         rng.fill_bytes(&mut body);
         let kind = [("content-type", "application/octet-stream")];
@@ -301,7 +305,7 @@ fn kill_during_upload_leaves_a_valid_backup() {
             .expect(201);
     }
     http.send("POST", "/api/v1/backups", &[], "").expect(202);
-    eventually("a large object is on the way", || {
+    eventually("a large upload is in progress", || {
         (!store.objects(".uploads").is_empty()).then_some(())
     });
     let status = http.get("/api/v1/cluster").json();
@@ -465,7 +469,11 @@ fn the_time_selects_among_the_backups_of_one_lineage() {
         assert_eq!(result.code, 0, "{time:?}: {}", result.err);
     }
     assert_eq!(restore(location, &["--to", &before]).1.json()["devices"], 1);
-    assert_eq!(restore(location, &[]).1.code, 64, "without a time, both backups fit");
+    assert_eq!(
+        restore(location, &[]).1.code,
+        64,
+        "without a time, the backup should be ambiguous"
+    );
 }
 
 #[test]
@@ -593,7 +601,7 @@ fn a_drill_that_cannot_reach_the_store_fails_the_status_until_one_passes() {
     wait_for_status(0);
 }
 
-/// Node 1 gives the backup its name, so it is the one to replace.
+/// The backup's name comes from node 1, so replace that node.
 #[test]
 fn replacing_a_node_under_load_leaves_one_backup_without_a_gap() {
     let backup_dir = tempfile::tempdir().unwrap();

@@ -1,6 +1,6 @@
-//! A production cluster whose configuration has no operator token shows one at its first start:
-//! once, on one node's standard output, and nowhere else.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)] // a test that cannot go on ends
+//! A production cluster without a configured operator token generates one at its first start and prints it once, only
+//! on one node's standard output.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)] // tests panic on failure
 
 use std::fs;
 
@@ -9,14 +9,14 @@ use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::production_cluster::ProductionCluster;
 use nix::sys::signal::Signal;
 
-/// There are no devices here whose keys would need wrapping.
+/// These tests have no device keys to wrap.
 const PLAIN: &str = "keys_at_rest = \"plain\"";
 
-/// The token in a node's standard output.
+/// Extracts the token from a node's standard output.
 fn printed_token(founders: &ProductionCluster, id: usize) -> Option<String> {
     let (out, _) = founders.output(id);
     let found = out.split_whitespace().find(|word| word.starts_with("hft-"));
-    // A whole one: what follows it has been written as well.
+    // The token is complete once the text after it has been written.
     found.filter(|_| out.contains("token revoke")).map(str::to_owned)
 }
 
@@ -29,15 +29,15 @@ fn wait_ready(founders: &ProductionCluster, id: usize) {
     });
 }
 
-/// Asks a node that may not have applied everything yet.
+/// Waits until the node accepts the token; it may still be applying its log.
 fn wait_token_accepted(founders: &ProductionCluster, id: usize, token: &str) {
     let http = founders.http(id, token);
-    eventually("the token counts", || {
+    eventually("the token is accepted", || {
         (http.get("/api/v1/cluster").status == 200).then_some(())
     });
 }
 
-/// Long enough after a start: whatever was to be made has been made once the log says so.
+/// Waits until the node is ready and asserts that it did not create a first token.
 fn assert_no_token_created(founders: &ProductionCluster, id: usize) {
     wait_ready(founders, id);
     let (_, log) = founders.output(id);
@@ -57,10 +57,10 @@ fn first_start_prints_a_token_once_and_stores_its_hash() {
     assert_eq!(tokens["items"][0]["id"], id);
     assert_eq!(tokens["items"][0]["role"], "owner");
     assert_eq!(tokens["items"].as_array().unwrap().len(), 1);
-    // Nobody else has any power here.
+    // Other tokens are rejected.
     founders.http(1, "0123456789abcdef").get("/api/v1/cluster").problem(401);
 
-    // Neither in the log, nor on the disk, nor in what a node tells of itself, nor in a bundle.
+    // The secret is not in the log, on disk, in the log API or in a support bundle.
     let (out, log) = founders.output(1);
     assert_eq!(out.matches(secret).count(), 1, "{out}");
     assert!(log.contains("made the first operator token") && !log.contains(secret));
@@ -78,11 +78,11 @@ fn first_start_prints_a_token_once_and_stores_its_hash() {
     founders.kill(1);
     assert_eq!(founders.files_with(&[secret.as_bytes()]), [] as [std::path::PathBuf; 0]);
 
-    // A restart shows nothing, and the token goes on.
+    // A restart prints no token, and the existing one stays valid.
     founders.start(1);
     assert_no_token_created(&founders, 1);
     wait_token_accepted(&founders, 1, &token);
-    // Neither does one after the token is gone: whoever has none left gives one by the configuration.
+    // No new token is printed after revocation either; access is recovered by configuring one.
     let http = founders.http(1, &token);
     http.send("DELETE", &format!("/api/v1/tokens/{id}"), &[], "")
         .expect(204);
@@ -111,7 +111,7 @@ fn three_nodes_print_only_one_token() {
     let mut founders = ProductionCluster::configure(3, PLAIN, "");
     founders.start_all();
     founders.ids().for_each(|id| wait_ready(&founders, id));
-    let token = eventually("one of them shows it", || {
+    let token = eventually("one node prints the token", || {
         founders.ids().find_map(|id| printed_token(&founders, id))
     });
     founders.ids().for_each(|id| wait_token_accepted(&founders, id, &token));
@@ -123,7 +123,7 @@ fn three_nodes_print_only_one_token() {
         founders.ids().for_each(|id| assert_no_token_created(&founders, id));
         founders.ids().for_each(|id| wait_token_accepted(&founders, id, &token));
     }
-    // In all their runs together it was shown once.
+    // The token was printed once across all nodes and runs.
     let outs = fs::read_dir(founders.path()).unwrap().flatten();
     let outs = outs.filter(|entry| entry.path().extension().is_some_and(|kind| kind == "out"));
     let times_printed: usize = outs

@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, clippy::expect_used, clippy::panic)]
-//! A cluster whose nodes an operator starts himself grows by the commands that it prints, as they stand.
+//! A manually started cluster can be scaled out by running the printed commands verbatim.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,21 +11,21 @@ use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::harness::ChildGuard;
 use serde_json::Value;
 
-/// What follows `label` on its line.
+/// Returns the words after `label` on its line.
 fn printed<'a>(text: &'a str, label: &str) -> Vec<&'a str> {
     let line = text.lines().find_map(|line| line.trim().strip_prefix(label));
-    let line = line.unwrap_or_else(|| panic!("{label:?} begins no line of: {text}"));
+    let line = line.unwrap_or_else(|| panic!("no line starts with {label:?} in: {text}"));
     line.split_whitespace().collect()
 }
 
-/// The same, where it is a command of this program: its arguments.
+/// Returns the arguments of the `holdfast` command printed after `label`.
 fn command<'a>(text: &'a str, label: &str) -> Vec<&'a str> {
     let words = printed(text, label);
     assert_eq!(words[0], "holdfast", "{words:?}");
     words[1..].to_vec()
 }
 
-/// A node in the background, as under a supervisor. It ends with the test.
+/// A background node process, as under a supervisor. Killed on drop.
 struct SupervisedNode {
     _running: ChildGuard,
     log: PathBuf,
@@ -40,7 +40,7 @@ impl SupervisedNode {
             .stderr(file)
             .spawn();
         Self {
-            _running: ChildGuard(child.expect("the program can be started")),
+            _running: ChildGuard(child.expect("failed to start the node")),
             log: log.to_owned(),
         }
     }
@@ -52,12 +52,12 @@ impl Drop for SupervisedNode {
             let log = fs::read_to_string(&self.log).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             let end = lines[lines.len().saturating_sub(15)..].join("\n");
-            eprintln!("--- {} ends with\n{end}", self.log.display());
+            eprintln!("--- last lines of {}\n{end}", self.log.display());
         }
     }
 }
 
-/// Ids and states.
+/// Returns the id and state of each node.
 fn nodes(view: &Value) -> Option<Vec<(u64, &str)>> {
     let nodes = view["nodes"].as_array()?.iter();
     nodes
@@ -76,11 +76,11 @@ fn printed_commands_add_a_second_node() {
     assert_eq!(code, 0, "{init_output}");
     let _first = SupervisedNode::start(&command(&init_output, "start it"), &temp_dir.path().join("first.log"));
     let invite = command(&init_output, "next node");
-    let invited = eventually("the first node lets another one be invited", || {
+    let invited = eventually("the first node accepts an invitation request", || {
         let (code, text) = exit_and_output(&holdfast(&invite));
         (code == 0).then_some(text)
     });
-    // It has not joined yet, and a second invitation would take its files.
+    // The invited node has not joined yet, and a second invitation would overwrite its files.
     let (code, refused) = exit_and_output(&holdfast(&invite));
     assert_eq!(code, 65, "{refused}");
     assert!(refused.contains("has not joined"), "{refused}");
@@ -94,7 +94,7 @@ fn printed_commands_add_a_second_node() {
         let view = http.get("/api/v1/cluster").json();
         (nodes(&view)? == up).then_some(())
     });
-    // It stands in no cluster.json, and is seen all the same.
+    // The node is listed although it is not in cluster.json.
     for target in [&["--dir", dir][..], &["--url", url, "--token", token]] {
         eventually("`cluster status` lists both", || {
             let status = holdfast(&[&["cluster", "status", "--output", "json"][..], target].concat());

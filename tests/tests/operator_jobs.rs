@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Jobs and standing configurations through the shipped program.
+//! End-to-end tests of jobs and configurations.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde_json::{json, Value};
 
 const JOBS: &str = "/api/v1/jobs";
 
-/// Devices of one test, told apart by a tag.
+/// Registers one test's devices, identified by a `site` tag.
 fn register(http: &TestHttpClient, site: &str, count: usize) -> Vec<String> {
     let ids: Vec<String> = (0..count).map(|number| format!("{site}-{number}")).collect();
     for id in &ids {
@@ -32,7 +32,7 @@ fn job(http: &TestHttpClient, id: &str) -> Value {
     let job = http.get(&format!("{JOBS}/{id}")).expect(200).json();
     let counts = job["counts"].as_object().unwrap().values();
     let sum: u64 = counts.map(|count| count.as_u64().unwrap()).sum();
-    assert_eq!(job["addressed"], sum, "the counts add up: {job}");
+    assert_eq!(job["addressed"], sum, "the counts should sum to the total: {job}");
     job
 }
 
@@ -93,14 +93,14 @@ fn retry_runs_only_cancelled_executions() {
             "waves": [{ "share": "50%" }], "next": { "soak": "1h" },
         }),
     );
-    let half = eventually("half of them are done", || {
+    let half = eventually("half of the executions are done", || {
         let job = job(&http, &id);
         (job["counts"]["done"] == 4).then_some(job)
     });
     assert_eq!((&half["addressed"], &half["unknown"]), (&json!(8), &json!(1)));
     http.send("POST", &format!("{JOBS}/{id}/stop"), &[], "").expect(200);
     let stopped = wait_for_state(&http, &id, "stopped");
-    eventually("all shares have ended", || {
+    eventually("the remaining executions are cancelled", || {
         (job(&http, &id)["counts"]["cancelled"] == 4).then_some(())
     });
     assert!(stopped["why"].as_str().unwrap().contains("person"));
@@ -111,7 +111,7 @@ fn retry_runs_only_cancelled_executions() {
         r#"{"states":["cancelled"]}"#,
     );
     let again = again.expect(201).json()["id"].as_str().unwrap().to_owned();
-    // It has the waves of the first one.
+    // The retry job inherits the original's waves.
     eventually("its first wave is done", || {
         (job(&http, &again)["counts"]["done"] == 2).then_some(())
     });
@@ -170,7 +170,7 @@ fn configuration_enforces_its_settings() {
         .expect(200)
         .json();
     assert_eq!(explanation["settings"][0]["overridden"], true, "{explanation}");
-    // One that comes later has the settings with the change that brings it into scope.
+    // A device that matches later gets the settings in the same write that makes it match.
     register(&http, "conf-late", 1);
     http.send(
         "PATCH",
@@ -191,7 +191,7 @@ fn configuration_enforces_its_settings() {
     );
 }
 
-/// The busiest leader dies while the job runs, and then every node.
+/// The busiest leader and then all nodes are killed while the job runs.
 #[test]
 fn node_failures_neither_repeat_nor_lose_executions() {
     const DEVICES: usize = 120;
@@ -205,13 +205,13 @@ fn node_failures_neither_repeat_nor_lose_executions() {
     });
     let id = start_job(&http(&cluster, 1), &spec);
     let done = |cluster: &harness::TestCluster, node: u64, at_least: u64| {
-        harness::eventually("shares are done", Duration::from_secs(60), || {
+        harness::eventually("enough job executions are done", Duration::from_secs(60), || {
             let response = http(cluster, node).get(&format!("{JOBS}/{id}"));
             let done = response.json()["counts"]["done"].as_u64().unwrap_or(0);
             if done >= at_least {
                 Ok(())
             } else {
-                Err(format!("{done} are"))
+                Err(format!("{done} done"))
             }
         });
     };
@@ -232,7 +232,7 @@ fn node_failures_neither_repeat_nor_lose_executions() {
     }
 }
 
-/// Over either API: who may not call devices neither begins nor ends a job that does.
+/// In both APIs, a token that may not call methods can neither start nor stop a method job.
 #[test]
 fn job_control_requires_permission_for_its_action() {
     let cluster = DevCluster::shared(3);
@@ -250,7 +250,7 @@ fn job_control_requires_permission_for_its_action() {
     });
     let (path, version) = ("/jobs/v2/call-two", "?api-version=2021-04-12");
     let put = |headers: &[(&str, &str)]| http.send("PUT", &format!("{path}{version}"), headers, call.to_string());
-    // As Azure says it.
+    // Azure's API reports this as 401.
     put(&restricted).expect(401);
     put(&[]).expect(200);
     let cancel = |headers: &[(&str, &str)]| http.send("POST", &format!("{path}/cancel{version}"), headers, "");

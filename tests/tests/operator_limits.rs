@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! The documented limits of jobs and tables, really sent to three nodes.
+//! Tests the documented size limits of jobs and tables against three real nodes.
 
 use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::eventually;

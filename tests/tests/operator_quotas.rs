@@ -1,5 +1,4 @@
-//! Quotas of tenants, of the shipped binary on three nodes: nobody gets more than it may, and nobody
-//! else notices.
+//! End-to-end tests of tenant quotas: no tenant exceeds its quota, and other tenants are unaffected.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // tests run in real time
 
 use std::net::SocketAddr;
@@ -11,7 +10,7 @@ use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::raw::{connect_as, publish, subscribe, RawMqttClient};
 use serde_json::{json, Value};
 
-/// The CONNACK codes of "come back later".
+/// Retryable CONNACK codes.
 const BUSY_V3: u8 = 3;
 const QUOTA_EXCEEDED: u8 = 0x97;
 
@@ -23,7 +22,7 @@ fn cli(cluster: &DevCluster, arguments: &[&str]) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// Makes a tenant, and waits until every node judges by its quota.
+/// Creates a tenant and waits until every node enforces its quota.
 fn tenant(cluster: &DevCluster, name: &str, quota: &[&str]) {
     cli(cluster, &[&["tenant", "create", name], quota].concat());
     for node in 1..=3 {
@@ -42,18 +41,18 @@ fn get_tenant(cluster: &DevCluster, tenant: &str) -> Value {
         .json()
 }
 
-/// Waits until every node has heard how many there are. One that does not answer a question at once is
-/// taken to have what it had before, so that from here on a busy machine changes no count.
+/// Waits until every node reports the given usage. A node that responds late to a usage query is counted with its
+/// previous value, so from here on a busy machine cannot change the count.
 fn wait_for_usage(cluster: &DevCluster, tenant: &str, resource: &str, count: u64) {
     for node in 1..=3 {
-        eventually("every node has heard the count", || {
+        eventually("every node reports the usage", || {
             let response = cluster.http(node).get(&format!("/api/v1/tenants/{tenant}"));
             (response.expect(200).json()["use"][resource] == count).then_some(())
         });
     }
 }
 
-/// The code of the CONNACK, and the connection.
+/// Connects and returns the CONNACK code and the connection.
 fn try_connect(at: SocketAddr, version: u8, tenant: &str, id: &str) -> (u8, RawMqttClient) {
     let mut raw = RawMqttClient::open(at);
     raw.send(&connect_as(version, id, Some(&format!("{id}@{tenant}")), None));
@@ -62,9 +61,9 @@ fn try_connect(at: SocketAddr, version: u8, tenant: &str, id: &str) -> (u8, RawM
     (body[1], raw)
 }
 
-/// Sends eight at a time, as fast as they are answered, until it is told to stop; counts what was taken.
+/// Publishes in a closed loop with a window of eight until `stop` is set, and counts accepted messages.
 fn flood(at: SocketAddr, version: u8, id: &str, stop: &AtomicBool, accepted: &AtomicU64) {
-    let mut raw = eventually("it is let in", || {
+    let mut raw = eventually("the device connects", || {
         let (code, raw) = try_connect(at, version, "noisy", id);
         (code == 0).then_some(raw)
     });
@@ -74,21 +73,25 @@ fn flood(at: SocketAddr, version: u8, id: &str, stop: &AtomicBool, accepted: &At
             raw.send(&publish(version, &topic, packet_id, false, b"1"));
         }
         for packet_id in 1..=8 {
-            assert_eq!(raw.puback(packet_id), 0, "{id}: none is refused, they wait");
+            assert_eq!(
+                raw.puback(packet_id),
+                0,
+                "{id}: messages should be delayed, not rejected"
+            );
             accepted.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-/// Twelve devices on three nodes, in both versions, would send thousands a second; the tenant may send
-/// 20. It gets that and no more, and another tenant's device is served as if it were alone.
+/// Twelve devices on three nodes, with both MQTT versions, could send thousands of messages per second. The tenant is
+/// throttled to its quota of 20, and another tenant's device is unaffected.
 #[test]
 fn a_noisy_tenant_gets_its_quota_and_the_others_are_served() {
     const QUOTA: u64 = 20;
     let cluster = DevCluster::up(3);
     tenant(&cluster, "noisy", &["--max-messages-per-sec", &QUOTA.to_string()]);
     tenant(&cluster, "quiet", &[]);
-    let mut quiet = eventually("it is let in", || {
+    let mut quiet = eventually("the device connects", || {
         let (code, raw) = try_connect(cluster.node(2).mqtt, 4, "quiet", "lamp");
         (code == 0).then_some(raw)
     });
@@ -100,7 +103,7 @@ fn a_noisy_tenant_gets_its_quota_and_the_others_are_served() {
             let (stop, accepted) = (&stop, &accepted);
             scope.spawn(move || flood(at, version, &format!("n{number}"), stop, accepted));
         }
-        // Past the first moments, when every node lets in a burst.
+        // Run past the initial burst that each node allows.
         for packet_id in 1..=40 {
             quiet.send(&publish(4, "devices/lamp/telemetry", packet_id, false, b"1"));
             quiet.puback(packet_id);
@@ -113,7 +116,7 @@ fn a_noisy_tenant_gets_its_quota_and_the_others_are_served() {
     });
     let secs = started.elapsed().as_secs_f64();
     let accepted = accepted.load(Ordering::Relaxed);
-    // The rate, and on each node a burst of half a second or ten messages, and one under way per device.
+    // Allow the rate, a burst of half a second or ten messages per node, and one in-flight message per device.
     let limit = QUOTA as f64 * (secs + 2.0) + 45.0;
     assert!((accepted as f64) < limit, "{accepted} in {secs:.1} s");
     assert!(accepted as f64 > QUOTA as f64 * secs / 4.0, "{accepted} in {secs:.1} s");
@@ -121,13 +124,13 @@ fn a_noisy_tenant_gets_its_quota_and_the_others_are_served() {
     cluster.assert_no_panic();
 }
 
-/// A client that is refused a subscription would not ask again, so that it is let in; but the socket rests
+/// A client does not retry a rejected subscription, so it is accepted over quota, and reading from the socket pauses
 /// before the next one.
 #[test]
 fn subscriptions_over_quota_are_throttled() {
     let cluster = DevCluster::up(1);
     cli(&cluster, &["tenant", "create", "acme", "--max-messages-per-sec", "1"]);
-    let mut lamp = eventually("it is let in", || {
+    let mut lamp = eventually("the device connects", || {
         let (code, raw) = try_connect(cluster.node(1).mqtt, 4, "acme", "lamp");
         (code == 0).then_some(raw)
     });
@@ -139,12 +142,12 @@ fn subscriptions_over_quota_are_throttled() {
         let (first, _) = lamp.next_packet().expect("a SUBACK");
         assert_eq!(first, 0x90);
     }
-    // Ten may come at once, and then one a second; the others wait for a rest each.
+    // The burst is ten and the rate one per second; each further subscription causes a pause.
     assert!(started.elapsed() > Duration::from_secs(1), "{:?}", started.elapsed());
     cluster.assert_no_panic();
 }
 
-/// One large message uses up what ten small ones do not, over MQTT and over HTTP.
+/// One large message exhausts a burst that ten small ones would not, over both MQTT and HTTP.
 #[test]
 fn a_large_message_counts_as_several() {
     let cluster = DevCluster::up(1);
@@ -152,7 +155,7 @@ fn a_large_message_counts_as_several() {
     for name in ["pumps", "pages"] {
         cli(&cluster, &["tenant", "create", name, "--max-messages-per-sec", "1"]);
     }
-    let mut pump = eventually("it is let in", || {
+    let mut pump = eventually("the device connects", || {
         let (code, raw) = try_connect(cluster.node(1).mqtt, 5, "pumps", "pump");
         (code == 0).then_some(raw)
     });
@@ -160,7 +163,11 @@ fn a_large_message_counts_as_several() {
     assert_eq!(pump.puback(1), 0);
     pump.send(&publish(5, "devices/pump/telemetry", 2, false, b"1"));
     pump.send(&[0xc0, 0]);
-    assert_eq!(pump.next_packet(), Some((0xd0, Vec::new())), "the second one waits");
+    assert_eq!(
+        pump.next_packet(),
+        Some((0xd0, Vec::new())),
+        "the second publish should be throttled"
+    );
 
     let (http, headers) = (cluster.http(1), [("Holdfast-Tenant", "pages")]);
     eventually("its device is registered", || {
@@ -183,33 +190,33 @@ fn http_telemetry_over_quota_gets_retry_after() {
     let batch: Vec<Value> = (0..100).map(|number| json!({ "body": number })).collect();
     let batch = json!(batch).to_string();
     let path = "/api/v1/devices/lamp/telemetry/batch";
-    // Taken whole; what comes next has to wait until it is paid for.
+    // The batch is accepted in full; later requests are throttled until the quota has recovered.
     http.send("POST", path, &headers, batch.clone()).expect(200);
     let refused = http.send("POST", path, &headers, batch);
     let wait: u64 = refused.header("retry-after").parse().unwrap();
     assert!(wait > 10, "{wait}");
     assert_eq!(refused.problem(429)["type"], "urn:holdfast:problem:quota-exceeded");
-    // Nor is it looked at who says to be a device of the tenant.
+    // A request with device credentials is throttled before they are verified.
     let claim = "SharedAccessSignature sr=devices%2Flamp&sig=aGk%3D&se=4102444800";
     let claimed = [headers[0], ("Authorization", claim)];
     let refused = cluster.http(1).without_token().send("POST", path, &claimed, "[]");
     assert_eq!(refused.problem(429)["type"], "urn:holdfast:problem:quota-exceeded");
-    // Reads, and other tenants, have nothing to do with it.
+    // Reads and other tenants are unaffected.
     http.send("GET", "/api/v1/devices/lamp/telemetry", &headers, "")
         .expect(200);
     http.send("PUT", "/api/v1/devices/lamp", &[], "{}").expect(201);
     http.send("POST", "/api/v1/devices/lamp/telemetry", &[], "1")
         .expect(201);
-    // Without a quota it goes on at once, on every node.
+    // Removing the quota takes effect immediately on every node.
     cli(&cluster, &["tenant", "set", "acme", "--max-messages-per-sec", "none"]);
-    eventually("the quota is gone", || {
+    eventually("the quota is removed", || {
         let sent = http.send("POST", "/api/v1/devices/lamp/telemetry", &headers, "1");
         (sent.status == 201).then_some(())
     });
     cluster.assert_no_panic();
 }
 
-/// One after the other, on whichever node: the quota to the letter.
+/// Sequential requests on any node hit the quota exactly.
 #[test]
 fn device_and_connection_quotas_are_exact() {
     let cluster = DevCluster::up(3);
@@ -244,16 +251,18 @@ fn device_and_connection_quotas_are_exact() {
     for node in 1..=3 {
         assert_eq!(connect(4, 4, node).0, BUSY_V3);
         assert_eq!(connect(5, 4, node).0, QUOTA_EXCEEDED);
-        // Nobody learns from the answer who is there, and nobody is registered by asking.
+        // The response does not reveal whether a device exists, and the attempt registers no device.
         assert_eq!(connect(5, 9, node).0, QUOTA_EXCEEDED);
     }
-    // Who is connected may come again, by another node, and takes over from itself.
+    // A connected device can still reconnect through another node and take over its own session.
     let (code, reconnected) = connect(5, 1, 2);
     assert_eq!(code, 0);
     connected[0].until_closed();
     connected[0] = reconnected;
     drop(connected.pop());
-    eventually("there is a place again", || (connect(4, 4, 1).0 == 0).then_some(()));
+    eventually("a connection slot is free again", || {
+        (connect(4, 4, 1).0 == 0).then_some(())
+    });
 
     cluster
         .http(1)

@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! Coming back from a backup: a lost cluster, a moment before a mistake, one deleted device; and that a drill proves it.
+//! Tests restores: disaster recovery, point-in-time recovery, restoring one deleted device, and restore drills.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -10,14 +10,14 @@ use holdfast_tests::clients::{eventually, python};
 use serde_json::{json, Value};
 use tempfile::TempDir;
 
-/// Names that a device of Azure's SDK dials.
+/// Host name that the Azure SDK devices connect to.
 const NAMES: [(&str, &str); 1] = [("HOLDFAST_AZURE_HUB_HOSTS", "localhost")];
 
 pub(crate) fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// A cluster that writes what is new every second.
+/// Starts a cluster that writes an incremental backup every second.
 pub(crate) fn cluster(nodes: u16, backup_dir: &Path) -> DevCluster {
     let mut variables = vec![
         ("HOLDFAST_BACKUP_DEPOT", text(backup_dir)),
@@ -27,20 +27,20 @@ pub(crate) fn cluster(nodes: u16, backup_dir: &Path) -> DevCluster {
     DevCluster::up_with(nodes, &variables)
 }
 
-/// Waits until everything until now can be restored, and returns such a moment.
+/// Waits until all writes so far are restorable, and returns the restore point.
 pub(crate) fn wait_backed_up(http: &TestHttpClient) -> String {
     let clock = http.send("PUT", "/api/v1/devices/clock", &[], "").json();
     let since = clock["updated_at"].as_str().unwrap().to_owned();
-    // What is written twice in a row is acknowledged once.
+    // Delete the device, because repeating an identical PUT would not create a new write.
     http.send("DELETE", "/api/v1/devices/clock", &[], "").expect(204);
-    eventually("this moment can be restored", || {
+    eventually("all writes so far are restorable", || {
         let backup = http.get("/api/v1/backups").expect(200).json();
         let restorable = backup["restorable"].as_str()?.to_owned();
         (restorable > since).then_some(restorable)
     })
 }
 
-/// `holdfast backup restore` into a new directory, with more arguments.
+/// Runs `holdfast backup restore` into a new directory, with extra arguments.
 fn restore_to_new_dir(backup_dir: &Path, nodes: u16, extra_args: &[&str]) -> TempDir {
     let dir = tempfile::Builder::new().prefix("holdfast-client-").tempdir().unwrap();
     let (nodes, port) = (nodes.to_string(), free_ports(nodes * 10).to_string());
@@ -76,7 +76,7 @@ fn numbers(http: &TestHttpClient, device: &str) -> Vec<u64> {
     items.map(|item| item["body"]["n"].as_u64().unwrap()).collect()
 }
 
-/// What a device is, without what only tells of its connection and its numbers.
+/// Returns a device's documents, without connection state and counters.
 fn documents(http: &TestHttpClient, device: &str) -> Value {
     let of = |rest: &str| http.get(&format!("/api/v1/devices/{device}{rest}")).expect(200).json();
     let twin = of("/twin");
@@ -130,7 +130,7 @@ fn lost_cluster_is_fully_restored_with_new_sequence_numbers() {
     let receipt = first["receipt"].as_str().unwrap();
     let state = |receipt: &str| http.get(&format!("/api/v1/receipts/{receipt}")).expect(200).json()["state"].clone();
     assert_eq!(state(receipt), "committed");
-    // As if the former cluster had acknowledged one more.
+    // Simulate receipts that the lost cluster issued after the restore point.
     let [shard, term, index, _]: [u64; 4] = receipt
         .split('-')
         .map(|part| part.parse().unwrap())
@@ -187,15 +187,15 @@ fn point_in_time_restore_can_be_retried_after_a_kill() {
         command
     };
     let mut killed = restore().stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    eventually("the restore has begun", || {
+    eventually("the restore has started", || {
         dir.path().join(".restoring").exists().then_some(())
     });
-    // It may have ended by itself.
+    // The restore may already have finished.
     let _ = killed.kill();
     killed.wait().unwrap();
     if !dir.path().join("cluster.json").exists() {
         let up = exit_and_output(&holdfast(&["cluster", "up", "--detach", "--dir", text(dir.path())]));
-        assert_ne!(up.0, 0, "a half restored cluster started: {}", up.1);
+        assert_ne!(up.0, 0, "a partially restored cluster started: {}", up.1);
         let (code, output) = exit_and_output(&restore().output().unwrap());
         assert_eq!(code, 0, "{output}");
     }
@@ -263,7 +263,7 @@ fn drill_verifies_a_backup_and_cleans_up() {
     http.send("PUT", "/api/v1/devices/lamp-1", &[], "").expect(201);
     wait_backed_up(&http);
     (0..20).for_each(|number| drop(publish(&http, "lamp-1", number)));
-    // A second base, so that the log between them is replayed and compared.
+    // Create a second full backup, so that the drill replays the log between the two and compares digests.
     let create = ["backup", "create", "--dir", text(live.path())];
     let (code, output) = exit_and_output(&holdfast(&create));
     assert_eq!(code, 0, "{output}");
@@ -288,14 +288,18 @@ fn drill_verifies_a_backup_and_cleans_up() {
     assert!(digests.iter().all(|compared| compared["equal"] == true), "{verdict}");
     assert!(digests.iter().any(|compared| compared["replayed"] == true), "{verdict}");
     assert!(verdict["receipts"].as_u64().unwrap() > 0, "{verdict}");
-    assert_eq!(scratch.path().read_dir().unwrap().count(), 0, "it leaves nothing");
-    eventually("status tells of the drill", || {
+    assert_eq!(
+        scratch.path().read_dir().unwrap().count(),
+        0,
+        "the drill should clean up its scratch directory"
+    );
+    eventually("the status reports the drill", || {
         let (_, status) = live.run(&["status"]);
         status.contains("with success").then_some(())
     });
 }
 
-/// Its machines are there, their disks are new: every node restores itself.
+/// Simulates losing all disks, then restores each node in place.
 fn wipe_and_restore(cluster: &DevCluster, backup_dir: &Path) {
     let restore_point = wait_backed_up(&cluster.http(1));
     let nodes = cluster.file().nodes;
@@ -359,7 +363,7 @@ fn backup_continues_during_scale_out() {
         assert_eq!(code, 0, "{output}");
         publish_some();
     }
-    // Others lead some of the shards by now, and go on behind what the first node wrote.
+    // Other nodes now lead some shards and continue the backup where the first node stopped.
     eventually("another node leads", || {
         let status = growing.http(1).get("/api/v1/cluster").expect(200).json();
         let shards = status["shards"].as_array()?.clone();

@@ -1,6 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! A restored cluster is safe to start: it is paused, reports what the restore undid, and reuses no number. Also the
-//! restore of many devices into a running cluster.
+//! A restored cluster is safe to start: it is paused, reports what the restore undid, and reuses no sequence number,
+//! offset or version. Also tests restoring many devices into a running cluster.
 
 use std::fs;
 use std::io::{ErrorKind, Write as _};
@@ -36,7 +36,7 @@ fn get(http: &TestHttpClient, path: &str) -> Value {
     http.get(&format!("/api/v1/{path}")).expect(200).json()
 }
 
-/// Loses all data, restores every node by itself, and starts the cluster. Returns the last report.
+/// Deletes all data, restores each node in place, and starts the cluster. Returns the last report.
 fn lose_and_restore(cluster: &DevCluster, backup_dir: &Path, name: &str, point: &str) -> Value {
     let nodes = cluster.file().nodes;
     (1..=nodes.len()).for_each(|id| cluster.kill(id));
@@ -58,7 +58,7 @@ fn backup_name(http: &TestHttpClient) -> String {
     get(http, "backups")["name"].as_str().unwrap().to_owned()
 }
 
-/// A webhook that is never answered: a connection is proof enough.
+/// Adds a webhook destination that never responds; a connection attempt shows that delivery started.
 fn destination(cluster: &DevCluster, name: &str) -> TcpListener {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
@@ -98,7 +98,7 @@ fn a_restored_cluster_is_paused_across_restarts_until_it_is_resumed() {
     let point = wait_backed_up(&http);
     let report = lose_and_restore(&fleet, backup_dir.path(), &backup_name(&http), &point);
     assert_eq!(report["paused"], true);
-    // A client keeps its connection, which a restart ends.
+    // Create a new client, because the restart closed the old one's connection.
     let http = fleet.http(1);
 
     let job = |tags: &str| {

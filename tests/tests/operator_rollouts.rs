@@ -264,7 +264,7 @@ fn waves_and_the_failure_threshold_work_while_a_shard_is_unavailable() {
         let voters = group["voters"].as_array().unwrap().iter();
         voters.map(|node| node.as_u64().unwrap()).collect()
     };
-    // Two voters of one shard. Node 1 stays, for the reference device.
+    // Pick two voters of one shard to kill. Node 1 stays up for the reference device.
     let shards = status["shards"].as_array().unwrap();
     let has_quorum = |group: &Value, dead: &BTreeSet<u64>| {
         let voters = voters(group);

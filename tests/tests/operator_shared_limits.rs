@@ -1,4 +1,4 @@
-//! Limits that all tenants share: a tenant that takes all it can leaves capacity for another, and deleted devices
+//! Tests limits shared by all tenants: one tenant cannot exhaust the capacity reserved for another, and deleted devices
 //! release their rows.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // tests run in real time
 
@@ -27,7 +27,7 @@ fn share_refusals(http: &TestHttpClient, tenant: &str, resource: &str) -> f64 {
     http.metric(&format!("holdfast_tenant_share_refusals_total{{{labels}}}"))
 }
 
-/// What `take` gives until it is refused.
+/// Calls `take` until it is rejected, and returns the results.
 fn exhaust<T>(take: impl FnMut(usize) -> Option<T>) -> Vec<T> {
     (0..1_000).map_while(take).collect()
 }
@@ -121,7 +121,7 @@ fn several_tenants_together_leave_api_tokens_for_another() {
         let http = TestHttpClient::new(cluster.node(1).http, token);
         let body = r#"{"name":"test","role":"auditor"}"#;
         let create = |_| (http.send("POST", "/api/v1/tokens", &[JSON], body).status == 201).then_some(());
-        // With the one that it has already.
+        // Include the token that the tenant already has.
         exhaust(create).len() + 1
     };
     // Half of 900 is reserved for 30 tenants, 15 each; the other half is used up by the first six.

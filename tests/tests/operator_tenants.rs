@@ -1,5 +1,5 @@
-//! Tenants of the shipped binary on three nodes: whose devices are whose, on every way in, and that
-//! nobody gets from one to another.
+//! End-to-end tests of tenant isolation: every protocol assigns devices to the right tenant, and no request crosses to
+//! another tenant.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, clippy::expect_used)] // tests run in real time
 
 use std::io::{Read as _, Write as _};
@@ -22,7 +22,7 @@ use serde_json::{json, Value};
 /// CONNACK codes.
 const ACCEPTED: u8 = 0;
 const NOT_AUTHORISED: u8 = 5;
-/// Stands in what the victim has, and in nothing that a stranger sends.
+/// A marker that appears in the other tenant's data and in no probing request.
 const SECRET: &str = "zeta-keeps-this-to-itself";
 const REQUESTS: usize = 600;
 const SEED: u64 = 36;
@@ -35,7 +35,7 @@ fn cli(cluster: &DevCluster, arguments: &[&str]) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// A tenant with an owner's token, which every node knows.
+/// A tenant with an owner token that every node accepts.
 struct TenantFixture {
     cluster: Arc<DevCluster>,
     token: String,
@@ -44,7 +44,7 @@ struct TenantFixture {
 impl TenantFixture {
     fn new(cluster: &Arc<DevCluster>, name: &str, more: &[&str]) -> Self {
         cli(cluster, &[&["tenant", "create", name], more].concat());
-        let token = eventually("the token is made where the tenant is known", || {
+        let token = eventually("the token is created", || {
             let dir = cluster.path().to_str().unwrap();
             let create_args = [
                 "token", "create", "--name", "a test", "--role", "owner", "--tenant", name,
@@ -67,7 +67,7 @@ impl TenantFixture {
 
     fn wait_for_status(&self, status: u16) {
         for node in 1..=3 {
-            eventually("every node judges the tenant alike", || {
+            eventually("every node returns the expected status for the tenant", || {
                 let response = self.http(node).get("/api/v1/devices");
                 (response.status == status).then_some(())
             });
@@ -81,7 +81,7 @@ impl TenantFixture {
         response.json()
     }
 
-    /// A device with keys; returns the first of them.
+    /// Creates a device with keys and returns the primary key.
     fn device(&self, id: &str) -> String {
         self.write(1, "PUT", &format!("/devices/{id}"), &json!({}));
         let keys = self.write(
@@ -93,7 +93,7 @@ impl TenantFixture {
         keys["primary_key"].as_str().unwrap().to_owned()
     }
 
-    /// All that it has, as it sees it itself.
+    /// Returns all of the tenant's data, read with its own token.
     fn snapshot(&self) -> String {
         let http = self.http(1);
         let read = |path: &str| {
@@ -102,7 +102,7 @@ impl TenantFixture {
             String::from_utf8_lossy(&response.body).into_owned()
         };
         let mut devices = http.get("/api/v1/devices?limit=1000").expect(200).json();
-        // Others' writes move the shards on.
+        // Other tenants' writes advance the shard positions.
         devices.as_object_mut().unwrap().remove("as_of");
         let mut all = devices.to_string() + &read("/enrollments") + &read("/tokens");
         for id in ["lamp", "zeta-own"] {
@@ -122,7 +122,7 @@ impl TenantFixture {
     }
 }
 
-/// The code of the CONNACK, and the connection.
+/// Connects and returns the CONNACK code and the connection.
 fn try_login(address: SocketAddr, id: &str, username: &str, password: &str) -> (u8, RawMqttClient) {
     let mut raw = RawMqttClient::open(address);
     raw.send(&connect_as(4, id, Some(username), Some(password.as_bytes())));
@@ -131,7 +131,7 @@ fn try_login(address: SocketAddr, id: &str, username: &str, password: &str) -> (
     (body[1], raw)
 }
 
-/// What a device sends that has this key: a token over `resource`.
+/// Builds a SAS token for `resource`, signed with `key`.
 fn sas_token(key: &SecretKey, resource: &str) -> String {
     let resource = resource.replace('/', "%2F");
     let signature = STANDARD.encode(key.sign(format!("{resource}\n4102444800").as_bytes()));
@@ -145,7 +145,7 @@ fn device_authenticates_only_in_the_tenant_it_names() {
     let acme = TenantFixture::new(&cluster, "acme", &["--host", "acme.test", "--host", "localhost"]);
     let zeta = TenantFixture::new(&cluster, "zeta", &["--host", "zeta.test"]);
     let (acme_key, zeta_key) = (acme.device("lamp"), zeta.device("lamp"));
-    // By name, on any node; each key opens its own device only.
+    // Tenant selected by user name, on any node. Each key authenticates only its own device.
     for node in 1..=3 {
         let at = cluster.node(node).mqtt;
         for (username, key, code) in [
@@ -158,7 +158,7 @@ fn device_authenticates_only_in_the_tenant_it_names() {
             assert_eq!(try_login(at, "lamp", username, key).0, code, "node {node}: {username}");
         }
     }
-    // By the host of an Azure client; its token is for that host, and by that device's key.
+    // Tenant selected by an Azure client's host. The token must be for that host and signed with that device's key.
     let key = |text: &str| SecretKey(STANDARD.decode(text).unwrap());
     let azure = |host: &str, token: &str| {
         let username = format!("{host}/lamp/?api-version=2021-04-12");
@@ -171,7 +171,7 @@ fn device_authenticates_only_in_the_tenant_it_names() {
     assert_eq!(azure("acme.test", &own), ACCEPTED);
     assert_eq!(azure("acme.test", &others), NOT_AUTHORISED);
     assert_eq!(azure("zeta.test", &own), NOT_AUTHORISED);
-    // By SNI: the name that is dialled. A user name that contradicts it is nobody's.
+    // Tenant selected by SNI. A user name that contradicts it is rejected.
     let (port, ca) = (cluster.node(1).mqtts.port().to_string(), cluster.file().ca);
     let tls = |username: &str, key: &str| {
         let mut command = Command::new(tools::require("mosquitto_pub", "mosquitto-clients"));
@@ -189,7 +189,7 @@ fn device_authenticates_only_in_the_tenant_it_names() {
     assert_eq!(
         cluster.http(1).get("/api/v1/devices/lamp").status,
         404,
-        "nothing came to the default"
+        "the default tenant should have no such device"
     );
     cluster.assert_no_panic();
 }
@@ -215,7 +215,7 @@ fn disabled_tenant_is_rejected_without_affecting_others() {
     let (_, mut other) = try_login(cluster.node(2).mqtt, "lamp", "lamp@acme", &acme_key);
     cli(&cluster, &["tenant", "set", "zeta", "--disable"]);
     for raw in &mut connected {
-        // Returns when the node closes.
+        // Returns when the node closes the connection.
         raw.until_closed();
     }
     zeta.wait_for_status(403);
@@ -237,7 +237,7 @@ fn disabled_tenant_is_rejected_without_affecting_others() {
     cluster.assert_no_panic();
 }
 
-/// Asks for a registration and for what became of it, as the protocol has it.
+/// Sends a provisioning request and fetches the result of its operation.
 fn register(at: SocketAddr, scope: &str, id: &str, group: &str) -> (u16, Value) {
     let derived = SecretKey(SecretKey(STANDARD.decode(group).unwrap()).sign(id.as_bytes()).to_vec());
     let token = sas_token(&derived, &format!("{scope}/registrations/{id}"));
@@ -271,7 +271,7 @@ fn devices_register_themselves_in_the_tenant_of_their_scope() {
         assert_eq!(status, 200, "{reply}");
         assert_eq!(reply["registrationState"]["assignedHub"], hub);
     }
-    // A group vouches within its own tenant, under its scope.
+    // An enrollment group is valid only under its own tenant's ID scope.
     for (scope, key) in [("0neACME", &zeta_key), ("0neZETA", &acme_key), ("0neNONE", &acme_key)] {
         let (status, reply) = register(at, scope, "sn-8", key);
         assert_eq!(status, 401, "{scope}: {reply}");
@@ -285,23 +285,23 @@ fn devices_register_themselves_in_the_tenant_of_their_scope() {
     assert_eq!(
         cluster.http(1).get("/api/v1/devices/sn-7").status,
         404,
-        "the default has none"
+        "the default tenant should have no such device"
     );
     cluster.assert_no_panic();
 }
 
-/// One request as it is written, which no client mends; the answer as it comes.
+/// Sends a raw request without client-side normalization and returns the raw response.
 fn send_raw(at: SocketAddr, request: &str) -> String {
     let mut stream = TcpStream::connect(at).unwrap();
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream.write_all(request.as_bytes()).unwrap();
     let mut response = Vec::new();
-    // A reset after the answer is an end as well.
+    // A reset after the response also ends the read.
     let _ = stream.read_to_end(&mut response);
     String::from_utf8_lossy(&response).into_owned()
 }
 
-/// Live events of everything that a token sees.
+/// A live event stream of everything that a token can see.
 struct TenantEventStream {
     stream: TcpStream,
     received: String,
@@ -321,11 +321,11 @@ impl TenantEventStream {
         feed
     }
 
-    /// All that was heard when this was.
+    /// Reads until `text` arrives and returns everything received so far.
     fn read_until(&mut self, text: &str) -> &str {
         let mut buffer = [0; 4096];
         while !self.received.contains(text) {
-            let count = self.stream.read(&mut buffer).expect("an event in time");
+            let count = self.stream.read(&mut buffer).expect("timed out waiting for an event");
             assert_ne!(count, 0, "the feed ended: {}", self.received);
             self.received += &String::from_utf8_lossy(&buffer[..count]);
         }
@@ -333,7 +333,7 @@ impl TenantEventStream {
     }
 }
 
-/// Method and path of everything in the node's own description, but the feed, which has no end.
+/// Returns the method and path of every OpenAPI operation except the endless event stream.
 fn operations(cluster: &DevCluster) -> Vec<(String, String)> {
     let document = cluster.http(1).get("/openapi.json").expect(200).json();
     let paths = document["paths"].as_object().unwrap();
@@ -344,7 +344,7 @@ fn operations(cluster: &DevCluster) -> Vec<(String, String)> {
     all.filter(|(_, path)| path != "/api/v1/events").collect()
 }
 
-/// A request of somebody else's token, for everything with every trick.
+/// Generates a random request that tries to reach another tenant's data with `token`.
 fn request(rng: &mut SmallRng, operations: &[(String, String)], token: &str, cursor: &str) -> String {
     let ids = [
         "lamp",
@@ -431,12 +431,12 @@ fn request(rng: &mut SmallRng, operations: &[(String, String)], token: &str, cur
     };
     let length = body.len();
     format!(
-        "{method} {path} HTTP/1.1\r\nHost: {host}\r\nAuthorization: Bearer {token}\r\n{header}Content-Type: application/json\r\n\
-         Content-Length: {length}\r\nConnection: close\r\n\r\n{body}"
+        "{method} {path} HTTP/1.1\r\nHost: {host}\r\nAuthorization: Bearer {token}\r\n\
+         {header}Content-Type: application/json\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
     )
 }
 
-/// One publish or subscription of somebody else's device, and all that comes of it.
+/// Sends one random publish or subscription as a device of the probing tenant; returns the topic and all responses.
 fn try_topic(rng: &mut SmallRng, at: SocketAddr, key: &str) -> (String, String) {
     let ids = [
         "prober",
@@ -470,7 +470,7 @@ fn try_topic(rng: &mut SmallRng, at: SocketAddr, key: &str) -> (String, String) 
     }
     raw.send(&packet(0xc0, &[]));
     let mut reply = String::new();
-    // Until the answer to the ping, or the end.
+    // Read until the PINGRESP or until the connection closes.
     while let Some((first, body)) = raw.next_packet() {
         if first == 0xd0 {
             break;
@@ -480,7 +480,7 @@ fn try_topic(rng: &mut SmallRng, at: SocketAddr, key: &str) -> (String, String) 
     (topic, reply)
 }
 
-/// `HOLDFAST_SEED` chooses other tricks; a failure names seed, number and what was asked.
+/// `HOLDFAST_SEED` selects other requests. A failure reports the seed, the request number and the request.
 #[test]
 fn no_path_topic_or_id_leads_to_another_tenant() {
     let cluster = Arc::new(DevCluster::up(3));
@@ -498,7 +498,7 @@ fn no_path_topic_or_id_leads_to_another_tenant() {
         let message = json!({"message_id": "zmsg", "payload": SECRET, "ttl_secs": 86_400});
         zeta.write(1, "POST", &format!("/devices/{id}/messages"), &message);
     }
-    // Whose very name nobody else knows.
+    // A device whose id is itself the secret.
     zeta.device(SECRET);
     zeta.write(1, "PUT", "/enrollments/zgroup", &json!({"desired": {"secret": SECRET}}));
     let page = zeta.http(1).get("/api/v1/devices?limit=1").expect(200).json();
@@ -528,7 +528,7 @@ fn no_path_topic_or_id_leads_to_another_tenant() {
             assert_eq!(zeta.snapshot(), before, "seed {seed}, before number {number}");
         }
     }
-    assert!(succeeded > 20, "only {succeeded} requests did anything at all");
+    assert!(succeeded > 20, "only {succeeded} requests succeeded");
     acme.device("the-last-one");
     let received = feed.read_until("the-last-one");
     assert!(

@@ -1,5 +1,5 @@
-//! API tokens on three real nodes: one judgement everywhere, through a kill -9 of all.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // a test that cannot go on ends
+//! API tokens are evaluated consistently on three real nodes, including after `kill -9` of all of them.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // tests panic on failure
 
 use std::process::Command;
 use std::time::Duration;
@@ -23,23 +23,23 @@ fn holdfast(cluster: &TestCluster, arguments: &[&str]) -> (i32, Value) {
         .env_remove("HOLDFAST_TOKEN")
         .env_remove("HOLDFAST_URL")
         .output()
-        .expect("the program runs");
-    let code = output.status.code().expect("it was not killed");
+        .expect("failed to run the binary");
+    let code = output.status.code().expect("the command was killed by a signal");
     (code, serde_json::from_slice(&output.stdout).unwrap_or(Value::Null))
 }
 
 fn create(cluster: &TestCluster, arguments: &[&str]) -> (String, String) {
     let (code, created) = holdfast(cluster, &[&["token", "create", "--name", "a test"], arguments].concat());
     assert_eq!(code, 0, "{created}");
-    let text = |name: &str| created[name].as_str().expect("a text").to_owned();
+    let text = |name: &str| created[name].as_str().expect("a string").to_owned();
     (text("id"), text("token"))
 }
 
-/// Waits until every node answers the token as `wanted` says, with the same request.
+/// Waits until every node's response to the same request satisfies `is_expected`.
 #[track_caller]
 fn wait_on_every_node(cluster: &TestCluster, token: &str, path: &str, is_expected: impl Fn(&TestHttpResponse) -> bool) {
     for node in cluster.ids() {
-        eventually("every node judges alike", PATIENCE, || {
+        eventually("every node returns the expected response", PATIENCE, || {
             let response = http_with_token(cluster, node, token).get(path);
             let text = || {
                 format!(
@@ -53,8 +53,8 @@ fn wait_on_every_node(cluster: &TestCluster, token: &str, path: &str, is_expecte
     }
 }
 
-/// Made through one node a token counts on every one, for its role and scopes; it survives the
-/// sudden death of all nodes; revoked, it counts nowhere, also not after another one.
+/// A token created on one node is valid on all, limited by its role and scopes. Both tokens and revocations survive
+/// killing all nodes.
 #[test]
 fn tokens_are_consistent_across_nodes_and_restarts() {
     let mut cluster = TestCluster::up(3);
@@ -108,7 +108,7 @@ fn tokens_are_consistent_across_nodes_and_restarts() {
 
     cluster.kill_all();
     cluster.start_all();
-    // The other one counts, so what was applied before is applied again.
+    // Once the other token is valid again, the earlier log entries have been reapplied.
     wait_on_every_node(&cluster, &reader, "/api/v1/devices/lamp", |response| {
         response.status == 200
     });

@@ -1,6 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // tests run in real time
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on ends
-//! What an operator does to a running cluster: reloads, log levels, support bundles, pages.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // tests panic on failure
+//! Tests operator commands on a running cluster: reloads, log levels, support bundles and man pages.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -22,7 +22,7 @@ fn holdfast(arguments: &[&str]) -> Output {
         .env_remove("HOLDFAST_DIR")
         .stdin(Stdio::null())
         .output()
-        .expect("the program can be started")
+        .expect("failed to run the binary")
 }
 
 #[track_caller]
@@ -32,7 +32,7 @@ fn expect_exit(output: &Output, code: i32) -> String {
     text
 }
 
-/// The command on this cluster, as JSON.
+/// Runs a command against this cluster and parses its JSON output.
 #[track_caller]
 fn json(cluster: &TestCluster, arguments: &[&str]) -> Value {
     let dir = cluster.dir().to_str().expect("text").to_owned();
@@ -48,20 +48,23 @@ fn configure(cluster: &TestCluster, id: u64, from: &str, to: &str) {
 }
 
 fn send_sighup(cluster: &TestCluster, id: u64) {
-    cluster.process(id).signal(Signal::SIGHUP).expect("it runs");
+    cluster
+        .process(id)
+        .signal(Signal::SIGHUP)
+        .expect("failed to signal the node");
 }
 
 fn reloads(cluster: &TestCluster, id: u64, result: &str) -> f64 {
     cluster.counter(id, &format!("holdfast_config_reloads_total{{result=\"{result}\"}}"))
 }
 
-/// A subscriber that was connected before the reloads hears of what was published after them.
+/// A subscriber that stays connected across reloads and must receive later messages.
 struct ReloadSubscriber(std::process::Child);
 
 impl ReloadSubscriber {
     fn new(cluster: &TestCluster, id: u64) -> Self {
         let at = cluster.node(id).mqtt;
-        // By lines: into a pipe it would keep what it says to itself until it ends.
+        // Force line buffering; otherwise output to a pipe is buffered until the process exits.
         let child = Command::new(tools::require("stdbuf", "coreutils"))
             .arg("-oL")
             .arg(tools::require("mosquitto_sub", "mosquitto-clients"))
@@ -71,17 +74,17 @@ impl ReloadSubscriber {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .expect("mosquitto_sub can be started");
+            .expect("failed to start mosquitto_sub");
         Self(child)
     }
 
-    /// Waits until it is subscribed; its further output is read when it ends.
+    /// Waits for the subscription and returns a reader for the remaining output.
     fn subscribed(&mut self) -> BufReader<std::process::ChildStdout> {
         let mut lines = BufReader::new(self.0.stdout.take().expect("piped"));
         let mut line = String::new();
         while !line.contains("SUBACK") && !line.contains("Subscribed") {
             line.clear();
-            assert!(lines.read_line(&mut line).expect("text") > 0, "mosquitto_sub ended");
+            assert!(lines.read_line(&mut line).expect("text") > 0, "mosquitto_sub exited");
         }
         lines
     }
@@ -89,7 +92,7 @@ impl ReloadSubscriber {
 
 impl Drop for ReloadSubscriber {
     fn drop(&mut self) {
-        // It may have ended; then there is nothing to end.
+        // The process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -101,9 +104,15 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
     let mut listener = ReloadSubscriber::new(&cluster, 1);
     let mut subscriber_output = listener.subscribed();
 
-    // Taken: a filter, a quota, a token. Named: what needs a restart.
+    // The filter, limits and token are applied; keys that need a restart are reported.
     let old_token = cluster.file.token.clone();
-    configure(&cluster, 1, "[devices]\n", "[limits]\nconnections_max = 2\npacket_bytes_max = 4096\ntags_bytes_max = 16\n\n[log]\nfilter = \"info,openraft=error,cluster=debug\"\n\n[devices]\n");
+    configure(
+        &cluster,
+        1,
+        "[devices]\n",
+        "[limits]\nconnections_max = 2\npacket_bytes_max = 4096\n\
+         tags_bytes_max = 16\n\n[log]\nfilter = \"info,openraft=error,cluster=debug\"\n\n[devices]\n",
+    );
     configure(
         &cluster,
         1,
@@ -124,7 +133,7 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
     cluster.file.token = "another-token-of-the-test".to_owned();
     cluster.status_of(1).expect("the new token is valid");
     cluster.file.token.clone_from(&old_token);
-    cluster.status_of(1).expect_err("the old token is not");
+    cluster.status_of(1).expect_err("the old token should be rejected");
     cluster.file.token = "another-token-of-the-test".to_owned();
     assert_eq!(
         (reloads(&cluster, 1, "taken"), reloads(&cluster, 1, "refused")),
@@ -132,7 +141,7 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
     );
     assert_eq!(cluster.counter(1, "holdfast_config_restart_keys"), 1.0);
 
-    // The quota of devices holds, and the policy of twins does.
+    // The reloaded limit on twin tags is enforced.
     let url = format!("http://{}", cluster.node(1).http);
     let tags = holdfast(&[
         "device",
@@ -147,7 +156,7 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
     ]);
     assert!(expect_exit(&tags, 65).contains("tags"));
 
-    // Refused as a whole, with line and key; what was in force stays.
+    // An invalid file is rejected as a whole, with line and key, and the current configuration stays in effect.
     configure(
         &cluster,
         1,
@@ -155,7 +164,7 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
         "tags_bytes_max = 8192\nhartbeat = 1",
     );
     send_sighup(&cluster, 1);
-    eventually_true("the refusal is logged", PATIENCE, || {
+    eventually_true("the rejection is logged", PATIENCE, || {
         reloads(&cluster, 1, "refused") == 1.0
     });
     let log = fs::read_to_string(&cluster.node(1).log).expect("a log");
@@ -178,9 +187,9 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
         "--token",
         &cluster.file.token,
     ]);
-    assert_eq!(again.status.code(), Some(65), "the former bound is in force");
+    assert_eq!(again.status.code(), Some(65), "the previous limit should still apply");
 
-    // By command, with the same words.
+    // The reload command reports the same error.
     let refused = holdfast(&["cluster", "reload", "--url", &url, "--token", &cluster.file.token]);
     assert!(expect_exit(&refused, 65).contains("limits.hartbeat: unknown key"));
     configure(&cluster, 1, "hartbeat = 1", "");
@@ -204,7 +213,7 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
         "{report}"
     );
 
-    // The connection from before all that is still there.
+    // The connection from before the reloads is still open.
     let patch = holdfast(&[
         "device",
         "twin",
@@ -250,8 +259,8 @@ fn log_filter_changes_immediately_and_expires() {
 #[test]
 fn support_bundle_tolerates_a_down_node_and_has_no_secrets() {
     let mut cluster = TestCluster::up(3);
-    // A request with a token in a place where logs could pick it up.
-    cluster.status_of(1).expect("it answers");
+    // Send an authenticated request, so that the token could leak into the logs.
+    cluster.status_of(1).expect("the node should respond");
     cluster.stop(3);
     let work_dir = tempfile::tempdir().expect("a temporary directory");
     let dir = cluster.dir().to_str().expect("text").to_owned();
@@ -295,7 +304,7 @@ fn support_bundle_tolerates_a_down_node_and_has_no_secrets() {
     assert!(node["storage"]["state"]["rocksdb.estimate-num-keys"].is_u64(), "{node}");
     assert!(node["disk"]["free_bytes"].as_u64() > Some(0) && node["version"].is_string());
 
-    // The same file is not written twice, and by address the nodes are found through one of them.
+    // An existing file is not overwritten. With `--url`, the other nodes are discovered through the given one.
     expect_exit(
         &holdfast(&["support-bundle", "--dir", &dir, "--file", file.to_str().unwrap()]),
         65,
@@ -365,7 +374,7 @@ fn assert_no_secrets(cluster: &TestCluster, files: &[(String, Vec<u8>)]) {
     for (name, bytes) in files {
         for hidden in [cluster.file.token.as_str(), secret.trim()] {
             let found = bytes.windows(hidden.len()).any(|window| window == hidden.as_bytes());
-            assert!(!found, "{name} holds a secret");
+            assert!(!found, "{name} contains a secret");
         }
     }
 }
@@ -393,7 +402,7 @@ fn a_node_is_drained_by_address() {
     assert!(expect_exit(&holdfast(&["probe", "ready", "--url", &ready]), 69).contains("draining"));
     expect_exit(&holdfast(&["probe", "live", "--url", &ready]), 0);
     drain("undrain", &["--wait", "30s"]);
-    eventually_true("it is ready again", PATIENCE, || {
+    eventually_true("the node is ready again", PATIENCE, || {
         holdfast(&["probe", "ready", "--url", &ready]).status.success()
     });
 }

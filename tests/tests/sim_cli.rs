@@ -1,5 +1,5 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
-//! `holdfast sim` as a load tester meets it: its files, exit codes, and what it says of mistakes.
+//! Tests the `holdfast sim` command: its files, exit codes and error messages.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -18,7 +18,7 @@ const UNAVAILABLE: i32 = 69;
 const DISK: i32 = 74;
 const HARNESS: i32 = 75;
 
-/// Debian's mosquitto on a port of its own.
+/// Debian's mosquitto on a dedicated port.
 struct MosquittoProcess {
     child: Child,
     address: SocketAddr,
@@ -41,13 +41,13 @@ impl MosquittoProcess {
             .stderr(Stdio::null())
             .spawn();
         let broker = Self {
-            child: child.expect("Debian's mosquitto is installed"),
+            child: child.expect("failed to start Debian's mosquitto"),
             address,
             _dir: dir,
         };
         let end = Instant::now() + Duration::from_secs(20);
         while TcpStream::connect(address).is_err() {
-            assert!(Instant::now() < end, "mosquitto does not listen");
+            assert!(Instant::now() < end, "mosquitto is not listening");
             std::thread::sleep(Duration::from_millis(20));
         }
         broker
@@ -61,7 +61,9 @@ impl Drop for MosquittoProcess {
     }
 }
 
-const SMALL: &str = "name = \"small\"\nseed = 5\n[target]\nmqtt = [\"127.0.0.1:1\"]\n[run]\nconnect_rate = 1000\n[[fleet]]\nname = \"a\"\nprofile = \"constant\"\ncount = 20\nrate = 200\nprotocols = { mqtt5 = 1, mqtt311 = 1 }\n[[phase]]\nkind = \"steady\"\nduration = \"3s\"\n";
+const SMALL: &str = "name = \"small\"\nseed = 5\n[target]\nmqtt = [\"127.0.0.1:1\"]\n[run]\nconnect_rate = 1000\n\
+     [[fleet]]\nname = \"a\"\nprofile = \"constant\"\ncount = 20\nrate = 200\nprotocols = { mqtt5 = 1, mqtt311 = 1 }\n\
+     [[phase]]\nkind = \"steady\"\nduration = \"3s\"\n";
 
 fn write(dir: &Path, text: &str) -> PathBuf {
     let file = dir.join("s.toml");
@@ -92,7 +94,7 @@ fn init_writes_a_valid_scenario_and_never_overwrites() {
     let (code, text) = sim(&["check", path, "--digest"]);
     assert_eq!(code, PASS, "{text}");
     assert!(text.contains("is sound") && text.contains("digest "), "{text}");
-    // The plan is its seed.
+    // The seed determines the plan.
     assert_eq!(sim(&["check", path, "--digest"]).1, text);
     assert_ne!(sim(&["check", path, "--digest", "--seed", "7"]).1, text);
 }
@@ -121,7 +123,7 @@ fn profiles_are_listed_and_shown() {
     assert!(schema["properties"]["fleet"].is_object());
 }
 
-/// Mistakes are named with file, line and key; absurd numbers with the limit they break.
+/// Errors name the file, line and key; out-of-range numbers also name the limit.
 #[test]
 fn errors_name_line_and_key() {
     let dir = tempfile::tempdir().unwrap();
@@ -168,8 +170,7 @@ fn unreachable_target_exits_as_unavailable() {
     assert!(text.contains("127.0.0.1:1") && text.contains("what to do"), "{text}");
 }
 
-/// The telemetry part of a scenario against a broker of other people's making, by two workers that
-/// act as one fleet with one history and one report.
+/// Two workers run a scenario's telemetry against a third-party broker as one fleet, with one history and one report.
 #[test]
 fn mosquitto_is_driven_by_two_workers_as_one_fleet() {
     let broker = MosquittoProcess::start();
@@ -177,7 +178,7 @@ fn mosquitto_is_driven_by_two_workers_as_one_fleet() {
     let out = dir.path().join("out");
     let address = broker.address.to_string();
     let more = ["--broker", "--mqtt", &address, "--workers", "2", "--threads", "2"];
-    // As it would drive a Holdfast: what only that can do is left out.
+    // Use a scenario written for Holdfast; the Holdfast-only parts are skipped.
     let full_scenario =
         SMALL.replace("mqtt311 = 1", "mqtt311 = 1, http = 1, mqtt5-ws = 1") + "[operator]\nread_rate = 5\n";
     let (code, text) = run(&write(dir.path(), &full_scenario), &out, &more);
@@ -189,7 +190,7 @@ fn mosquitto_is_driven_by_two_workers_as_one_fleet() {
     assert_eq!(report["counts"]["acked"], report["counts"]["sent"]);
     let parts = fs::read_dir(out.join("history")).unwrap().count();
     assert_eq!(parts, 4, "two workers of two threads each leave four parts");
-    // What is recorded can be read by others, and adds up to what is reported.
+    // The history can be exported and matches the report.
     let history = holdfast(&["sim", "history", out.to_str().unwrap()]);
     let lines = String::from_utf8(history.stdout).unwrap();
     let entries: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -208,17 +209,25 @@ fn mosquitto_is_driven_by_two_workers_as_one_fleet() {
         (max_latency - reported).abs() <= reported * 0.002,
         "{max_latency} ms, the report says {reported}"
     );
-    // Made again from the directory alone, it says the same.
+    // A report regenerated from the directory is identical.
     fs::remove_file(out.join("report.json")).unwrap();
     assert_eq!(sim(&["report", out.to_str().unwrap()]).0, PASS);
     assert_eq!(self::report(&out)["latency_ms"], report["latency_ms"]);
     let path = out.to_str().unwrap();
-    assert_eq!(sim(&["compare", path, path]).0, BAD_INPUT, "a run differs from itself");
-    assert_eq!(sim(&["audit", path]).0, HARNESS, "nothing was read back");
+    assert_eq!(
+        sim(&["compare", path, path]).0,
+        BAD_INPUT,
+        "comparing a run with itself should be rejected"
+    );
+    assert_eq!(
+        sim(&["audit", path]).0,
+        HARNESS,
+        "the audit should fail because nothing was read back"
+    );
     assert_eq!(
         run(&write(dir.path(), SMALL), &out, &more).0,
         BAD_INPUT,
-        "a run is never written over another"
+        "an existing run must not be overwritten"
     );
 }
 
@@ -242,18 +251,18 @@ fn violated_threshold_fails_the_run_and_junit_report() {
     let page = fs::read_to_string(out.join("report.html")).unwrap();
     for foreign in ["http://", "https://", "src=", "<script"] {
         let found = page.match_indices(foreign).count();
-        assert_eq!(found, 0, "the page wants {foreign} from elsewhere");
+        assert_eq!(found, 0, "the report references an external resource: {foreign}");
     }
 }
 
-/// Ctrl-C: nothing new is sent, what is outstanding is awaited, the report says what is missing.
-/// Meanwhile the figures are served for Prometheus.
+/// Ctrl-C stops sending, waits for outstanding messages, and reports the run as incomplete. Prometheus metrics are
+/// served during the run.
 #[test]
 fn an_interrupted_run_writes_its_report() {
     let broker = MosquittoProcess::start();
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("out");
-    // Only a whole run can be held to these.
+    // These thresholds are evaluated only for complete runs.
     let limits = "[thresholds]\nthroughput_min = 100000\nconnected_share_min = 1.0\n";
     let file = write(dir.path(), &(SMALL.replace("\"3s\"", "\"10m\"") + limits));
     let metrics = format!("127.0.0.1:{}", free_ports(1));
@@ -273,7 +282,7 @@ fn an_interrupted_run_writes_its_report() {
     let mut child = child.unwrap();
     let end = Instant::now() + Duration::from_secs(60);
     while scrape_acked(&metrics).is_none_or(|acked| acked <= 100) {
-        assert!(Instant::now() < end, "nothing is acknowledged");
+        assert!(Instant::now() < end, "timed out waiting for acknowledgements");
         std::thread::sleep(Duration::from_millis(50));
     }
     nix::sys::signal::kill(
@@ -291,7 +300,7 @@ fn an_interrupted_run_writes_its_report() {
     assert!(report["counts"]["acked"].as_u64().unwrap() > 100);
 }
 
-/// `holdfast_sim_acked_total`, if somebody serves it.
+/// Scrapes `holdfast_sim_acked_total`, if the endpoint is up.
 fn scrape_acked(address: &str) -> Option<u64> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").ok()?;
@@ -303,7 +312,7 @@ fn scrape_acked(address: &str) -> Option<u64> {
     line.rsplit(' ').next()?.parse().ok()
 }
 
-/// No room under the history: sending stops, the report is written, and the exit code is the disk's.
+/// If the history's disk is full, sending stops, the report is written, and the exit code indicates a disk error.
 #[test]
 fn full_history_disk_stops_the_run_with_a_report() {
     let broker = MosquittoProcess::start();
@@ -313,7 +322,7 @@ fn full_history_disk_stops_the_run_with_a_report() {
         dir.path(),
         &SMALL.replace("\"3s\"", "\"10m\"").replace("rate = 200", "rate = 5000"),
     );
-    // A limit on the size of a file is what a full disk looks like to whoever writes it.
+    // A file size limit simulates a full disk.
     let script = format!(
         "trap '' XFSZ; ulimit -f 400; exec {} sim run {} --out {} --broker --mqtt {}",
         binary().display(),
@@ -327,8 +336,8 @@ fn full_history_disk_stops_the_run_with_a_report() {
     assert!(out.join("report.html").exists(), "{text}");
 }
 
-/// A simulator that is killed leaves a history that can be judged and gone on with: what it
-/// recorded before stays, and the run ends as if it had been one.
+/// A killed simulator leaves a history that can be evaluated and resumed. Earlier records are retained, and the result
+/// is a single run.
 #[test]
 fn killed_simulator_can_be_resumed() {
     let broker = MosquittoProcess::start();
@@ -349,7 +358,7 @@ fn killed_simulator_can_be_resumed() {
     };
     let end = Instant::now() + Duration::from_secs(60);
     while recorded() < 8_000 {
-        assert!(Instant::now() < end, "nothing is recorded");
+        assert!(Instant::now() < end, "timed out waiting for history records");
         std::thread::sleep(Duration::from_millis(20));
     }
     child.kill().unwrap();
@@ -365,5 +374,9 @@ fn killed_simulator_can_be_resumed() {
     let after = report(&out);
     assert!(after["counts"]["acked"].as_u64().unwrap() > before);
     assert_eq!(after["run"]["runs"].as_array().unwrap().len(), 2);
-    assert_eq!(sim(&["run", path, "--resume"]).0, BAD_INPUT, "there is nothing left");
+    assert_eq!(
+        sim(&["run", path, "--resume"]).0,
+        BAD_INPUT,
+        "a finished run cannot be resumed"
+    );
 }

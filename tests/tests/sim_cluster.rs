@@ -1,6 +1,6 @@
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // a fleet lives in real time
-//! The simulator against real clusters: it drives, one node dies, and verdict, report and history
-//! agree. And against mosquitto, with the same scenario.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
+//! Runs the simulator against real clusters while nodes are killed, and checks that the verdict, report and history
+//! agree.
 
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
@@ -20,7 +20,7 @@ use simulator::report::SimulatorVerdict;
 use simulator::run::api::{runtime, SimApiError};
 use simulator::scenario;
 
-/// A fleet of every kind that Holdfast takes, `scale` of each.
+/// Builds a scenario with a fleet for each kind of device, sized by `scale`.
 fn mixed(cluster: &Path, scale: u64, seconds: u64) -> String {
     let fleets = [
         (
@@ -44,8 +44,9 @@ fn mixed(cluster: &Path, scale: u64, seconds: u64) -> String {
         ("posts", "constant", 1, "protocols = { http = 1 }\ninterval = \"1s\""),
     ];
     let mut text = format!(
-        "name = \"mixed\"\nseed = 11\n[target]\ncluster = \"{}\"\n[run]\nack_timeout = \"5s\"\nbackoff_max = \"2s\"\ndrain = \"30s\"\n\
-         [operator]\ndesired_rate = 5\nread_rate = 5\nmethod_rate = 2\nfirmware_share = 0.5\n[audit]\nsample_interval = \"5s\"\n",
+        "name = \"mixed\"\nseed = 11\n[target]\ncluster = \"{}\"\n[run]\nack_timeout = \"5s\"\nbackoff_max = \"2s\"\n\
+         drain = \"30s\"\n[operator]\ndesired_rate = 5\nread_rate = 5\nmethod_rate = 2\nfirmware_share = 0.5\n\
+         [audit]\nsample_interval = \"5s\"\n",
         cluster.display()
     );
     for (name, profile, share, more) in fleets {
@@ -61,8 +62,8 @@ fn mixed(cluster: &Path, scale: u64, seconds: u64) -> String {
     )
 }
 
-/// Devices of mixed profiles on three nodes, one of which is killed and comes back: nothing that
-/// was acknowledged is missing, and the report's numbers are the history's.
+/// A mixed fleet runs on three nodes while one is killed. No acknowledged message is lost, and the report matches the
+/// history.
 #[test]
 fn a_mixed_fleet_survives_a_killed_node_and_all_numbers_agree() {
     let (scale, seconds) = (count("SIM_SCALE", 3, 50), count("SIM_SECONDS", 30, 600));
@@ -88,7 +89,7 @@ fn a_mixed_fleet_survives_a_killed_node_and_all_numbers_agree() {
         (report.counts.acked, report.acked_latency_ms.count),
         (acked as u64, acked as u64)
     );
-    // The audit judged every acknowledged message of the history, and read back at least as many.
+    // The audit checked every acknowledged message in the history, and read back at least as many.
     assert_eq!(audit.acked, report.counts.acked, "{:?}", audit.remarks);
     assert!(audit.stored >= audit.acked);
     assert!(
@@ -96,14 +97,17 @@ fn a_mixed_fleet_survives_a_killed_node_and_all_numbers_agree() {
         "{:?}",
         report.counts
     );
-    assert!(report.counts.lost > 0, "nobody noticed that a node died");
+    assert!(
+        report.counts.lost > 0,
+        "no device lost its connection when the node was killed"
+    );
     assert!(report.run.notes.iter().any(|note| note.text == "node killed"));
     for name in ["report.html", "report.json", "junit.xml"] {
         assert!(out.join(name).metadata().unwrap().len() > 500, "{name}");
     }
 }
 
-/// What was planted into what is read back.
+/// A fault injected into the data that is read back.
 #[derive(Clone, Copy, Debug)]
 enum ReadBackFault {
     Delete,
@@ -112,7 +116,7 @@ enum ReadBackFault {
     LostDesired,
 }
 
-/// A cluster that lies about one device.
+/// A read-back source that falsifies one device's data.
 struct TamperedSource {
     inner: HttpAuditSource,
     device: String,
@@ -155,14 +159,16 @@ impl AuditSource for TamperedSource {
     }
 }
 
-/// Faults planted into what a real cluster stored: each is found, named with its device, and nothing else is.
+/// Each fault injected into a real cluster's data is detected and attributed to its device, with no false positives.
 #[test]
 fn planted_faults_in_a_real_cluster_are_found() {
     let cluster = TestCluster::up(1);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let text = format!(
-        "name = \"planted\"\n[target]\ncluster = \"{}\"\n[run]\nconnect_rate = 1000\n[operator]\ndesired_rate = 20\nread_rate = 10\n[[fleet]]\nname = \"t\"\nprofile = \"thermostat\"\ncount = 5\ninterval = \"200ms\"\n[[phase]]\nkind = \"steady\"\nduration = \"6s\"\n",
+        "name = \"planted\"\n[target]\ncluster = \"{}\"\n[run]\nconnect_rate = 1000\n[operator]\ndesired_rate = 20\n\
+         read_rate = 10\n[[fleet]]\nname = \"t\"\nprofile = \"thermostat\"\ncount = 5\ninterval = \"200ms\"\n\
+         [[phase]]\nkind = \"steady\"\nduration = \"6s\"\n",
         cluster.dir().display()
     );
     drive(&text, &out);
@@ -218,15 +224,17 @@ fn planted_faults_in_a_real_cluster_are_found() {
     }
 }
 
-/// The whole cluster is killed and comes back: devices wait, return, send what they kept, and
-/// nothing is missing.
+/// The whole cluster is killed and restarted. Devices reconnect and resend their buffered messages, and nothing is
+/// lost.
 #[test]
 fn full_cluster_outage_loses_nothing() {
     let mut cluster = TestCluster::up(3);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let text = format!(
-        "name = \"gone\"\n[target]\ncluster = \"{}\"\n[run]\nconnect_rate = 1000\nbackoff_max = \"1s\"\ndrain = \"60s\"\n[[fleet]]\nname = \"g\"\nprofile = \"constant\"\ncount = 30\nrate = 150\n[[phase]]\nkind = \"steady\"\nduration = \"24s\"\n",
+        "name = \"gone\"\n[target]\ncluster = \"{}\"\n[run]\nconnect_rate = 1000\nbackoff_max = \"1s\"\n\
+         drain = \"60s\"\n[[fleet]]\nname = \"g\"\nprofile = \"constant\"\ncount = 30\nrate = 150\n[[phase]]\n\
+         kind = \"steady\"\nduration = \"24s\"\n",
         cluster.dir().display()
     );
     drive_and(&text, &out, Duration::from_secs(6), "all killed", || {

@@ -1,6 +1,6 @@
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // a fleet lives in real time
-//! Each way to be a device, against a real cluster: children of gateways, WebSocket, HTTP, devices
-//! that update themselves, and what an operator does to them.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
+//! Runs each kind of simulated device against a real cluster: gateway children, WebSocket, HTTP, firmware updates, and
+//! operator actions.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,7 +17,8 @@ const PATIENCE: Duration = Duration::from_secs(90);
 /// A scenario of `fleets` on `cluster`, `secs` long.
 fn scenario(cluster: &TestCluster, head: &str, fleets: &str, secs: u32) -> String {
     format!(
-        "name = \"kinds\"\nseed = 3\n{head}\n[target]\ncluster = \"{}\"\n[run]\nconnect_rate = 1000\nack_timeout = \"20s\"\ndrain = \"60s\"\n{fleets}\n[[phase]]\nkind = \"steady\"\nduration = \"{secs}s\"\n",
+        "name = \"kinds\"\nseed = 3\n{head}\n[target]\ncluster = \"{}\"\n[run]\nconnect_rate = 1000\n\
+         ack_timeout = \"20s\"\ndrain = \"60s\"\n{fleets}\n[[phase]]\nkind = \"steady\"\nduration = \"{secs}s\"\n",
         cluster.dir().display()
     )
 }
@@ -35,14 +36,15 @@ fn assert_passed(out: &Path) -> SimulatorReport {
     report
 }
 
-/// Children publish through their gateway, each with order and sequence of its own, over both
-/// versions of MQTT; the cluster knows whose they are.
+/// Children publish through their gateway over both MQTT versions, each with its own order and sequence. The cluster
+/// records each child's gateway.
 #[test]
 fn children_of_gateways_keep_order_and_sequence_of_their_own() {
     let cluster = TestCluster::up(3);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
-    let fleets = "[[fleet]]\nname = \"hub\"\nprofile = \"gateway\"\ncount = 4\ninterval = \"500ms\"\nprotocols = { mqtt5 = 1, mqtt311 = 1 }";
+    let fleets = "[[fleet]]\nname = \"hub\"\nprofile = \"gateway\"\ncount = 4\ninterval = \"500ms\"\n\
+         protocols = { mqtt5 = 1, mqtt311 = 1 }";
     drive(&scenario(&cluster, "", fleets, 8), &out);
     let report = assert_passed(&out);
     assert_eq!(report.audit.as_ref().unwrap().acked, report.counts.acked);
@@ -55,20 +57,24 @@ fn children_of_gateways_keep_order_and_sequence_of_their_own() {
         let sent = &operations[&child];
         assert!(count_succeeded(sent, SimOpKind::Telemetry) >= 3, "{child}: {sent:?}");
         let numbers: Vec<u64> = sent.iter().map(|op| op.n).collect();
-        assert!(numbers.is_sorted(), "{child} answers out of order: {numbers:?}");
+        assert!(
+            numbers.is_sorted(),
+            "{child} was acknowledged out of order: {numbers:?}"
+        );
         let known: Value = cluster.get(1, &format!("/api/v1/devices/{child}")).unwrap();
         assert_eq!(known["gateway"], gateway.as_str(), "{known}");
     }
 }
 
-/// WebSocket in both versions and HTTP ingest, mixed with plain MQTT in one fleet: each protocol
-/// is really spoken, and everything is stored once and in order.
+/// One fleet mixes WebSocket (both MQTT versions), HTTP and plain MQTT. Every protocol is used, and all messages are
+/// stored once and in order.
 #[test]
 fn one_fleet_uses_every_protocol() {
     let cluster = TestCluster::up(1);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
-    let fleets = "[[fleet]]\nname = \"any\"\nprofile = \"constant\"\ncount = 20\nrate = 100\nprotocols = { mqtt5 = 1, mqtt311 = 1, mqtt5-ws = 1, mqtt311-ws = 1, http = 1 }";
+    let fleets = "[[fleet]]\nname = \"any\"\nprofile = \"constant\"\ncount = 20\nrate = 100\n\
+         protocols = { mqtt5 = 1, mqtt311 = 1, mqtt5-ws = 1, mqtt311-ws = 1, http = 1 }";
     drive(&scenario(&cluster, "", fleets, 8), &out);
     let report = assert_passed(&out);
     assert_eq!((report.counts.unknown, report.counts.refused), (0, 0));
@@ -84,8 +90,8 @@ fn one_fleet_uses_every_protocol() {
     assert_eq!(protocols.len(), 5, "{protocols:?}");
 }
 
-/// A rollout while time is compressed: devices that can, end with the new version and say so; a
-/// device whose downloads break off says that, and keeps the old one.
+/// A rollout with compressed time. Healthy devices report the new version; devices whose downloads fail report the
+/// error and keep the old one.
 #[test]
 fn firmware_is_rolled_out_and_failures_are_reported() {
     let cluster = TestCluster::up(1);
@@ -93,19 +99,20 @@ fn firmware_is_rolled_out_and_failures_are_reported() {
     let out = dir.path().join("run");
     let profile = |name: &str, fails: &str| {
         format!(
-            "[profile.{name}]\ntitle = \"x\"\n[profile.{name}.firmware]\ndownload_secs = 20\ninstall_secs = 10\nreboot_secs = 20\n{fails}\n\
-             [profile.{name}.twin]\nreport_interval = \"5m\"\n"
+            "[profile.{name}]\ntitle = \"x\"\n[profile.{name}.firmware]\ndownload_secs = 20\ninstall_secs = 10\n\
+             reboot_secs = 20\n{fails}\n[profile.{name}.twin]\nreport_interval = \"5m\"\n"
         )
     };
     let fleets = format!(
-        "[operator]\nfirmware_share = 1.0\n[[fleet]]\nname = \"good\"\nprofile = \"good\"\ncount = 6\n[[fleet]]\nname = \"torn\"\nprofile = \"torn\"\ncount = 3\n{}{}",
+        "[operator]\nfirmware_share = 1.0\n[[fleet]]\nname = \"good\"\nprofile = \"good\"\ncount = 6\n[[fleet]]\n\
+         name = \"torn\"\nprofile = \"torn\"\ncount = 3\n{}{}",
         profile("good", ""),
         profile("torn", "fail_download = 1.0")
     );
-    // Ten minutes in twenty seconds; the last is asked in the middle.
+    // Ten minutes are compressed to twenty seconds; the last device gets its update halfway through.
     drive(&scenario(&cluster, "compression = 30", &fleets, 600), &out);
     let report = assert_passed(&out);
-    assert!(report.counts.left >= 6, "nobody rebooted: {:?}", report.counts);
+    assert!(report.counts.left >= 6, "too few devices rebooted: {:?}", report.counts);
     let twin = |device: String| -> Value { cluster.get(1, &format!("/api/v1/devices/{device}/twin")).unwrap() };
     for number in 1..=6 {
         let twin = twin(format!("good-{number}"));
@@ -121,14 +128,14 @@ fn firmware_is_rolled_out_and_failures_are_reported() {
     }
 }
 
-/// What an operator desires reaches the device, which obeys and says so; reads at any node are
-/// never stale; calls are answered.
+/// Devices apply and report desired changes, reads on any node are never stale, and method calls get responses.
 #[test]
 fn operator_actions_reach_the_devices() {
     let cluster = TestCluster::up(3);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
-    let fleets = "[operator]\ndesired_rate = 10\nread_rate = 20\nmethod_rate = 5\n[[fleet]]\nname = \"t\"\nprofile = \"thermostat\"\ncount = 8\ninterval = \"1s\"\nprotocols = { mqtt5 = 1, mqtt311 = 1 }";
+    let fleets = "[operator]\ndesired_rate = 10\nread_rate = 20\nmethod_rate = 5\n[[fleet]]\nname = \"t\"\n\
+         profile = \"thermostat\"\ncount = 8\ninterval = \"1s\"\nprotocols = { mqtt5 = 1, mqtt311 = 1 }";
     drive(&scenario(&cluster, "", fleets, 12), &out);
     let report = assert_passed(&out);
     assert!(
@@ -152,7 +159,7 @@ fn operator_actions_reach_the_devices() {
         let twin: Value = cluster.get(2, &format!("/api/v1/devices/{device}/twin")).unwrap();
         assert_eq!(
             twin["reported"]["setpoint"], twin["desired"]["setpoint"],
-            "{device} does not obey: {twin}"
+            "{device} did not apply the desired setpoint: {twin}"
         );
         reads += count_succeeded(&ops, SimOpKind::OperatorRead);
         calls += ops
@@ -163,8 +170,8 @@ fn operator_actions_reach_the_devices() {
     assert!(reads > 100 && calls > 20, "{reads} reads, {calls} calls");
 }
 
-/// Every shipped device that is more than a load takes over how often it shall send, says so, and
-/// answers a call. The bad citizen does too, when it feels like it.
+/// Every built-in device profile, except those that only generate load, applies and reports a desired interval and
+/// responds to a method call. The bad-citizen profile does so only intermittently.
 #[test]
 fn built_in_profiles_apply_settings_and_handle_calls() {
     const PROFILES: [&str; 7] = [
@@ -185,11 +192,11 @@ fn built_in_profiles_apply_settings_and_handle_calls() {
         for name in PROFILES {
             let device = format!("{name}-1");
             cluster.command(&["device", "twin", &device, "--desired", r#"{"interval_secs":3}"#]);
-            // A few calls fail, and a car may be in a tunnel.
-            eventually("the call is answered", PATIENCE, || {
+            // Retry, because some calls fail by design and a vehicle may be offline.
+            eventually("the method call succeeds", PATIENCE, || {
                 cluster.try_command(&["device", "invoke", &device, "blink", "--timeout", "5s"])
             });
-            eventually("the device says what it obeys", PATIENCE, || {
+            eventually("the device reports the desired interval", PATIENCE, || {
                 let twin: Value = cluster.get(1, &format!("/api/v1/devices/{device}/twin"))?;
                 let is_applied = twin["reported"]["interval_secs"].as_f64() == Some(3.0);
                 is_applied.then_some(()).ok_or_else(|| twin.to_string())

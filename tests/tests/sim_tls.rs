@@ -1,6 +1,5 @@
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // a fleet lives in real time
-//! The simulator over TLS, with devices that prove who they are and whose, against real clusters and
-//! their CA.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
+//! Runs the simulator over TLS, with device authentication and tenants, against real clusters and their CA.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -25,8 +24,8 @@ fn write_secret(path: &Path, text: &str) {
 
 fn scenario(cluster: &DevCluster, tls: &str, fleet: &str, phases: &str) -> String {
     format!(
-        "name = \"tls\"\nseed = 5\n[target]\ncluster = \"{}\"\n{tls}\n\
-         [run]\nconnect_rate = 200\nconnect_timeout = \"20s\"\nbackoff_max = \"1s\"\ndrain = \"30s\"\n{fleet}\n{phases}",
+        "name = \"tls\"\nseed = 5\n[target]\ncluster = \"{}\"\n{tls}\n[run]\nconnect_rate = 200\n\
+         connect_timeout = \"20s\"\nbackoff_max = \"1s\"\ndrain = \"30s\"\n{fleet}\n{phases}",
         cluster.path().display()
     )
 }
@@ -39,8 +38,8 @@ const STEADY: &str = "[[phase]]\nkind = \"steady\"\nduration = \"6s\"\n";
 const STORM: &str =
     "[[phase]]\nkind = \"steady\"\nduration = \"4s\"\n[[phase]]\nkind = \"reconnect-storm\"\nduration = \"6s\"\n";
 
-/// MQTT in both versions, WebSocket and HTTP over TLS, operator and audit over HTTPS, keys derived
-/// from a group's: nothing is lost, and after a storm devices resume their sessions.
+/// Devices use both MQTT versions, WebSocket and HTTP over TLS with keys derived from a group key; the operator and
+/// audit use HTTPS. Nothing is lost, and devices resume their TLS sessions after a reconnect storm.
 #[test]
 fn tls_fleet_authenticates_and_resumes_after_a_storm() {
     let cluster = DevCluster::shared(1);
@@ -76,7 +75,7 @@ fn tls_fleet_authenticates_and_resumes_after_a_storm() {
     assert!(counts.acked > 100 && counts.tls_failed == 0, "{counts:?}");
     assert_eq!(counts.tls_full + counts.tls_resumed, counts.connects, "{counts:?}");
     assert!(counts.tls_full >= 28 && counts.tls_resumed >= 20, "{counts:?}");
-    // The secret is in none of the files that a run leaves.
+    // No output file contains the group key.
     for entry in fs::read_dir(&out).unwrap() {
         let path = entry.unwrap().path();
         if path.is_file() {
@@ -88,7 +87,7 @@ fn tls_fleet_authenticates_and_resumes_after_a_storm() {
             );
         }
     }
-    // Devices have what they present: nobody comes in without, and no other key will do.
+    // The devices are now registered with keys, so they are rejected without credentials.
     let anonymous = fleet("tls-keys", 4, "");
     let refused = dir.path().join("refused");
     drive(&scenario(&cluster, "tls = {}", &anonymous, STEADY), &refused);
@@ -137,14 +136,14 @@ fn devices_authenticate_with_client_certificates() {
         "{:?}",
         report.counts
     );
-    // Without them the same devices are refused.
+    // Without their certificates, the same devices are rejected.
     let bare = fleet("tls-shown", 3, "id = \"tls-shown-${n}\"");
     let refused = dir.path().join("refused");
     drive(&scenario(&cluster, "tls = {}", &bare, STEADY), &refused);
     assert_eq!(evaluate(&refused).counts.connects, 0);
 }
 
-/// Whom not to trust is said before anything is driven, and how to mend it.
+/// An untrusted server is reported before the run starts, with advice on how to fix it.
 #[test]
 fn untrusted_server_gives_a_clear_error() {
     let cluster = DevCluster::shared(1);
@@ -211,7 +210,7 @@ fn untrusted_server_gives_a_clear_error() {
         let (code, output) = run(target, args);
         assert!(code == exit && output.contains(word), "{args:?}: {code} {output}");
     }
-    // Only who says it in so many words goes without.
+    // Verification is skipped only if explicitly configured.
     let (code, output) = run(
         "tls = { insecure_accept_any_certificate = true }",
         &["--mqtt", &secure, "--no-audit"],
@@ -219,8 +218,8 @@ fn untrusted_server_gives_a_clear_error() {
     assert_eq!(code, 0, "{output}");
 }
 
-/// 1,000 devices publish on three nodes while the root is rotated in all its steps: nobody is
-/// disconnected, and in the end only the new root vouches for the nodes.
+/// 1,000 devices publish on three nodes through a full root CA rotation. None is disconnected, and afterwards the
+/// nodes' certificates chain only to the new root.
 #[test]
 fn root_rotation_keeps_1000_devices_connected() {
     const DEVICES: u32 = 1_000;
@@ -255,12 +254,12 @@ fn root_rotation_keeps_1000_devices_connected() {
         assert_eq!(code, 0, "{output}");
     };
     let rotate = || {
-        // 1: a new root signs, both are trusted. 2: whoever has either trusts the nodes.
+        // 1: a new root signs, and both are trusted. 2: clients with either bundle trust the nodes.
         cert(&["rotate"]);
         reload();
         fs::copy(&bundle, &both).unwrap();
         assert!(trusted(&old).is_ok() && trusted(&both).is_ok());
-        // 3: every node shows a certificate of the new root.
+        // 3: every node presents a certificate from the new root.
         for node in cluster.file().nodes {
             let (id, out) = (node.id.to_string(), node.dir.to_str().unwrap().to_owned());
             let subject_args = ["--node", &id, "--name", "localhost", "--ip", "127.0.0.1", "--out", &out];
@@ -270,14 +269,14 @@ fn root_rotation_keeps_1000_devices_connected() {
         assert!(trusted(&both).is_ok());
         let refused = trusted(&old).unwrap_err();
         assert!(refused.contains("none of the trusted roots"), "{refused}");
-        // 4: the former root is dropped.
+        // 4: the old root is removed.
         cert(&["rotate", "--finish"]);
         reload();
         assert!(trusted(&bundle).is_ok());
     };
     let out = dir.path().join("run");
     let fleets = fleet("tls-rotating", DEVICES, "").replace("500ms", "5s");
-    // It ends when the rotation is over.
+    // The run is stopped when the rotation is complete.
     let phases = "[[phase]]\nkind = \"ramp\"\nduration = \"10s\"\n[[phase]]\nkind = \"steady\"\nduration = \"10m\"\n";
     let text = scenario(&cluster, "tls = {}", &fleets, phases);
     drive_connected_and(&text, &out, DEVICES, "root rotated", rotate);
@@ -300,8 +299,8 @@ fn root_rotation_keeps_1000_devices_connected() {
     cluster.assert_no_panic();
 }
 
-/// Devices that lose their connections when the old root is gone come back by the new one: roots are
-/// read again, by the operator's and the audit's side of the run too.
+/// Devices that disconnect after the old root is removed reconnect with the new one. The roots are reloaded for the
+/// operator and audit clients too.
 #[test]
 fn fleet_reconnects_after_root_rotation() {
     const DEVICES: u32 = 12;
@@ -351,12 +350,11 @@ fn fleet_reconnects_after_root_rotation() {
     let mut reads = reads.filter(|op| op.kind == SimOpKind::OperatorRead && op.sent_us > since);
     assert!(
         reads.any(|op| op.outcome == SimOpOutcome::Ok),
-        "the operator was not let in again"
+        "the operator did not reconnect"
     );
 }
 
-/// Two tenants with devices of the same names in one run: each fleet is driven, operated and read
-/// back in its own.
+/// Two tenants use the same device ids in one run. Each fleet is driven, operated and read back in its own tenant.
 #[test]
 fn tenant_fleets_with_the_same_ids_are_isolated() {
     let cluster = DevCluster::shared(1);
@@ -394,7 +392,7 @@ fn tenant_fleets_with_the_same_ids_are_isolated() {
         cluster.http(1).send("GET", "/api/v1/devices/lamp-1", &named, "").status
     };
     assert_eq!([known("acme"), known("zeta"), known("default")], [200, 200, 404]);
-    // A tenant that is not there is a mistake in the scenario, and told before anybody connects.
+    // An unknown tenant is a scenario error, reported before any device connects.
     let file = dir.path().join("s.toml");
     fs::write(&file, scenario(&cluster, "", &fleet("tls-none", 1, ""), STEADY)).unwrap();
     let file = file.to_str().unwrap();

@@ -1,10 +1,12 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // real processes
-//! What a released program stored is opened by this one: every document is as it was, and the node goes on.
+//! Upgrade tests: the current binary opens data written by earlier releases, with every document unchanged, and
+//! continues serving.
 //!
-//! `tests/released/COMMIT.tar.gz` is the directory of a node that was killed, with `inventory.json`, which says what
-//! was read of it then, and from `85a7ab0b` on with a backup. The next one, by the program that is released:
+//! `tests/released/COMMIT.tar.gz` is the directory of a killed node. It includes `inventory.json`, with the API
+//! responses from that time, and since `85a7ab0b` a backup. To create the archive for a new release, run this with the
+//! released binary:
 //!
-//! `HOLDFAST_BIN=PROGRAM HOLDFAST_RELEASE=COMMIT cargo test --release --locked --workspace --test processes stored_data`
+//! `HOLDFAST_BIN=BINARY HOLDFAST_RELEASE=COMMIT cargo test --release --locked --workspace --test processes stored_data`
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -26,7 +28,7 @@ use super::client_groups::SessionOptions;
 
 const TOKEN: &str = "a-token-that-opens-nothing-else";
 
-/// Whatever has an end lasts as long as it may: messages and sessions for a year.
+/// Uses the longest expiry settings: messages and sessions last a year.
 const CONFIG: &str = r#"[node]
 id = 1
 data_dir = "data"
@@ -58,7 +60,7 @@ audit_age = "3650d"
 url = "http://127.0.0.1:20003/"
 "#;
 
-/// What is read of it, of which tenant.
+/// API paths in the inventory, each with its tenant.
 const DOCUMENTS: [(&str, &str); 38] = [
     ("/api/v1/devices?limit=1000", "default"),
     ("/api/v1/devices/lamp", "default"),
@@ -100,7 +102,7 @@ const DOCUMENTS: [(&str, &str); 38] = [
     ("/api/v1/audit?limit=1000&kind=changed", "acme"),
 ];
 
-/// Members that depend on the present: connections, quota use, log positions, and lag, which shrinks as feeds expire.
+/// Time-dependent fields: connections, quota usage, log positions, and lag, which shrinks as feeds expire.
 const VOLATILE_FIELDS: [&str; 4] = ["connection", "use", "as_of", "behind"];
 
 /// Documents that a restore leaves unchanged. In the others, counters continue beyond those of the original cluster.
@@ -123,7 +125,7 @@ struct StoredDataNode {
 }
 
 impl StoredDataNode {
-    /// Runs the node of a directory, at ports of its own.
+    /// Starts the node stored in `dir` on free ports.
     fn start(dir: &Path) -> Self {
         let (base, file) = (free_ports(4), dir.join("node.toml"));
         let text = fs::read_to_string(&file).unwrap();
@@ -152,7 +154,7 @@ impl StoredDataNode {
             let output = || fs::read_to_string(dir.join("said")).unwrap();
             assert!(
                 exit_status.is_none(),
-                "the node ended with {exit_status:?}: {}",
+                "the node exited with {exit_status:?}: {}",
                 output()
             );
             let ready = node.http.try_send(reqwest::Method::GET, "/readyz", &[], Vec::new())?;
@@ -171,7 +173,7 @@ impl StoredDataNode {
         assert_eq!(code, 0, "{args:?}: {output}");
     }
 
-    /// What feature level 1 added: jobs, configurations, rules, alarms, firmware, routes and consumer offsets.
+    /// Creates the data of feature level 1: jobs, configurations, rules, alarms, firmware, routes and consumer offsets.
     fn fill_fleet_features(&self) {
         let dir = tempfile::tempdir().unwrap();
         let put = |command: &[&str], name: &str, text: &str| {
@@ -229,13 +231,13 @@ impl StoredDataNode {
         assert_eq!(client.puback(1), 0, "{topic}");
     }
 
-    /// A session of MQTT 3.1.1 that outlives its connection, and whether there was one.
+    /// Opens a persistent MQTT 3.1.1 session; also returns the session-present flag.
     fn open_persistent_session(&self) -> (RawMqttClient, bool) {
         let mut client = RawMqttClient::open(self.mqtt);
         let body = [raw::text("MQTT"), vec![4, 0, 0, 60], raw::text("sleeper")].concat();
         client.send(&raw::packet(0x10, &body));
         let (_, response) = client.next_packet().expect("a CONNACK");
-        assert_eq!(response[1], 0, "let in");
+        assert_eq!(response[1], 0, "the connection should be accepted");
         (client, response[0] == 1)
     }
 
@@ -321,7 +323,7 @@ impl StoredDataNode {
             "default",
             r#"{"message_id":"wake","payload":"up"}"#,
         );
-        // So far it is in the store; what follows is in the log alone.
+        // Earlier writes are flushed to the state store; later ones are only in the log.
         set("POST", "cluster/nodes/1/flush", "default", "");
         eventually("a message expires", || {
             let dead = self.http.get("/api/v1/devices/lamp/messages/dead").json();
@@ -333,7 +335,7 @@ impl StoredDataNode {
 }
 
 impl Drop for StoredDataNode {
-    /// As by a power cut.
+    /// Kills the node without a graceful shutdown.
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -375,7 +377,7 @@ fn create_archive(name: &str) {
     tar(&args, &archive, dir.path());
 }
 
-/// What is no longer as it was. More members are no difference: later programs may tell more.
+/// Collects changed or removed fields. New fields are ignored, because later versions may add them.
 fn collect_differences(before: &Value, now: &Value, at: &str, found: &mut Vec<String>) {
     match (before, now) {
         (Value::Object(before), Value::Object(now)) => {
@@ -386,7 +388,7 @@ fn collect_differences(before: &Value, now: &Value, at: &str, found: &mut Vec<St
                 let at = format!("{at}.{name}");
                 match now.get(name) {
                     Some(now) => collect_differences(value, now, &at, found),
-                    None => found.push(format!("{at} is gone")),
+                    None => found.push(format!("{at} is missing")),
                 }
             }
         }
@@ -417,7 +419,7 @@ fn check_archive(archive: &Path) {
     let node = StoredDataNode::start(dir.path());
     let mut found = Vec::new();
     for (path, before) in &stored {
-        // Messages and tokens end after a year.
+        // Messages and tokens expire after a year.
         if within_a_year || !["/messages", "/tokens"].iter().any(|ends| path.contains(ends)) {
             collect_differences(before, &document(&node.http, path), path, &mut found);
         }
@@ -425,8 +427,8 @@ fn check_archive(archive: &Path) {
     assert!(found.is_empty(), "{}:\n{}", archive.display(), found.join("\n"));
     let (mut client, session_present) = node.open_persistent_session();
     if within_a_year {
-        assert!(session_present, "the session is there");
-        let (_, message) = client.next_packet().expect("the message that waited");
+        assert!(session_present, "the session should be present");
+        let (_, message) = client.next_packet().expect("expected the queued message");
         assert!(String::from_utf8_lossy(&message).contains("wake"), "{message:?}");
     }
     let last = stored["default /api/v1/devices/lamp"]["telemetry"]["last_seq"]
@@ -434,7 +436,11 @@ fn check_archive(archive: &Path) {
         .unwrap();
     node.publish(5, "lamp", "telemetry", "{}");
     let lamp = node.http.get("/api/v1/devices/lamp").json();
-    assert_eq!(lamp["telemetry"]["last_seq"], last + 1, "it goes on where it was");
+    assert_eq!(
+        lamp["telemetry"]["last_seq"],
+        last + 1,
+        "seq should continue from the stored value"
+    );
     drop(node);
     if dir.path().join("backup").exists() {
         restore(dir.path(), &stored);
@@ -485,7 +491,7 @@ fn data_of_earlier_releases_is_readable() {
     archives.iter().for_each(|archive| check_archive(archive));
 }
 
-/// The released program can come back to it until somebody says that it need not.
+/// Rollback to the earlier release stays possible until an operator raises the feature level.
 #[test]
 fn feature_level_is_raised_only_on_request() {
     for (release, level) in [("2ebfd92", 0), ("85a7ab0b", 1)] {
@@ -505,7 +511,7 @@ fn level_is_raised_on_request(release: &str, level: u64) {
         let known = node.http.get("/api/v1/cluster").json()["feature_level"].clone();
         (known["used"].as_u64().unwrap(), known["spoken"].as_u64().unwrap())
     };
-    // It speaks a higher one as soon as it has told the catalog of its version.
+    // The higher level is supported once the node has registered its version in the catalog.
     let supported = eventually("the node has registered", || {
         Some(levels().1).filter(|supported| *supported > level)
     });
@@ -516,7 +522,7 @@ fn level_is_raised_on_request(release: &str, level: u64) {
         .expect(200)
         .json();
     assert_eq!(raised["level"], supported);
-    eventually("the node uses it", || {
+    eventually("the node uses the new level", || {
         (levels() == (supported, supported)).then_some(())
     });
     node.publish(5, "lamp", "telemetry", "{}");

@@ -1,5 +1,6 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // reads files only
-//! The arrows between the crates, and habits that every file keeps.
+//! Repository checks: dependency layering between crates and modules, source conventions, and documentation
+//! consistency.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,13 +27,13 @@ fn sources(dir: &Path) -> Vec<(PathBuf, String)> {
     found
 }
 
-/// Code without comments; strings stay.
+/// Strips comments and keeps strings.
 fn code(text: &str) -> String {
     let lines = text.lines().map(|line| line.split("//").next().unwrap_or_default());
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Whether a path starts at `name`: `name::…`, and not `other_name::` or `self::name::`.
+/// Returns whether a path starts with `name`: `name::…`, but not `other_name::` or `self::name::`.
 fn uses_path(code: &str, name: &str) -> bool {
     let prefix = format!("{name}::");
     code.match_indices(&prefix).any(|(at, _)| {
@@ -41,7 +42,7 @@ fn uses_path(code: &str, name: &str) -> bool {
     })
 }
 
-/// The `[dependencies]` of a folder's crate that are crates of ours. Tests and build scripts may use more.
+/// Returns the workspace crates in a crate's `[dependencies]`. Dev and build dependencies are not restricted.
 fn depends_on(folder: &str) -> Vec<String> {
     let text = fs::read_to_string(root().join(folder).join("Cargo.toml")).unwrap();
     let section = text.split("\n[dependencies]").nth(1).unwrap_or_default();
@@ -117,7 +118,7 @@ fn crate_dependencies_follow_the_layering() {
     }
 }
 
-/// The module that each `crate::…` names first; of `crate::{…}` each one in the list.
+/// Returns the first segment of each `crate::…` path, including each entry of `crate::{…}`.
 fn referenced_modules(code: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for (at, _) in code.match_indices("crate::") {
@@ -134,14 +135,13 @@ fn referenced_modules(code: &str) -> BTreeSet<String> {
     found
 }
 
-/// Whether a file is there for tests only, by its place.
+/// Returns whether the path belongs to test-only code.
 fn is_for_tests(path: &Path) -> bool {
     let mut parts = path.iter().filter_map(|part| part.to_str());
     parts.any(|part| part == "testing" || part == "tests" || part == "tests.rs" || part.ends_with("_tests.rs"))
 }
 
-/// The rooms of a crate, which are the modules below its root, and the others that each of them names. Tests may
-/// name what they like.
+/// Maps each top-level module of a crate to the other top-level modules that it uses, ignoring test code.
 fn module_graph(name: &str) -> BTreeMap<String, BTreeSet<String>> {
     let src = root().join(name).join("src");
     let mut modules = BTreeMap::<String, BTreeSet<String>>::new();
@@ -163,13 +163,13 @@ fn module_graph(name: &str) -> BTreeMap<String, BTreeSet<String>> {
     modules
 }
 
-/// Goes on from the end of `way` until it is back where it began, if there is such a way.
+/// Depth-first search for a cycle from the end of `chain` back to its start. If one is found, `chain` contains it.
 fn has_cycle(
     modules: &BTreeMap<String, BTreeSet<String>>,
     chain: &mut Vec<String>,
     visited: &mut BTreeSet<String>,
 ) -> bool {
-    let current = chain.last().expect("a way begins somewhere").clone();
+    let current = chain.last().expect("the chain is never empty").clone();
     for next in &modules[&current] {
         chain.push(next.clone());
         if chain[0] == *next || visited.insert(next.clone()) && has_cycle(modules, chain, visited) {
@@ -180,14 +180,17 @@ fn has_cycle(
     false
 }
 
-/// What depends on itself cannot be read, compiled or replaced in parts.
+/// Modules in a dependency cycle cannot be understood, compiled or replaced independently.
 fn assert_no_module_cycles(name: &str) {
     let modules = module_graph(name);
-    assert!(modules.len() > 10, "the rooms of {name} are somewhere else now");
+    assert!(
+        modules.len() > 10,
+        "too few modules found in {name}; was the source moved?"
+    );
     for module in modules.keys() {
         let mut chain = vec![module.clone()];
         let is_cyclic = has_cycle(&modules, &mut chain, &mut BTreeSet::new());
-        assert!(!is_cyclic, "a circle in {name}: {}", chain.join(" → "));
+        assert!(!is_cyclic, "dependency cycle in {name}: {}", chain.join(" → "));
     }
 }
 
@@ -229,18 +232,21 @@ fn starts_with_allowed_list(rest: &str) -> bool {
     list.trim_start().starts_with("id") || list.trim_start().starts_with("wire")
 }
 
-/// Whether a file may name a library.
+/// Returns whether a file may use a library.
 type PathFilter = fn(&str) -> bool;
 
-/// Who judges the product in the fault tests shares no code with what the product judges itself by.
+/// The reference checker of the fault tests must be independent of the product's own checkers.
 #[test]
 fn reference_checker_uses_neither_simulator_nor_chaos() {
     let witness = sources(&root().join("tests/src/witness"));
-    assert!(!witness.is_empty(), "the witness is somewhere else now");
+    assert!(
+        !witness.is_empty(),
+        "no sources in tests/src/witness; was the module moved?"
+    );
     for (path, text) in witness {
         let code = code(&text);
         for library in ["simulator", "chaos"] {
-            assert!(!uses_path(&code, library), "{} names {library}", path.display());
+            assert!(!uses_path(&code, library), "{} must not use {library}", path.display());
         }
     }
 }
@@ -268,7 +274,7 @@ fn libraries_are_used_only_where_allowed() {
             for (library, is_allowed) in &allowed {
                 assert!(
                     is_allowed(&short) || !uses_path(&code, library),
-                    "{short} names {library}"
+                    "{short} must not use {library}"
                 );
             }
         }
@@ -281,12 +287,16 @@ fn every_file_has_a_module_comment() {
         for (path, text) in sources(&root().join(name)) {
             let first = text.lines().find(|line| !line.starts_with("#!["));
             let has_module_comment = first.is_some_and(|line| line.starts_with("//! "));
-            assert!(has_module_comment, "{} does not open with //!", path.display());
+            assert!(
+                has_module_comment,
+                "{} does not start with a //! module comment",
+                path.display()
+            );
         }
     }
 }
 
-/// The files with this ending below a folder, but for what was built.
+/// Lists the files below `dir` with one of these endings, excluding build output.
 fn files(dir: &Path, endings: &[&str]) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
@@ -316,7 +326,7 @@ fn anchors(page: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Why a link leads nowhere, if it does.
+/// Returns the reason if the link is broken.
 fn link_error(from: &Path, link: &str) -> Option<String> {
     let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = if path.is_empty() {
@@ -325,13 +335,13 @@ fn link_error(from: &Path, link: &str) -> Option<String> {
         from.parent().unwrap().join(path)
     };
     if !target.exists() {
-        return Some(format!("{}: {link} is not there", from.display()));
+        return Some(format!("{}: link target {link} not found", from.display()));
     }
     let resolves = anchor.is_empty() || anchors(&fs::read_to_string(&target).unwrap()).contains(anchor);
     (!resolves).then(|| format!("{}: {link} has no such heading", from.display()))
 }
 
-/// Links between pages, and the pages that the program, its alerts and its files name.
+/// Checks links between pages, and page references in source, alert and deployment files.
 #[test]
 fn documentation_links_resolve() {
     let mut wrong = Vec::new();
@@ -361,7 +371,7 @@ fn documentation_links_resolve() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Every drill that ships is described.
+/// Every built-in drill is documented.
 #[test]
 fn drills_are_documented() {
     let page = fs::read_to_string(root().join("docs/reference/drills.md")).unwrap();
@@ -374,23 +384,26 @@ fn drills_are_documented() {
     }
 }
 
-/// A file that its program does not name would be compiled by nobody, and its tests not missed.
+/// A test file that is not declared in its `all.rs` is never compiled, so its tests would be skipped silently.
 #[test]
 fn every_test_file_is_declared() {
     let files = CRATES.iter().flat_map(|name| sources(&root().join(name)));
     let test_roots: Vec<_> = files.filter(|(path, _)| path.ends_with("tests/all.rs")).collect();
-    assert!(test_roots.len() > 2, "programs of tests have another name now");
+    assert!(
+        test_roots.len() > 2,
+        "too few tests/all.rs files found; were they renamed?"
+    );
     for (test_root, text) in test_roots {
         for entry in fs::read_dir(test_root.parent().unwrap()).unwrap() {
             let path = entry.unwrap().path();
             let name = path.file_stem().unwrap().to_str().unwrap();
             let is_named = path == test_root || text.contains(&format!("\nmod {name};\n"));
-            assert!(is_named, "{} does not name {name}", test_root.display());
+            assert!(is_named, "{} does not declare module {name}", test_root.display());
         }
     }
 }
 
-/// Whoever runs the tests does not run examples in comments.
+/// The test runner does not run doctests, so code blocks in comments must be marked `text`.
 #[test]
 fn comment_code_blocks_are_marked_as_text() {
     for name in CRATES {
@@ -421,7 +434,7 @@ fn no_todo_or_debug_macros() {
     }
 }
 
-/// The table of metrics names exactly what the program declares.
+/// Every metric in the documented table is declared in the code.
 #[test]
 fn metrics_are_documented() {
     let read = |path| fs::read_to_string(root().join(path)).unwrap();
@@ -434,14 +447,14 @@ fn metrics_are_documented() {
     for name in table {
         assert!(
             declared.contains(&format!("\"{name}\"")),
-            "{name} is documented, and not declared"
+            "{name} is documented but not declared"
         );
         count += 1;
     }
     assert!(count > 20, "only {count} metrics are in the table");
 }
 
-/// Every test that the page of attacks names is there, and every test of attacks is named on it.
+/// Every test referenced in `attacks.md` exists, and every test in `client_attacks.rs` is referenced there.
 #[test]
 fn attack_list_references_existing_tests() {
     let page = fs::read_to_string(root().join("docs/reference/attacks.md")).unwrap();
@@ -465,12 +478,15 @@ fn attack_list_references_existing_tests() {
             .filter_map(|location| fs::read_to_string(root().join(location)).ok());
         let definition = format!("fn {test}(");
         let found = texts.into_iter().any(|text| text.contains(&definition));
-        assert!(found, "{file}::{test} is named, and not there");
+        assert!(found, "attacks.md references {file}::{test}, which does not exist");
     }
     let own = fs::read_to_string(root().join("tests/tests/client_attacks.rs")).unwrap();
     for (at, _) in own.match_indices("#[test]\nfn ") {
         let test = own[at + "#[test]\nfn ".len()..].split('(').next().unwrap();
-        assert!(named.contains(&("client_attacks", test)), "{test} is on no row");
+        assert!(
+            named.contains(&("client_attacks", test)),
+            "{test} is not referenced in attacks.md"
+        );
     }
-    assert!(named.len() > 80, "only {} are named", named.len());
+    assert!(named.len() > 80, "attacks.md references only {} tests", named.len());
 }

@@ -1,4 +1,4 @@
-//! The witness's fleet against a broker of other people's making: Debian's mosquitto.
+//! Tests the reference fleet against a third-party broker, Debian's mosquitto.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)]
 
 use std::io::Write;
@@ -39,10 +39,10 @@ impl RestartableMosquitto {
             .arg(&self.config)
             .stderr(Stdio::null())
             .spawn();
-        self.child = Some(child.expect("Debian's mosquitto is installed"));
+        self.child = Some(child.expect("failed to start Debian's mosquitto"));
         let end = Instant::now() + Duration::from_secs(10);
         while TcpStream::connect(self.address).is_err() {
-            assert!(Instant::now() < end, "mosquitto does not listen");
+            assert!(Instant::now() < end, "mosquitto is not listening");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -70,8 +70,8 @@ fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Every publish is acknowledged once, in both versions of the protocol, also when the broker was
-/// killed in the middle and what was outstanding had to be sent again.
+/// Every publish is acknowledged once with both MQTT versions, even if the broker is killed and outstanding messages
+/// are resent.
 #[test]
 fn every_publish_is_acknowledged_once_across_a_broker_restart() {
     let mut broker = RestartableMosquitto::start("restart");
@@ -91,13 +91,13 @@ fn every_publish_is_acknowledged_once_across_a_broker_restart() {
     assert!(fleet.wait_connected(20, Duration::from_secs(10)));
     fleet.measure();
     fleet.publish();
-    eventually("nothing is acknowledged", || {
+    eventually("timed out waiting for acknowledgements", || {
         WitnessProgress::read(&fleet.progress.acknowledged) > 5_000
     });
     broker.kill();
     broker.run();
     let all = 20 * u64::from(per_device);
-    eventually("not all is acknowledged", || {
+    eventually("timed out waiting for all acknowledgements", || {
         WitnessProgress::read(&fleet.progress.acknowledged) == all
     });
     let report = fleet.finish(Duration::from_secs(10)).unwrap();
@@ -111,7 +111,7 @@ fn every_publish_is_acknowledged_once_across_a_broker_restart() {
     }
 }
 
-/// An open load keeps its rate, and the window does not make it lose its place.
+/// An open-loop load keeps its rate and schedule despite the window.
 #[test]
 fn open_loop_load_follows_its_schedule() {
     let broker = RestartableMosquitto::start("open");
@@ -129,10 +129,10 @@ fn open_loop_load_follows_its_schedule() {
     assert!(fleet.wait_connected(10, Duration::from_secs(10)));
     let started = Instant::now();
     fleet.publish();
-    eventually("not all is acknowledged", || {
+    eventually("timed out waiting for all acknowledgements", || {
         WitnessProgress::read(&fleet.progress.acknowledged) == 1_000
     });
-    // 100 messages 10 ms apart cannot take less: nothing is sent before it is due.
+    // 100 messages 10 ms apart take at least this long, because nothing is sent early.
     assert!(started.elapsed() >= Duration::from_millis(985));
     fleet.finish(Duration::from_secs(10)).unwrap();
 }

@@ -1,7 +1,7 @@
-//! The whole witness, fleet, ledger, read-back and checker together, against a small broker that can be told to cheat.
+//! Tests the reference fleet, ledger, read-back and checker together against a mock broker with optional planted bugs.
 //!
-//! The broker cuts every connection again and again, often after storing and before answering, so
-//! an honest one is only told from a cheating one by resends and a correct record of them.
+//! The broker repeatedly closes connections, often after storing a message and before acknowledging it. Telling a
+//! correct broker from a faulty one therefore depends on resends being recorded correctly.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -21,21 +21,21 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::codec::{Decoder, Encoder};
 
-/// Publishes after which a connection is cut.
+/// Number of publishes after which a connection is closed.
 const CUT_AFTER: usize = 70;
-/// A cheater cheats on each message whose place divides by this.
+/// A planted bug affects every message whose number is a multiple of this.
 const BUG_INTERVAL: usize = 50;
 
 #[derive(Clone, Copy, PartialEq)]
 enum BrokerBug {
     Disabled,
-    /// Acknowledges some messages and stores nothing.
+    /// Acknowledges some messages without storing them.
     LoseMessages,
     /// Stores a resent message again.
     StoreDuplicates,
-    /// Now and then stores a message before the one that came earlier.
+    /// Occasionally stores a message ahead of its predecessor.
     ReorderMessages,
-    /// Acknowledges twin reports and forgets them.
+    /// Acknowledges twin reports without storing them.
     LoseTwinReports,
 }
 
@@ -43,7 +43,7 @@ enum BrokerBug {
 struct FaultyBrokerDevice {
     stored: Vec<Value>,
     received: usize,
-    /// By packet id: what was stored last under it, and its seq.
+    /// The last stored payload and its seq, by packet id.
     recent: BTreeMap<u16, (Bytes, u64)>,
     reported: Value,
     version: u64,
@@ -99,7 +99,7 @@ impl FaultyBroker {
         device.version
     }
 
-    /// One MQTT connection, until it is cut.
+    /// Serves one MQTT connection until it is closed.
     async fn serve(&self, mut stream: TcpStream) -> Option<()> {
         let (mut input, mut out, mut count) = (BytesMut::new(), BytesMut::new(), 0);
         while input.len() < 9 {
@@ -130,7 +130,7 @@ impl FaultyBroker {
                             }
                         };
                         if count % CUT_AFTER == 0 {
-                            return None; // stored, not answered
+                            return None; // stored but not acknowledged
                         }
                         codec.acknowledge(publish.packet_id.unwrap(), seq, &mut out);
                     }
@@ -144,7 +144,7 @@ impl FaultyBroker {
         }
     }
 
-    /// One HTTP request of the read-back.
+    /// Serves one HTTP read-back request.
     async fn serve_http(&self, stream: TcpStream) -> Option<()> {
         let mut reader = BufReader::new(stream);
         let (mut first, mut line) = (String::new(), String::new());
@@ -278,7 +278,7 @@ async fn listen(broker: Arc<FaultyBroker>, mqtt: bool) -> SocketAddr {
     address
 }
 
-/// Six devices of both versions send 300 messages each, and twin reports beside them.
+/// Runs six devices with both MQTT versions, each sending 300 messages plus twin reports, and returns the findings.
 async fn run_and_check(bug: BrokerBug) -> WitnessFindings {
     let broker = Arc::new(FaultyBroker {
         bug,
@@ -304,13 +304,16 @@ async fn run_and_check(bug: BrokerBug) -> WitnessFindings {
         while WitnessProgress::read(&fleet.progress.acknowledged) < 1_800
             || WitnessProgress::read(&fleet.progress.twin_acknowledged) < 12
         {
-            assert!(Instant::now() < end, "not everything is acknowledged");
+            assert!(Instant::now() < end, "timed out waiting for all acknowledgements");
             std::thread::sleep(Duration::from_millis(5));
         }
         fleet.finish(Duration::from_secs(10)).unwrap()
     });
     let ledger = report.await.unwrap().ledger;
-    assert!(ledger.reconnects() >= 6 * 3, "the broker cuts connections");
+    assert!(
+        ledger.reconnects() >= 6 * 3,
+        "the broker should have closed connections repeatedly"
+    );
     let from = ReadBackConfig {
         nodes: vec![http],
         token: "x".into(),
@@ -319,7 +322,7 @@ async fn run_and_check(bug: BrokerBug) -> WitnessFindings {
     read_back(from, Arc::new(ledger), Arc::default()).await.unwrap()
 }
 
-/// Cut connections, resends and both versions of the protocol leave a record that holds.
+/// A correct broker passes despite closed connections and resends, with both MQTT versions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn correct_broker_passes() {
     let findings = run_and_check(BrokerBug::Disabled).await;
@@ -335,7 +338,7 @@ async fn correct_broker_passes() {
     assert!(findings.twin_acknowledged >= 12);
 }
 
-/// Each way to cheat is seen for what it is.
+/// Each planted bug is reported as a violation of the matching invariant.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn faulty_broker_is_detected() {
     let cases = [
@@ -346,7 +349,11 @@ async fn faulty_broker_is_detected() {
     ];
     for (bug, fact) in cases {
         let findings = run_and_check(bug).await;
-        assert!(findings.count(fact) > 0, "{fact} holds: {:?}", findings.breaches);
+        assert!(
+            findings.count(fact) > 0,
+            "no violation of {fact} was detected: {:?}",
+            findings.breaches
+        );
         assert!(matches!(
             WitnessVerdict::of(&findings),
             WitnessVerdict::Violation { .. }

@@ -113,7 +113,7 @@ impl Amqp {
         match self.stream.read_exact(&mut bytes) {
             Ok(()) => Some(bytes),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                panic!("the node neither responds nor closes")
+                panic!("the node neither responded nor closed the connection")
             }
             Err(_) => None,
         }

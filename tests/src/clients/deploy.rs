@@ -1,26 +1,26 @@
-//! What checks the deployment files, and where they are.
+//! Locates the deployment files and the tools that validate them.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A file of the repository.
+/// Path of a file in the repository.
 pub fn file(path: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
-        .expect("tests lie in the repository");
+        .expect("the tests crate is inside the repository");
     root.join(path)
 }
 
 /// # Panics
-/// When it cannot be read.
+/// If the file cannot be read.
 pub fn text(path: &str) -> String {
     std::fs::read_to_string(file(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// A program that `.ci/setup.sh` puts into the cache directory, or one of the system.
+/// Finds a tool in the cache directory of `.ci/setup.sh` or on the `PATH`.
 ///
 /// # Panics
-/// With the line that installs it, when it is missing.
+/// If it is missing, with the command that installs it.
 pub fn tool(cache_subdir: &str, name: &str) -> PathBuf {
     let cached = super::lab::cache().join(cache_subdir).join(name);
     if cached.is_file() {
@@ -33,14 +33,14 @@ pub fn tool(cache_subdir: &str, name: &str) -> PathBuf {
     found.unwrap_or_else(|| panic!("{name} is missing, also in {}; run .ci/setup.sh", cached.display()))
 }
 
-/// Runs a program to its end: whether it succeeded, and both outputs as one text.
+/// Runs a command to completion. Returns whether it succeeded, and its stdout and stderr combined.
 ///
 /// # Panics
-/// When it cannot be started.
+/// If it cannot be started.
 pub fn run(command: &mut Command) -> (bool, String) {
     let output = command
         .output()
-        .unwrap_or_else(|error| panic!("{command:?} cannot be started: {error}"));
+        .unwrap_or_else(|error| panic!("failed to start {command:?}: {error}"));
     let text = [&output.stdout[..], &output.stderr[..]].concat();
     (output.status.success(), String::from_utf8_lossy(&text).into_owned())
 }

@@ -1,6 +1,6 @@
-//! Clusters of the shipped binary, started for one test and ended with it.
+//! Starts clusters of the release binary for one test and stops them with it.
 //!
-//! Only processes that were started here are ended, by id and start time; directories are temporary.
+//! Only processes started here are killed, identified by pid and start time. Directories are temporary.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
@@ -16,33 +16,31 @@ use tempfile::TempDir;
 
 use super::http::TestHttpClient;
 
-/// The program under test.
+/// The binary under test.
 ///
 /// # Panics
-/// When `HOLDFAST_BIN` does not name it.
+/// If `HOLDFAST_BIN` does not point to a file.
 pub fn binary() -> PathBuf {
-    let path = std::env::var_os("HOLDFAST_BIN").expect("HOLDFAST_BIN names the program to test; `make test` sets it");
+    let path = std::env::var_os("HOLDFAST_BIN")
+        .expect("HOLDFAST_BIN must point to the binary under test; `make test` sets it");
     let path = PathBuf::from(path);
     assert!(
         path.is_file(),
-        "HOLDFAST_BIN: {} is no file; run `make build`",
+        "HOLDFAST_BIN: {} is not a file; run `make build`",
         path.display()
     );
     path
 }
 
-/// Runs the program to its end.
+/// Runs the binary to completion.
 ///
 /// # Panics
-/// When it cannot be started.
+/// If it cannot be started.
 pub fn holdfast<S: AsRef<std::ffi::OsStr>>(args: &[S]) -> Output {
-    Command::new(binary())
-        .args(args)
-        .output()
-        .expect("the program can be started")
+    Command::new(binary()).args(args).output().expect("the binary starts")
 }
 
-/// Exit code, and both outputs as one text.
+/// Exit code, and stdout and stderr combined.
 pub fn exit_and_output(output: &Output) -> (i32, String) {
     let text = [&output.stdout[..], &output.stderr[..]].concat();
     (
@@ -51,14 +49,14 @@ pub fn exit_and_output(output: &Output) -> (i32, String) {
     )
 }
 
-/// Below the range the kernel takes ports for outgoing connections from.
+/// Below the kernel's ephemeral port range.
 const PORTS: Range<u16> = 20_000..32_000;
 
-/// A base port from which `count` ports are free now. Programs that run at the same time look in
-/// different places: `make test` gives each a range of its own (`TESTS_PORTS`).
+/// Returns a base port from which `count` ports are currently free. `make test` gives each test binary its own range
+/// (`TESTS_PORTS`) to avoid conflicts.
 ///
 /// # Panics
-/// When a whole range is taken.
+/// If the range has no free block.
 pub fn free_ports(count: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let own = std::env::var("TESTS_PORTS").ok().and_then(|text| {
@@ -66,7 +64,7 @@ pub fn free_ports(count: u16) -> u16 {
         Some(first.parse().ok()?..last.parse().ok()?)
     });
     let range = own.unwrap_or(PORTS);
-    // However many are asked for, nobody is shown the ports of others before all were shown once.
+    // Ports are reused only after the whole range has been allocated, regardless of the block sizes.
     let range_len = range.len() / 10 * 10;
     let start = std::process::id() as usize % 1_000 * 10;
     for _ in 0..1_000 {
@@ -107,7 +105,7 @@ pub struct DevClusterNode {
 #[derive(Clone, Debug, Deserialize)]
 pub struct DevClusterFile {
     pub nodes: Vec<DevClusterNode>,
-    /// What clients of TLS listeners trust.
+    /// CA certificate for clients of the TLS listeners.
     pub ca: PathBuf,
     pub token: String,
     pub shards: u16,
@@ -123,12 +121,12 @@ impl DevCluster {
     /// Starts `nodes` nodes and returns when every shard has a leader.
     ///
     /// # Panics
-    /// When they do not come up.
+    /// If they fail to start.
     pub fn up(nodes: u16) -> Self {
         Self::up_with(nodes, &[])
     }
 
-    /// With variables that the nodes see.
+    /// Like [`Self::up`], with environment variables for the nodes.
     ///
     /// # Panics
     /// As [`Self::up`].
@@ -136,7 +134,7 @@ impl DevCluster {
         Self::up_with_options(nodes, &[], env)
     }
 
-    /// With further options of `cluster up`.
+    /// Like [`Self::up_with`], with additional `cluster up` options.
     ///
     /// # Panics
     /// As [`Self::up`].
@@ -150,7 +148,7 @@ impl DevCluster {
     /// As [`Self::up`].
     pub fn up_with_spare_ports((nodes, spare): (u16, u16), options: &[&str], env: &[(&str, &str)]) -> Self {
         let mut last_error = String::new();
-        // Another program may take a port between the look and the start.
+        // Another process may take a port between the check and the start.
         for _ in 0..5 {
             let cluster = Self {
                 dir: tempfile::Builder::new()
@@ -166,20 +164,20 @@ impl DevCluster {
                 .arg(cluster.path())
                 .envs(env.iter().copied())
                 .output();
-            let (code, text) = exit_and_output(&up.expect("the program can be started"));
+            let (code, text) = exit_and_output(&up.expect("the binary starts"));
             match code {
                 0 => return cluster,
                 69 if text.contains("port") => last_error = text,
-                _ => panic!("cluster up ended with {code}: {text}"),
+                _ => panic!("cluster up exited with code {code}: {text}"),
             }
         }
         panic!("no free ports: {last_error}");
     }
 
-    /// Starts the cluster that lies in a directory, with variables that the nodes see.
+    /// Starts the existing cluster in a directory, with environment variables for the nodes.
     ///
     /// # Panics
-    /// When it does not come up.
+    /// If it fails to start.
     pub fn start_in(dir: TempDir, env: &[(&str, &str)]) -> Self {
         let cluster = Self { dir };
         let up = Command::new(binary())
@@ -187,12 +185,12 @@ impl DevCluster {
             .arg(cluster.path())
             .envs(env.iter().copied())
             .output();
-        let (code, text) = exit_and_output(&up.expect("the program can be started"));
+        let (code, text) = exit_and_output(&up.expect("the binary starts"));
         assert_eq!(code, 0, "{text}");
         cluster
     }
 
-    /// The cluster that the tests of one file share while any of them runs.
+    /// A cluster shared by the tests of one file while any of them is running.
     #[track_caller]
     pub fn shared(nodes: u16) -> Arc<Self> {
         static SHARED: Mutex<BTreeMap<&str, Weak<DevCluster>>> = Mutex::new(BTreeMap::new());
@@ -210,7 +208,7 @@ impl DevCluster {
         self.dir.path()
     }
 
-    /// `holdfast cluster COMMAND … --dir`.
+    /// Runs `holdfast cluster COMMAND … --dir`.
     pub fn run(&self, args: &[&str]) -> (i32, String) {
         let mut all = vec!["cluster"];
         all.extend_from_slice(args);
@@ -220,18 +218,18 @@ impl DevCluster {
     }
 
     /// # Panics
-    /// When `cluster.json` cannot be read.
+    /// If `cluster.json` cannot be read.
     pub fn file(&self) -> DevClusterFile {
         let text = std::fs::read_to_string(self.path().join("cluster.json")).expect("cluster.json");
         serde_json::from_str(&text).expect("cluster.json as documented")
     }
 
-    /// Node `id`, from 1.
+    /// Node `id`, starting at 1.
     pub fn node(&self, id: usize) -> DevClusterNode {
         self.file().nodes[id - 1].clone()
     }
 
-    /// Talks to the HTTP API of node `id`.
+    /// Client for the HTTP API of node `id`.
     pub fn http(&self, id: usize) -> TestHttpClient {
         let file = self.file();
         TestHttpClient::new(file.nodes[id - 1].http, &file.token)
@@ -242,13 +240,13 @@ impl DevCluster {
     }
 
     /// # Panics
-    /// When the node does not serve again.
+    /// If the node fails to restart.
     pub fn start(&self, id: usize) {
         let (code, text) = self.run(&["start", &id.to_string()]);
         assert_eq!(code, 0, "cluster start {id}: {text}");
     }
 
-    /// Resident bytes of node `id`; 0 when it does not run.
+    /// Resident memory of node `id` in bytes; 0 if it is not running.
     pub fn resident_bytes(&self, id: usize) -> u64 {
         let Some(pid) = self.node(id).pid else { return 0 };
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
@@ -266,10 +264,10 @@ impl DevCluster {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// No node's log speaks of a panic.
+    /// Asserts that no node has logged a panic.
     ///
     /// # Panics
-    /// With the line, when one does.
+    /// With the log line, if one has.
     pub fn assert_no_panic(&self) {
         for node in self.file().nodes {
             let log = std::fs::read(&node.log).unwrap_or_default();
@@ -299,13 +297,13 @@ impl Drop for DevCluster {
     }
 }
 
-/// Field 22 of `/proc/PID/stat`: when the process started. `None`: it does not run.
+/// Start time of the process (field 22 of `/proc/PID/stat`), or `None` if it is not running.
 fn started(pid: i32) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let after_name = stat.rsplit_once(')')?.1;
     let mut fields = after_name.split_whitespace();
     let state = fields.next()?;
-    // Fields count from 1; pid and name were 1 and 2, the state is 3.
+    // Fields are numbered from 1: pid and name are 1 and 2, the state is 3.
     let started = fields.nth(18)?.parse().ok()?;
     (state != "Z").then_some(started)
 }
@@ -315,12 +313,12 @@ fn is_ours(node: &DevClusterNode) -> bool {
         .is_some_and(|pid| started(pid).is_some() && started(pid) == node.pid_started)
 }
 
-/// `kill -9`, and waits until the process is gone.
+/// Sends SIGKILL and waits until the process has exited.
 fn kill(node: &DevClusterNode) {
     if !is_ours(node) {
         return;
     }
-    let pid = node.pid.expect("looked at above");
+    let pid = node.pid.expect("checked above");
     let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);
     while is_ours(node) {
         std::thread::sleep(Duration::from_millis(5));

@@ -1,4 +1,4 @@
-//! A reader of the live feed: server-sent events of one node, one object at a time.
+//! Reads a node's server-sent event stream, one object at a time.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::WAIT_TIMEOUT;
 
-/// An open feed. Read on demand only: one that is not asked is a slow reader.
+/// An open event stream. It reads only on demand, so an unpolled stream acts as a slow reader.
 pub struct EventStreamClient {
     runtime: tokio::runtime::Runtime,
     response: reqwest::Response,
@@ -15,19 +15,19 @@ pub struct EventStreamClient {
 }
 
 impl EventStreamClient {
-    /// Returns once the node has begun to watch.
+    /// Returns once the node has started the subscription.
     ///
     /// # Panics
-    /// When the node refuses.
+    /// If the node rejects the request.
     pub fn open(address: SocketAddr, token: &str, query: &str, last_id: Option<&str>) -> Self {
         Self::try_open(address, token, query, last_id).expect("the feed is opened")
     }
 
     /// # Errors
-    /// The status, or why there is none.
+    /// The HTTP status or connection error.
     ///
     /// # Panics
-    /// When no runtime can be made.
+    /// If the runtime cannot be created.
     pub fn try_open(address: SocketAddr, token: &str, query: &str, last_id: Option<&str>) -> Result<Self, String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("a runtime");
@@ -52,24 +52,24 @@ impl EventStreamClient {
         })
     }
 
-    /// The last id that came: where another feed may go on.
+    /// The last event id received, for resuming on another stream.
     pub fn last_id(&self) -> &str {
         &self.id
     }
 
-    /// The next object, be it an event or a marker.
+    /// The next event or marker.
     ///
     /// # Panics
-    /// When nothing comes, or the feed ends.
-    #[allow(clippy::should_implement_trait)] // a feed has no end that a loop could wait for
+    /// On timeout, or if the stream ends.
+    #[allow(clippy::should_implement_trait)] // the stream is endless, so it is not an iterator
     pub fn next(&mut self) -> Value {
-        self.try_next().expect("the feed goes on")
+        self.try_next().expect("the stream is still open")
     }
 
-    /// As [`Self::next`]; `None` when the feed ends.
+    /// Like [`Self::next`], but returns `None` if the stream ends.
     ///
     /// # Panics
-    /// When nothing comes.
+    /// On timeout.
     pub fn try_next(&mut self) -> Option<Value> {
         loop {
             while let Some(end) = self.input.iter().position(|byte| *byte == b'\n') {
@@ -86,15 +86,15 @@ impl EventStreamClient {
             let chunk = self
                 .runtime
                 .block_on(async { tokio::time::timeout(WAIT_TIMEOUT, response.chunk()).await })
-                .expect("something comes");
+                .expect("data arrives before the timeout");
             self.input.extend_from_slice(&chunk.ok()??);
         }
     }
 
-    /// The next event; markers of failovers are passed over.
+    /// The next event, skipping failover markers.
     ///
     /// # Panics
-    /// As [`Self::next`], and when events were left out.
+    /// As [`Self::next`], and if events were missed.
     pub fn event(&mut self) -> Value {
         loop {
             let event = self.next();

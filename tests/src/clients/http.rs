@@ -1,4 +1,4 @@
-//! A blocking HTTP client for the operators' API of one node.
+//! Blocking HTTP client for the operator API of one node.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,7 @@ use reqwest::header::{HeaderMap, HeaderName, HeaderValue, AUTHORIZATION, CONTENT
 use reqwest::Method;
 use serde_json::Value;
 
-/// One node's API, with the operator's token unless told otherwise.
+/// Client for one node's API. Sends the operator token by default.
 pub struct TestHttpClient {
     runtime: tokio::runtime::Runtime,
     client: reqwest::Client,
@@ -14,7 +14,7 @@ pub struct TestHttpClient {
     token: Option<String>,
 }
 
-/// A whole answer.
+/// A complete HTTP response.
 #[derive(Debug)]
 pub struct TestHttpResponse {
     pub status: u16,
@@ -24,12 +24,12 @@ pub struct TestHttpResponse {
 
 impl TestHttpResponse {
     /// # Panics
-    /// When the body is not JSON.
+    /// If the body is not JSON.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|e| panic!("{e}: {}", String::from_utf8_lossy(&self.body)))
     }
 
-    /// A header as text; empty when it is absent.
+    /// A header as text; empty if it is absent.
     pub fn header(&self, name: &str) -> String {
         self.headers
             .get(name)
@@ -38,10 +38,10 @@ impl TestHttpResponse {
             .to_owned()
     }
 
-    /// A problem document (RFC 9457) of `status`, and no other answer.
+    /// Returns the body as a problem document (RFC 9457) with this `status`.
     ///
     /// # Panics
-    /// When it is anything else.
+    /// If the response is anything else.
     pub fn problem(&self, status: u16) -> Value {
         let text = String::from_utf8_lossy(&self.body);
         assert_eq!(self.status, status, "{text}");
@@ -55,7 +55,7 @@ impl TestHttpResponse {
     }
 
     /// # Panics
-    /// When the status is another.
+    /// If the status differs.
     pub fn expect(self, status: u16) -> Self {
         assert_eq!(self.status, status, "{}", String::from_utf8_lossy(&self.body));
         self
@@ -64,7 +64,7 @@ impl TestHttpResponse {
 
 impl TestHttpClient {
     /// # Panics
-    /// When no runtime can be made.
+    /// If the runtime cannot be created.
     pub fn new(address: SocketAddr, token: &str) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         Self {
@@ -85,7 +85,7 @@ impl TestHttpClient {
         self
     }
 
-    /// `None` when the node does not answer at all.
+    /// Returns `None` if the node does not respond.
     pub fn try_send(
         &self,
         method: Method,
@@ -121,7 +121,7 @@ impl TestHttpClient {
     }
 
     /// # Panics
-    /// When the node does not answer.
+    /// If the node does not respond.
     pub fn send(
         &self,
         method: &str,
@@ -131,14 +131,14 @@ impl TestHttpClient {
     ) -> TestHttpResponse {
         let method = Method::from_bytes(method.as_bytes()).expect("a method");
         self.try_send(method.clone(), path, headers, body.into())
-            .unwrap_or_else(|| panic!("{}: no answer to {method} {path}", self.base))
+            .unwrap_or_else(|| panic!("{}: no response to {method} {path}", self.base))
     }
 
     pub fn get(&self, path: &str) -> TestHttpResponse {
         self.send("GET", path, &[], "")
     }
 
-    /// Telemetry of a device, all of it, read page by page.
+    /// Reads all telemetry of a device, page by page.
     pub fn telemetry(&self, device: &str) -> Vec<Value> {
         let mut items = Vec::new();
         let mut after = 0;
@@ -153,7 +153,7 @@ impl TestHttpClient {
         }
     }
 
-    /// The samples of `/metrics` whose line starts with `prefix`, added up.
+    /// Sum of the `/metrics` samples whose line starts with `prefix`.
     pub fn metric(&self, prefix: &str) -> f64 {
         let text = String::from_utf8(self.get("/metrics").expect(200).body).expect("text");
         let lines = text.lines().filter(|line| line.starts_with(prefix));

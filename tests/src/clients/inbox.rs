@@ -1,28 +1,28 @@
-//! A device that waits for messages: raw MQTT, so that packet ids, DUP and the answer to each
-//! message are in the test's hand.
+//! A device that receives queued messages over raw MQTT, so that tests control packet ids, DUP and each
+//! acknowledgement.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::raw::{packet, subscribe, text, RawMqttClient};
 
-/// How a device connects.
+/// CONNECT options of the device.
 #[derive(Clone, Copy, Debug)]
 pub struct InboxConnectOptions {
     pub version: u8,
     pub clean: bool,
-    /// MQTT 5 only; 0 leaves the server's bound.
+    /// MQTT 5 only; 0 uses the server's limit.
     pub receive_maximum: u16,
 }
 
 impl InboxConnectOptions {
-    /// MQTT 5, with a session that goes on.
+    /// MQTT 5 with a persistent session.
     pub const RESUMED: InboxConnectOptions = InboxConnectOptions {
         version: 5,
         clean: false,
         receive_maximum: 0,
     };
-    /// MQTT 3.1.1, clean.
+    /// MQTT 3.1.1 with a clean session.
     pub const CLEAN: InboxConnectOptions = InboxConnectOptions {
         version: 4,
         clean: true,
@@ -34,7 +34,7 @@ impl InboxConnectOptions {
         body.extend([self.version, if self.clean { 0x02 } else { 0 }]);
         body.extend(60_u16.to_be_bytes());
         if self.version == 5 {
-            // Session Expiry Interval: an hour.
+            // Session Expiry Interval: one hour.
             let mut properties = vec![0x11, 0, 0, 0x0e, 0x10];
             if self.receive_maximum > 0 {
                 properties.push(0x21);
@@ -48,7 +48,7 @@ impl InboxConnectOptions {
     }
 }
 
-/// A PUBLISH as it came.
+/// A received PUBLISH.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReceivedMessage {
     pub message_id: String,
@@ -66,7 +66,7 @@ pub struct InboxDevice {
 }
 
 impl InboxDevice {
-    /// `None`: the server did not let it in, for now.
+    /// Returns `None` if the connection is not accepted.
     pub fn try_open(address: SocketAddr, id: &str, login: InboxConnectOptions) -> Option<Self> {
         let mut raw = RawMqttClient::try_open(address)?;
         raw.send(&login.packet(id));
@@ -80,15 +80,15 @@ impl InboxDevice {
     }
 
     /// # Panics
-    /// When the server does not let it in.
+    /// If the connection is not accepted.
     pub fn open(address: SocketAddr, id: &str, login: InboxConnectOptions) -> Self {
-        Self::try_open(address, id, login).unwrap_or_else(|| panic!("{address} lets {id} in"))
+        Self::try_open(address, id, login).unwrap_or_else(|| panic!("{address} did not accept {id}"))
     }
 
-    /// As [`Self::open`], subscribed to its messages.
+    /// Like [`Self::open`], and subscribes to the device's messages.
     ///
     /// # Panics
-    /// When either is refused.
+    /// If either step is rejected.
     pub fn subscribed(address: SocketAddr, id: &str, login: InboxConnectOptions) -> Self {
         let mut inbox = Self::open(address, id, login);
         inbox.subscribe(&format!("devices/{id}/messages/+"), 1);
@@ -96,9 +96,9 @@ impl InboxDevice {
     }
 
     /// # Panics
-    /// When it is refused.
+    /// If the subscription is rejected.
     pub fn subscribe(&mut self, filter: &str, qos: u8) {
-        assert!(self.try_subscribe(filter, qos), "{filter} is granted");
+        assert!(self.try_subscribe(filter, qos), "subscription to {filter} was rejected");
     }
 
     pub fn try_subscribe(&mut self, filter: &str, qos: u8) -> bool {
@@ -107,10 +107,10 @@ impl InboxDevice {
         suback.is_some_and(|(first, body)| first == 0x90 && body.last().is_some_and(|code| *code < 0x80))
     }
 
-    /// The next message; `None` when the connection ended.
+    /// The next message, or `None` if the connection closed.
     ///
     /// # Panics
-    /// When nothing comes, or something that is no PUBLISH.
+    /// On timeout, or on a packet other than PUBLISH.
     pub fn take(&mut self) -> Option<ReceivedMessage> {
         let (first, body) = self.raw.next_packet()?;
         if first == 0xe0 {
@@ -120,7 +120,7 @@ impl InboxDevice {
         Some(self.delivery(first, &body))
     }
 
-    /// As [`Self::next`], but gives up once `stop` is set, and takes any silence for an end.
+    /// Waits for the next message. Returns `None` once `stop` is set, the connection closes, or another packet arrives.
     pub fn next_until(&mut self, stop: &AtomicBool) -> Option<ReceivedMessage> {
         loop {
             if stop.load(Ordering::Relaxed) {
@@ -160,26 +160,26 @@ impl InboxDevice {
         self.raw.send(&packet(0x40, &delivery.packet_id.to_be_bytes()));
     }
 
-    /// PUBACK with a reason code; MQTT 5.
+    /// Sends a PUBACK with a reason code (MQTT 5).
     pub fn reject(&mut self, delivery: &ReceivedMessage, reason: u8) {
         let [high, low] = delivery.packet_id.to_be_bytes();
         self.raw.send(&packet(0x40, &[high, low, reason]));
     }
 
-    /// Whether the server answers a PINGREQ before anything else: nothing is on its way.
+    /// Whether PINGRESP is the next packet after a PINGREQ, which means that no message is pending.
     pub fn is_quiet(&mut self) -> bool {
         self.raw.send(&packet(0xc0, &[]));
         self.raw.next_packet().is_some_and(|(first, _)| first == 0xd0)
     }
 
-    /// Says goodbye and waits until the server has closed.
+    /// Sends DISCONNECT and waits until the server closes the connection.
     pub fn disconnect(mut self) {
         self.raw.send(&packet(0xe0, &[]));
         self.raw.until_closed();
     }
 }
 
-/// A variable byte integer and its length.
+/// Decodes a variable byte integer; returns its value and length.
 fn decode_varint(bytes: &[u8]) -> (usize, usize) {
     let mut value = 0;
     for (at, byte) in bytes.iter().enumerate().take(4) {

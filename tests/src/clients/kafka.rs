@@ -10,7 +10,7 @@ pub const TOPIC: &str = "telemetry";
 
 pub struct RawKafkaClient(TcpStream);
 
-/// A response body, read from the front. Its methods panic when it ends early.
+/// A response body, read sequentially. Its methods panic if it is too short.
 pub struct RawKafkaResponse(pub Vec<u8>);
 
 impl RawKafkaResponse {
@@ -37,7 +37,7 @@ impl RawKafkaResponse {
         i64::from_be_bytes(self.take())
     }
 
-    /// Empty for null.
+    /// Reads a string; null is returned as empty.
     pub fn text(&mut self) -> String {
         let length = usize::try_from(self.i16()).unwrap_or(0);
         String::from_utf8(self.0.drain(..length).collect()).expect("UTF-8")
@@ -74,7 +74,7 @@ pub fn fetch_request(offset: i64, bytes_max: i32) -> Vec<u8> {
 
 impl RawKafkaClient {
     /// # Errors
-    /// The error code of the authentication; `None`: the node closed the connection, or is not listening.
+    /// The authentication error code, or `None` if the node closed the connection or is not listening.
     pub fn sign_in(address: SocketAddr, token: &str) -> Result<Self, Option<i16>> {
         let stream = TcpStream::connect(address).map_err(|_| None)?;
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
@@ -94,17 +94,17 @@ impl RawKafkaClient {
         let _ = self.0.write_all(&blob(&[&head[..], &text("test"), body].concat()));
     }
 
-    /// `None`: the node closed the connection.
+    /// Returns `None` if the node closed the connection.
     ///
     /// # Panics
-    /// When the node neither responds nor closes.
+    /// If the node neither responds nor closes the connection.
     pub fn receive(&mut self) -> Option<RawKafkaResponse> {
         let mut read = |length: usize| {
             let mut bytes = vec![0; length];
             match self.0.read_exact(&mut bytes) {
                 Ok(()) => Some(RawKafkaResponse(bytes)),
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                    panic!("the node neither responds nor closes")
+                    panic!("the node neither responded nor closed the connection")
                 }
                 Err(_) => None,
             }
@@ -129,7 +129,7 @@ impl RawKafkaClient {
         self.request(api, body).expect("a response")
     }
 
-    /// The error code and the record batches; `None`: the node closed the connection.
+    /// Returns the error code and the record batches, or `None` if the node closed the connection.
     pub fn fetch(&mut self, offset: i64) -> Option<(i16, Vec<u8>)> {
         let mut response = self.request((1, 4), &fetch_request(offset, 1 << 20))?;
         let code = response.skip(4).partition().i16();

@@ -1,6 +1,6 @@
-//! What the client tests share: started programs, a small HTTP client, raw MQTT sockets, tools.
+//! Shared helpers for client tests: process launchers, a small HTTP client, raw MQTT sockets and external tools.
 //!
-//! Everything here sees the product from outside: processes, sockets, files, text.
+//! All of them treat the product as a black box, using only processes, sockets, files and text.
 
 pub mod amqp;
 pub mod deploy;
@@ -19,13 +19,13 @@ pub mod tools;
 
 use std::time::{Duration, Instant};
 
-/// How long a condition may take to become true. No test asserts that something is fast.
+/// Timeout for a condition to become true. No test asserts on speed.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits until `probe` gives something.
+/// Waits until `probe` returns a value.
 ///
 /// # Panics
-/// After [`WAIT_TIMEOUT`], with `what` was expected.
+/// After [`WAIT_TIMEOUT`], with `what` describing the expected condition.
 pub fn eventually<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {

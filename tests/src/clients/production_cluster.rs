@@ -1,5 +1,5 @@
-//! Production nodes as a person sets them up: a file each, the program started on it, its standard
-//! output apart from its log. Ended with the test.
+//! Production nodes set up as an operator would: one configuration file and process each, with stdout separate from the
+//! log. They are killed when the test ends.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::dev::{binary, free_ports};
 use super::http::TestHttpClient;
 
-/// One to seven founders of a cluster.
+/// One to seven initial members of a production cluster.
 pub struct ProductionCluster {
     dir: TempDir,
     base: u16,
@@ -23,10 +23,10 @@ pub struct ProductionCluster {
 }
 
 impl ProductionCluster {
-    /// Writes the files; `more` is added to each, `security` to that section.
+    /// Writes the configuration files. `more` is appended to each, and `security` to its `[security]` section.
     ///
     /// # Panics
-    /// When the disk refuses.
+    /// If a write fails.
     pub fn configure(nodes: u16, security: &str, more: &str) -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-founders-").tempdir();
         let cluster = Self {
@@ -80,10 +80,10 @@ impl ProductionCluster {
         self.path().join(format!("data-{id}"))
     }
 
-    /// Starts a node, with variables on top of the test's own. Returns at once.
+    /// Starts a node with additional environment variables and returns immediately.
     ///
     /// # Panics
-    /// When the program cannot be started.
+    /// If the binary cannot be started.
     pub fn start_with(&mut self, id: usize, variables: &[(&str, &str)]) {
         let start = self.starts[id - 1] + 1;
         self.starts[id - 1] = start;
@@ -93,7 +93,7 @@ impl ProductionCluster {
             .arg(self.config(id))
             .envs(variables.iter().copied());
         let child = node.stdout(file("out")).stderr(file("log")).spawn();
-        self.children[id - 1] = Some(child.expect("the program can be started"));
+        self.children[id - 1] = Some(child.expect("the binary starts"));
     }
 
     pub fn start(&mut self, id: usize) {
@@ -104,14 +104,14 @@ impl ProductionCluster {
         self.ids().for_each(|id| self.start(id));
     }
 
-    /// What a node said in its latest run, on standard output and in its log.
+    /// Standard output and log of the node's latest run.
     pub fn output(&self, id: usize) -> (String, String) {
         let start = self.starts[id - 1];
         let file = |kind: &str| fs::read_to_string(self.path().join(format!("node-{id}.{start}.{kind}")));
         (file("out").unwrap_or_default(), file("log").unwrap_or_default())
     }
 
-    /// `kill -9`.
+    /// Sends SIGKILL.
     pub fn kill(&mut self, id: usize) {
         if let Some(mut child) = self.children[id - 1].take() {
             let _ = child.kill();
@@ -119,18 +119,18 @@ impl ProductionCluster {
         }
     }
 
-    /// The exit code of a node that ends by itself; `None` while it runs.
+    /// Exit code of a node that exited on its own; `None` while it is running.
     pub fn exit_code(&mut self, id: usize) -> Option<i32> {
         let status = self.children[id - 1].as_mut()?.try_wait().expect("a child of ours")?;
         status.code()
     }
 
     /// # Panics
-    /// When the node does not run.
+    /// If the node is not running.
     pub fn signal(&self, id: usize, signal: Signal) {
-        let child = self.children[id - 1].as_ref().expect("it runs");
+        let child = self.children[id - 1].as_ref().expect("the node is running");
         let pid = Pid::from_raw(i32::try_from(child.id()).expect("a pid"));
-        kill(pid, signal).expect("it runs");
+        kill(pid, signal).expect("the node is running");
     }
 
     pub fn http(&self, id: usize, token: &str) -> TestHttpClient {
@@ -163,7 +163,7 @@ impl ProductionCluster {
         found
     }
 
-    /// The files in which one of the texts stands.
+    /// The data files that contain one of the texts.
     pub fn files_with(&self, texts: &[&[u8]]) -> Vec<PathBuf> {
         let contains_any = |path: &PathBuf| {
             let bytes = fs::read(path).unwrap_or_default();

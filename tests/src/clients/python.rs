@@ -1,7 +1,7 @@
-//! Scripts under `tests/python`, which speak to a cluster with paho-mqtt and may ask for faults.
+//! Runs the scripts under `tests/python`, which use paho-mqtt against a cluster and can request faults.
 //!
-//! A script writes `kill N` or `start N` to its standard output and waits for `ok`; anything else
-//! it writes is its report. It ends with 0 when every assertion held.
+//! A script writes `kill N` or `start N` to its standard output and waits for `ok`. Any other output is its report. It
+//! exits with code 0 if all assertions passed.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -12,13 +12,12 @@ use super::dev::DevCluster;
 /// Runs one scenario of a script against the cluster.
 ///
 /// # Panics
-/// With what the script said, when it ends with anything but 0.
+/// With the script's output if it exits with a non-zero code.
 pub fn run(cluster: &DevCluster, script: &str, scenario: &str) {
     run_with(cluster, script, scenario, |_| false);
 }
 
-/// As [`run`]; `asked` is given every other line, says whether that was a request, and has carried
-/// it out then.
+/// Like [`run`]. `on_request` receives all other lines and returns true if it handled one as a request.
 ///
 /// # Panics
 /// As [`run`].
@@ -27,7 +26,7 @@ pub fn run_with(cluster: &DevCluster, script: &str, scenario: &str, on_request: 
     run_python(&python, cluster, (script, scenario), on_request);
 }
 
-/// As [`run`], for scripts that use Azure's SDK, which wants another version of paho-mqtt.
+/// Like [`run`], for scripts that use Azure's SDK, which requires another version of paho-mqtt.
 ///
 /// # Panics
 /// As [`run`].
@@ -35,7 +34,7 @@ pub fn run_azure(cluster: &DevCluster, script: &str, scenario: &str) {
     run_azure_with(cluster, script, scenario, |_| false);
 }
 
-/// As [`run_azure`], with requests as for [`run_with`].
+/// Like [`run_azure`], with requests as in [`run_with`].
 ///
 /// # Panics
 /// As [`run`].
@@ -55,7 +54,7 @@ fn run_python(
     run_script(command, cluster, (script, scenario), on_request);
 }
 
-/// Runs a script of any language, which is given the scenario and the cluster's file.
+/// Runs a script in any language, passing it the scenario and the path of `cluster.json`.
 pub(super) fn run_script(
     mut command: Command,
     cluster: &DevCluster,
@@ -69,7 +68,7 @@ pub(super) fn run_script(
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .unwrap_or_else(|error| panic!("{script} cannot be started: {error}"));
+        .unwrap_or_else(|error| panic!("failed to start {script}: {error}"));
     let mut stdin = child.stdin.take().expect("piped");
     let mut errors = child.stderr.take().expect("piped");
     let errors = std::thread::spawn(move || {
@@ -90,7 +89,7 @@ pub(super) fn run_script(
                 continue;
             }
         }
-        writeln!(stdin, "ok").expect("the script listens");
+        writeln!(stdin, "ok").expect("the script reads its stdin");
     }
     let status = child.wait().expect("waited for");
     let errors = errors.join().expect("the reader does not panic");
@@ -99,7 +98,10 @@ pub(super) fn run_script(
 
 fn interpreter(variable: &str, module: &str) -> String {
     let python = std::env::var(variable).unwrap_or_else(|_| {
-        panic!("{variable} names a python that can import {module}; `make test` sets it, `.ci/setup.sh` prepares it")
+        panic!(
+            "{variable} must point to a Python that can import {module}; `make test` sets it, `.ci/setup.sh` \
+             prepares it"
+        )
     });
     let import = format!("import {module}");
     let import_result = Command::new(&python).args(["-c", &import]).output();

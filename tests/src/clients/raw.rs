@@ -1,11 +1,11 @@
-//! Raw MQTT sockets: packets are bytes, right or wrong, and answers are looked at as bytes.
+//! Raw MQTT sockets for sending valid or malformed packets and inspecting responses as bytes.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 
 use super::WAIT_TIMEOUT;
 
-/// A packet: type and flags, remaining length, body.
+/// Encodes a packet: type and flags, remaining length, body.
 pub fn packet(first: u8, body: &[u8]) -> Vec<u8> {
     let mut out = vec![first];
     let mut rest = body.len();
@@ -21,14 +21,14 @@ pub fn packet(first: u8, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Bytes with their length in front of them.
+/// Encodes length-prefixed bytes.
 pub fn text(bytes: impl AsRef<[u8]>) -> Vec<u8> {
     let bytes = bytes.as_ref();
     let len = u16::try_from(bytes.len()).expect("short texts");
     [&len.to_be_bytes()[..], bytes].concat()
 }
 
-/// A CONNECT that any server takes, with clean start.
+/// A minimal valid CONNECT with clean start.
 pub fn connect(version: u8, id: &str, keep_alive_secs: u16) -> Vec<u8> {
     let mut body = text("MQTT");
     body.extend([version, 0x02]);
@@ -40,7 +40,7 @@ pub fn connect(version: u8, id: &str, keep_alive_secs: u16) -> Vec<u8> {
     packet(0x10, &body)
 }
 
-/// As [`connect`], with a user name and a password where there are some.
+/// Like [`connect`], with an optional user name and password.
 pub fn connect_as(version: u8, id: &str, username: Option<&str>, password: Option<&[u8]>) -> Vec<u8> {
     let mut body = text("MQTT");
     let flags = 0x02 | u8::from(username.is_some()) << 7 | u8::from(password.is_some()) << 6;
@@ -54,7 +54,7 @@ pub fn connect_as(version: u8, id: &str, username: Option<&str>, password: Optio
     packet(0x10, &body)
 }
 
-/// PUBLISH with QoS 1, and DUP where asked.
+/// PUBLISH with QoS 1 and an optional DUP flag.
 pub fn publish(version: u8, topic: impl AsRef<[u8]>, packet_id: u16, dup: bool, payload: &[u8]) -> Vec<u8> {
     let mut body = text(topic);
     body.extend(packet_id.to_be_bytes());
@@ -90,24 +90,24 @@ pub fn subscribe(version: u8, packet_id: u16, filter: impl AsRef<[u8]>, options:
     packet(0x82, &body)
 }
 
-/// A connection on which anything may be sent.
+/// A connection that can send arbitrary bytes.
 pub struct RawMqttClient {
     stream: TcpStream,
-    /// Taken in and not looked at yet.
+    /// Received bytes that are not parsed yet.
     input: Vec<u8>,
 }
 
 impl RawMqttClient {
     /// # Panics
-    /// When the server does not accept.
+    /// If the connection fails.
     pub fn open(address: SocketAddr) -> Self {
         Self::try_open(address).expect("the server accepts")
     }
 
-    /// `None`: nobody accepts.
+    /// Returns `None` if the connection fails.
     ///
     /// # Panics
-    /// When the socket takes no time-outs.
+    /// If the socket timeouts cannot be set.
     pub fn try_open(address: SocketAddr) -> Option<Self> {
         let stream = TcpStream::connect(address).ok()?;
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
@@ -118,10 +118,10 @@ impl RawMqttClient {
         })
     }
 
-    /// A client with a session.
+    /// Opens a connection and an MQTT session.
     ///
     /// # Panics
-    /// When the server does not let it in.
+    /// If the server rejects it.
     pub fn connected(address: SocketAddr, version: u8, id: &str) -> Self {
         let mut raw = Self::open(address);
         raw.send(&connect(version, id, 60));
@@ -130,33 +130,33 @@ impl RawMqttClient {
         raw
     }
 
-    /// The server may have closed already; what it said tells.
+    /// Ignores write errors: the server may have closed the connection, and its response shows why.
     pub fn send(&mut self, bytes: &[u8]) {
         let _ = self.stream.write_all(bytes);
     }
 
-    /// How long a write may find no room before it fails.
+    /// Sets how long a write may block.
     ///
     /// # Panics
-    /// When the socket is gone.
+    /// If the socket is closed.
     pub fn set_write_timeout(&self, timeout: std::time::Duration) {
         self.stream.set_write_timeout(Some(timeout)).expect("a timeout");
     }
 
-    /// Whether all of it could be written in time.
+    /// Whether all bytes were written in time.
     pub fn try_send(&mut self, bytes: &[u8]) -> bool {
         self.stream.write_all(bytes).is_ok()
     }
 
-    /// Nothing more is sent; what comes can still be read.
+    /// Shuts down the write side; reading remains possible.
     pub fn finish(&mut self) {
         let _ = self.stream.shutdown(Shutdown::Write);
     }
 
-    /// The next packet: its first byte and its body. `None`: the server closed, gently or not.
+    /// The next packet as first byte and body, or `None` if the server closed or reset the connection.
     ///
     /// # Panics
-    /// When nothing comes and the connection stays open.
+    /// On timeout.
     pub fn next_packet(&mut self) -> Option<(u8, Vec<u8>)> {
         loop {
             if let Some((first, header, length)) = parse_fixed_header(&self.input) {
@@ -172,19 +172,19 @@ impl RawMqttClient {
         }
     }
 
-    /// All that comes until the server closes.
+    /// Reads until the server closes the connection.
     ///
     /// # Panics
-    /// When it stays open.
+    /// If it stays open.
     pub fn until_closed(&mut self) -> Vec<u8> {
         while self.fill() > 0 {}
         std::mem::take(&mut self.input)
     }
 
-    /// The next packet if one comes within a moment: `None` once the connection has ended.
+    /// Waits briefly for the next packet. The outer `None` means that the connection has closed.
     ///
     /// # Panics
-    /// When the socket takes no time-outs.
+    /// If the socket timeouts cannot be set.
     pub fn poll_packet(&mut self) -> Option<Option<(u8, Vec<u8>)>> {
         const POLL_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(50);
         if parse_fixed_header(&self.input).is_none_or(|(_, header, length)| self.input.len() < header + length) {
@@ -218,18 +218,21 @@ impl RawMqttClient {
                 count
             }
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                panic!("the server neither answers nor closes; so far {:?}", self.input)
+                panic!(
+                    "the server neither responded nor closed the connection; received so far: {:?}",
+                    self.input
+                )
             }
             Err(_) => 0,
         }
     }
 
-    /// The reason code of the PUBACK of `packet_id`, which must be next. MQTT 5 and 3.1.1.
+    /// Reason code of the PUBACK for `packet_id`, which must be the next packet. Works for MQTT 5 and 3.1.1.
     ///
     /// # Panics
-    /// When something else comes.
+    /// If another packet arrives.
     pub fn puback(&mut self, packet_id: u16) -> u8 {
-        let (first, body) = self.next_packet().expect("a PUBACK, and not the end");
+        let (first, body) = self.next_packet().expect("a PUBACK before the connection closes");
         assert_eq!(
             (first, &body[..2]),
             (0x40, &packet_id.to_be_bytes()[..]),
@@ -238,13 +241,13 @@ impl RawMqttClient {
         body.get(2).copied().unwrap_or(0)
     }
 
-    /// What MQTT 5 is told before the end: the reason of DISCONNECT. Other packets before it are passed over.
+    /// Reason code of the server's DISCONNECT (MQTT 5), skipping earlier packets.
     ///
     /// # Panics
-    /// When the server closes without one.
+    /// If the server closes without one.
     pub fn disconnect_reason(&mut self) -> u8 {
         loop {
-            let (first, body) = self.next_packet().expect("a DISCONNECT before the end");
+            let (first, body) = self.next_packet().expect("a DISCONNECT before the connection closes");
             if first == 0xe0 {
                 return body.first().copied().unwrap_or(0);
             }
@@ -252,7 +255,7 @@ impl RawMqttClient {
     }
 }
 
-/// First byte, length of the fixed header, remaining length.
+/// Parses the fixed header: first byte, header length, remaining length.
 fn parse_fixed_header(input: &[u8]) -> Option<(u8, usize, usize)> {
     let mut length = 0;
     for at in 1..=4 {

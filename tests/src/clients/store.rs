@@ -1,5 +1,4 @@
-//! An S3-compatible store of other people's making, SeaweedFS, for one test: on this machine, with a bucket, and gone
-//! when the test ends.
+//! Runs SeaweedFS as a local S3-compatible object store with one bucket, for the duration of one test.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -13,13 +12,13 @@ use super::http::TestHttpClient;
 use super::{deploy, eventually};
 
 const TOOLS: &str = "seaweedfs/bin";
-/// Its own, so that no other test's node finds a port taken.
+/// A dedicated loopback address, to avoid port conflicts with the nodes of other tests.
 const HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 9);
 pub const BUCKET: &str = "fleet";
 pub const KEY_ID: &str = "holdfast";
 pub const SECRET: &str = "a-secret-by-chance";
 
-/// A running store, or one that is away for a while.
+/// An object store that can be killed and restarted.
 pub struct TestObjectStore {
     dir: tempfile::TempDir,
     base: u16,
@@ -35,7 +34,7 @@ pub struct TestStoreObject {
 
 impl TestObjectStore {
     /// # Panics
-    /// When it does not come up.
+    /// If the store fails to start.
     pub fn start() -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-store-").tempdir();
         let dir = dir.expect("a temporary directory");
@@ -53,14 +52,14 @@ impl TestObjectStore {
         };
         store.restart();
         let created = store.filer().send("POST", &format!("/buckets/{BUCKET}/"), &[], "");
-        assert!(created.status < 300, "the bucket: {}", created.status);
+        assert!(created.status < 300, "failed to create the bucket: {}", created.status);
         store
     }
 
-    /// Starts it again, with everything that it held.
+    /// Starts the process with its existing data.
     ///
     /// # Panics
-    /// When it does not come up.
+    /// If the store fails to start.
     pub fn restart(&mut self) {
         let port = |name: &str, offset: u16| format!("-{name}={}", self.base + offset);
         let log = File::create(self.dir.path().join("log")).expect("written");
@@ -81,13 +80,13 @@ impl TestObjectStore {
             .args([port("volume.port", 4), port("volume.port.grpc", 5)])
             .args([port("filer.port", 6), port("filer.port.grpc", 7)])
             .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a descriptor is left"))
+            .stdout(log.try_clone().expect("a free file descriptor"))
             .stderr(log)
             .spawn();
         self.child = Some(child.expect("the store can be started"));
-        eventually("the store answers", || {
+        eventually("the store responds", || {
             TcpStream::connect((HOST, self.base)).ok()?;
-            // The volumes come last: before them nothing can be written.
+            // Volumes become ready last, and writes fail until then.
             let probe = self
                 .filer()
                 .try_send(reqwest::Method::PUT, "/probe", &[], b"x".to_vec())?;
@@ -95,10 +94,10 @@ impl TestObjectStore {
         });
     }
 
-    /// `kill -9`: what asks it finds nobody.
+    /// Kills the store with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // It is our child and not reaped, so its pid is still its own.
+            // The child has not been reaped, so its pid cannot have been reused.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -108,12 +107,12 @@ impl TestObjectStore {
         format!("http://{HOST}:{}", self.base)
     }
 
-    /// As people write it.
+    /// The `s3://` URL of a backup location with this prefix.
     pub fn backup_url(&self, prefix: &str) -> String {
         format!("s3://{BUCKET}/{prefix}")
     }
 
-    /// What a node or a command is told of the store, but for the depot itself.
+    /// Environment variables with the endpoint and credentials, without the backup location.
     pub fn variables(&self) -> [(&'static str, String); 3] {
         [
             ("HOLDFAST_BACKUP_ENDPOINT", self.endpoint()),
@@ -122,7 +121,7 @@ impl TestObjectStore {
         ]
     }
 
-    /// Everything below a prefix, in the order of the names.
+    /// All objects under a prefix, sorted by name.
     pub fn objects(&self, prefix: &str) -> Vec<TestStoreObject> {
         let mut found = Vec::new();
         let mut folders = vec![prefix.trim_matches('/').to_owned()];
@@ -153,10 +152,10 @@ impl TestObjectStore {
         self.filer().get(&path).expect(200).body
     }
 
-    /// Puts other bytes in the place of an object's.
+    /// Overwrites an object.
     ///
     /// # Panics
-    /// When it does not take them.
+    /// If the write fails.
     pub fn write(&self, name: &str, bytes: Vec<u8>) {
         let path = format!("/buckets/{BUCKET}/{name}");
         let written = self.filer().send("PUT", &path, &[], bytes);
@@ -167,7 +166,7 @@ impl TestObjectStore {
         self.dir.path().join("log")
     }
 
-    /// Its files without S3 in front: what a test does here, no client has to sign.
+    /// Client for the filer API, which bypasses S3 and needs no request signing.
     fn filer(&self) -> TestHttpClient {
         TestHttpClient::new(SocketAddr::from((HOST, self.base + 6)), "none").without_token()
     }
@@ -179,7 +178,7 @@ impl Drop for TestObjectStore {
     }
 }
 
-/// The highest bit of Go's file modes.
+/// Tests the directory flag, the highest bit of Go's file mode.
 fn is_folder(entry: &Value) -> bool {
     entry["Mode"].as_u64().unwrap_or(0) & 1 << 31 != 0
 }

@@ -1,12 +1,12 @@
-//! Programs of the system that the tests drive.
+//! System tools that the tests run.
 
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Where `program` is.
+/// Finds `program` on the `PATH`.
 ///
 /// # Panics
-/// With the line that installs it, when it is missing.
+/// If it is missing, with the command that installs it.
 pub fn require(program: &str, package: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path)

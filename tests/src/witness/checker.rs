@@ -1,7 +1,7 @@
-//! Compares what devices saw with what is stored, and states which facts do not hold.
+//! Compares what devices observed with what is stored, and reports violated invariants.
 //!
-//! Pure: no network, no clock. A message that was neither acknowledged nor refused is *unknown*
-//! and may be stored once or not at all; that is never a violation.
+//! Pure: no network or clock. A message that was neither acknowledged nor rejected is *unknown*; it may be stored once
+//! or not at all.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,10 +12,10 @@ use serde::Serialize;
 use super::ledger::DeviceLedger;
 use super::payload;
 
-/// Examples kept per finding; the count is always complete.
+/// Maximum number of examples per invariant. The count is always complete.
 const EXAMPLES_MAX: usize = 5;
 
-/// What must be true of every device.
+/// Invariants that must hold for every device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WitnessInvariant {
@@ -27,15 +27,15 @@ pub enum WitnessInvariant {
     InOrder,
     /// seq runs 1, 2, 3 … without a gap.
     SeqGapFree,
-    /// The twin is at least at the newest acknowledged report, and versions only grew.
+    /// The twin contains at least the newest acknowledged report, and versions only increased.
     AckedTwinVersionsSurvive,
-    /// What is stored is what was sent.
+    /// Stored payloads equal the sent payloads.
     PayloadIntact,
-    /// A receipt names the seq under which its message is stored.
+    /// A receipt contains the seq under which its message is stored.
     ReceiptsTrue,
-    /// A connection's PUBACKs leave in the order of its PUBLISHes.
+    /// A connection's PUBACKs are sent in the order of its PUBLISH packets.
     AcksInOrder,
-    /// What was refused for lack of room (0x97) is not stored.
+    /// A message rejected with Quota Exceeded (0x97) is not stored.
     RefusedAbsent,
 }
 
@@ -66,11 +66,11 @@ pub struct StoredMessage {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StoredTwin {
     pub reported: serde_json::Value,
-    /// 0 when the answer names none.
+    /// 0 if the response has no version.
     pub version: u64,
 }
 
-/// How often a fact did not hold, with a few examples.
+/// Number of violations of an invariant, with a few examples.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct WitnessViolation {
     pub count: u64,
@@ -85,7 +85,7 @@ pub struct WitnessFindings {
     /// Unknown messages that turned out to be stored.
     pub unknown_stored: u64,
     pub unknown_absent: u64,
-    /// Stored messages of other runs on the same devices; not judged.
+    /// Stored messages from other runs on the same devices; not checked.
     pub other_runs: u64,
     pub devices: u64,
     pub breaches: BTreeMap<WitnessInvariant, WitnessViolation>,
@@ -129,8 +129,8 @@ impl WitnessFindings {
     }
 }
 
-/// Judges one device. `stored` is everything stored of it, in the order it was read (by seq).
-/// `twin`: `None` when the device sent no reports.
+/// Checks one device. `stored` holds all its stored messages in seq order. `twin` is `None` if the device sent no
+/// reports.
 pub fn check_device(ledger: &DeviceLedger, stored: &[StoredMessage], twin: Option<&StoredTwin>) -> WitnessFindings {
     let mut findings = WitnessFindings {
         acknowledged: ledger.acks.len() as u64,
@@ -150,14 +150,14 @@ fn check_seq(ledger: &DeviceLedger, stored: &[StoredMessage], findings: &mut Wit
     for (expected, message) in (1u64..).zip(stored) {
         if message.seq != expected {
             findings.breach(WitnessInvariant::SeqGapFree, || {
-                format!("{}: seq {} where {expected} belongs", ledger.device, message.seq)
+                format!("{}: found seq {}, expected {expected}", ledger.device, message.seq)
             });
-            return; // everything after it is shifted and says nothing new
+            return; // all later messages are shifted, so further reports add nothing
         }
     }
 }
 
-/// Looks at what is stored; returns where each message of this run was first found (0: nowhere).
+/// Checks the stored messages. Returns the first seq of each message of this run, or 0 if it is missing.
 fn check_stored(ledger: &DeviceLedger, stored: &[StoredMessage], findings: &mut WitnessFindings) -> Vec<u64> {
     let mut seqs = vec![0u64; ledger.sent as usize + 1];
     let mut highest = 0u32;
@@ -197,7 +197,7 @@ fn check_stored(ledger: &DeviceLedger, stored: &[StoredMessage], findings: &mut 
             findings.breach(WitnessInvariant::StoredOnce, || {
                 format!("{device}: message {n} has seq {stored_seq} and {}", message.seq)
             });
-            continue; // a duplicate is reported as that, not as disorder as well
+            continue; // do not also report a duplicate as out of order
         }
         *stored_seq = message.seq;
         if n < highest {
@@ -237,7 +237,7 @@ fn check_acks(ledger: &DeviceLedger, seqs: &[u64], findings: &mut WitnessFinding
             _ => findings.unknown_stored += 1,
         }
     }
-    // Only 0x97 at the first send says that nothing was stored; other codes do not promise it.
+    // Only 0x97 on the first attempt guarantees that nothing was stored.
     for refusal in ledger
         .refused
         .iter()
@@ -250,7 +250,7 @@ fn check_acks(ledger: &DeviceLedger, seqs: &[u64], findings: &mut WitnessFinding
     if ledger.acks_out_of_order + ledger.acks_unexpected > 0 {
         findings.breach(WitnessInvariant::AcksInOrder, || {
             format!(
-                "{device}: {} out of order, {} of nothing sent",
+                "{device}: {} out of order, {} for messages that were never sent",
                 ledger.acks_out_of_order, ledger.acks_unexpected
             )
         });

@@ -1,4 +1,4 @@
-//! The checker must catch what is planted, and nothing else.
+//! Tests that the checker detects planted faults and reports no false positives.
 
 use super::*;
 use crate::witness::ledger::{Ack, RejectedPublish, TwinAck};
@@ -46,7 +46,7 @@ fn expect(findings: &WitnessFindings, breaches: &[(WitnessInvariant, u64)]) {
     assert_eq!(found, breaches, "{:?}", findings.breaches);
 }
 
-/// Rows: acknowledged of five sent, stored, and which facts break.
+/// Each row: acknowledged messages (of five sent), stored messages, and expected violations.
 #[test]
 fn planted_faults_are_caught() {
     use WitnessInvariant::{AckedSurvive, InOrder, StoredOnce};
@@ -70,7 +70,7 @@ fn planted_faults_are_caught() {
     }
 }
 
-/// A message without an answer may be there or not.
+/// A message without a response may or may not be stored.
 #[test]
 fn unknown_is_not_lost() {
     let mut ledger = ledger(4, [1, 2]);
@@ -145,7 +145,7 @@ fn false_receipts_and_stray_acks_are_caught() {
     );
 }
 
-/// Refused for lack of room means not stored, unless an earlier send may have been.
+/// A message rejected with Quota Exceeded must not be stored, unless an earlier attempt may have succeeded.
 #[test]
 fn refused_and_stored_is_caught() {
     let mut ledger = ledger(2, [1]);
@@ -196,14 +196,14 @@ fn twin_losses_are_caught() {
     );
     assert_eq!(count(&ledger, Some(&twin(5, 7, 7))), 1, "never sent");
     assert_eq!(count(&ledger, Some(&twin(2, 7, 6))), 1, "lost");
-    assert_eq!(count(&ledger, Some(&twin(3, 6, 6))), 1, "of another run");
-    assert_eq!(count(&ledger, Some(&twin(3, 7, 5))), 1, "version went back");
+    assert_eq!(count(&ledger, Some(&twin(3, 6, 6))), 1, "from another run");
+    assert_eq!(count(&ledger, Some(&twin(3, 7, 5))), 1, "version decreased");
     assert_eq!(count(&ledger, None), 1);
     ledger.twin_acks[2].version = 4;
     assert_eq!(count(&ledger, Some(&twin(3, 7, 6))), 1, "two reports with one version");
 }
 
-/// Findings of devices add up, and examples stay few.
+/// Findings are summed across devices, and the number of examples is limited.
 #[test]
 fn findings_add_up() {
     let mut total = WitnessFindings::default();

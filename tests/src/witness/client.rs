@@ -1,8 +1,8 @@
-//! One simulated device: a task that connects, publishes, reconnects and writes its ledger.
+//! One device of the reference fleet: a task that connects, publishes, reconnects and records its ledger.
 //!
-//! It owns the socket and the clock; what to resend is `session`'s, what packets look like is
-//! `protocol`'s. A device costs a task, a socket and two small buffers: the read buffer is the
-//! thread's, and a message is rebuilt from its number when it has to be sent again.
+//! It owns the socket and the clock; `session` decides what to resend and `protocol` encodes packets. A device needs
+//! one task, one socket and two small buffers: the read buffer is shared per thread, and resent messages are rebuilt
+//! from their number.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -23,22 +23,22 @@ use super::progress::WitnessProgress;
 use super::protocol::{PubackOutcome, WitnessConnect, WitnessMqttVersion, WitnessPacket, WitnessProtocolError};
 use super::session::{PublishContent, WitnessSession, WINDOW_MAX};
 
-/// How long an acknowledged twin report waits for its answer before it is recorded without one.
+/// How long an acknowledged twin report waits for its response before it is recorded without one.
 const TWIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause after a refused publish: the server asked for less.
+/// Backoff after a rejected publish.
 const REJECTION_BACKOFF: Duration = Duration::from_millis(50);
-/// Buffers that grew beyond this are given back when empty. Unit: bytes.
+/// Buffers larger than this many bytes are freed when they are empty.
 const BUFFER_RETAINED_MAX: usize = 16 * 1024;
 
-/// What a fleet is doing; each device follows it.
+/// Current phase of the fleet, which every device follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WitnessPhase {
-    /// Connect, publish nothing.
+    /// Connect without publishing.
     Hold,
     Publish,
-    /// Publish nothing new, wait for what is outstanding, leave.
+    /// Stop publishing, wait for outstanding messages, then disconnect.
     Drain,
-    /// Leave at once.
+    /// Disconnect immediately.
     Abort,
 }
 
@@ -49,7 +49,7 @@ struct WitnessTwinResponse {
     version: u64,
 }
 
-/// The twin report under way; a device has one at a time.
+/// The twin report in flight; a device has at most one.
 struct InFlightTwinReport {
     k: u32,
     acknowledged: Option<Instant>,
@@ -66,7 +66,7 @@ pub(crate) struct WitnessDevice {
     pub phase: watch::Receiver<WitnessPhase>,
     pub ledger: DeviceLedger,
     pub acks_max: usize,
-    /// Open loop: when the next message should leave.
+    /// Open loop: scheduled time of the next message.
     pub next_due: Option<Instant>,
     pub twin_due: Option<Instant>,
     link: WitnessConnection,
@@ -74,7 +74,7 @@ pub(crate) struct WitnessDevice {
     pause_until: Option<Instant>,
 }
 
-/// What a [`WitnessDevice`] is made from.
+/// Parameters for creating a [`WitnessDevice`].
 pub(crate) struct WitnessDeviceParams {
     pub lane: Rc<WitnessWorker>,
     pub session: WitnessSession,
@@ -123,12 +123,12 @@ impl WitnessDevice {
         }
     }
 
-    /// Runs until the fleet drains or aborts, and returns what the device saw.
+    /// Runs until the fleet drains or aborts, and returns the device's ledger.
     pub async fn run(mut self) -> DeviceLedger {
         let mut abort = self.phase.clone();
         tokio::select! {
             () = self.connection_loop() => {}
-            // An error means the fleet is gone, which ends the device as well.
+            // An error means that the fleet was dropped, which also stops the device.
             _ = abort.wait_for(|phase| *phase == WitnessPhase::Abort) => {}
         }
         self.finish()
@@ -158,7 +158,7 @@ impl WitnessDevice {
                         Ok(()) => return,
                         Err(error) => tracing::debug!(device = %self.ledger.device, %error, "connection lost"),
                     }
-                    // A server that accepts and closes at once is as busy as one that refuses.
+                    // A connection that is accepted and closed immediately counts as a failure.
                     failures = if self.link.made_progress { 0 } else { failures + 1 };
                 }
                 Err(error) => {
@@ -171,7 +171,7 @@ impl WitnessDevice {
         }
     }
 
-    /// Exponential with a cap, and half of it random, so that a fleet does not return as one.
+    /// Capped exponential backoff with 50% jitter, to avoid a thundering herd.
     fn backoff(&mut self, failures: u32) -> Duration {
         let timing = &self.lane.timing;
         let full = timing
@@ -202,7 +202,7 @@ impl WitnessDevice {
             .unwrap_or(Err(WitnessConnectionError::Silent))
     }
 
-    /// CONNECT, CONNACK; then queues the subscription and everything outstanding.
+    /// Exchanges CONNECT and CONNACK, then queues the subscription and all outstanding messages.
     async fn open(&mut self, stream: &mut TcpStream, first: bool) -> Result<(), WitnessConnectionError> {
         let lane = self.lane.clone();
         let opening = WitnessConnect {
@@ -228,7 +228,7 @@ impl WitnessDevice {
                 None => exchange(stream, &lane, &mut self.link.input, &mut self.link.out).await?,
             }
         };
-        // A twin report needs room beside a full window of telemetry.
+        // Reserve a slot for a twin report in addition to a full telemetry window.
         let reserved = u16::from(self.twin_due.is_some());
         let window = lane
             .load
@@ -255,7 +255,7 @@ impl WitnessDevice {
     async fn serve(&mut self, stream: &mut TcpStream) -> Result<(), WitnessConnectionError> {
         let lane = self.lane.clone();
         let mut timer = std::pin::pin!(sleep_until(Instant::now().into()));
-        // What came together with the CONNACK is here already and wakes nobody.
+        // Packets that arrived with the CONNACK are already buffered and trigger no wakeup.
         self.process_packets()?;
         loop {
             let now = Instant::now();
@@ -268,7 +268,7 @@ impl WitnessDevice {
                 return Ok(());
             }
             let wake = self.wake(phase, now);
-            // Moving a timer costs more than waking once too often: it only moves forward.
+            // Resetting a timer costs more than a spurious wakeup, so it is only moved to an earlier time.
             if timer.is_elapsed() || wake < timer.deadline().into_std() {
                 timer.as_mut().reset(wake.into());
             }
@@ -293,7 +293,7 @@ impl WitnessDevice {
                 && self.twin.as_ref().is_none_or(|report| report.acknowledged.is_none())
     }
 
-    /// Writes what is due and fits the window.
+    /// Writes the messages that are due and fit into the window.
     fn fill(&mut self, phase: WitnessPhase, now: Instant) -> Result<(), WitnessConnectionError> {
         let before = self.link.out.len();
         if phase == WitnessPhase::Publish && self.pause_until.is_none_or(|until| until <= now) {
@@ -317,7 +317,7 @@ impl WitnessDevice {
         Ok(())
     }
 
-    /// When the next message should have left, if one may leave now.
+    /// Scheduled time of the next message, if one may be sent now.
     fn next_telemetry(&mut self, now: Instant) -> Option<Instant> {
         if !self.may_publish() {
             return None;
@@ -325,7 +325,7 @@ impl WitnessDevice {
         match self.lane.load {
             WitnessLoad::Closed { .. } => Some(now),
             WitnessLoad::Open { .. } | WitnessLoad::Shed { .. } => {
-                // The phase within the interval is the device's own, so that a fleet does not beat.
+                // A random phase per device spreads the fleet's messages over the interval.
                 let interval = self.lane.load.interval()?;
                 let due = *self
                     .next_due
@@ -335,7 +335,7 @@ impl WitnessDevice {
         }
     }
 
-    /// Lets go of what was due while nothing could be sent.
+    /// Drops the messages that became due while sending was blocked.
     fn shed(&mut self, now: Instant) {
         let (true, Some(due), Some(interval)) = (self.lane.load.sheds(), self.next_due, self.lane.load.interval())
         else {
@@ -384,7 +384,7 @@ impl WitnessDevice {
         Ok(())
     }
 
-    /// Deadlines and keep-alive.
+    /// Checks timeouts and sends keep-alives.
     fn housekeeping(&mut self, now: Instant) -> Result<(), WitnessConnectionError> {
         let timing = &self.lane.timing;
         let late = |since: Option<Instant>| since.is_some_and(|since| now >= since + timing.ack_timeout);
@@ -416,7 +416,7 @@ impl WitnessDevice {
         );
         if phase == WitnessPhase::Publish {
             earliest(self.pause_until.filter(|until| *until > now));
-            // A full window is woken by its acknowledgements.
+            // With a full window, the next acknowledgement wakes the task.
             earliest(self.next_due.filter(|_| !self.window_is_full()));
             earliest(self.twin_due.filter(|due| *due > now));
         }
@@ -426,7 +426,7 @@ impl WitnessDevice {
     fn process_packets(&mut self) -> Result<(), WitnessConnectionError> {
         let now = Instant::now();
         if self.window_is_full() {
-            // Before the answers make room for it.
+            // Shed before the acknowledgements free the window.
             self.shed(now);
         }
         while let Some(incoming) = self.link.codec.read(&mut self.link.input)? {
@@ -487,7 +487,7 @@ impl WitnessDevice {
                         resent: settled.sends > 1,
                     });
                 }
-                // Whoever tests a server's limits does not spare it.
+                // A load that tests the server's limits does not back off.
                 if !lane.load.sheds() {
                     self.pause_until = Some(now + REJECTION_BACKOFF);
                 }
@@ -526,7 +526,7 @@ impl WitnessDevice {
         }
     }
 
-    /// Records the twin report under way as acknowledged.
+    /// Records the twin report in flight as acknowledged.
     fn complete_twin(&mut self, now: Instant) {
         if let Some(report) = self.twin.take() {
             let at = now.saturating_duration_since(self.lane.progress.started);
@@ -538,7 +538,7 @@ impl WitnessDevice {
     fn finish(mut self) -> DeviceLedger {
         let now = Instant::now();
         match &self.twin {
-            // An answer says as much as a PUBACK: the report is durable.
+            // Like a PUBACK, a response proves that the report is durable.
             Some(report) if report.acknowledged.is_some() || report.version.is_some() => self.complete_twin(now),
             Some(report) => self.ledger.twin_unknown.push(report.k),
             None => {}

@@ -1,7 +1,6 @@
-//! Many devices on few threads: starting, watching and ending them.
+//! Starts, monitors and stops the reference fleet: many MQTT devices on a few threads.
 //!
-//! A fleet is bounded by what its configuration says: devices, acknowledgements recorded, and the
-//! drain's deadline.
+//! The configuration limits the number of devices and of recorded acknowledgements. The final drain has a deadline.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -25,9 +24,9 @@ use super::progress::WitnessProgress;
 use super::protocol::WitnessMqttVersion;
 use super::session::{WitnessProfile, WitnessSession, WINDOW_MAX};
 
-/// Devices one fleet may have; each costs a socket.
+/// Maximum devices per fleet; each uses one socket.
 pub const DEVICES_MAX: usize = 100_000;
-/// Latencies are recorded up to this; longer ones count as this. Unit: µs.
+/// Maximum recorded latency in µs; longer latencies are clamped.
 const LATENCY_MAX_US: u64 = 300_000_000;
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 
@@ -35,22 +34,22 @@ const READ_BUFFER_BYTES: usize = 64 * 1024;
 pub enum WitnessLoad {
     /// Each device keeps `window` publishes outstanding.
     Closed { window: u16 },
-    /// Each device publishes every `interval` from a phase of its own, whatever the answers do, up
-    /// to `window` outstanding. A message that had to wait counts from when it was due.
+    /// Each device publishes every `interval` at its own phase, independent of responses, with up to `window`
+    /// outstanding. The latency of a delayed message is measured from its scheduled time.
     Open { interval: Duration, window: u16 },
-    /// As [`WitnessLoad::Open`], by devices that keep no queue: what is due while the window is full is
-    /// not sent at all, and counted in [`WitnessProgress::dropped`]. For load beyond what a server takes.
+    /// Like [`WitnessLoad::Open`], but without a queue: a message that is due while the window is full is dropped and
+    /// counted in [`WitnessProgress::dropped`]. Used for overload tests.
     Shed { interval: Duration, window: u16 },
 }
 
 impl WitnessLoad {
-    /// An open load of `per_second` messages over `devices`.
+    /// Open-loop load of `per_second` messages, spread over `devices`.
     pub fn open(per_second: f64, devices: usize, window: u16) -> Self {
         let interval = Duration::from_secs_f64(devices as f64 / per_second.max(0.001));
         Self::Open { interval, window }
     }
 
-    /// As [`WitnessLoad::open`], shedding what finds no room.
+    /// Like [`WitnessLoad::open`], but drops messages while the window is full.
     pub fn shed(per_second: f64, devices: usize, window: u16) -> Self {
         let interval = Duration::from_secs_f64(devices as f64 / per_second.max(0.001));
         Self::Shed { interval, window }
@@ -76,18 +75,18 @@ impl WitnessLoad {
     }
 }
 
-/// Deadlines and periods of every device.
+/// Timeouts and intervals shared by all devices.
 #[derive(Clone, Debug)]
 pub struct WitnessTiming {
     /// TCP connect, CONNECT and CONNACK together. Default 5 s.
     pub connect_timeout: Duration,
-    /// Silence on something awaited, after which the connection is given up. Default 3 s.
+    /// The device closes the connection after waiting this long for a response. Default 3 s.
     pub ack_timeout: Duration,
     /// First back-off after a failed connect; doubles. Default 20 ms.
     pub backoff: Duration,
     /// Default 1 s.
     pub backoff_max: Duration,
-    /// Default 60 s; a ping leaves after half of it without a write.
+    /// Default 60 s; a ping is sent after half of this time without a write.
     pub keep_alive_secs: u16,
     /// Default 1 h.
     pub session_expiry_secs: u32,
@@ -126,24 +125,23 @@ pub struct FleetConfig {
     pub devices: usize,
     /// Device i is named `{prefix}-{i}`, from 1.
     pub device_prefix: String,
-    /// Tells this run's messages from those of an earlier one on the same devices.
+    /// Distinguishes this run's messages from those of earlier runs on the same devices.
     pub run: u32,
     pub load: WitnessLoad,
     pub timing: WitnessTiming,
-    /// Padded to this where the fields leave room.
+    /// Payloads are padded to this size, but never truncated.
     pub payload_bytes: usize,
-    /// Share of devices that speak MQTT 5; the others 3.1.1. 0..=1.
+    /// Fraction of devices that use MQTT 5, in 0..=1; the rest use 3.1.1.
     pub v5_share: f64,
     /// Whether MQTT 5 publishes carry a message id.
     pub message_ids: bool,
-    /// 1..=64. The generator shares the machine with what it measures.
+    /// 1..=64. The load generator runs on the same machine as the cluster.
     pub threads: usize,
-    /// Shards of the cluster, for gaps per shard; 0: not measured.
+    /// Shard count of the cluster, used to measure acknowledgement gaps per shard; 0 disables this.
     pub shards: u16,
-    /// Whether each acknowledgement is recorded. Without it the ledger holds only counts and gaps,
-    /// and no checker can judge it.
+    /// Whether to record each acknowledgement. If false, the ledger has only counts and gaps and cannot be checked.
     pub record: bool,
-    /// Acknowledgements recorded over all devices (16 bytes each); then devices stop publishing.
+    /// Maximum recorded acknowledgements across all devices (16 bytes each). Devices stop publishing at the limit.
     pub acks_max: usize,
     pub seed: u64,
 }
@@ -171,18 +169,18 @@ impl Default for FleetConfig {
 
 #[derive(Debug, thiserror::Error)]
 pub enum FleetError {
-    #[error("the fleet's {what} is {value}, allowed is {allowed}")]
+    #[error("invalid fleet {what} {value}; allowed: {allowed}")]
     OutOfRange {
         what: &'static str,
         value: String,
         allowed: &'static str,
     },
-    #[error("device names cannot begin with {prefix:?}: {source}")]
+    #[error("invalid device name prefix {prefix:?}: {source}")]
     Name {
         prefix: String,
         source: actors::id::InvalidDeviceId,
     },
-    #[error("a thread of the fleet could not start: {0}")]
+    #[error("failed to start fleet thread: {0}")]
     Thread(#[from] std::io::Error),
 }
 
@@ -201,10 +199,10 @@ pub struct WitnessFleet {
 }
 
 impl WitnessFleet {
-    /// Starts the threads; devices connect and hold until [`WitnessFleet::publish`].
+    /// Starts the threads. Devices connect, then wait for [`WitnessFleet::publish`].
     ///
     /// # Errors
-    /// A value is out of its range, or threads could not be started.
+    /// Fails if a value is out of range or a thread cannot be started.
     pub fn start(config: FleetConfig) -> Result<WitnessFleet, FleetError> {
         check(&config)?;
         let progress = Arc::new(WitnessProgress::new(config.shards));
@@ -228,7 +226,7 @@ impl WitnessFleet {
         self.devices
     }
 
-    /// Lets the devices publish.
+    /// Starts publishing.
     pub fn publish(&self) {
         self.phase.send_replace(WitnessPhase::Publish);
     }
@@ -255,11 +253,11 @@ impl WitnessFleet {
         self.progress.measurement.store(0, Ordering::Relaxed);
     }
 
-    /// Stops publishing, waits up to `drain` for what is outstanding, and returns the record.
-    /// Blocks; call it from a thread that may.
+    /// Stops publishing, waits up to `drain` for outstanding messages, and returns the report. Blocks the calling
+    /// thread.
     ///
     /// # Errors
-    /// A thread of the fleet failed; the record would be incomplete, so there is none.
+    /// Fails if a fleet thread failed, because the ledger would be incomplete.
     pub fn finish(mut self, drain: Duration) -> Result<FleetReport, FleetError> {
         self.phase.send_replace(WitnessPhase::Drain);
         let end = Instant::now() + drain;
@@ -327,7 +325,7 @@ fn check(config: &FleetConfig) -> Result<(), FleetError> {
         "0..=262,144 bytes",
     )?;
     range(
-        "share of MQTT 5",
+        "MQTT 5 fraction",
         (0.0..=1.0).contains(&config.v5_share),
         config.v5_share.to_string(),
         "0..=1",
@@ -343,7 +341,7 @@ fn name(config: &FleetConfig, number: usize) -> String {
     format!("{}-{number}", config.device_prefix)
 }
 
-/// One thread: every `threads`-th device, on a runtime of its own.
+/// Runs one worker thread with its own runtime, serving every `threads`-th device.
 fn run_worker(
     config: &FleetConfig,
     worker: usize,

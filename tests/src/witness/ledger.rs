@@ -1,8 +1,8 @@
-//! What each device saw: which messages were acknowledged, when, and with which receipt.
+//! Records, per device, which messages were acknowledged, when, and with which receipt. The checkers compare this
+//! ledger with the stored data.
 //!
-//! Memory: 16 bytes per acknowledged message and 12 per twin report, up to `acks_max` of the
-//! fleet (a device stops publishing when its share is full, so what is recorded stays complete);
-//! everything else is a few numbers per device. A ledger judges nothing: checkers do.
+//! Memory: 16 bytes per acknowledged message and 12 per twin report, up to the fleet's `acks_max`, plus a few counters
+//! per device. A device stops publishing at its limit, so the ledger stays complete.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub struct Ack {
     pub n: u32,
     /// Milliseconds since the fleet started.
     pub at_ms: u32,
-    /// Telemetry seq of the receipt; 0 when there was no receipt or it names no place.
+    /// Telemetry seq from the receipt; 0 if there was no receipt or it has no seq.
     pub seq: u32,
     /// Low 32 bits of the receipt's log index; 0 without a receipt.
     pub index: u32,
@@ -25,7 +25,7 @@ pub struct Ack {
 pub struct TwinAck {
     pub k: u32,
     pub at_ms: u32,
-    /// Version the answer named; 0 when the answer did not arrive (it is QoS 0 or the session moved).
+    /// Version from the response; 0 if no response arrived (it is QoS 0, or the session moved).
     pub version: u32,
 }
 
@@ -34,7 +34,7 @@ pub struct TwinAck {
 pub struct RejectedPublish {
     pub n: u32,
     pub code: u8,
-    /// Sent more than once, so an earlier send may have been stored all the same.
+    /// Sent more than once, so an earlier attempt may have been stored despite the rejection.
     pub resent: bool,
 }
 
@@ -47,16 +47,16 @@ pub struct DeviceLedger {
     pub sent: u32,
     pub acks: Vec<Ack>,
     pub refused: Vec<RejectedPublish>,
-    /// Sent, neither acknowledged nor refused when the fleet ended: stored or not, both are right.
+    /// Sent, but neither acknowledged nor rejected when the fleet stopped. These may or may not be stored.
     pub unknown: Vec<u32>,
     pub twin_acks: Vec<TwinAck>,
-    /// Twin reports sent and neither acknowledged nor refused.
+    /// Twin reports that were neither acknowledged nor rejected.
     pub twin_unknown: Vec<u32>,
     /// Connections after the first.
     pub reconnects: u32,
     /// PUBACKs that overtook that of an earlier publish of the same connection.
     pub acks_out_of_order: u32,
-    /// PUBACKs of what was not outstanding.
+    /// PUBACKs for packet ids that were not outstanding.
     pub acks_unexpected: u32,
 }
 
@@ -80,7 +80,7 @@ impl DeviceLedger {
     }
 }
 
-/// Everything a fleet saw, device by device.
+/// The ledgers of all devices in a fleet.
 #[derive(Clone, Debug, Default)]
 pub struct WitnessLedger {
     pub devices: Vec<DeviceLedger>,
@@ -117,7 +117,7 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    /// A receipt's place is kept; without one the place is 0, which claims nothing.
+    /// Seq and index come from the receipt; both are 0 without one.
     #[test]
     fn acks_keep_their_receipts() {
         let mut device = DeviceLedger::default();

@@ -1,7 +1,7 @@
-//! One connection of one device: its buffers, its deadlines, and how it ends.
+//! Buffers, timers and socket I/O for one device connection.
 //!
-//! Bytes only; which packets they hold is `protocol`'s, what they mean is `client`'s. The read
-//! buffer is the thread's, so an idle connection keeps almost nothing.
+//! This module handles only bytes: `protocol` decodes packets and `client` acts on them. The read buffer is shared per
+//! thread, so an idle connection uses little memory.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -58,26 +58,26 @@ pub(crate) enum WitnessConnectionError {
     Protocol(#[from] WitnessProtocolError),
     #[error("the server closed the connection")]
     Closed,
-    #[error("the server did not answer in time")]
+    #[error("timed out waiting for the server")]
     Silent,
     #[error("the server refused the connection with code {0}")]
     Refused(u8),
-    #[error("the server ended the connection with code {0}")]
+    #[error("the server disconnected with code {0}")]
     Disconnected(u8),
 }
 
-/// The present connection.
+/// State of the current connection.
 pub(crate) struct WitnessConnection {
     pub codec: WitnessCodec,
     pub input: BytesMut,
     pub out: BytesMut,
-    /// Telemetry publishes that may be outstanding.
+    /// Maximum outstanding telemetry publishes.
     pub window: usize,
-    /// Publishes of any kind that the server allows to be outstanding.
+    /// The server's limit on outstanding publishes of any kind.
     pub receive_maximum: usize,
-    /// Something was acknowledged on this connection.
+    /// At least one publish was acknowledged on this connection.
     pub made_progress: bool,
-    /// Since when an acknowledgement is awaited without progress.
+    /// Start of the current wait for an acknowledgement; reset on progress.
     pub waiting_since: Option<Instant>,
     pub last_write: Instant,
     pub ping_sent: Option<Instant>,
@@ -99,7 +99,7 @@ impl WitnessConnection {
     }
 }
 
-/// Writes what is pending and reads once; returns when something was read. Safe to cancel.
+/// Writes pending output and reads once; returns when data was read. Cancel-safe.
 pub(crate) async fn exchange(
     stream: &mut TcpStream,
     worker: &WitnessWorker,
@@ -127,7 +127,7 @@ pub(crate) async fn exchange(
     }
 }
 
-/// Best effort: a DISCONNECT that cannot be written is not missed.
+/// Flushes and shuts down the stream. Best effort: failing to write the DISCONNECT is harmless.
 pub(crate) async fn flush(stream: &mut TcpStream, out: &mut BytesMut) {
     use tokio::io::AsyncWriteExt;
     let writing = async {
@@ -135,6 +135,6 @@ pub(crate) async fn flush(stream: &mut TcpStream, out: &mut BytesMut) {
         stream.shutdown().await
     };
     if !matches!(timeout(Duration::from_secs(1), writing).await, Ok(Ok(()))) {
-        tracing::debug!("farewell not written");
+        tracing::debug!("failed to write DISCONNECT");
     }
 }

@@ -1,16 +1,14 @@
-//! A witness beside the simulator: a small fleet, its ledger, and a judge.
+//! An independent reference fleet with its own ledger and checker.
 //!
-//! `simulator` and `chaos` drive fleets, keep histories and audit them, and they are part of what
-//! is tested here. A fault test that rested on them would hold the product against itself: an audit
-//! that overlooks a loss and a shard that loses would pass together. So the tests that break
-//! clusters keep a fleet of their own. It is small and closed-loop, a task per device, remembers
-//! every acknowledgement in memory, reads everything back over HTTP, and compares. It names neither
-//! `simulator` nor `chaos` (`tests/tests/tidy.rs` sees to that), is held against Debian's mosquitto
-//! (`witness_broker.rs`) and against brokers that cheat (`witness_cheats.rs`), and is not a load
-//! tester: no open loop worth the name, no history that outlives it, no memory bound but its own.
+//! `simulator` and `chaos` also run fleets and audit their histories, but they are part of the product under test. If
+//! fault tests relied on them, an audit bug could hide a data loss. Fault tests therefore use this small closed-loop
+//! fleet: one task per device, every acknowledgement recorded in memory, and all data read back over HTTP and compared.
+//! It depends on neither `simulator` nor `chaos` (enforced by `tests/tests/tidy.rs`) and is validated against Debian's
+//! mosquitto (`witness_broker.rs`) and deliberately faulty brokers (`witness_cheats.rs`). It is not a load tester: it
+//! has only a rudimentary open loop, no persistent history, and only its own memory limit.
 //!
-//! It shares one thing with both: the library that reads and writes MQTT packets. A mistake in that would be
-//! in all three; clients that do not use it (paho, mosquitto, Azure's SDK) look for those.
+//! All three share the MQTT codec library. Clients that do not use it (paho, mosquitto, Azure's SDK) cover bugs in that
+//! library.
 
 pub mod checker;
 mod client;

@@ -1,14 +1,14 @@
-//! What a simulated device sends: JSON that names its device, run and number, padded to a size.
+//! Builds device payloads: JSON with the device, run and message number, padded to a given size.
 //!
-//! The bytes of a message are a function of (device, run, n, size), so that a resend needs no
-//! copy and a reader can tell whether what was stored is what was sent.
+//! A payload is a function of (device, run, n, size), so a resend needs no copy and the checker can verify stored
+//! content.
 
 use bytes::{BufMut, BytesMut};
 
-/// Smallest padding; a message is never cut to fit a smaller size.
+/// Bytes taken by an empty padding field. A message is never truncated to fit a smaller size.
 const PADDING_OVERHEAD: usize = r#","p":"""#.len();
 
-/// Appends message `n` of `device` in `run`, `size` bytes long where the fields leave room.
+/// Appends message `n` of `device` in `run`, padded to `size` bytes if the fields fit.
 pub fn telemetry(device: &str, run: u32, n: u32, size: usize, out: &mut BytesMut) {
     let start = out.len();
     out.put_slice(b"{\"d\":\"");
@@ -53,7 +53,7 @@ fn put_number(mut value: u32, out: &mut BytesMut) {
 mod tests {
     use super::*;
 
-    /// Any size gives valid JSON with its three names; a size with room is met to the byte.
+    /// Every size yields valid JSON with all three fields; a large enough size is matched exactly.
     #[test]
     fn payload_is_json_of_requested_size() {
         for (n, size) in [(1, 0), (42, 60), (u32::MAX, 256), (7, 4096)] {

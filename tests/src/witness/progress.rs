@@ -1,7 +1,6 @@
-//! Live counters of a running fleet, shared between its threads and whoever watches.
+//! Live counters of a running fleet, shared between its threads and the test.
 //!
-//! Counters only grow (except `connected`); a watcher takes differences. Nothing here is part of
-//! the record that is judged.
+//! All counters except `connected` are monotonic. The checkers do not use them.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -13,17 +12,17 @@ pub struct WitnessProgress {
     pub acknowledged: AtomicU64,
     pub twin_acknowledged: AtomicU64,
     pub refused: AtomicU64,
-    /// Messages that were due while the window was full, and so were never sent ([`super::Load::Shed`]).
+    /// Messages dropped because the window was full when they were due ([`super::WitnessLoad::Shed`]).
     pub dropped: AtomicU64,
     pub reconnects: AtomicU64,
-    /// CONNACKs that real devices take as final.
+    /// CONNACKs that real devices treat as permanent rejections.
     pub permanent_rejections: AtomicU64,
-    /// Latencies are recorded while not 0; another number starts an empty histogram.
+    /// Latencies are recorded while this is non-zero; changing the value resets the histogram.
     pub measurement: AtomicU32,
     shards: Vec<ShardAckGaps>,
 }
 
-/// When a shard last acknowledged anything, and its longest silence since `reset_gaps`. Unit: µs.
+/// Time of a shard's last acknowledgement and its longest gap since `reset_gaps`, in µs.
 #[derive(Default)]
 struct ShardAckGaps {
     last: AtomicU64,
@@ -65,17 +64,16 @@ impl WitnessProgress {
         }
     }
 
-    /// Starts measuring anew, from each shard's last acknowledgement.
+    /// Restarts gap measurement from each shard's last acknowledgement.
     pub fn reset_gaps(&self) {
         for clock in &self.shards {
             clock.longest.store(0, Ordering::Relaxed);
         }
     }
 
-    /// Per shard, the longest time without an acknowledgement, the present silence included.
-    /// Meaningful while every shard has devices that always wait for something (closed loop), or
-    /// down to the time between two of its messages.
-    /// `None`: no device of this fleet lives there.
+    /// Returns the longest time without an acknowledgement for each shard, including the current gap. Accurate under
+    /// closed-loop load; otherwise the resolution is the shard's message interval.
+    /// `None` means that the shard has no device of this fleet.
     pub fn shard_gaps(&self) -> Vec<Option<Duration>> {
         let now = micros(self.started.elapsed());
         let gap = |clock: &ShardAckGaps| {

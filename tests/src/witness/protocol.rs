@@ -1,7 +1,7 @@
-//! The client's side of MQTT 3.1.1 and 5 as one set of words: what to write, what was read.
+//! Client-side packet encoding and decoding, with one interface for MQTT 3.1.1 and 5.
 //!
-//! The simulator has a module like this one; the witness names nothing of the simulator, so it has its own. Knows
-//! packets, not devices: `session` knows which publishes are outstanding.
+//! The simulator has a similar module; the reference fleet keeps its own to stay independent. This module handles only
+//! packets: `session` tracks outstanding publishes.
 
 use std::num::NonZeroU16;
 
@@ -13,7 +13,7 @@ use rmqtt_codec::v5::QoS;
 use rmqtt_codec::{v3, v5};
 use tokio_util::codec::{Decoder, Encoder};
 
-/// Largest packet a device reads; a bigger one ends the connection. Unit: bytes.
+/// Maximum incoming packet size in bytes; a larger packet closes the connection.
 const PACKET_BYTES_MAX: u32 = 1 << 20;
 /// PUBACK user property that carries the receipt.
 const RECEIPT_PROPERTY: &str = "holdfast-receipt";
@@ -28,22 +28,22 @@ pub enum WitnessMqttVersion {
 
 #[derive(Debug, thiserror::Error)]
 pub enum WitnessProtocolError {
-    #[error("the server sent a packet that cannot be read: {0}")]
+    #[error("failed to decode packet from the server: {0}")]
     Unreadable(String),
-    #[error("a packet cannot be written: {0}")]
+    #[error("failed to encode packet: {0}")]
     Unwritable(String),
 }
 
-/// What a PUBACK says of a publish.
+/// Result of a publish according to its PUBACK.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PubackOutcome {
-    /// Durable; with the receipt when the server gave one that reads as one.
+    /// Durably stored, with the receipt if the server sent a valid one.
     Stored(Option<Receipt>),
-    /// MQTT 5 reason code from 0x80.
+    /// MQTT 5 reason code, 0x80 or higher.
     Refused(u8),
 }
 
-/// What the server sent, in the words of both versions.
+/// A packet from the server, independent of the protocol version.
 #[derive(Debug)]
 pub enum WitnessPacket {
     Connected {
@@ -72,7 +72,7 @@ pub enum WitnessPacket {
     Other,
 }
 
-/// One device's encoder and decoder; keeps a partly read packet between reads.
+/// One device's encoder and decoder; buffers partial packets between reads.
 pub enum WitnessCodec {
     V311(v3::Codec),
     V5(v5::Codec),
@@ -103,7 +103,7 @@ impl WitnessCodec {
     }
 
     /// # Errors
-    /// As for every writer here: the packet breaks a limit of the protocol; nothing usable was written.
+    /// Fails if the packet exceeds a protocol limit; the output is then unusable.
     pub fn connect(&mut self, params: &WitnessConnect<'_>, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         let three = || v3::Connect {
             protocol: Protocol(MQTT_LEVEL_311),
@@ -123,7 +123,7 @@ impl WitnessCodec {
     }
 
     /// # Errors
-    /// As [`Codec::connect`].
+    /// See [`WitnessCodec::connect`].
     pub fn publish(&mut self, message: WitnessPublish, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         let five = matches!(self, Self::V5(_));
         let properties = message.message_id.filter(|_| five).map(|id| v5::PublishProperties {
@@ -153,7 +153,7 @@ impl WitnessCodec {
     /// Subscribes to one filter with QoS 1.
     ///
     /// # Errors
-    /// As [`Codec::connect`].
+    /// See [`WitnessCodec::connect`].
     pub fn subscribe(
         &mut self,
         packet_id: NonZeroU16,
@@ -180,7 +180,7 @@ impl WitnessCodec {
     }
 
     /// # Errors
-    /// As [`Codec::connect`].
+    /// See [`WitnessCodec::connect`].
     pub fn acknowledge(&mut self, packet_id: NonZeroU16, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         let five = || {
             v5::Packet::PublishAck(v5::PublishAck {
@@ -192,13 +192,13 @@ impl WitnessCodec {
     }
 
     /// # Errors
-    /// As [`Codec::connect`].
+    /// See [`WitnessCodec::connect`].
     pub fn ping(&mut self, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         self.write(|| v3::Packet::PingRequest, || v5::Packet::PingRequest, out)
     }
 
     /// # Errors
-    /// As [`Codec::connect`].
+    /// See [`WitnessCodec::connect`].
     pub fn disconnect(&mut self, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         let five = || {
             v5::Packet::Disconnect(v5::Disconnect {
@@ -212,10 +212,10 @@ impl WitnessCodec {
         self.write(|| v3::Packet::Disconnect, five, out)
     }
 
-    /// Takes the next whole packet out of `input`; `None` when more bytes are needed.
+    /// Decodes the next complete packet from `input`; returns `None` if more bytes are needed.
     ///
     /// # Errors
-    /// The bytes are not MQTT of this version; the connection is of no further use.
+    /// Fails if the bytes are invalid for this MQTT version. The connection must then be closed.
     pub fn read(&mut self, input: &mut BytesMut) -> Result<Option<WitnessPacket>, WitnessProtocolError> {
         let decode_error = |e: rmqtt_codec::error::DecodeError| WitnessProtocolError::Unreadable(format!("{e:?}"));
         Ok(match self {
@@ -279,7 +279,7 @@ fn from_v5(packet: v5::Packet) -> WitnessPacket {
                 session_present: ack.session_present,
                 receive_maximum: ack.receive_max.get(),
             },
-            // Unavailable, busy, use another server, rate: come again. The rest is for ever.
+            // Unavailable, busy, quota, use another server and rate limit are retriable. All other codes are permanent.
             code => WitnessPacket::ConnectRefused {
                 code,
                 is_final: !matches!(code, 0x88 | 0x89 | 0x97 | 0x9c | 0x9f),

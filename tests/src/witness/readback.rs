@@ -1,8 +1,7 @@
-//! Reads everything a fleet stored back over the operator API and judges it.
+//! Reads a fleet's stored data through the operator API and checks it against the ledger.
 //!
-//! Any node answers for any device; a request that fails is tried at the next node until the
-//! deadline. A read that never succeeds is a failure of the harness, not a loss: what could not be
-//! read was not seen to be absent. Memory: one device's messages per reader.
+//! Any node serves any device, so a failed request is retried on the next node until the deadline. A read that never
+//! succeeds is a harness failure, not data loss. Each reader holds one device's messages in memory.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -13,24 +12,24 @@ use super::checker::{check_device, StoredMessage, StoredTwin, WitnessFindings};
 use super::ledger::WitnessLedger;
 use serde::Deserialize;
 
-/// Messages per page; the API allows no more.
+/// Messages per page; the API maximum.
 const PAGE: usize = 1000;
-/// Devices read at the same time.
+/// Number of devices read concurrently.
 const READERS: usize = 8;
-/// Pause before the next node is asked.
+/// Delay before retrying on the next node.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReadBackError {
-    #[error("{path} could not be read from any node within {waited:?}: {last}")]
+    #[error("failed to read {path} from any node within {waited:?}: {last}")]
     Deadline {
         path: String,
         waited: Duration,
         last: String,
     },
-    #[error("the HTTP client cannot be built: {0}")]
+    #[error("failed to build the HTTP client: {0}")]
     Client(reqwest::Error),
-    #[error("a reader ended early: {0}")]
+    #[error("reader task failed: {0}")]
     Reader(String),
 }
 
@@ -39,7 +38,7 @@ pub struct ReadBackConfig {
     /// HTTP listeners of the nodes; 1 or more.
     pub nodes: Vec<SocketAddr>,
     pub token: String,
-    /// For one request over all nodes and retries.
+    /// Deadline for one request, including all retries.
     pub request_deadline: Duration,
 }
 
@@ -56,10 +55,10 @@ struct ReadBackItem {
     body: serde_json::Value,
 }
 
-/// Reads each device of `ledger` back and returns all findings. `read` counts messages as they come.
+/// Reads back each device in `ledger` and returns the findings. `read` counts the messages read so far.
 ///
 /// # Errors
-/// Something could not be read at all; the findings would be incomplete, so there are none.
+/// Fails if any read fails permanently, because the findings would be incomplete.
 pub async fn read_back(
     from: ReadBackConfig,
     ledger: Arc<WitnessLedger>,
@@ -112,7 +111,7 @@ impl ReadBackClient {
         let mut after = 0u64;
         loop {
             let path = format!("/api/v1/devices/{device}/telemetry?after_seq={after}&limit={PAGE}");
-            // A device that never got through has no telemetry; that is for the checker to judge.
+            // A device that never connected has no telemetry; the checker decides whether that is a loss.
             let Some(page) = self.get::<ReadBackPage>(&path).await? else {
                 return Ok(stored);
             };
@@ -123,7 +122,7 @@ impl ReadBackClient {
                 body: item.body,
             }));
             match (page.next, last) {
-                // A page that does not advance would be read for ever.
+                // Stop if the page does not advance, to avoid an endless loop.
                 (Some(_), Some(last)) if last > after => after = last,
                 _ => return Ok(stored),
             }
@@ -135,8 +134,8 @@ impl ReadBackClient {
         let Some(twin) = self.get::<serde_json::Value>(&path).await? else {
             return Ok(None);
         };
-        // A device's answer may name the version of the section or of the whole twin, which is never
-        // smaller; the content is checked exactly, so the larger of the two is enough here.
+        // The response to a device may carry the section version or the twin version, which is never smaller. The
+        // content is checked exactly, so the larger of the two is sufficient here.
         let versions = ["/versions/reported", "/version"]
             .iter()
             .filter_map(|at| twin.pointer(at)?.as_u64());
@@ -147,7 +146,7 @@ impl ReadBackClient {
         }))
     }
 
-    /// `None`: a node answered 404.
+    /// Returns `None` on a 404 response.
     async fn get<T: serde::de::DeserializeOwned>(&mut self, path: &str) -> Result<Option<T>, ReadBackError> {
         let started = Instant::now();
         loop {
@@ -194,7 +193,7 @@ mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::net::{TcpListener, TcpStream};
 
-    /// A node with `stored` messages of every device but `ghost`; each third request gets a 503.
+    /// Starts a mock node with `stored` messages for every device except `ghost`. Every third request gets a 503.
     fn node(stored: u64) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
@@ -278,7 +277,7 @@ mod tests {
         }
     }
 
-    /// Everything is read over pages, past a node that is gone and answers that are refusals.
+    /// All pages are read despite an unreachable node and 503 responses.
     #[tokio::test]
     async fn read_back_retries_on_other_nodes() {
         let gone = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -293,15 +292,11 @@ mod tests {
             (findings.acknowledged, findings.stored, findings.devices),
             (2_503, 2_500, 2)
         );
-        assert_eq!(
-            findings.lost(),
-            3,
-            "only the device that nobody knows has lost something"
-        );
+        assert_eq!(findings.lost(), 3, "only the unknown device should have lost messages");
         assert_eq!(read.load(Ordering::Relaxed), 2_500);
     }
 
-    /// A message missing at the end is seen although the pages look complete.
+    /// A missing last message is detected although the pages look complete.
     #[tokio::test]
     async fn lost_tail_is_detected() {
         let fleet_ledger = Arc::new(WitnessLedger {
@@ -313,7 +308,7 @@ mod tests {
         assert_eq!(findings.lost(), 1);
     }
 
-    /// What cannot be read is not called lost.
+    /// A failed read is not reported as data loss.
     #[tokio::test]
     async fn unreadable_is_a_harness_failure() {
         let fleet_ledger = Arc::new(WitnessLedger {

@@ -1,8 +1,7 @@
-//! What one device has sent and not yet seen acknowledged, and how it is sent again.
+//! Tracks one device's unacknowledged publishes and resends them after a reconnect.
 //!
-//! No sockets and no clock: instants come in, bytes go out. A publish keeps its packet id, its
-//! number and its bytes until it is acknowledged or refused; after a reconnect all of them leave
-//! again, in the order they were first sent, marked DUP.
+//! This module does no I/O and reads no clock. A publish keeps its packet id, number and payload until it is
+//! acknowledged or rejected. Resends use the original order and set DUP.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU16;
@@ -14,10 +13,10 @@ use bytestring::ByteString;
 use super::payload;
 use super::protocol::{WitnessCodec, WitnessProtocolError, WitnessPublish};
 
-/// Publishes one device may have outstanding, whatever the server allows.
+/// Maximum outstanding publishes per device, regardless of the server's limit.
 pub const WINDOW_MAX: u16 = 1024;
 
-/// What a publish carries. The number is unique per device and kind, from 1.
+/// Content of a publish. Numbers start at 1 and are unique per device and kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PublishContent {
     Telemetry { n: u32 },
@@ -28,9 +27,9 @@ pub enum PublishContent {
 pub struct UnackedPublish {
     pub packet_id: NonZeroU16,
     pub content: PublishContent,
-    /// When it should have been sent; latency counts from here.
+    /// Scheduled send time; latency is measured from here.
     pub intended: Instant,
-    /// 1 for a publish sent once.
+    /// Number of send attempts.
     pub sends: u16,
 }
 
@@ -97,7 +96,7 @@ impl WitnessSession {
     /// Writes the next telemetry publish.
     ///
     /// # Errors
-    /// The packet cannot be written; the session stays as it was.
+    /// Fails if the packet cannot be encoded; the session is unchanged.
     pub fn publish_telemetry(
         &mut self,
         intended: Instant,
@@ -114,7 +113,7 @@ impl WitnessSession {
     /// Writes the next twin report and returns its number.
     ///
     /// # Errors
-    /// As [`WitnessSession::publish_telemetry`].
+    /// See [`WitnessSession::publish_telemetry`].
     pub fn publish_twin(
         &mut self,
         now: Instant,
@@ -127,7 +126,7 @@ impl WitnessSession {
         Ok(k)
     }
 
-    /// A packet id for a SUBSCRIBE, free at this moment.
+    /// Returns an unused packet id, for example for a SUBSCRIBE.
     pub fn packet_id(&mut self) -> NonZeroU16 {
         loop {
             let id = NonZeroU16::new(self.next_packet_id);
@@ -139,8 +138,8 @@ impl WitnessSession {
         }
     }
 
-    /// Takes out what `packet_id` stands for, and says whether it was the oldest.
-    /// `None`: the server acknowledged what is not outstanding.
+    /// Removes the publish with `packet_id` and returns it with a flag for whether it was the oldest.
+    /// Returns `None` if no such publish is outstanding.
     pub fn settle(&mut self, packet_id: NonZeroU16) -> Option<(UnackedPublish, bool)> {
         let at = self.outstanding.iter().position(|o| o.packet_id == packet_id)?;
         let settled = self.outstanding.remove(at)?;
@@ -150,10 +149,10 @@ impl WitnessSession {
         Some((settled, at == 0))
     }
 
-    /// Writes everything outstanding again, oldest first, with DUP set.
+    /// Resends all outstanding publishes, oldest first, with DUP set.
     ///
     /// # Errors
-    /// A packet cannot be written; the connection should be given up.
+    /// Fails if a packet cannot be encoded; the connection should then be closed.
     pub fn resend(&mut self, codec: &mut WitnessCodec, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         for at in 0..self.outstanding.len() {
             let message = self.outgoing(self.outstanding[at], true);
@@ -230,7 +229,7 @@ mod tests {
         publishes
     }
 
-    /// What was not acknowledged leaves again: same packet id, same bytes, same order, DUP set.
+    /// Resends keep the packet id, payload and order, and set DUP.
     #[test]
     fn unacknowledged_publishes_are_resent_in_order_as_duplicates() {
         let (mut session, mut codec, mut out) =
@@ -260,7 +259,7 @@ mod tests {
         assert!(session.outstanding().iter().all(|o| o.sends == 2));
     }
 
-    /// A packet id is not given out again while its publish is outstanding, and never 0.
+    /// A packet id is never 0 and is not reused while its publish is outstanding.
     #[test]
     fn outstanding_packet_ids_are_not_reused() {
         let (mut session, mut codec, mut out) = (session(), WitnessCodec::new(WitnessMqttVersion::V5), BytesMut::new());
@@ -272,7 +271,6 @@ mod tests {
         assert_eq!(session.packet_id().get(), 2);
     }
 
-    /// An acknowledgement of something that is not outstanding settles nothing.
     #[test]
     fn unexpected_ack_is_ignored() {
         let (mut session, mut codec, mut out) = (session(), WitnessCodec::new(WitnessMqttVersion::V5), BytesMut::new());

@@ -1,24 +1,24 @@
-//! What the witness says in the end: one word, and the facts that are broken.
+//! The reference checker's final verdict: pass, violated invariants, or harness failure.
 
 use super::checker::{WitnessFindings, WitnessInvariant, WitnessViolation};
 
 #[derive(Clone, Debug)]
 pub enum WitnessVerdict {
-    /// All facts held, and something was there to judge.
+    /// All invariants held and at least one message was acknowledged.
     Pass,
-    /// The product broke a promise.
+    /// The product violated an invariant.
     Violation { facts: Vec<String> },
-    /// The test itself failed; nothing is said about the product.
+    /// The harness failed, so the run is inconclusive.
     HarnessFailure { reason: String },
 }
 
 impl WitnessVerdict {
-    /// A record without a single acknowledgement proves nothing, so it is a harness failure.
+    /// A run without any acknowledgement proves nothing, so it is a harness failure.
     pub fn of(findings: &WitnessFindings) -> WitnessVerdict {
         if !findings.breaches.is_empty() {
             let fact = |(fact, breach): (&WitnessInvariant, &WitnessViolation)| {
                 format!(
-                    "{fact} broken {} times, e.g. {}",
+                    "{fact} violated {} times, e.g. {}",
                     breach.count,
                     breach.examples.join("; ")
                 )

@@ -1,11 +1,11 @@
-//! Promises that a busy machine can spoil: they get more than one chance.
+//! Retries timing-sensitive checks that can fail on a busy machine.
 
-/// A machine that is busy elsewhere spoils one attempt or two. A defect that shows only now and then can pass as
-/// well: look at what is printed as "not this time".
+/// Load on the machine can fail one or two attempts. An intermittent bug can also pass, so check the output for
+/// "attempt failed".
 const ATTEMPTS_MAX: usize = 3;
 
-/// Fails with all reasons unless one attempt succeeds. What must never happen, however busy the machine is, is
-/// asserted by the attempt itself.
+/// Panics with all failure reasons unless one attempt succeeds. The attempt itself must assert any invariant that holds
+/// regardless of load.
 #[track_caller]
 pub fn assert_with_retries(description: &str, mut attempt: impl FnMut() -> Result<(), String>) {
     let mut reasons = Vec::new();
@@ -13,10 +13,10 @@ pub fn assert_with_retries(description: &str, mut attempt: impl FnMut() -> Resul
         match attempt() {
             Ok(()) => return,
             Err(reason) => {
-                println!("{description}: not this time: {reason}");
+                println!("{description}: attempt failed: {reason}");
                 reasons.push(reason);
             }
         }
     }
-    panic!("{description}: in none of {ATTEMPTS_MAX} attempts: {reasons:#?}");
+    panic!("{description}: all {ATTEMPTS_MAX} attempts failed: {reasons:#?}");
 }
