@@ -1,8 +1,8 @@
-# Everything a newcomer, a continuous integration and a release need.
+# Build, test and release targets. Run `make help` for a list.
 #
-# Slow things live outside the checkout, so that a clean clone starts warm: the RocksDB archive, the
-# build directory and a Python environment are kept in HOLDFAST_CACHE (default ~/.cache/holdfast).
-# The program is built with the `release` profile; tests and lints use `quick`, which compiles much faster.
+# The RocksDB archive, the build directory and the Python environments are cached outside the checkout,
+# in HOLDFAST_CACHE (default ~/.cache/holdfast), so that a fresh clone can reuse them.
+# The binary is built with the `release` profile; tests and lints use `quick`, which compiles much faster.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -11,10 +11,10 @@ SHELL := /bin/bash
 HOLDFAST_CACHE ?= $(HOME)/.cache/holdfast
 export HOLDFAST_CACHE
 
-# RocksDB is built once per version and set of features (.ci/setup-build.sh) and linked from then on.
+# RocksDB is built once per version and feature set (.ci/setup-build.sh), then reused.
 ROCKSDB_VERSION := $(shell awk '/^name = "librocksdb-sys"$$/ { getline; gsub(/version = |"/, ""); print }' Cargo.lock)
 ROCKSDB_LIB_DIR ?= $(HOLDFAST_CACHE)/rocksdb/$(ROCKSDB_VERSION)-lz4
-# Tests and lints link a prebuilt RocksDB where the machine can install one (.ci/setup-rocksdb.sh).
+# Tests and lints link a prebuilt RocksDB if one can be installed (.ci/setup-rocksdb.sh).
 TEST_ROCKSDB_DIR := $(HOLDFAST_CACHE)/rocksdb/$(ROCKSDB_VERSION)-tests
 ROCKSDB_STATIC ?= 1
 CARGO_TARGET_DIR ?= $(HOLDFAST_CACHE)/target
@@ -29,7 +29,7 @@ TESTS := ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(RUNNER)
 
 .PHONY: help setup setup-build setup-rocksdb build planted package names docs demo check test soak chaos fuzz bench verify fmt clippy python node console console-check pictures
 
-help: ## show this
+help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
 
 setup-build: ## check Rust and the C++ build tools, and build RocksDB once
@@ -38,58 +38,58 @@ setup-build: ## check Rust and the C++ build tools, and build RocksDB once
 setup-rocksdb:
 	@.ci/setup-rocksdb.sh $(TEST_ROCKSDB_DIR)
 
-setup: setup-rocksdb ## install what the tests need (as root), or say what is missing
+setup: setup-rocksdb ## install the test dependencies (as root), or list the missing ones
 	@.ci/setup.sh $(SETUP_MODE)
 
-build: setup-build ## build the program into bin/holdfast
+build: setup-build ## build bin/holdfast
 	$(CARGO) build $(FLAGS) -p holdfast
 	@mkdir -p bin && cp -f $(CARGO_TARGET_DIR)/release/holdfast bin/holdfast.new && mv -f bin/holdfast.new bin/holdfast
 
-# In a directory of its own: one built with the feature must not be taken for the other.
-planted: setup-build ## build the program with planted bugs into bin/holdfast-planted, to try drills on
+# Uses a separate target directory, so that this build cannot be confused with a normal one.
+planted: setup-build ## build bin/holdfast-planted, with planted bugs that drills must detect
 	CARGO_TARGET_DIR=$(HOLDFAST_CACHE)/target-planted $(CARGO) build $(FLAGS) -p holdfast --features planted
 	@mkdir -p bin && cp -f $(HOLDFAST_CACHE)/target-planted/release/holdfast bin/holdfast-planted.new && mv -f bin/holdfast-planted.new bin/holdfast-planted
 
-package: build ## pack the program into dist/ for other machines: a tarball, a .deb, checksums
+package: build ## write a tarball, a .deb package and checksums to dist/
 	deploy/package.sh bin/holdfast dist
 
-names: setup ## add today's public names to the lists in tests/names/, which no release may fall behind
+names: setup ## add the current public names to the compatibility lists in tests/names/
 	HOLDFAST_BLESS=1 $(TESTS) --only tests::lasting_names
 
 docs: setup ## regenerate the CLI, configuration and metrics references in docs/reference/
 	HOLDFAST_BLESS=1 $(TESTS) --only node/cli
 
-demo: build ## three nodes, a fleet, a kill -9 in the middle, and a verdict
+demo: build ## run three nodes under load, kill one (kill -9) and verify the data
 	bin/holdfast demo
 
-check: fmt clippy setup ## while you work: format, lints, and the unit tests of what you changed
+check: fmt clippy setup ## check formatting and lints, and run the unit tests of changed crates
 	$(TESTS) --changed -- --lib
 
-test: setup ## run every test, each kind at least once
+test: setup ## run the test suite, without the long test matrices
 	$(TESTS)
 
-soak: build setup ## run the long matrices too, with the program as it ships: kills, power cuts, catch-up
+soak: build setup ## run all tests and the long matrices (crashes, power failures, catch-up) on the release build
 	HOLDFAST_SOAK=1 $(RUNNER) --shipped --program $(CURDIR)/bin/holdfast --ignored --lanes 1 --patience 14400
 
 DRILLS := $(notdir $(basename $(wildcard chaos/drills/*.toml)))
 
-chaos: build ## run every drill that ships, briefly; verdicts go to chaos-verdicts/
+chaos: build ## run a brief version of every built-in drill; write the results to chaos-verdicts/
 	@mkdir -p chaos-verdicts; failed=; for drill in $(DRILLS); do \
 	  out=$$(mktemp -d "chaos-verdicts/$$drill-XXXX"); echo "== $$drill ($$out)"; \
 	  bin/holdfast chaos run "$$drill" --brief --out "$$out" 2>"$$out/progress.log" | tail -n 1 \
 	    || failed="$$failed $$drill"; \
 	done; test -z "$$failed" || { echo "failed:$$failed"; exit 1; }
 
-fuzz: setup-build ## mangle what parsers of outside bytes are given, a minute each
+fuzz: setup-build ## fuzz the parsers of untrusted input, about a minute each
 	HOLDFAST_FUZZ_SECONDS=60 $(CARGO) test $(FLAGS) -p node-base --test fuzz_parsers -- --nocapture
 	PROPTEST_CASES=200000 $(CARGO) test $(FLAGS) -p node-mqtt --lib proto
 	PROPTEST_CASES=20000 $(CARGO) test $(FLAGS) -p cluster --lib transport::tests::bad_input
 
-bench: build ## measure, and print one table
+bench: build ## run the benchmark and print the results
 	bin/holdfast bench
 
 verify: SETUP_MODE := --complete
-verify: fmt clippy python node console-check test ## what a change must pass: format, lints, tests
+verify: fmt clippy python node console-check test ## run all checks required for a change: formatting, lints, tests
 
 fmt:
 	$(CARGO) fmt --all -- --check
@@ -100,17 +100,17 @@ clippy: setup-rocksdb
 node: setup
 	cd tests/node && NODE_PATH=$(HOLDFAST_CACHE)/node/node_modules $(HOLDFAST_CACHE)/node/node_modules/.bin/eslint .
 
-# The page is committed, so that nobody needs Node to build the program.
-console: setup ## build the console's page anew: console/dist/index.html
+# The console bundle is committed, so that building the binary does not require Node.js.
+console: setup ## rebuild the console bundle, console/dist/index.html
 	cd console && npm ci --ignore-scripts --no-audit --no-fund --silent && npm run --silent build
 
-pictures: build setup ## take the pictures of the documentation anew
+pictures: build setup ## regenerate the screenshots in the documentation
 	NODE_PATH=$(HOLDFAST_CACHE)/node/node_modules node tests/node/pictures.js $(CURDIR)/bin/holdfast docs/pictures
 
 console-check: setup
 	cd console && npm ci --ignore-scripts --no-audit --no-fund --silent && npm run --silent check
 	cd console && npm run --silent build -- --outDir $(HOLDFAST_CACHE)/console --emptyOutDir
-	cmp $(HOLDFAST_CACHE)/console/index.html console/dist/index.html || { echo 'the page is older than its sources: make console'; exit 1; }
+	cmp $(HOLDFAST_CACHE)/console/index.html console/dist/index.html || { echo 'console/dist/index.html is out of date; run make console'; exit 1; }
 
 python: setup
 	$(dir $(HOLDFAST_PYTHON))ruff check .ci examples tests/python

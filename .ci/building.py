@@ -1,4 +1,4 @@
-"""Builds the tests with cargo, again from nothing where only what an earlier build left is to blame."""
+"""Builds the tests with cargo, and retries with a clean build if stale artifacts caused a failure."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from pathlib import Path
 from jobs import Program
 
 ROOT = Path(__file__).resolve().parent.parent
-# Tests in a file of this name are one program with a module for each other file; modules run side by side.
+# A test file with this name is one binary with a module for each sibling file. The modules run in parallel.
 MERGED = "all"
 
 
-def our_packages(cargo: str) -> list[str]:
-    told = subprocess.run(
+def workspace_packages(cargo: str) -> list[str]:
+    metadata = subprocess.run(
         [cargo, "metadata", "--no-deps", "--format-version=1"], stdout=subprocess.PIPE, check=True, cwd=ROOT
     )
-    return [package["name"] for package in json.loads(told.stdout)["packages"]]
+    return [package["name"] for package in json.loads(metadata.stdout)["packages"]]
 
 
 def profile(is_shipped: bool) -> str:
@@ -27,17 +27,17 @@ def profile(is_shipped: bool) -> str:
 
 
 class BuildFailed(Exception):
-    """Says whether a line of the sources is to blame."""
+    """The build failed. `is_source_error` is true if the compiler reported an error at a source location."""
 
-    def __init__(self, is_of_sources: bool) -> None:
-        super().__init__("the tests cannot be built")
-        self.is_of_sources = is_of_sources
+    def __init__(self, is_source_error: bool) -> None:
+        super().__init__("failed to build the tests")
+        self.is_source_error = is_source_error
 
 
 def build(is_shipped: bool, more: list[str]) -> tuple[list[Program], Path | None]:
-    """Runs cargo; returns the test programs, and the product's if that was built too.
+    """Runs cargo. Returns the test binaries, and the holdfast binary if it was built too.
 
-    Always for the whole workspace: for fewer packages cargo would compile dependencies again, with fewer features.
+    Always builds the entire workspace: for a subset, cargo would recompile dependencies with fewer features.
     """
     cargo = os.environ.get("CARGO", "cargo")
     command = [cargo, "test", profile(is_shipped), "--locked", "--workspace", "--no-run", "--message-format=json"]
@@ -45,15 +45,15 @@ def build(is_shipped: bool, more: list[str]) -> tuple[list[Program], Path | None
     environment = os.environ if is_shipped else {**os.environ, "RUSTC_WORKSPACE_WRAPPER": str(ROOT / ".ci/rustc.sh")}
     programs: list[Program] = []
     product: Path | None = None
-    is_of_sources = False
+    is_source_error = False
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT, env=environment) as process:
         assert process.stdout is not None
         for line in process.stdout:
             message = json.loads(line)
             if message["reason"] == "compiler-message":
-                said = message["message"]
-                print(said["rendered"], end="", file=sys.stderr, flush=True)
-                is_of_sources |= said["level"] == "error" and bool(said["spans"])
+                diagnostic = message["message"]
+                print(diagnostic["rendered"], end="", file=sys.stderr, flush=True)
+                is_source_error |= diagnostic["level"] == "error" and bool(diagnostic["spans"])
             if message["reason"] != "compiler-artifact" or not message["executable"]:
                 continue
             target, path = message["target"], Path(message["executable"])
@@ -67,19 +67,19 @@ def build(is_shipped: bool, more: list[str]) -> tuple[list[Program], Path | None
             elif target["name"] == "holdfast":
                 product = path
     if process.returncode != 0:
-        raise BuildFailed(is_of_sources)
+        raise BuildFailed(is_source_error)
     return programs, product
 
 
 def build_surely(is_shipped: bool, more: list[str]) -> tuple[list[Program], Path | None]:
-    """A compiler that was killed can leave objects that no longer link: then our packages are built from nothing."""
+    """Builds the tests. A killed compiler can leave objects that fail to link; if so, cleans and rebuilds."""
     try:
         return build(is_shipped, more)
     except BuildFailed as failed:
-        if failed.is_of_sources:
+        if failed.is_source_error:
             raise
-    print("no line of the sources is to blame: building our packages from nothing", file=sys.stderr, flush=True)
+    print("the build failed without a source error; rebuilding the workspace packages", file=sys.stderr, flush=True)
     cargo = os.environ.get("CARGO", "cargo")
-    ours = [f"--package={package}" for package in our_packages(cargo)]
+    ours = [f"--package={package}" for package in workspace_packages(cargo)]
     subprocess.run([cargo, "clean", profile(is_shipped), "--locked", *ours], check=True, cwd=ROOT)
     return build(is_shipped, more)

@@ -1,4 +1,4 @@
-"""What `building.py` promises, tried with a cargo that fails as the real one does."""
+"""Tests `building.py` with a fake cargo that reproduces real build failures."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ class Building(unittest.TestCase):
     called: list[str]
 
     def build(self, spans: list[str]) -> str:
-        """With errors that point there until somebody cleans; returns how that was done."""
-        said = {"level": "error", "spans": spans, "rendered": ""}
-        message = json.dumps({"reason": "compiler-message", "message": said})
+        """Builds with a cargo that reports errors at `spans` until it is cleaned. Returns the clean command."""
+        diagnostic = {"level": "error", "spans": spans, "rendered": ""}
+        message = json.dumps({"reason": "compiler-message", "message": diagnostic})
         with tempfile.TemporaryDirectory() as name:
             directory = Path(name)
             cargo = directory / "cargo"
@@ -41,11 +41,11 @@ class Building(unittest.TestCase):
                 self.called = (directory / "called").read_text().split()
             return (directory / "cleaned").read_text().strip()
 
-    def test_objects_that_no_longer_link_are_built_from_nothing(self) -> None:
+    def test_link_failure_triggers_clean_rebuild(self) -> None:
         self.assertEqual(self.build([]), "clean --profile=release --locked --package=node")
         self.assertEqual(self.called, ["test", "metadata", "clean", "test"])
 
-    def test_an_error_of_the_sources_is_told_at_once(self) -> None:
+    def test_source_error_fails_without_retry(self) -> None:
         with self.assertRaises(BuildFailed):
             self.build(["node/src/main.rs"])
         self.assertEqual(self.called, ["test"])

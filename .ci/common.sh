@@ -1,4 +1,4 @@
-# Shared by the setup scripts. A script that calls install_packages defines missing_packages.
+# Shared by the setup scripts. A script that calls install_packages must define missing_packages.
 # shellcheck shell=bash
 
 cache=${HOLDFAST_CACHE:-$HOME/.cache/holdfast}
@@ -9,12 +9,12 @@ fail() { say "$@"; exit 1; }
 # The locked version of librocksdb-sys, such as 0.19.0+11.8.1: RocksDB's own version follows the plus sign.
 rocksdb_version() {
   awk '/^name = "librocksdb-sys"$/ { getline; gsub(/version = |"/, ""); print }' Cargo.lock | grep . ||
-    fail 'Cargo.lock names no librocksdb-sys'
+    fail 'librocksdb-sys is missing from Cargo.lock'
 }
 
 compiled_rocksdb_directory() { echo "${ROCKSDB_LIB_DIR:-$cache/rocksdb/$(rocksdb_version)-lz4}"; }
 
-# Installs what missing_packages prints, as root; otherwise prints the command and exits with 1.
+# As root, installs the packages that missing_packages prints. Otherwise prints the command and exits with code 1.
 install_packages() {
   local missing
   missing=$(missing_packages | tr '\n' ' ')
@@ -27,7 +27,7 @@ install_packages() {
   fi
   say "installing $missing"
   apt-get update -q
-  missing=$(missing_packages | tr '\n' ' ') # names may be known only now
+  missing=$(missing_packages | tr '\n' ' ') # the updated package lists may change the names
   # shellcheck disable=SC2086 # one word per package
   DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends $missing
   missing=$(missing_packages | tr '\n' ' ')

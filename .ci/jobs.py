@@ -1,4 +1,4 @@
-"""One job of `tests.py`: some tests of one program in one process, watched until it ends or hangs."""
+"""Runs one job of `tests.py`: tests from one binary in one process, monitored until it exits or hangs."""
 
 from __future__ import annotations
 
@@ -14,33 +14,33 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-# Set for everything that a job starts, so that it is found whatever became of its parents.
+# Environment variable inherited by every process that a job starts, so that orphans can be found.
 MARK = "TESTS_JOB"
 NUMBERS = itertools.count(1)
-# What Rust's test harness writes; that a test has been running for a minute it says once.
+# Output of Rust's test harness. It reports a slow test only once, after 60 seconds.
 ENDED = re.compile(r"test (\S+)(?: - should panic)? \.\.\. (ok|ignored|FAILED)(?:, (.*))?$")
-# What a test prints itself can tear the line of another's outcome; this line is whole.
+# A test's output can interleave with another test's result line. The summary line is always intact.
 ALL_PASSED = re.compile(r"test result: ok\. (\d+) passed; 0 failed; 0 ignored;")
 SLOW = re.compile(r"test (\S+) has been running for over 60 seconds$")
 SLOW_SECONDS = 60
-# For what ends by itself once its test has.
+# Time for child processes to exit after their test has finished.
 GRACE_SECONDS = 2
-# How a test says that this machine lets it test nothing.
+# Printed by a test that cannot run on this machine.
 NOT_TESTED = re.compile(r"not (?:tested|seen): ")
-# With one thread the harness does not tell of slow tests.
+# With one thread the harness does not report slow tests.
 THREADS = "2"
 
 
 @dataclass(frozen=True)
 class Program:
-    """A test program that cargo has built."""
+    """A test binary that cargo has built."""
 
     name: str
     path: Path
     package: Path
 
     def tests(self) -> list[str]:
-        """Names of all its tests, the ignored ones too."""
+        """Returns the names of all tests, including ignored ones."""
         command = [str(self.path), "--list", "--format", "terse"]
         listed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, cwd=self.package)
         return [line.removesuffix(": test") for line in listed.stdout.splitlines() if line.endswith(": test")]
@@ -56,7 +56,7 @@ class Job:
 
 
 class Running:
-    """A job from its start to its end."""
+    """The process and results of a running job."""
 
     def __init__(self, job: Job, environment: dict[str, str], patience: float, with_ignored: bool) -> None:
         self.job, self.patience = job, patience
@@ -68,10 +68,10 @@ class Running:
         self.rest_of_line = ""
         self.mark = f"{os.getpid()}-{next(NUMBERS)}"
         self.directory = tempfile.mkdtemp(prefix="hf-")
-        # Some tests are another user for a while.
+        # Some tests run commands as another user.
         os.chmod(self.directory, 0o755)
         output = Path(self.directory) / "output"
-        self.began = self.heard = time.monotonic()
+        self.began = self.last_output = time.monotonic()
         command = [str(job.program.path), "--exact", *job.tests, "--show-output", f"--test-threads={THREADS}"]
         with output.open("wb") as written:
             self.process = subprocess.Popen(
@@ -86,13 +86,13 @@ class Running:
         self.output = output.open(errors="replace")
 
     def has_ended(self) -> bool:
-        """Reads what is new; ends the job when one of its tests hangs."""
+        """Reads new output and returns whether the job has finished. Stops the job if a test hangs."""
         has_ended = self.process.poll() is not None
         self.read()
         now = time.monotonic()
         self.hung = [test for test, since in self.slow.items() if now - since > self.patience - SLOW_SECONDS]
-        if now - self.heard > 2 * self.patience and not self.hung:
-            self.hung = self.missing()  # it says nothing at all
+        if now - self.last_output > 2 * self.patience and not self.hung:
+            self.hung = self.missing()  # no output at all
         if has_ended or self.hung:
             self.end()
             return True
@@ -102,7 +102,7 @@ class Running:
         lines = (self.rest_of_line + self.output.read()).split("\n")
         self.rest_of_line = lines.pop()
         for line in lines:
-            self.heard = time.monotonic()
+            self.last_output = time.monotonic()
             if ended := ENDED.search(line):
                 test, outcome, why = ended.groups()
                 self.outcomes[test] = outcome
@@ -118,7 +118,7 @@ class Running:
             self.lines.append(line)
 
     def end(self) -> None:
-        """Ends whatever the job has left running or mounted, and its files unless HOLDFAST_KEEP is set."""
+        """Kills leftover processes, unmounts leftover mounts, and deletes the files unless HOLDFAST_KEEP is set."""
         self.seconds = time.monotonic() - self.began
         left, patience = 0, time.monotonic() + GRACE_SECONDS
         while self.process.poll() is not None and list(marked(self.mark)) and time.monotonic() < patience:
@@ -130,7 +130,7 @@ class Running:
             time.sleep(0.02)
         self.process.wait()
         if left and not self.hung:
-            self.remarks.append(f"{self.job.name}: left {left} processes running, which were ended")
+            self.remarks.append(f"{self.job.name}: left {left} processes running, which were killed")
         unmount_below(self.directory)
         self.output.close()
         if "HOLDFAST_KEEP" not in os.environ:
@@ -140,32 +140,32 @@ class Running:
         return [test for test in self.job.tests if test not in self.outcomes]
 
     def problems(self) -> list[str]:
-        """What did not go well, a line each."""
+        """Returns one line per failure."""
         program = self.job.program.name
         failed = [f"{program} {test}" for test, outcome in self.outcomes.items() if outcome == "FAILED"]
         if self.hung:
-            return failed + [f"{program} {test}: hangs, ended after {self.seconds:.0f} s" for test in self.hung]
+            return failed + [f"{program} {test}: timed out, killed after {self.seconds:.0f} s" for test in self.hung]
         if missing := self.missing():
-            failed.append(f"{program}: ended with {self.process.returncode} before {' '.join(missing)}")
+            failed.append(f"{program}: exited with code {self.process.returncode} before {' '.join(missing)}")
         elif self.process.returncode != 0 and not failed:
-            failed.append(f"{program}: ended with {self.process.returncode}")
+            failed.append(f"{program}: exited with code {self.process.returncode}")
         return failed
 
     def rest(self) -> Job | None:
-        """What a hanging test has kept from its turn."""
+        """Returns a job with the tests that did not finish because another test hung."""
         tests = tuple(test for test in self.missing() if test not in self.hung) if self.hung else ()
         return Job(self.job.name, self.job.program, tests) if tests else None
 
 
 def marked(mark: str) -> Iterator[int]:
-    """Processes with the mark in their environment."""
+    """Yields the PIDs of processes that have the mark in their environment."""
     wanted = f"{MARK}={mark}".encode()
     for entry in Path("/proc").glob("[0-9]*"):
         try:
             if wanted in (entry / "environ").read_bytes().split(b"\0"):
                 yield int(entry.name)
         except OSError:
-            continue  # it has ended
+            continue  # the process has exited
 
 
 def kill(pid: int) -> None:

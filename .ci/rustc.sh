@@ -1,6 +1,6 @@
 #!/bin/sh
-# Compiles test programs without optimization. A Cargo profile cannot tell a library from its unit tests, which are a
-# second compilation of the whole crate and run for seconds. `actors` is the exception: it tests its use of the stack.
+# Compiles test binaries without optimization. A Cargo profile cannot distinguish a library from its unit tests, which
+# compile the entire crate again and run for only seconds. `actors` is exempt because it tests its stack usage.
 case "${CARGO_PKG_NAME:-} $* " in
   "actors "*) exec "$@" ;;
   *" --test "*) exec "$@" -C opt-level=0 -C debug-assertions=off ;;

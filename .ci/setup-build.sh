@@ -18,14 +18,14 @@ check_rust() {
   fi
 }
 
-# bindgen loads libclang while librocksdb-sys is compiled, also when RocksDB itself is not; the
-# headers come with the -dev package only.
+# bindgen loads libclang when librocksdb-sys is built, even if RocksDB itself is prebuilt. Only the
+# -dev package includes the headers.
 has_libclang() {
   any_file "${LIBCLANG_PATH:-/nowhere}"'/libclang*.so*' '/usr/lib/llvm-*/lib/libclang*.so*' '/usr/lib/*/libclang*.so*' &&
     any_file '/usr/lib/llvm-*/lib/clang/*/include/stddef.h' '/usr/lib/clang/*/include/stddef.h'
 }
 
-# Whether any of the patterns names a file.
+# Succeeds if any of the patterns matches a file.
 any_file() {
   local pattern
   for pattern in "$@"; do
@@ -50,7 +50,7 @@ libclang_package() {
   fi
 }
 
-# 27 minutes of CPU time in C++, once per version: the archive is kept, the build directory is not.
+# Takes 27 minutes of CPU time, once per version. The archive is cached and the build directory is deleted.
 build_rocksdb() {
   local version library
   version=$(rocksdb_version)
@@ -58,18 +58,18 @@ build_rocksdb() {
   [ ! -s "$library/librocksdb.a" ] || return 0
   say "building RocksDB $version once, into $library (about 15 minutes on two cores)"
   mkdir -p "$library"
-  # A second setup at the same time waits here and then finds the archive.
+  # A concurrent setup waits here and then finds the archive.
   exec 9>"$library/.lock"
   flock 9
   if [ ! -s "$library/librocksdb.a" ]; then
     local build=$cache/rocksdb-build
     local flags=${CXXFLAGS:-}
-    # Without these RocksDB counts checksums in software; every x86 server has them since 2011.
+    # Without these flags RocksDB computes checksums in software. All x86 servers since 2011 support them.
     if [ "$(uname -m)" = x86_64 ]; then flags="$flags -msse4.2 -mpclmul"; fi
-    # Line tables make the archive thirty times as large and take half as long again to compile.
+    # Line tables make the archive 30 times larger and the build 50% slower.
     env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC CARGO_PROFILE_RELEASE_DEBUG=false CXXFLAGS="$flags" \
       cargo build --release --locked -p librocksdb-sys --target-dir "$build"
-    # Renamed into place: an interrupted copy is never taken for the archive.
+    # Rename atomically, so that an interrupted copy is never used as the archive.
     cp "$build"/release/build/librocksdb-sys-*/out/librocksdb.a "$library/librocksdb.a.new"
     mv "$library/librocksdb.a.new" "$library/librocksdb.a"
     rm -rf "$build"
@@ -77,9 +77,9 @@ build_rocksdb() {
   exec 9>&-
 }
 
-# Cargo takes what another checkout has built in the same directory for this one's wherever its files
-# look older, with the other's paths in it. So a directory belongs to one checkout at a time; what
-# comes from elsewhere stays built.
+# Cargo reuses artifacts that another checkout built in the same target directory if the source files look
+# older, and those artifacts contain the other checkout's paths. A target directory therefore belongs to one
+# checkout at a time. Compiled dependencies are retained when the owner changes.
 claim_build_directories() {
   local build owner profile
   for build in "${CARGO_TARGET_DIR:-$PWD/target}" "$cache/target-planted"; do
@@ -87,7 +87,7 @@ claim_build_directories() {
     [ "$(cat "$owner" 2>/dev/null)" != "$PWD" ] || continue
     for profile in release quick; do
       [ -d "$build/$profile" ] || continue
-      say "removing what another checkout has built in $build/$profile"
+      say "removing another checkout's artifacts from $build/$profile"
       CARGO_TARGET_DIR=$build cargo clean --quiet --profile "$profile" --workspace
     done
     mkdir -p "$build"

@@ -3,20 +3,20 @@
 #
 #   .ci/setup-rocksdb.sh DIRECTORY
 #
-# It is conda-forge's build of the locked version, which saves compiling RocksDB. Where that cannot be installed, it is
-# the archive that setup-build.sh compiles. The program that ships always links the compiled one.
+# Uses conda-forge's build of the locked version, which avoids compiling RocksDB. If that cannot be installed, falls back
+# to the archive that setup-build.sh compiles. The shipped binary always links the compiled archive.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/common.sh
 
 directory=${1:?usage: .ci/setup-rocksdb.sh DIRECTORY}
 
-# assemble_prebuilt WORK: leaves static archives in WORK/lib, so that test programs need no library from the cache.
+# assemble_prebuilt WORK: writes static archives to WORK/lib, so that test binaries need no library from the cache.
 assemble_prebuilt() (
   version=$(rocksdb_version) && cd "$1" && mkdir lib || exit
   micromamba create --yes --quiet --prefix "$1/conda" --channel conda-forge \
     "rocksdb=${version#*+}=*default" libstdcxx-devel_linux-64 >/dev/null || exit
-  # That build calls three codecs which librocksdb-sys does not link.
+  # That build uses three compression libraries that librocksdb-sys does not link.
   codecs=(libsnappy-dev libzstd-dev zlib1g-dev)
   apt-get download -q "${codecs[@]}" >/dev/null 2>&1 ||
     { apt-get update -q && apt-get download -q "${codecs[@]}"; } >/dev/null 2>&1 || exit

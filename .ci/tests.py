@@ -1,8 +1,8 @@
-"""Builds the tests with cargo and runs their programs side by side.
+"""Builds the tests with cargo and runs the test binaries in parallel.
 
-What runs is what cargo has built: nothing is listed here, so that a new package or file needs no change.
-Tests wait more than they compute, therefore more run at once than there are processors, the longest first.
-A test that hangs is ended and named, and whatever was not tested is said.
+The tests are discovered from cargo's output, so a new package or file needs no change here.
+Tests mostly wait, so more jobs run concurrently than there are CPUs, longest first.
+A test that hangs is killed and reported. Skipped tests are listed in the summary.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from pathlib import Path
 from building import MERGED, BuildFailed, build_surely
 from jobs import Job, Program, Running
 
-# Each lane has some for itself, below those the kernel takes for outgoing connections.
+# Each worker (lane) gets its own slice of this range, which is below the kernel's ephemeral ports.
 PORTS = range(20_000, 32_000)
 
 
-# Jobs by the names that are printed. These compare figures that others would spoil, or need the whole machine for a
-# browser: nothing else runs meanwhile.
+# Jobs that run exclusively, by their printed names. They measure performance, which concurrent tests would distort, or
+# need the entire machine for a browser.
 ALONE = (
     "tests::client_console",
     "tests::operator_limits",
     "tests::fault_overload::connect_storm_does_not_affect_connected_devices",
     "tests::fault_overload::overload_preserves_goodput_leaders_and_memory_limit",
 )
-# In these each test has a cluster of its own, and gets a process of its own. Whoever shares a cluster stays together.
+# Each test in these modules has its own cluster and runs in its own process. Tests that share a cluster share a process.
 APART = ("tests::chaos_*", "tests::fault_*", "tests::operator_restore", "tests::sim_cluster", "tests::sim_kinds")
 
 
@@ -42,13 +42,13 @@ def is_one_of(patterns: tuple[str, ...], name: str) -> bool:
 
 
 class Memory:
-    """How long each job took, and which programs have passed as they are now."""
+    """Cache of job durations, and of the binaries that have passed since they were last built."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        kept = json.loads(path.read_text()) if path.is_file() else {}
-        self.seconds: dict[str, float] = kept.get("seconds", {})
-        self.passed: dict[str, int] = kept.get("passed", {})
+        stored = json.loads(path.read_text()) if path.is_file() else {}
+        self.seconds: dict[str, float] = stored.get("seconds", {})
+        self.passed: dict[str, int] = stored.get("passed", {})
 
     def has_passed(self, program: Program) -> bool:
         return self.passed.get(str(program.path)) == program.path.stat().st_mtime_ns
@@ -64,7 +64,7 @@ class Memory:
 
 
 def jobs_of(program: Program) -> Iterator[Job]:
-    """One for a program, for each module of a merged one, or for each test that runs apart."""
+    """Yields one job per binary, per module of a merged binary, or per test that matches APART."""
     groups: dict[str, list[str]] = {}
     for test in program.tests():
         name, rest = program.name, test
@@ -79,7 +79,7 @@ def jobs_of(program: Program) -> Iterator[Job]:
 
 
 class Course:
-    """Runs jobs side by side, and tells what comes of them."""
+    """Runs jobs in parallel and reports their results."""
 
     def __init__(self, options: argparse.Namespace, memory: Memory, environment: dict[str, str]) -> None:
         self.options, self.memory, self.environment = options, memory, environment
@@ -90,7 +90,7 @@ class Course:
         self.seconds = 0.0
 
     def run(self, waiting: list[Job], lanes: int) -> None:
-        """The longest first; what was never run could be the longest."""
+        """Runs the longest jobs first. A job without a recorded duration counts as the longest."""
         waiting.sort(key=lambda job: self.memory.seconds.get(job.name, float("inf")))
         running: dict[int, Running] = {}
         options, size = self.options, len(PORTS) // lanes
@@ -137,19 +137,19 @@ class Course:
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--lanes", type=int, default=2 * (os.cpu_count() or 1), help="how many run at once")
-    parser.add_argument("--patience", type=float, default=600, help="seconds after which a test hangs")
-    parser.add_argument("--changed", action="store_true", help="only programs that have not passed as they are")
-    parser.add_argument("--ignored", action="store_true", help="the ignored tests, too")
-    parser.add_argument("--only", default="*", help="a pattern of names, such as 'tests::client_*'")
-    parser.add_argument("--program", help="the program to try, and not the one that is built with the tests")
-    parser.add_argument("--shipped", action="store_true", help="compile our own packages as they ship")
-    parser.add_argument("cargo", nargs="*", metavar="CARGO", help="more for cargo, such as -- --lib")
+    parser.add_argument("--lanes", type=int, default=2 * (os.cpu_count() or 1), help="number of parallel jobs")
+    parser.add_argument("--patience", type=float, default=600, help="timeout per test, in seconds")
+    parser.add_argument("--changed", action="store_true", help="skip unchanged binaries that have passed")
+    parser.add_argument("--ignored", action="store_true", help="also run ignored tests")
+    parser.add_argument("--only", default="*", help="job name pattern, such as 'tests::client_*'")
+    parser.add_argument("--program", help="holdfast binary to test instead of the one built with the tests")
+    parser.add_argument("--shipped", action="store_true", help="build with the release profile")
+    parser.add_argument("cargo", nargs="*", metavar="CARGO", help="extra cargo arguments, such as -- --lib")
     return parser.parse_args()
 
 
 def main() -> int:
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by somebody else"))  # jobs end with it
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated by SIGTERM"))  # also stops the jobs
     options, began = arguments(), time.monotonic()
     memory = Memory(Path(os.environ.get("HOLDFAST_CACHE", Path.home() / ".cache/holdfast")) / "tests.json")
     try:
@@ -157,7 +157,7 @@ def main() -> int:
     except BuildFailed as failed:
         sys.exit(str(failed))
     built = time.monotonic()
-    # Tests of macros are linked with the compiler's own libraries.
+    # Tests of procedural macros link against the compiler's own libraries.
     libraries = subprocess.run(["rustc", "--print", "target-libdir"], stdout=subprocess.PIPE, text=True, check=True)
     os.environ["LD_LIBRARY_PATH"] = libraries.stdout.strip()
     if options.changed:
@@ -168,7 +168,7 @@ def main() -> int:
     is_whole = options.only == "*" and not options.changed
     for pattern in ALONE + APART if is_whole else ():
         if not any(fnmatchcase(job.name, f"{pattern}*") for job in jobs):
-            sys.exit(f".ci/tests.py names {pattern}, which is not there")
+            sys.exit(f".ci/tests.py lists {pattern}, which matches no test")
     alone = [job for job in jobs if is_one_of(ALONE, job.name)]
     tried = options.program or product
     environment = {"HOLDFAST_BIN": str(tried)} if tried else {}

@@ -1,9 +1,9 @@
-/* Gives one process a wrong time of day, from its first moment on.
+/* Offsets the wall clock of one process from the moment it starts.
  *
- * Preloaded into `holdfast node`. The node called as the directory of its configuration (`node-2`) has a
- * file of that name in HOLDFAST_DRILL_CLOCKS with one number, shared with the drill: by how many
- * milliseconds its clock is off. The monotonic clock is the machine's. Programs other than
- * `holdfast node --config FILE` are left alone.
+ * Preloaded into `holdfast node`. Each node has a file in HOLDFAST_DRILL_CLOCKS, named after its
+ * configuration directory (`node-2`) and shared with the drill. The file holds one number: the clock
+ * offset in milliseconds. The monotonic clock is not changed. Processes other than
+ * `holdfast node --config FILE` are not affected.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -1,21 +1,21 @@
-/* Remembers what a node has made durable, so that a test can cut the power.
+/* Tracks the data that a node has made durable, so that a test can simulate a power failure.
  *
- * Preloaded into `holdfast node`. Keeps, outside the data directory, a mirror that holds exactly
- * what the node has fsynced: contents are copied when fsync or fdatasync of the file has returned,
- * names when fsync of their directory has. Everything else (written, created, renamed, removed and
- * not synced) is not in the mirror, and is gone or back again when the test replaces the data
- * directory by it. The mirror lives in the page cache, which survives kill -9.
+ * Preloaded into `holdfast node`. Maintains a mirror outside the data directory with exactly the data
+ * that the node has synced. File contents are copied when fsync or fdatasync of the file returns, and
+ * directory entries when fsync of the directory returns. Unsynced writes, creations, renames and
+ * deletions are not mirrored, so they are reverted when the test replaces the data directory with the
+ * mirror. The mirror itself is in the page cache, which survives kill -9.
  *
- * The root is the node's own directory (where node.toml lies); of it only the entry "data" counts.
+ * Within the node's directory (which contains node.toml), only the entry "data" is mirrored.
  *
- *   MIRROR/map            lines "inode object": which object stands for which inode, last one wins
+ *   MIRROR/map            lines "inode object" that map inodes to objects; the last line wins
  *   MIRROR/objects/N      durable content of a file
- *   MIRROR/dirs/N         durable entries of a directory, lines "f|d object name"
- *   MIRROR/control        a page shared with the test: counters, and the order to hold every sync
+ *   MIRROR/dirs/N         durable entries of a directory, as lines "f|d object name"
+ *   MIRROR/control        a page shared with the test: counters, and flags that block or fake syncs
  *
- * A file that was first opened by an earlier process is copied whole at its first sync. Writes
- * through a shared mapping cannot be seen; one that is made is counted as a problem, and the test
- * fails. Programs other than `holdfast node --config FILE` are left alone.
+ * A file created by an earlier process is copied in full at its first sync. Writes through a shared
+ * mapping cannot be intercepted, so a writable shared mapping counts as a problem and fails the test.
+ * Processes other than `holdfast node --config FILE` are not affected.
  */
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -41,17 +41,17 @@
 #define BUCKETS 4096
 #define RANGES_MAX 512
 
-/* Shared with the test; the order is part of the agreement. */
+/* Shared with the test; the test depends on the field order. */
 struct control {
-    _Atomic uint64_t writes;       /* seen in the data directory */
-    _Atomic uint64_t file_syncs;   /* that returned to the program */
+    _Atomic uint64_t writes;       /* writes in the data directory */
+    _Atomic uint64_t file_syncs;   /* completed file syncs */
     _Atomic uint64_t dir_syncs;
     _Atomic uint64_t bytes;        /* copied into the mirror */
-    _Atomic uint64_t problems;     /* things this shim cannot follow */
-    _Atomic uint64_t hold;         /* set by the test: no sync begins while it is 1 */
-    _Atomic uint64_t held;         /* syncs that began to wait */
-    _Atomic uint64_t lie;          /* set by a drill: syncs return at once and do nothing */
-    _Atomic uint64_t lies;         /* syncs that did so */
+    _Atomic uint64_t problems;     /* operations that this shim cannot track */
+    _Atomic uint64_t hold;         /* set by the test: syncs block while it is 1 */
+    _Atomic uint64_t held;         /* syncs that were blocked */
+    _Atomic uint64_t lie;          /* set by a drill: syncs succeed without persisting anything */
+    _Atomic uint64_t lies;         /* syncs that were faked */
 };
 
 struct range { off_t from, to; };
@@ -59,7 +59,7 @@ struct range { off_t from, to; };
 struct inode {
     ino_t ino;
     uint64_t object;
-    int whole;                     /* all of it may differ from the mirror */
+    int whole;                     /* the entire file may differ from the mirror */
     int truncated;                 /* the mirror may be longer */
     struct range *ranges;          /* written since the last sync */
     int count;
@@ -82,7 +82,7 @@ static _Atomic unsigned char tracked[FDS_MAX];
     static __typeof__(&name) real; \
     if (!real) real = (__typeof__(&name))dlsym(RTLD_NEXT, #name)
 
-/* ---- the shim's own calls go to the kernel, past the functions below ---- */
+/* ---- raw system calls, which bypass the wrappers below ---- */
 
 static int sys_open(const char *path, int flags) { return (int)syscall(SYS_openat, AT_FDCWD, path, flags | O_CLOEXEC, 0644); }
 static void sys_close(int fd) { syscall(SYS_close, fd); }
@@ -109,7 +109,7 @@ static void problem(const char *what, const char *path) {
     errno = saved;
 }
 
-/* ---- inodes and objects (call with the lock) ---- */
+/* ---- inodes and objects (call with the lock held) ---- */
 
 static struct inode *find(ino_t ino) {
     struct inode *at = buckets[ino % BUCKETS];
@@ -132,7 +132,7 @@ static struct inode *assign(ino_t ino, uint64_t object) {
     return at;
 }
 
-/* A new file or directory: inode numbers are used again, objects are not. */
+/* Registers a new file or directory. Inode numbers are reused; object numbers are not. */
 static struct inode *fresh(ino_t ino) {
     char line[64];
     struct inode *at = assign(ino, next_object++);
@@ -158,14 +158,14 @@ static void copy_range(int from, int to, off_t at, off_t end) {
         size_t want = (size_t)(end - at) < sizeof buffer ? (size_t)(end - at) : sizeof buffer;
         ssize_t n = syscall(SYS_pread64, from, buffer, want, at);
         if (n < 0 && errno == EINTR) continue;
-        if (n <= 0) return; /* shorter by now: what is not there cannot be durable */
+        if (n <= 0) return; /* the file has shrunk; nothing more to copy */
         if (syscall(SYS_pwrite64, to, buffer, (size_t)n, at) != n) { problem("mirror is full", NULL); return; }
         atomic_fetch_add(&control->bytes, (uint64_t)n);
         at += n;
     }
 }
 
-/* The content of an open file became durable. */
+/* Copies the synced content of an open file to the mirror. */
 static void mirror_file(int fd, const struct stat *st) {
     char path[PATH_MAX + 64], self[64];
     struct range *ranges = NULL;
@@ -195,7 +195,7 @@ static void mirror_file(int fd, const struct stat *st) {
     pthread_mutex_unlock(&at->syncing);
 }
 
-/* The names in a directory became durable. `only`: of the root's parent just this entry counts. */
+/* Copies the entries of a synced directory to the mirror. `only` selects a single entry of the root's parent. */
 static void mirror_dir(const char *dir, uint64_t object, const char *only) {
     char path[PATH_MAX + 64], new[PATH_MAX + 96], entry[PATH_MAX + 512], line[600];
     object_path(path, "dirs", object);
@@ -210,7 +210,7 @@ static void mirror_dir(const char *dir, uint64_t object, const char *only) {
             struct stat st;
             if (!strcmp(found->d_name, ".") || !strcmp(found->d_name, "..") || (only && strcmp(found->d_name, only))) continue;
             snprintf(entry, sizeof entry, "%s/%s", dir, found->d_name);
-            if (lstat(entry, &st)) continue; /* removed meanwhile */
+            if (lstat(entry, &st)) continue; /* removed concurrently */
             pthread_mutex_lock(&lock);
             uint64_t of = known(st.st_ino)->object;
             pthread_mutex_unlock(&lock);
@@ -223,13 +223,13 @@ static void mirror_dir(const char *dir, uint64_t object, const char *only) {
     if (syscall(SYS_renameat, AT_FDCWD, new, AT_FDCWD, path)) problem("rename", path);
 }
 
-/* ---- which paths count ---- */
+/* ---- tracked paths ---- */
 
 static int below(const char *path) {
     return !strncmp(path, root, root_len) && (path[root_len] == 0 || path[root_len] == '/');
 }
 
-/* Where `path` leads, resolved just enough: 2 the root's parent, 1 below the root, 0 elsewhere. */
+/* Makes `path` absolute and classifies it: 2 for the root's parent, 1 for the root or below, 0 otherwise. */
 static int place(int dirfd, const char *path, char *out) {
     if (!active || !path) return 0;
     if (path[0] == '/') {
@@ -301,7 +301,7 @@ static void wrote(int fd, off_t from, off_t to) {
     errno = saved;
 }
 
-/* A write at the file's position, which has moved on by n. */
+/* Records a write at the current file position, which has advanced by n. */
 static void wrote_here(int fd, ssize_t n) {
     if (n <= 0 || !is_tracked(fd)) return;
     off_t end = lseek(fd, 0, SEEK_CUR);
@@ -345,7 +345,7 @@ static void wait_while_held(void) {
     }
 }
 
-/* What was written stays marked, so that the next honest sync makes it durable. */
+/* A faked sync leaves the written ranges dirty, so that the next real sync makes them durable. */
 static int lied(void) {
     if (!atomic_load(&control->lie)) return 0;
     atomic_fetch_add(&control->lies, 1);
@@ -370,7 +370,7 @@ static void load_map(void) {
     map_fd = (int)syscall(SYS_openat, AT_FDCWD, path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
 }
 
-/* What is there when a mirror begins is taken as durable: it is what the last cut left. */
+/* Files that exist when the mirror is created count as durable: they survived the last power failure. */
 static void take_all(const char *dir, uint64_t object, const char *only) {
     DIR *list = opendir(dir);
     struct dirent *found;
@@ -434,7 +434,7 @@ __attribute__((constructor)) static void start(void) {
     if (node && config) setup(config);
 }
 
-/* ---- the functions that stand before libc's ---- */
+/* ---- libc wrappers ---- */
 
 #define MODE(flags) \
     mode_t mode = 0; \
@@ -455,7 +455,7 @@ int openat64(int dirfd, const char *path, int flags, ...) { MODE(flags) REAL(ope
 int creat(const char *path, mode_t mode) { REAL(creat); OPEN_BODY(AT_FDCWD, path, O_TRUNC, real(path, mode)) }
 int creat64(const char *path, mode_t mode) { REAL(creat64); OPEN_BODY(AT_FDCWD, path, O_TRUNC, real(path, mode)) }
 
-/* What goes through stdio is written inside libc and seen only when it is synced, whole. */
+/* stdio writes inside libc and bypasses the wrappers, so such a file is copied in full when it is synced. */
 #define FOPEN(name) \
 FILE *name(const char *path, const char *how) { \
     REAL(name); \
@@ -508,7 +508,7 @@ int name(const char *path, off_type size) { \
 }
 TRUNCATE(truncate, off_t)
 TRUNCATE(truncate64, off64_t)
-/* Room that does not change the size has nothing to mirror. */
+/* An allocation that does not change the file size needs no mirroring. */
 #define ALLOCATE(name, off_type) \
 int name(int fd, int mode, off_type at, off_type size) { REAL(name); int r = real(fd, mode, at, size); if (r == 0 && !(mode & FALLOC_FL_KEEP_SIZE) && is_tracked(fd)) wrote(fd, -1, -1); return r; }
 ALLOCATE(fallocate, off_t)
@@ -525,7 +525,7 @@ SYNC(fdatasync)
 void sync(void) { REAL(sync); if (active) problem("sync()", NULL); real(); }
 int syncfs(int fd) { REAL(syncfs); if (is_tracked(fd)) problem("syncfs", NULL); return real(fd); }
 
-/* A directory is made: its inode number may have been something else's. */
+/* Registers a new directory, whose inode number may have been used before. */
 static void made(int result, int dirfd, const char *path) {
     char full[PATH_MAX];
     struct stat st;
@@ -546,4 +546,4 @@ void *name(void *at, size_t size, int prot, int flags, int fd, off_type from) { 
 }
 MMAP(mmap, off_t)
 MMAP(mmap64, off64_t)
-/* rename, link, unlink and rmdir need no function: names count as they are when their directory is synced. */
+/* rename, link, unlink and rmdir need no wrapper: directory entries are read when the directory is synced. */
