@@ -1,6 +1,6 @@
-"""Rules watch devices while nodes die: who is told, and what is done.
+"""Tests the notifications and actions of rules while nodes crash.
 
-Usage: alarms.py SCENARIO CLUSTER_JSON. Ends with 0 when every assertion held.
+Usage: alarms.py SCENARIO CLUSTER_JSON. Exits with code 0 if all assertions pass.
 """
 
 import email
@@ -18,20 +18,20 @@ from typing import Any
 
 import paho.mqtt.client as mqtt
 from aiosmtpd.controller import Controller
-from back_end import CLUSTER, ask, eventually, http, register, send
+from back_end import CLUSTER, eventually, http, register, request_action, send
 from paho.mqtt.enums import CallbackAPIVersion
 from routes import NAME, Hook, destination, free_port, pager
 
 
 def rule(name: str, document: dict[str, Any], status: int = 200) -> Any:
-    """Makes one."""
-    found, told = http("PUT", f"/api/v1/rules/{name}", json.dumps(document).encode())
-    assert found == status, told
-    return told
+    """Creates a rule."""
+    found, result = http("PUT", f"/api/v1/rules/{name}", json.dumps(document).encode())
+    assert found == status, result
+    return result
 
 
 def alarms(query: str) -> list[Any]:
-    """All pages."""
+    """Returns the alarms from all pages."""
     found: list[Any] = []
     cursor = ""
     while True:
@@ -43,30 +43,32 @@ def alarms(query: str) -> list[Any]:
             return found
 
 
-class NoticeHook(Hook):
-    """Keeps each notice once, with how often it came."""
+class NotificationHook(Hook):
+    """A webhook that stores each notification once and counts its deliveries."""
 
     def __init__(self) -> None:
         super().__init__()
         self.seen: Counter[str] = Counter()
-        self.notices: list[Any] = []
+        self.notifications: list[Any] = []
 
     def read(self) -> list[Any]:
-        """Everything that has come, in the order in which it came first."""
+        """Returns all notifications in order of first arrival."""
         while not self.batches.empty():
-            told: Any = self.batches.get()
-            data = told["data"]
+            result: Any = self.batches.get()
+            data = result["data"]
             for notice in data.get("alarms", [data]):
                 self.seen[notice["notice"]] += 1
                 if self.seen[notice["notice"]] == 1:
-                    self.notices.append(notice)
-        return self.notices
+                    self.notifications.append(notice)
+        return self.notifications
 
 
 def crossings() -> None:
-    """Devices cross a threshold again and again while every node dies once and the receiver is away: each crossing is
-    one alarm, each notice arrives, in order, and the device is told once."""
-    hook = NoticeHook()
+    """Each threshold crossing raises one alarm, despite node crashes and a receiver outage.
+
+    Every notification arrives in order, and the device action runs once.
+    """
+    hook = NotificationHook()
     pager(hook)
     devices = [register(f"{NAME}-{number}") for number in range(24)]
     rounds = 12
@@ -91,23 +93,23 @@ def crossings() -> None:
         sender.start()
     for node in (1, 2, 3):
         time.sleep(1)
-        ask(f"kill {node}")
+        request_action(f"kill {node}")
         if node == 2:
-            hook.away()
+            hook.go_offline()
         time.sleep(1)
-        ask(f"start {node}")
-    hook.back()
+        request_action(f"start {node}")
+    hook.go_online()
     for sender in senders:
         sender.join()
     expected = 2 * rounds * len(devices)
-    eventually("each notice arrives", lambda: len(hook.read()) >= expected)
-    eventually("nothing is owed any more", lambda: http("GET", "/api/v1/deliveries")[1]["items"] == [])
-    assert len(hook.read()) == expected, (len(hook.notices), expected)
+    eventually("each notification arrives", lambda: len(hook.read()) >= expected)
+    eventually("no notifications are pending", lambda: http("GET", "/api/v1/deliveries")[1]["items"] == [])
+    assert len(hook.read()) == expected, (len(hook.notifications), expected)
     assert not hook.faults, hook.faults
     ended = Counter(alarm["device"] for alarm in alarms("state=cleared&rule=hot"))
     assert ended == dict.fromkeys(devices, rounds), ended
     for device in devices:
-        own = [notice for notice in hook.notices if notice["device"] == device]
+        own = [notice for notice in hook.notifications if notice["device"] == device]
         assert [notice["change"] for notice in own] == ["raised", "cleared"] * rounds, own
         assert [notice["values"]["body.t"] for notice in own[::2]] == [81 + turn for turn in range(rounds)], own
         twin = http("GET", f"/api/v1/devices/{device}/twin")[1]
@@ -118,20 +120,22 @@ def crossings() -> None:
 
 
 def jobs_of(name: str) -> list[Any]:
-    """Those that a rule has made; none while they cannot be told."""
+    """Returns the jobs that a rule has created, or none while the request fails."""
     status, page = http("GET", "/api/v1/jobs?limit=1000")
     return [job for job in page["items"] if job["by"] == f"rule:{name}"] if status == 200 else []
 
 
 def tag(device: str, **tags: Any) -> None:
-    """Sets them."""
-    status, told = http("PATCH", f"/api/v1/devices/{device}/twin", json.dumps({"tags": tags}).encode())
-    assert status == 200, told
+    """Sets a device's tags."""
+    status, result = http("PATCH", f"/api/v1/devices/{device}/twin", json.dumps({"tags": tags}).encode())
+    assert status == 200, result
 
 
 def jobs() -> None:
-    """Alarms of devices and of a site become jobs while every node dies once: each alarm is one share, and many devices
-    are in one job."""
+    """Device and site alarms create jobs while each node crashes once.
+
+    Each alarm results in one job execution, and many devices are batched into one job.
+    """
     devices = [register(f"{NAME}-{number}") for number in range(40)]
     for number, device in enumerate(devices):
         tag(device, site="o'north" if number < 5 else 7)
@@ -142,10 +146,10 @@ def jobs() -> None:
     status, token = http("POST", "/api/v1/tokens", b'{"name": "twins", "role": "operator", "scopes": ["twins:write"]}')
     assert status == 201, token
     hot = {"raise": "body.t > 80", "then": [{"job": work, "wait": "1s"}]}
-    status, told = http(
+    status, result = http(
         "PUT", "/api/v1/rules/hot", json.dumps(hot).encode(), 1, {"Authorization": "Bearer " + token["token"]}
     )
-    assert status == 403 and "messages:write" in told["detail"], told
+    assert status == 403 and "messages:write" in result["detail"], result
     rule("hot", hot)
     valves = {"job": {"do": {"desired": {"valve": "open"}}, "done_when": "true"}, "wait": "0s"}
     rule("site", {"per": "tags.site", "window": {"tumbling": "10s"}, "raise": "max(body.t) > 80", "then": [valves]})
@@ -155,8 +159,8 @@ def jobs() -> None:
             send(device, b'{"t": 20}')
             send(device, b'{"t": 90}')
             if number == len(devices) // 2:
-                ask(f"kill {node}")
-        ask(f"start {node}")
+                request_action(f"kill {node}")
+        request_action(f"start {node}")
 
     def shares(name: str) -> int:
         return sum(job["addressed"] for job in jobs_of(name))
@@ -167,21 +171,21 @@ def jobs() -> None:
         return shares("site") >= len(devices)
 
     eventually("each site has its job", stays_hot)
-    eventually("each alarm has its share", lambda: shares("hot") >= rounds * len(devices))
-    eventually("nothing is owed any more", lambda: http("GET", "/api/v1/deliveries")[1].get("items") == [])
+    eventually("each alarm has a job execution", lambda: shares("hot") >= rounds * len(devices))
+    eventually("no notifications are pending", lambda: http("GET", "/api/v1/deliveries")[1].get("items") == [])
 
     def has_all(device: str) -> bool:
         messages = http("GET", f"/api/v1/devices/{device}/messages")[1].get("items", [])
         return len(messages) == rounds and http("GET", f"/api/v1/devices/{device}/twin")[1]["versions"]["desired"] == 1
 
-    eventually("each device has got all of it once", lambda: all(map(has_all, devices)))
+    eventually("each device has received every action once", lambda: all(map(has_all, devices)))
     assert shares("hot") == rounds * len(devices) and len(jobs_of("hot")) < len(devices), jobs_of("hot")
     assert sorted(job["addressed"] for job in jobs_of("site")) == [5, 35], jobs_of("site")
     assert "rule:hot" in json.dumps(http("GET", "/api/v1/audit?limit=1000")[1])
 
 
 def called() -> None:
-    """Alarms come while their device is away. Once it is back, each of them calls its method once."""
+    """Each alarm raised while a device is offline calls its method once after it reconnects."""
     device = register(f"{NAME}-a")
     rule("hot", {"raise": "body.t > 80", "then": [{"method": {"name": "stop"}}]})
     rounds = 3
@@ -205,29 +209,29 @@ def called() -> None:
 
     eventually("a call finds no subscription", failed)
     client.subscribe(f"devices/{device}/methods/#")
-    eventually("nothing is owed any more", lambda: http("GET", "/api/v1/deliveries")[1]["items"] == [])
+    eventually("no notifications are pending", lambda: http("GET", "/api/v1/deliveries")[1]["items"] == [])
     client.loop_stop()
     assert len(calls) == rounds, calls
 
 
 def sudden() -> None:
-    """A message that follows the answer to a rule is judged by it, and its alarm outlasts the death of all nodes."""
+    """A rule applies to a message sent right after its creation, and the alarm survives a crash of all nodes."""
     devices = [register(f"{NAME}-{number}") for number in range(12)]
     for number, device in enumerate(devices):
         rule(f"hot-{number}", {"where": f"id = '{device}'", "raise": "body.t > 80"})
         send(device, b'{"t": 90}')
     for step in ("kill", "start"):
         for node in (1, 2, 3):
-            ask(f"{step} {node}")
+            request_action(f"{step} {node}")
     for device in devices:
         send(device, b'{"t": 91}')
-    eventually("every shard answers", lambda: http("GET", "/api/v1/alarms")[0] == 200)
+    eventually("every shard responds", lambda: http("GET", "/api/v1/alarms")[0] == 200)
     assert sorted(alarm["values"]["body.t"] for alarm in alarms("")) == [90] * len(devices), alarms("")
     assert alarms("state=cleared") == []
 
 
-class Mails:
-    """A mail server that keeps what it gets."""
+class MailRecorder:
+    """An SMTP handler that stores the messages it receives."""
 
     def __init__(self) -> None:
         self.port = free_port()
@@ -236,15 +240,17 @@ class Mails:
         self.controller.start()
 
     async def handle_DATA(self, _server: Any, _session: Any, envelope: Any) -> str:
-        """As aiosmtpd calls it."""
+        """aiosmtpd callback."""
         self.got.put((envelope.rcpt_tos, email.message_from_bytes(envelope.content, policy=email.policy.default)))
         return "250 OK"
 
 
 def silence() -> None:
-    """Devices that say nothing, some of them since before the rule was made: one mail tells of all, and when they are
-    back, another one does."""
-    mails = Mails()
+    """One email reports all inactive devices, and a second one reports their recovery.
+
+    Some devices are already inactive when the rule is created.
+    """
+    mails = MailRecorder()
     destination("ops", f"smtp://127.0.0.1:{mails.port}", 'from = "Fleet <fleet@example.com>"\nto = ["ops@example.com"]')
     devices = [register(f"{NAME}-{number}") for number in range(20)]
     talker = register(f"{NAME}-talks")
@@ -256,16 +262,16 @@ def silence() -> None:
         "then": [{"email": "ops", "wait": "3s", "subject": "{{ count }} silent, as {{ device }}"}],
     }
     rule("silent", document)
-    is_over = threading.Event()
+    is_stopped = threading.Event()
 
-    def talk() -> None:
-        while not is_over.wait(1):
+    def keep_sending() -> None:
+        while not is_stopped.wait(1):
             send(talker, b"1")
 
-    talking = threading.Thread(target=talk)
+    talking = threading.Thread(target=keep_sending)
     talking.start()
     try:
-        ask("kill 2")
+        request_action("kill 2")
         to, mail = mails.got.get(timeout=60)
         assert to == ["ops@example.com"] and "fleet@example.com" in mail["From"], mail.as_string()
         assert mail["Subject"] == f"20 silent, as {NAME}-0", mail["Subject"]
@@ -275,16 +281,16 @@ def silence() -> None:
         _, mail = mails.got.get(timeout=30)
         assert "cleared since" in mail.get_content(), mail.as_string()
         assert alarms("rule=silent") == []
-        ask("start 2")
+        request_action("start 2")
     finally:
-        is_over.set()
+        is_stopped.set()
         talking.join()
         mails.controller.stop()
 
 
 def groups() -> None:
-    """Sites are judged by all of their devices, wherever those live, also after the node that did it has died."""
-    hook = NoticeHook()
+    """A group rule evaluates all devices of a site across shards, even after the evaluating node crashes."""
+    hook = NotificationHook()
     pager(hook)
     sites = {"north": [50, 90, 100], "south": [10, 20, 30, 90]}
     of: dict[str, list[str]] = {}
@@ -303,44 +309,49 @@ def groups() -> None:
         },
     )
     rule("quiet-site", {"per": "tags.site", "silent": "20s", "raise": "share(silent) > 0.5"})
-    is_over = threading.Event()
+    is_stopped = threading.Event()
     heat = dict(sites)
 
-    def talk() -> None:
-        while not is_over.wait(1):
+    def keep_sending() -> None:
+        while not is_stopped.wait(1):
             for site, all_t in heat.copy().items():
                 for device, t in zip(of[site], all_t, strict=True):
                     send(device, json.dumps({"t": t}).encode())
 
-    talking = threading.Thread(target=talk)
+    talking = threading.Thread(target=keep_sending)
     talking.start()
     try:
-        first = eventually("the site's alarm is told", hook.read)[0]
+        first = eventually("the site's alarm notification arrives", hook.read)[0]
         assert (first["group"], first["change"]) == ("north", "raised"), first
         assert 60 < first["values"]["t"] <= 100, first
-        ask("kill 1")
+        request_action("kill 1")
         heat["north"] = [0, 0, 0]
-        eventually("its end is told", lambda: len(hook.read()) == 2)
-        ask("start 1")
-        assert (hook.notices[1]["group"], hook.notices[1]["change"]) == ("north", "cleared"), hook.notices
+        eventually("the clear notification arrives", lambda: len(hook.read()) == 2)
+        request_action("start 1")
+        assert (hook.notifications[1]["group"], hook.notifications[1]["change"]) == ("north", "cleared"), (
+            hook.notifications
+        )
         assert alarms("") == []
-        status, told = http("POST", "/api/v1/rules/warm-site/test?from=-1h")
-        assert status == 200 and told["groups"] == 2, told
-        assert [(item["group"], item["device"]) for item in told["items"]] == [("north", first["device"])], told
+        status, result = http("POST", "/api/v1/rules/warm-site/test?from=-1h")
+        assert status == 200 and result["groups"] == 2, result
+        assert [(item["group"], item["device"]) for item in result["items"]] == [("north", first["device"])], result
         del heat["south"]
-        found = eventually("a silent site is noticed", lambda: alarms("rule=quiet-site"))
+        found = eventually("an inactive site raises an alarm", lambda: alarms("rule=quiet-site"))
         assert [(alarm["group"], alarm["values"]) for alarm in found] == [("south", {"share(silent)": 1})], found
-        status, told = http("POST", f"/api/v1/alarms/{found[0]['id']}/acknowledge", b'{"note": "holidays"}')
-        assert status == 204, told
+        status, result = http("POST", f"/api/v1/alarms/{found[0]['id']}/acknowledge", b'{"note": "holidays"}')
+        assert status == 204, result
         assert alarms("rule=quiet-site")[0]["state"] == "acknowledged"
     finally:
-        is_over.set()
+        is_stopped.set()
         talking.join()
 
 
 def refused() -> None:
-    """A notification is dead only if the receiver accepts others, and can be replayed; deleted rules end their alarms."""
-    hook = NoticeHook()
+    """A notification is dead-lettered only if the receiver accepts others, and can be replayed.
+
+    Deleting a rule clears its alarms.
+    """
+    hook = NotificationHook()
     pager(hook, "picky")
     device = register(f"{NAME}-a")
     hook.refuses = lambda _: True
@@ -362,48 +373,48 @@ def refused() -> None:
     assert [item["state"] for item in waiting] == ["waiting"] and "422" in waiting[0]["reason"], waiting
     rule("other", {"raise": "body.other > 0", "then": [{"webhook": "picky"}]})
     send(register(f"{NAME}-other"), b'{"other": 1}')
-    found = eventually("it is dead", dead)
-    assert [notice["rule"] for notice in hook.read()] == ["other"], hook.notices
-    hook.notices.clear()
+    found = eventually("the notification is dead-lettered", dead)
+    assert [notice["rule"] for notice in hook.read()] == ["other"], hook.notifications
+    hook.notifications.clear()
     assert "422" in found[0]["reason"] and found[0]["to"] == "webhook/picky", found
     hook.refuses = lambda _: False
     assert http("POST", f"/api/v1/deliveries/{found[0]['id']}/replay")[0] == 204
-    eventually("it arrives after all", hook.read)
+    eventually("the replayed notification arrives", hook.read)
     assert not dead()
-    # A person sees it, and says so.
+    # An operator acknowledges the alarm.
     send(device, b'{"t": 20}')
     assert alarms("")[0]["state"] == "latched"
-    status, told = http("POST", f"/api/v1/alarms/hot:{device}/acknowledge", b'{"note": "it was the sun"}')
-    assert status == 204, told
-    eventually("its end is told", lambda: len(hook.read()) == 2)
-    assert hook.notices[1]["acknowledged_by"] == "config", hook.notices
+    status, result = http("POST", f"/api/v1/alarms/hot:{device}/acknowledge", b'{"note": "it was the sun"}')
+    assert status == 204, result
+    eventually("the clear notification arrives", lambda: len(hook.read()) == 2)
+    assert hook.notifications[1]["acknowledged_by"] == "config", hook.notifications
     steps = [(step["change"], step["note"]) for step in alarms("state=cleared")[0]["steps"]]
     assert steps == [("raised", ""), ("latched", ""), ("cleared", "it was the sun")], steps
     send(device, b'{"t": 99}')
     eventually("another one", lambda: len(hook.read()) == 3)
     assert http("DELETE", "/api/v1/rules/hot")[0] == 204
-    eventually("the end of a rule ends its alarms", lambda: len(hook.read()) == 4)
-    assert hook.notices[3]["change"] == "cleared", hook.notices
+    eventually("deleting a rule clears its alarms", lambda: len(hook.read()) == 4)
+    assert hook.notifications[3]["change"] == "cleared", hook.notifications
 
 
 def tried() -> None:
-    """A rule is tried over what is stored, and finds the same as when it was there."""
+    """A backtest on stored telemetry finds the same alarms as the live rule."""
     devices = [register(f"{NAME}-{number}") for number in range(3)]
     for device in devices[1:]:
         for t in (20, 81, 90, 20, 99):
             send(device, json.dumps({"t": t}).encode())
     document = {"where": f"id LIKE '{NAME}%'", "raise": "body.t > 80 AND body.tt IS NULL"}
-    status, told = http("POST", "/api/v1/rules/any/test?from=-1h", json.dumps(document).encode())
-    assert status == 200, told
-    assert (told["devices"], told["messages"], told["alarms"], told["is_complete"]) == (3, 10, 4, True), told
-    assert told["never_seen"] == ["body.tt"], told
-    assert [item["ended_at"] is None for item in told["items"]] == [False, True] * 2, told
+    status, result = http("POST", "/api/v1/rules/any/test?from=-1h", json.dumps(document).encode())
+    assert status == 200, result
+    assert (result["devices"], result["messages"], result["alarms"], result["is_complete"]) == (3, 10, 4, True), result
+    assert result["never_seen"] == ["body.tt"], result
+    assert [item["ended_at"] is None for item in result["items"]] == [False, True] * 2, result
     assert http("GET", "/api/v1/alarms")[1]["items"] == []
 
 
 def edited() -> None:
-    """Edits reach a device that sends nothing; unevaluated readings are counted; an alarm is cleared by hand."""
-    hook = NoticeHook()
+    """Edits apply to an inactive device, unevaluated readings are counted, and an alarm is cleared manually."""
+    hook = NotificationHook()
     pager(hook)
     devices = [register(f"{NAME}-{number}") for number in range(6)]
     document = {"raise": "body.t > 80", "then": [{"webhook": "pager"}]}
@@ -437,7 +448,9 @@ def edited() -> None:
     audit = f"/api/v1/audit?device={devices[0]}"
     eventually("it is audited", lambda: '"change": "cleared"' in json.dumps(http("GET", audit)[1]))
     expected = {"raised": len(devices) + 1, "cleared": len(devices)}
-    eventually("every alarm has its all-clear", lambda: Counter(notice["change"] for notice in hook.read()) == expected)
+    eventually(
+        "every alarm has a clear notification", lambda: Counter(notice["change"] for notice in hook.read()) == expected
+    )
 
 
 SCENARIOS: dict[str, Callable[[], None]] = {

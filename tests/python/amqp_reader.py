@@ -1,6 +1,6 @@
-"""What programs written for Azure's Event Hubs read of a Holdfast cluster, with Azure's own SDK, unchanged.
+"""Tests reading feeds with the unmodified Azure Event Hubs SDK.
 
-Usage: amqp_reader.py SCENARIO CLUSTER_JSON. Ends with 0 when every assertion held.
+Usage: amqp_reader.py SCENARIO CLUSTER_JSON. Exits with code 0 if all assertions pass.
 """
 
 import queue
@@ -13,20 +13,20 @@ from typing import Any
 
 from azure.eventhub import EventData, EventHubConsumerClient, EventHubProducerClient, TransportType
 from azure.eventhub.exceptions import AuthenticationError, EventHubError
-from back_end import CLUSTER, ask, eventually, http, register, send
+from back_end import CLUSTER, eventually, http, register, request_action, send
 
 
 def connection_string(policy: str = "service", key: str | None = None) -> str:
-    """As a hub's portal shows it, for the event hub."""
+    """Returns an Event Hubs connection string in the format of the Azure portal."""
     status, _ = http("PUT", f"/api/v1/policies/{policy}", b"{}")
     assert status in (201, 409), status
-    _, told = http("GET", f"/api/v1/policies/{policy}/keys")
-    string: str = told["event_hub_connection_string"]
-    return string.replace(told["primary_key"], key or told["primary_key"])
+    _, result = http("GET", f"/api/v1/policies/{policy}/keys")
+    string: str = result["event_hub_connection_string"]
+    return string.replace(result["primary_key"], key or result["primary_key"])
 
 
 def consumer(node: int = 0, group: str = "$Default", string: str | None = None, **more: Any) -> EventHubConsumerClient:
-    """Azure's port is another than a node's here."""
+    """Creates a consumer that connects to the node's port instead of Azure's fixed port."""
     host, port = CLUSTER["nodes"][node]["amqp"].split(":")
     return EventHubConsumerClient.from_connection_string(
         string or connection_string(),
@@ -39,7 +39,7 @@ def consumer(node: int = 0, group: str = "$Default", string: str | None = None, 
     )
 
 
-class Reading:
+class BackgroundReader:
     """Reads partitions in the background until it is closed."""
 
     def __init__(self, client: EventHubConsumerClient, **how: Any) -> None:
@@ -50,7 +50,7 @@ class Reading:
         self.thread.start()
 
     def run(self, **how: Any) -> None:
-        """Until close()."""
+        """Receives events until close() is called."""
         self.client.receive(
             on_event=lambda partition, event: self.found.put((partition.partition_id, event)),
             on_error=lambda _, error: self.errors.put(error),
@@ -58,7 +58,7 @@ class Reading:
         )
 
     def until(self, device: str, count: int) -> list[tuple[str, Any]]:
-        """So many events of one device."""
+        """Waits for the given number of events from one device."""
         found: list[tuple[str, Any]] = []
         while len(found) < count:
             partition, event = self.found.get(timeout=90)
@@ -67,20 +67,20 @@ class Reading:
         return found
 
     def close(self) -> None:
-        """Ends it."""
+        """Stops the reader."""
         self.client.close()
         self.thread.join(30)
 
 
 def read() -> None:
-    """Everything is there, as an IoT Hub tells it; a reader goes on where it says."""
+    """All events arrive in IoT Hub format, and a consumer resumes from the position it specifies."""
     device = register(f"amqp-{time.time_ns()}")
     client = consumer()
     hub = client.get_eventhub_properties()
     assert hub["eventhub_name"] == "telemetry", hub
     assert hub["partition_ids"] == [str(shard) for shard in range(len(hub["partition_ids"]))], hub
     begun = datetime.now(UTC) - timedelta(seconds=1)
-    reading = Reading(client, starting_position="-1")
+    reading = BackgroundReader(client, starting_position="-1")
     for number in range(5):
         send(device, b'{"t": %d}' % number, {"hf-room": "4"} if number == 0 else None)
     events = reading.until(device, 5)
@@ -102,7 +102,7 @@ def read() -> None:
         (events[2][1].sequence_number, True, 2),
         (begun, True, 0),
     ]:
-        reading = Reading(
+        reading = BackgroundReader(
             client, partition_id=partition, starting_position=position, starting_position_inclusive=inclusive
         )
         ((_, event),) = reading.until(device, 1)
@@ -113,17 +113,17 @@ def read() -> None:
 
 
 def strangers() -> None:
-    """Whoever has no key, no right, or the wrong idea is told so."""
+    """Wrong keys, missing permissions and invalid requests are rejected with an error."""
     wrong = consumer(string=connection_string(key="d3Jvbmc="))
     try:
         wrong.get_eventhub_properties()
-        raise AssertionError("a wrong key is good")
+        raise AssertionError("a wrong key was accepted")
     except AuthenticationError as error:
         assert "policy" in str(error), error
-    unheard = connection_string().replace("EntityPath=telemetry", "EntityPath=orders")
+    missed = connection_string().replace("EntityPath=telemetry", "EntityPath=orders")
     try:
-        consumer(string=unheard).get_eventhub_properties()
-        raise AssertionError("an event hub that does not exist")
+        consumer(string=missed).get_eventhub_properties()
+        raise AssertionError("a nonexistent event hub was accepted")
     except EventHubError as error:
         assert "telemetry" in str(error), error
     host, port = CLUSTER["nodes"][0]["amqp"].split(":")
@@ -136,21 +136,21 @@ def strangers() -> None:
     )
     try:
         producer.send_batch([EventData("x")])
-        raise AssertionError("somebody else writes telemetry")
+        raise AssertionError("another client was allowed to write telemetry")
     except EventHubError as error:
         assert "nobody writes but devices" in str(error), error
 
 
 def epochs() -> None:
-    """A reader with an epoch takes a partition from another one, at whichever node that is."""
+    """A consumer with an epoch takes over a partition from a consumer on any node."""
     device = register(f"epoch-{time.time_ns()}")
     send(device, b"1")
-    first = Reading(consumer(0, "epochs"), partition_id="0", owner_level=1, starting_position="-1")
+    first = BackgroundReader(consumer(0, "epochs"), partition_id="0", owner_level=1, starting_position="-1")
     eventually("the first one reads", lambda: http("GET", "/api/v1/groups/eventhub%2Fepochs")[0] == 200)
-    second = Reading(consumer(1, "epochs"), partition_id="0", owner_level=2, starting_position="-1")
+    second = BackgroundReader(consumer(1, "epochs"), partition_id="0", owner_level=2, starting_position="-1")
     error = first.errors.get(timeout=60)
     assert "epoch" in str(error), error
-    third = Reading(consumer(2, "epochs"), partition_id="0", owner_level=1, starting_position="-1")
+    third = BackgroundReader(consumer(2, "epochs"), partition_id="0", owner_level=1, starting_position="-1")
     error = third.errors.get(timeout=60)
     assert "higher epoch" in str(error), error
     assert second.errors.empty()
@@ -159,22 +159,22 @@ def epochs() -> None:
 
 
 def faults() -> None:
-    """A node dies; who reads at another one misses nothing, and hears everything of a device in order."""
+    """When a node crashes, a consumer on another node receives every event, in order per device."""
     devices = [register(f"fault-{number}-{time.time_ns()}") for number in range(4)]
-    reading = Reading(consumer(1), starting_position="-1")
+    reading = BackgroundReader(consumer(1), starting_position="-1")
     expected = 30
     for number in range(expected):
         if number == 10:
-            ask("kill 1")
+            request_action("kill 1")
         for device in devices:
             send(device, b"%d" % number)
-    ask("start 1")
-    heard: dict[str, list[int]] = defaultdict(list)
-    while min((len(heard[device]) for device in devices), default=0) < expected:
+    request_action("start 1")
+    received: dict[str, list[int]] = defaultdict(list)
+    while min((len(received[device]) for device in devices), default=0) < expected:
         _, event = reading.found.get(timeout=90)
-        heard[event.partition_key.decode()].append(int(event.body_as_str()))
+        received[event.partition_key.decode()].append(int(event.body_as_str()))
     for device in devices:
-        assert heard[device] == list(range(expected)), heard[device]
+        assert received[device] == list(range(expected)), received[device]
     reading.close()
 
 

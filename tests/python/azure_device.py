@@ -1,10 +1,9 @@
-"""A device written with Azure's own SDK, unchanged, against a cluster.
+"""Tests devices that use the unmodified Azure device SDK.
 
     azure_device.py SCENARIO CLUSTER_JSON
 
-Asks the test to break things by lines `kill ID` and `start ID`; it answers `ok`. The SDK dials fixed
-ports only, so that a CONNECT proxy in this process takes it to a node that lives, as a load balancer
-would.
+Requests faults by printing `kill ID` or `start ID`; the test replies `ok`. The SDK connects only to
+fixed ports, so an in-process CONNECT proxy acts as a load balancer and forwards it to a running node.
 """
 
 import base64
@@ -42,13 +41,13 @@ TOKEN = CLUSTER["token"]
 CA = Path(CLUSTER["ca"]).read_text()
 
 
-def ask(command):
+def request_action(command):
     print(command, flush=True)
     assert sys.stdin.readline().strip() == "ok"
 
 
 def alive():
-    """Nodes that take connections, in order."""
+    """Returns the nodes that accept connections, in order."""
     for node in CLUSTER["nodes"]:
         host, port = node["mqtts"].split(":")
         try:
@@ -59,7 +58,7 @@ def alive():
 
 
 def http(method, path, body=None, expect=(200, 201, 202, 204), deadline=DEADLINE):
-    """Over any node that answers; tried again while an election is on."""
+    """Sends a request to any available node, and retries during a leader election."""
     until = time.time() + deadline
     while True:
         for node in CLUSTER["nodes"]:
@@ -95,8 +94,11 @@ def eventually(what, condition, deadline=DEADLINE):
 
 
 class Proxy:
-    """HTTP CONNECT, to the first node that lives: from 443 to its port for HTTPS, which takes devices over WebSocket,
-    and from 8883 to that for MQTT over TLS."""
+    """An HTTP CONNECT proxy to the first running node.
+
+    Maps port 443 to the HTTPS listener, which accepts devices over WebSocket, and port 8883 to the listener for MQTT
+    over TLS.
+    """
 
     def __init__(self):
         self.listener = socket.create_server(("127.0.0.1", 0))
@@ -216,7 +218,7 @@ def twin():
     assert patch == {"interval": 6, "gone": None, "$version": 3}, patch
     try:
         device.patch_twin_reported_properties({"big": "x" * 40000})
-        raise AssertionError("a section beyond its bound was taken")
+        raise AssertionError("an oversized section was accepted")
     except exceptions.ClientError as error:
         assert "413" in str(error.__cause__), repr(error.__cause__)
     device.shutdown()
@@ -237,11 +239,11 @@ def methods():
     def call(body):
         return http("POST", "devices/azure-methods/methods/blink", body, expect=(404,))
 
-    answer = eventually("the method is heard", lambda: (got := call({"payload": {"n": 3}})) != 404 and got)
+    answer = eventually("the method call is received", lambda: (got := call({"payload": {"n": 3}})) != 404 and got)
     assert answer == {"status": 201, "payload": {"got": {"n": 3}, "name": "blink"}}, answer
     assert call({})["payload"]["got"] is None
     device.shutdown()
-    eventually("a device that is gone is not called", lambda: call({}) == 404)
+    eventually("a call to a disconnected device fails", lambda: call({}) == 404)
 
 
 def messages():
@@ -267,7 +269,7 @@ def messages():
     http("POST", "devices/azure-c2d/messages", {"message_id": "c-2", "payload": "two"})
     assert got.get(timeout=DEADLINE).message_id == "c-2"
     queue_of = lambda: http("GET", "devices/azure-c2d/messages")["items"]
-    eventually("what the SDK acknowledged leaves the queue", lambda: queue_of() == [])
+    eventually("acknowledged messages leave the queue", lambda: queue_of() == [])
     device.shutdown()
 
 
@@ -280,53 +282,53 @@ def refusals():
     except exceptions.CredentialError:
         pass
     bad.shutdown()
-    # Rotating the key that a session was opened with ends it; the other one goes on.
+    # Rotating the key that authenticated a session closes that session. The other key remains valid.
     first = client("azure-refused", keys["primary_key"], connection_retry=False)
     first.connect()
     http("POST", "devices/azure-refused/credentials/rotate", {"key": "secondary"})
     first.send_message("still here")
     http("POST", "devices/azure-refused/credentials/rotate", {"key": "primary"})
-    eventually("the session ends with its key", lambda: not first.connected)
+    eventually("rotating the key closes the session", lambda: not first.connected)
     first.shutdown()
 
 
 def failover():
-    """Everything that the SDK says was sent is stored once, through the death of its node."""
+    """Every message that the SDK reports as sent is stored once, even if its node crashes."""
     keys = register("azure-failover")
     device = client("azure-failover", keys["primary_key"])
     patches = queue.Queue()
     device.on_twin_desired_properties_patch_received = patches.put
     device.connect()
-    # The SDK subscribes once in its life.
+    # The SDK subscribes only once per client.
     device.get_twin()
     sent = []
 
-    def send_until_taken(message):
-        """While the SDK has no connection it says so; the message's id lets it be stored once."""
+    def send_until_accepted(message):
+        """Retries while the SDK reports that it is disconnected. The message ID deduplicates the retries."""
         until = time.time() + DEADLINE
         while True:
             try:
                 return device.send_message(message)
             except exceptions.ClientError:
-                assert time.time() < until, "the SDK does not come back"
+                assert time.time() < until, "the SDK did not reconnect"
                 time.sleep(0.2)
 
     def send(count):
         for _ in range(count):
             message = Message(json.dumps({"n": len(sent)}))
             message.message_id = f"n-{len(sent)}"
-            send_until_taken(message)
+            send_until_accepted(message)
             sent.append(len(sent))
 
     send(50)
     node = PROXY.dialled[-1]
-    ask(f"kill {node}")
+    request_action(f"kill {node}")
     send(50)
     assert PROXY.dialled[-1] != node, PROXY.dialled
     http("PATCH", "devices/azure-failover/twin", {"desired": {"after": 1}})
     assert patches.get(timeout=DEADLINE)["after"] == 1
     assert device.get_twin()["desired"]["after"] == 1
-    ask(f"start {node}")
+    request_action(f"start {node}")
     send(10)
     device.shutdown()
     numbers = [item["body"]["n"] for item in stored("azure-failover")]
@@ -334,7 +336,7 @@ def failover():
 
 
 def restored():
-    """A device that was connected to a cluster which is lost goes on with the one that a backup makes."""
+    """A device that was connected to a lost cluster resumes with the cluster restored from the backup."""
     keys = register("azure-restored")
     device = client("azure-restored", keys["primary_key"])
     patches = queue.Queue()
@@ -353,14 +355,14 @@ def restored():
                     device.send_message(message)
                     break
                 except exceptions.ClientError:
-                    assert time.time() < until, "the SDK does not come back"
+                    assert time.time() < until, "the SDK did not reconnect"
                     time.sleep(0.2)
             sent.append(len(sent))
 
     send(20)
     http("PATCH", "devices/azure-restored/twin", {"desired": {"before": 1}})
     before = patches.get(timeout=DEADLINE)["$version"]
-    ask("disaster")
+    request_action("disaster")
     send(20)
     http("PATCH", "devices/azure-restored/twin", {"desired": {"after": 1}})
     patch = patches.get(timeout=DEADLINE)
@@ -373,7 +375,7 @@ def restored():
 
 
 def provisioning():
-    """A device that knows a key of its group only: it registers, and is at work under its derived key."""
+    """A device registers through an enrollment group and connects with its derived key."""
     group = http("PUT", "enrollments/meters", {"desired": {"interval": 60}, "tags": {"site": "north"}})
 
     def derived(name, registration):
@@ -405,10 +407,10 @@ def provisioning():
         device.shutdown()
         twin = http("GET", f"devices/{registration}/twin")
         assert twin["tags"] == {"site": "north"}, twin
-        # Again: it is told the same, and nothing of its twin is lost.
+        # Registering again returns the same result and preserves the twin.
         assert register(registration, key).registration_state.device_id == registration
         assert http("GET", f"devices/{registration}/twin")["reported"]["up"] is True
-    # A key that was derived for another registration, and one of nobody.
+    # A key derived for another registration, and an unknown key.
     for key in (derived("primary_key", "sn-008"), base64.b64encode(b"x" * 32).decode()):
         try:
             register("sn-009", key)
@@ -416,7 +418,7 @@ def provisioning():
         except exceptions.ClientError:
             pass
         assert http("GET", "devices/sn-009", expect=(404,)) == 404
-    # A device of an operator's is not taken over by a group.
+    # An enrollment group cannot take over a device that an operator created.
     http("PUT", "devices/operators-own", {})
     http("PUT", "devices/operators-own/credentials", {"type": "keys"})
     try:
@@ -427,7 +429,7 @@ def provisioning():
 
 
 def issued_by(ca, device):
-    """A certificate for this device and its key, as files."""
+    """Issues a certificate for the device, and returns the certificate and key files."""
     subprocess.run(
         [os.environ["HOLDFAST_BIN"], "cert", "issue", "--device", device, "--dir", ca],
         check=True,
@@ -437,7 +439,7 @@ def issued_by(ca, device):
 
 
 def certified():
-    """A device with a certificate of its group's authority: it registers over MQTT and HTTP, and works."""
+    """A device with a certificate from its enrollment group's CA registers over MQTT and HTTP, and connects."""
     with tempfile.TemporaryDirectory() as directory:
         ca, strangers = os.path.join(directory, "ca"), os.path.join(directory, "strangers")
         for name in (ca, strangers):
@@ -470,7 +472,7 @@ def certified():
             device_client.shutdown()
 
         files = issued_by(ca, "pump-1")
-        # A node may not have heard of the group yet.
+        # The group may not have been replicated to every node yet.
         until = time.time() + DEADLINE
         while True:
             try:
@@ -481,11 +483,11 @@ def certified():
                 time.sleep(0.1)
         assert result.registration_state.device_id == "pump-1", result
         works("pump-1", files)
-        # Its certificate is renewed: it registers again, and is known by the new one.
+        # After renewing its certificate, the device registers again and authenticates with the new one.
         files = issued_by(ca, "pump-1")
         assert register("pump-1", files).status == "assigned"
         works("pump-1", files)
-        # For another device, and by another authority.
+        # A certificate for another device, and one from another CA.
         for registration, wrong in (("pump-2", files), ("pump-3", issued_by(strangers, "pump-3"))):
             try:
                 register(registration, wrong)
@@ -510,7 +512,7 @@ def certified():
 
 
 def certificates():
-    """Devices that prove who they are by TLS: by thumbprint whoever issued it, or by an authority."""
+    """Devices authenticate with mTLS, either by thumbprint (with any issuer) or by CA."""
     ca = os.environ["AZURE_DEVICE_CA"]
 
     def client_with(device, files):
@@ -523,7 +525,7 @@ def certificates():
             connection_retry=False,
         )
 
-    def comes_in(device, files):
+    def can_connect(device, files):
         device_client = client_with(device, files)
         try:
             device_client.connect()
@@ -541,13 +543,13 @@ def certificates():
     set_credentials = lambda device, body: http("PUT", f"devices/{device}/credentials", body)
     set_credentials("x509-print", {"type": "thumbprints", "primary_thumbprint": hashlib.sha1(der).hexdigest()})
     set_credentials("x509-ca", {"type": "authority"})
-    assert comes_in("x509-print", by_print)
-    assert comes_in("x509-ca", by_ca)
-    # Each with the other's, and by an authority without its certificate.
-    assert not comes_in("x509-print", by_ca)
-    assert not comes_in("x509-ca", by_print)
+    assert can_connect("x509-print", by_print)
+    assert can_connect("x509-ca", by_ca)
+    # Each device with the other's certificate, and a CA-authenticated device without a certificate.
+    assert not can_connect("x509-print", by_ca)
+    assert not can_connect("x509-ca", by_print)
     set_credentials("x509-ca", {"type": "keys"})
-    assert not comes_in("x509-ca", by_ca), "a certificate where a key is asked for"
+    assert not can_connect("x509-ca", by_ca), "a certificate was accepted instead of a key"
 
 
 SCENARIOS = {

@@ -1,8 +1,8 @@
-"""A back end written with Azure's own service SDK, unchanged, and devices with Azure's own device SDK.
+"""Tests an application and devices that use the unmodified Azure service and device SDKs.
 
     azure_service.py SCENARIO CLUSTER_JSON
 
-Both are given what a hub gives them: a connection string.
+As with IoT Hub, both are configured only with a connection string.
 """
 
 import base64
@@ -30,7 +30,7 @@ from azure_device import (
     stored,
 )
 
-# The SDK has no other way to be told whom to trust.
+# This is the only way to configure the SDK's trusted CAs.
 os.environ["REQUESTS_CA_BUNDLE"] = CLUSTER["ca"]
 os.environ["NO_PROXY"] = "localhost,127.0.0.1"
 
@@ -52,7 +52,7 @@ from msrest.exceptions import HttpOperationError
 
 
 def back_end(policy, node=0, manager=IoTHubRegistryManager):
-    """A client by the policy's connection string; a hub of Azure's has port 443, a node here another."""
+    """Creates a client from the policy's connection string, with the node's port instead of 443."""
     http("PUT", "policies/" + policy, {}, expect=(201, 409))
     string = http("GET", f"policies/{policy}/keys")["connection_string"]
     assert string.startswith(f"HostName={HOST};"), string
@@ -61,7 +61,7 @@ def back_end(policy, node=0, manager=IoTHubRegistryManager):
     hub = IoTHubRegistryManager.from_connection_string(string)
 
     def known():
-        """A node may not have heard of the policy yet."""
+        """Retries until the policy has been replicated to the node."""
         try:
             hub.get_twin("nobody")
         except HttpOperationError as error:
@@ -78,11 +78,11 @@ def refused(status, code, call):
         assert error.response.status_code == status, error.response.text
         assert f"ErrorCode:{code};" in error.response.json()["Message"], error.response.text
         return
-    raise AssertionError(f"not refused with {code}")
+    raise AssertionError(f"not rejected with {code}")
 
 
 def fleet():
-    """From the first registration to the last: what a back end does in the life of a device."""
+    """Runs the operations that an application performs during a device's lifecycle."""
     hub, other = back_end("iothubowner"), back_end("iothubowner", node=1)
     created = hub.create_device_with_sas("service-pump", "", "", "enabled")
     assert created.connection_state == "Disconnected" and created.status == "enabled", created
@@ -108,7 +108,7 @@ def fleet():
     assert patch == {"rate": 5, "$version": 2}, patch
     device.patch_twin_reported_properties({"fw": "1.2"})
     assert other.get_twin("service-pump").properties.reported["fw"] == "1.2"
-    # The etag is of what back ends write: the device's report is no conflict, another back end's write is.
+    # The etag covers application writes: a device report does not conflict, another application's write does.
     twin.properties.desired["rate"] = 6
     assert other.update_twin("service-pump", twin, twin.etag).properties.desired["rate"] == 6
     refused(412, "PreconditionFailed", lambda: hub.update_twin("service-pump", twin, twin.etag))
@@ -118,7 +118,7 @@ def fleet():
     )
     answer = hub.invoke_device_method("service-pump", call)
     assert (answer.status, answer.payload) == (201, {"got": {"n": 3}, "name": "blink"}), answer
-    # What the SDK would send over AMQP goes over HTTP, with the SDK's own signature.
+    # Send over HTTP what the SDK would send over AMQP, signed by the SDK.
     signature = str(SasToken(HOST, http("GET", "policies/iothubowner/keys")["primary_key"], "iothubowner"))
     url = "https://{}/api/v1/devices/service-pump/messages".format(CLUSTER["nodes"][0]["https"])
     body = {"payload": {"hello": 1}, "message_id": "m-1"}
@@ -154,7 +154,7 @@ def fleet():
 
 
 def rights():
-    """Each policy may what it says; one that is deleted, nothing."""
+    """Each policy grants only its own permissions, and a deleted policy grants none."""
     service, reader = back_end("service"), back_end("registryRead")
     http("PUT", "devices/rights-pump", {})
     assert reader.get_device("rights-pump").authentication.symmetric_key.primary_key is None
@@ -171,14 +171,14 @@ def rights():
         except HttpOperationError as error:
             return error.response.status_code == 401
 
-    eventually("what a deleted policy signs is refused", is_refused)
-    # Whoever saw the keys is in the audit log.
+    eventually("tokens of a deleted policy are rejected", is_refused)
+    # Reading the keys is recorded in the audit log.
     seen = http("GET", "audit?kind=read&object=policy%20service")["items"]
     assert seen and seen[0]["what"] == "GET /api/v1/policies/{name}/keys", seen
 
 
 def vouching():
-    """A device without a key of its own at hand: whoever has the policy's signs its token."""
+    """A device authenticates with a token signed with a policy key instead of its own key."""
     http("PUT", "devices/vouched", {})
     http("PUT", "devices/vouched/credentials", {"type": "keys"})
     policy = http("PUT", "policies/device", {})
@@ -191,7 +191,7 @@ def vouching():
         return f"SharedAccessSignature sr={resource}&sig={signature}&se={end}&skn=device"
 
     def connected():
-        """Anew while its node has not heard of the policy yet."""
+        """Connects, and retries until the policy has been replicated to the node."""
         device = IoTHubDeviceClient.create_from_sastoken(
             token("vouched", policy["secondary_key"]),
             server_verification_cert=CA,
@@ -205,12 +205,12 @@ def vouching():
             print(f"not yet: {error!r}")
             device.shutdown()
 
-    device = eventually("the policy speaks for the device", connected)
+    device = eventually("the policy key authenticates the device", connected)
     device.send_message('{"t": 1}')
     http("POST", "policies/device/rotate", {"key": "primary"})
     device.send_message('{"t": 2}')
     http("POST", "policies/device/rotate", {"key": "secondary"})
-    eventually("the session ends with the key that vouched for it", lambda: not device.connected)
+    eventually("the session closes when its policy key is no longer valid", lambda: not device.connected)
     device.shutdown()
     assert [item["body"]["t"] for item in stored("vouched")] == [1, 2]
 
@@ -233,7 +233,7 @@ def jobs():
         job = schedule.get_scheduled_job(name)
         return job if job.status in ("completed", "cancelled") else None
 
-    done = eventually("the job has ended", lambda: ended("mark"))
+    done = eventually("the job has finished", lambda: ended("mark"))
     assert done.device_job_statistics.succeeded_count == 3, done.device_job_statistics
     assert hub.get_twin("job-1").properties.desired["rate"] == 9
     refused(409, "ArgumentInvalid", lambda: schedule.create_scheduled_job("mark", asked))
@@ -247,7 +247,7 @@ def jobs():
     )
     schedule.create_scheduled_job("reboot", call)
     schedule.cancel_scheduled_job("reboot")
-    assert eventually("nobody was there to be called", lambda: ended("reboot")).status == "cancelled"
+    assert eventually("the call fails because the device is offline", lambda: ended("reboot")).status == "cancelled"
     found = hub.query_iot_hub(QuerySpecification(query="SELECT * FROM devices.jobs WHERE devices.jobs.jobId = 'mark'"))
     assert len(found.items) == 3, found.items
     listed = schedule.query_scheduled_jobs("scheduleUpdateTwin", "completed").items
@@ -269,7 +269,7 @@ def jobs():
 
 
 def messages():
-    """The SDK sends them over AMQP, at the one port that Azure has."""
+    """The SDK sends messages to devices over AMQP, on Azure's fixed port."""
     http("PUT", "devices/bell", {})
     host, port = CLUSTER["nodes"][0]["amqp"].split(":")
     listener = socket.create_server((HOST, 5671))
@@ -282,7 +282,7 @@ def messages():
             threading.Thread(target=pump, args=(far, near), daemon=True).start()
 
     threading.Thread(target=serve, daemon=True).start()
-    # It trusts nobody else.
+    # The SDK trusts only the certifi bundle.
     certifi.where = lambda: CLUSTER["ca"]
     back_end("iothubowner")
     string = http("GET", "policies/iothubowner/keys")["connection_string"]

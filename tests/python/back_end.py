@@ -1,7 +1,7 @@
-"""What scripts that play a back end have in common: the API of the cluster under test, and patience.
+"""Shared helpers for scripts that act as applications: API requests and polling.
 
-The second argument of the program names the cluster's file. Faults are asked for by writing "kill N" or "start N" to
-standard output and waiting for "ok".
+The script's second argument is the path of cluster.json. To request a fault, a script prints "kill N" or "start N" and
+waits for "ok".
 """
 
 import json
@@ -18,8 +18,8 @@ with open(sys.argv[2], encoding="utf-8") as file:
     CLUSTER = json.load(file)
 
 
-def ask(line: str) -> None:
-    """Has a fault injected, and returns when it is."""
+def request_action(line: str) -> None:
+    """Requests a fault and waits until it has been injected."""
     print(line, flush=True)
     assert sys.stdin.readline() == "ok\n"
 
@@ -27,7 +27,7 @@ def ask(line: str) -> None:
 def http(
     method: str, path: str, body: bytes | None = None, node: int = 1, headers: dict[str, str] | None = None
 ) -> Any:
-    """Status and JSON of one request to the API; 0 when nobody answers."""
+    """Sends an API request and returns the status and JSON body. The status is 0 if there is no response."""
     request = urllib.request.Request(
         "http://{}{}".format(CLUSTER["nodes"][node - 1]["http"], path),
         method=method,
@@ -44,7 +44,7 @@ def http(
 
 
 def eventually(what: str, probe: Callable[[], Any]) -> Any:
-    """Waits until probe() gives something."""
+    """Polls until probe() returns a result."""
     deadline = time.monotonic() + PATIENCE
     while time.monotonic() < deadline:
         found = probe()
@@ -55,13 +55,13 @@ def eventually(what: str, probe: Callable[[], Any]) -> Any:
 
 
 def register(device: str, headers: dict[str, str] | None = None) -> str:
-    """Before it sends anything."""
+    """Registers a device before its first message."""
     assert http("PUT", f"/api/v1/devices/{device}", headers=headers)[0] == 201
     return device
 
 
 def send(device: str, body: bytes, headers: dict[str, str] | None = None) -> None:
-    """Until some node has acknowledged it, under one key."""
+    """Retries a message with the same idempotency key until a node acknowledges it."""
     headers = {"Idempotency-Key": str(uuid.uuid4()), **(headers or {})}
     turn = 0
 
@@ -73,4 +73,4 @@ def send(device: str, body: bytes, headers: dict[str, str] | None = None) -> Non
         assert status in (0, 200, 201, 429, 503, 504), status
         return status in (200, 201)
 
-    eventually(f"{device} is heard", sent)
+    eventually(f"a message from {device} is received", sent)

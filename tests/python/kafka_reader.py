@@ -1,7 +1,7 @@
-"""What back ends written for Kafka read of a Holdfast cluster.
+"""Tests reading feeds with Kafka clients.
 
-Usage: kafka_reader.py SCENARIO:LIBRARY CLUSTER_JSON. Ends with 0 when every assertion held. With the scenario "member" it
-is one consumer of a group, and writes a line for each record.
+Usage: kafka_reader.py SCENARIO:LIBRARY CLUSTER_JSON. Exits with code 0 if all assertions pass. The scenario "member"
+runs one consumer of a group and prints a line for each record.
 """
 
 import json
@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from back_end import CLUSTER, PATIENCE, ask, eventually, http, register, send
+from back_end import CLUSTER, PATIENCE, eventually, http, register, request_action, send
 
 SCENARIO, _, LIBRARY = sys.argv[1].partition(":")
 SERVERS = ",".join(node["kafka"] for node in CLUSTER["nodes"])
@@ -23,7 +23,7 @@ TOPIC = "telemetry"
 
 
 class Confluent:
-    """librdkafka."""
+    """Adapter for confluent-kafka (librdkafka)."""
 
     def __init__(self, password: str = CLUSTER["token"], user: str = "test", **more: Any) -> None:
         from confluent_kafka import Consumer
@@ -47,7 +47,7 @@ class Confluent:
         self.consumer.subscribe([TOPIC])
 
     def records(self) -> Iterator[dict[str, Any] | None]:
-        """Each as a dictionary; None when nothing came for a moment."""
+        """Yields each record as a dictionary, or None when a poll times out."""
         while True:
             found: Any = self.consumer.poll(0.2)
             if found is None:
@@ -64,20 +64,20 @@ class Confluent:
             }
 
     def offset_at(self, partition: int, time_ms: int) -> int:
-        """The first record that is not older."""
+        """Returns the offset of the first record at or after the timestamp."""
         from confluent_kafka import TopicPartition
 
         return self.consumer.offsets_for_times([TopicPartition(TOPIC, partition, time_ms)], timeout=20)[0].offset
 
-    def refusal_of_a_write(self) -> str:
-        """What a producer hears."""
+    def produce_error(self) -> str:
+        """Returns the error that a producer receives."""
         from confluent_kafka import Producer
 
-        heard: list[str] = []
+        received: list[str] = []
         producer = Producer({**self.settings, "log_level": 0})
-        producer.produce(TOPIC, b"x", callback=lambda error, _: heard.append(str(error)))
+        producer.produce(TOPIC, b"x", callback=lambda error, _: received.append(str(error)))
         producer.flush(20)
-        return heard[0]
+        return received[0]
 
     def close(self) -> None:
         """Leaves the group."""
@@ -85,7 +85,7 @@ class Confluent:
 
 
 class KafkaPython:
-    """A client of its own in Python."""
+    """Adapter for kafka-python, a pure Python client."""
 
     def __init__(self, password: str = CLUSTER["token"], user: str = "test", **more: Any) -> None:
         from kafka import KafkaConsumer
@@ -108,7 +108,7 @@ class KafkaPython:
         )
 
     def records(self) -> Iterator[dict[str, Any] | None]:
-        """Each as a dictionary; None when nothing came for a moment."""
+        """Yields each record as a dictionary, or None when a poll times out."""
         while True:
             found = self.consumer.poll(timeout_ms=200)
             for records in found.values():
@@ -125,7 +125,7 @@ class KafkaPython:
                 yield None
 
     def offset_at(self, partition: int, time_ms: int) -> int:
-        """The first record that is not older."""
+        """Returns the offset of the first record at or after the timestamp."""
         from kafka import TopicPartition
 
         part = TopicPartition(TOPIC, partition)
@@ -133,8 +133,8 @@ class KafkaPython:
         assert oldest.timestamp > 1, "the record's own time"
         return self.consumer.offsets_for_times({part: time_ms})[part].offset
 
-    def refusal_of_a_write(self) -> str:
-        """What a producer hears."""
+    def produce_error(self) -> str:
+        """Returns the error that a producer receives."""
         from kafka import KafkaProducer
         from kafka.errors import KafkaError
 
@@ -154,12 +154,12 @@ LIBRARIES: dict[str, Callable[..., Any]] = {"confluent": Confluent, "kafka-pytho
 
 
 def reading(number: int) -> str:
-    """Written as no JSON library would write it again."""
+    """Returns a payload whose formatting would not survive a JSON round trip."""
     return f'{{"t": {number}.50}}'
 
 
 def read() -> None:
-    """Everything that was sent is read as it was sent, in order, and from any moment."""
+    """All messages are read unchanged and in order, starting from any timestamp."""
     prefix = uuid.uuid4().hex[:8]
     devices = [register(f"{prefix}-{number}") for number in range(8)]
     properties = {"X-Holdfast-Property-room": "kitchen"}
@@ -185,12 +185,12 @@ def read() -> None:
     middle = seen[devices[0]][5]
     earliest = reader.offset_at(middle["partition"], middle["time"])
     assert earliest <= middle["offset"], (earliest, middle)
-    assert "uthorization" in reader.refusal_of_a_write(), reader.refusal_of_a_write()
+    assert "uthorization" in reader.produce_error(), reader.produce_error()
     reader.close()
 
 
 def member() -> None:
-    """One consumer of a group, until it is killed."""
+    """Runs one consumer of a group until it is killed."""
     reader = LIBRARIES[LIBRARY](**{"group.id": sys.argv[3]})
     for record in reader.records():
         if record:
@@ -198,7 +198,7 @@ def member() -> None:
 
 
 def group() -> None:
-    """Three consumers, of which one is killed, and a node: each acknowledged message arrives, in order per device."""
+    """Every acknowledged message arrives in order per device while one of three consumers and a node are killed."""
     name = f"group-{uuid.uuid4().hex[:8]}"
     lines: queue.Queue[list[Any]] = queue.Queue()
     members = []
@@ -217,19 +217,19 @@ def group() -> None:
         threading.Thread(target=listen, daemon=True).start()
 
     acknowledged: dict[str, int] = defaultdict(int)
-    is_over = threading.Event()
+    is_stopped = threading.Event()
 
     def load(device: str) -> None:
-        while not is_over.is_set():
+        while not is_stopped.is_set():
             send(device, str(acknowledged[device]).encode())
             acknowledged[device] += 1
 
     def total() -> int:
         return sum(acknowledged.values())
 
-    def goes_on(count: int) -> None:
+    def wait_for_more(count: int) -> None:
         before = total()
-        eventually("the load goes on", lambda: total() > before + count)
+        eventually("the load continues", lambda: total() > before + count)
 
     seen: dict[str, list[int]] = defaultdict(list)
 
@@ -249,19 +249,19 @@ def group() -> None:
             sender.start()
         eventually("the group reads", lambda: collect() > 50)
         members[0].kill()
-        goes_on(200)
-        eventually("the others go on", lambda: collect() > total() - 100)
-        ask("kill 2")
-        goes_on(200)
-        eventually("they go on without the node", lambda: collect() > total() - 100)
-        ask("start 2")
-        goes_on(100)
-        is_over.set()
+        wait_for_more(200)
+        eventually("the other members continue", lambda: collect() > total() - 100)
+        request_action("kill 2")
+        wait_for_more(200)
+        eventually("they continue without the node", lambda: collect() > total() - 100)
+        request_action("start 2")
+        wait_for_more(100)
+        is_stopped.set()
         for sender in senders:
             sender.join()
         eventually("everything was read", lambda: collect() == total())
     finally:
-        is_over.set()
+        is_stopped.set()
         for process in members:
             process.kill()
     for device, count in acknowledged.items():
@@ -273,7 +273,7 @@ def group() -> None:
 
 
 def kcat() -> None:
-    """The tool that is at hand everywhere."""
+    """Reads the feed with the kcat command-line tool."""
     device = register(f"kcat-{uuid.uuid4().hex[:8]}")
     for number in range(5):
         send(device, b"%d" % number)
@@ -290,15 +290,15 @@ def kcat() -> None:
         done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
         return done.stdout + done.stderr
 
-    told = run("-L")
-    assert f'topic "{TOPIC}" with {CLUSTER["shards"]} partitions' in told, told
+    result = run("-L")
+    assert f'topic "{TOPIC}" with {CLUSTER["shards"]} partitions' in result, result
     lines = run("-C", "-t", TOPIC, "-o", "beginning", "-e", "-q", "-f", "%k %s\\n").splitlines()
     assert [line for line in lines if line.startswith(device)] == [f"{device} {number}" for number in range(5)], lines
     assert "authentication" in run("-L", "-m", "5", password="hft-0123456789ab-wrong").lower()
 
 
 def strangers() -> None:
-    """A tenant reads its own, a policy's key is good, and a token that was revoked is not."""
+    """A tenant reads only its own records, a policy key is accepted, and a revoked token is rejected."""
     unique = uuid.uuid4().hex[:8]
     tenant = {"Holdfast-Tenant": f"t{unique}"}
     assert http("POST", "/api/v1/tenants", json.dumps({"name": f"t{unique}"}).encode())[0] == 201

@@ -1,7 +1,7 @@
-"""Checks Kubernetes manifests against the schemas of several versions, and what schemas cannot say.
+"""Validates Kubernetes manifests against the schemas of several versions, and checks their consistency.
 
-usage: kubernetes.py FILE...
-Ends with 0 when all is well; otherwise says what is wrong.
+Usage: kubernetes.py FILE...
+Exits with code 0 if the manifests are valid; otherwise prints the errors.
 """
 
 import sys
@@ -9,7 +9,7 @@ import sys
 import kubernetes_validate
 import yaml
 
-# The oldest one that is still supported somewhere, and newer ones that the package knows.
+# The oldest version that a provider still supports, and newer versions that the package has schemas for.
 VERSIONS = ["1.29", "1.32", "1.34"]
 
 
@@ -20,7 +20,7 @@ def main(files):
             documents += [d for d in yaml.safe_load_all(text) if d]
     for document in documents:
         for version in VERSIONS:
-            # strict: a field that the schema does not know is a mistake.
+            # In strict mode, unknown fields are errors.
             kubernetes_validate.validate(document, version, strict=True)
     by_kind = {}
     for document in documents:
@@ -30,7 +30,7 @@ def main(files):
 
 
 def check_wiring(by_kind):
-    """Names and labels that must fit each other, and promises that an operator relies on."""
+    """Checks that names and labels match, and the settings that operators rely on."""
     [stateful] = by_kind["StatefulSet"]
     [budget] = by_kind["PodDisruptionBudget"]
     services = {service["metadata"]["name"]: service for service in by_kind["Service"]}
@@ -63,10 +63,10 @@ def check_wiring(by_kind):
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         assert container[probe]["exec"]["command"][:2] == ["holdfast", "probe"], probe
     assert "cluster drain" in container["lifecycle"]["preStop"]["exec"]["command"][-1], "no drain before the stop"
-    # Until one of a pod's containers has ended, its address is told to nobody while the hook runs.
+    # The pod's address is not published while the hook runs, unless one of its containers has already exited.
     before = [each["image"] for each in pod.get("initContainers", [])]
     assert before == [container["image"]], "the postStart hook waits for pods that cannot find each other"
-    # 60 s for the drain, 20 s for node.stop_deadline, 2 s beyond it.
+    # 60 s for the drain, 20 s for node.stop_deadline, and a 2 s margin.
     assert pod["terminationGracePeriodSeconds"] > 60 + 20 + 2
     assert pod["securityContext"]["runAsNonRoot"] and container["securityContext"]["readOnlyRootFilesystem"]
 

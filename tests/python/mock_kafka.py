@@ -1,4 +1,4 @@
-"""A Kafka broker with one topic that serves a producer, with the limits and failures of real ones."""
+"""A mock Kafka broker with one topic that serves a producer and reproduces real limits and failures."""
 
 import base64
 import hashlib
@@ -14,12 +14,12 @@ USER, PASSWORD, SALT = "holdfast", "lake-password", b"pepper"
 
 
 def text(value: str) -> bytes:
-    """Kafka's STRING."""
+    """Encodes a Kafka STRING."""
     return struct.pack(">h", len(value)) + value.encode()
 
 
 def array(items: list[bytes]) -> bytes:
-    """Kafka's ARRAY."""
+    """Encodes a Kafka ARRAY."""
     return struct.pack(">i", len(items)) + b"".join(items)
 
 
@@ -27,15 +27,15 @@ class Decoder(io.BytesIO):
     """Reads Kafka's primitive types."""
 
     def integer(self, size: int) -> int:
-        """Signed and big-endian."""
+        """Reads a signed big-endian integer."""
         return int.from_bytes(self.read(size), "big", signed=True)
 
     def sized(self, size: int) -> bytes:
-        """Bytes after a length of this size."""
+        """Reads bytes with a length prefix of the given size."""
         return self.read(max(self.integer(size), 0))
 
     def varint(self) -> int:
-        """Zigzag-encoded."""
+        """Reads a zigzag-encoded varint."""
         value = 0
         for shift in range(0, 70, 7):
             byte = self.read(1)[0]
@@ -46,7 +46,7 @@ class Decoder(io.BytesIO):
 
 
 class MockKafka(socketserver.ThreadingTCPServer):
-    """Tests change the attributes while it runs."""
+    """The mock broker. Tests change its attributes while it runs."""
 
     daemon_threads = True
 
@@ -54,10 +54,10 @@ class MockKafka(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), Session)
         self.port = self.server_address[1]
         self.partitions = 2
-        # It closes the connection on a longer request.
+        # A larger request closes the connection.
         self.request_bytes_max = 1_046_528
         self.request_sizes: list[int] = []
-        # The error code of the next produce requests; the last one stays.
+        # Error codes for the next produce requests; the last one repeats.
         self.errors = [0]
         self.mechanism = ""
         self.forges_signature = False
@@ -73,7 +73,7 @@ class Session(socketserver.StreamRequestHandler):
     is_authenticated = False
 
     def handle(self) -> None:
-        """Answers requests in order."""
+        """Responds to requests in order."""
         while size := int.from_bytes(self.rfile.read(4), "big"):
             self.server.request_sizes.append(size)
             if size > self.server.request_bytes_max:
@@ -92,12 +92,12 @@ class Session(socketserver.StreamRequestHandler):
             self.wfile.write(struct.pack(">i", len(answer)) + answer)
 
     def handshake(self, request: Decoder) -> bytes:
-        """Version 1."""
+        """Handles SaslHandshake version 1."""
         is_offered = request.sized(2).decode() == self.server.mechanism
         return struct.pack(">h", 0 if is_offered else 33) + array([text(self.server.mechanism)])
 
     def authenticate(self, request: Decoder) -> bytes:
-        """Version 0, with the server side of RFC 5802."""
+        """Handles SaslAuthenticate version 0, as a SCRAM server (RFC 5802)."""
         message, algorithm = request.sized(4).decode(), "sha" + self.server.mechanism[-3:]
         if not self.transcript:
             bare = message.removeprefix("n,,")
@@ -118,14 +118,14 @@ class Session(socketserver.StreamRequestHandler):
         return struct.pack(">hhi", 0, -1, len(reply)) + reply.encode()
 
     def metadata(self, _: Decoder) -> bytes:
-        """Version 4."""
+        """Handles Metadata version 4."""
         broker = struct.pack(">i", 1) + text("127.0.0.1") + struct.pack(">ih", self.server.port, -1)
         partitions = [struct.pack(">hiiii", 0, number, 1, 0, 0) for number in range(self.server.partitions)]
         topic = bytes(2) + text("fleet") + bytes(1) + array(partitions)
         return bytes(4) + array([broker]) + text("mock") + struct.pack(">i", 1) + array([topic])
 
     def produce(self, request: Decoder) -> bytes:
-        """Version 3."""
+        """Handles Produce version 3."""
         _ = request.sized(2), request.read(10), request.sized(2)
         errors = self.server.errors
         error, results = errors.pop(0) if len(errors) > 1 else errors[0], []

@@ -1,6 +1,6 @@
-"""What back ends read of a Holdfast cluster over MQTT, with paho-mqtt.
+"""Tests reading feeds over MQTT with paho-mqtt.
 
-Usage: mqtt_reader.py SCENARIO CLUSTER_JSON. Ends with 0 when every assertion held.
+Usage: mqtt_reader.py SCENARIO CLUSTER_JSON. Exits with code 0 if all assertions pass.
 """
 
 import json
@@ -13,7 +13,7 @@ from collections import defaultdict
 from typing import Any
 
 import paho.mqtt.client as mqtt
-from back_end import CLUSTER, PATIENCE, ask, eventually, http, register, send
+from back_end import CLUSTER, PATIENCE, eventually, http, register, request_action, send
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
@@ -21,7 +21,7 @@ VERSIONS = [mqtt.MQTTv311, mqtt.MQTTv5]
 
 
 class Reader:
-    """A back end that comes back by itself, and subscribes again when it does."""
+    """A consumer that reconnects and resubscribes automatically."""
 
     def __init__(
         self,
@@ -64,13 +64,13 @@ class Reader:
         self.client = client
 
     def ready(self) -> "Reader":
-        """Once all is granted."""
+        """Waits until all subscriptions are granted."""
         granted = self.granted.get(timeout=PATIENCE)
         assert all(code <= 1 for code in granted), granted
         return self
 
     def next(self, device: str) -> mqtt.MQTTMessage:
-        """The next message of this device; others are passed over."""
+        """Returns the next message from this device and skips the others."""
         deadline = time.monotonic() + PATIENCE
         while True:
             message = self.messages.get(timeout=max(deadline - time.monotonic(), 0.01))
@@ -78,13 +78,13 @@ class Reader:
                 return message
 
     def close(self) -> None:
-        """Says goodbye."""
+        """Disconnects cleanly."""
         self.client.disconnect()
         self.client.loop_stop()
 
 
 def read() -> None:
-    """Telemetry comes as it was sent, with its properties; changes come as JSON; nobody writes."""
+    """Telemetry arrives unchanged with its properties, changes arrive as JSON, and consumers cannot publish."""
     for version in VERSIONS:
         device = register(f"read-{uuid.uuid4().hex[:8]}")
         everything = Reader("devices/+/telemetry/#", "devices/+/changes/twin", version=version).ready()
@@ -96,13 +96,13 @@ def read() -> None:
             assert (message.topic, message.payload) == (f"devices/{device}/telemetry", b'{"t": 1.50}')
             assert message.qos == 1 and not message.retain
             if version == mqtt.MQTTv5:
-                told: Any = message.properties
-                properties = dict(told.UserProperty)
+                result: Any = message.properties
+                properties = dict(result.UserProperty)
                 assert properties["room"] == "kitchen" and properties["hf-seq"] == "1", properties
         change = everything.next(device)
         assert change.topic == f"devices/{device}/changes/twin", change.topic
         assert json.loads(change.payload)["device"] == device
-        # Greetings, as Home Assistant sends them, do not end the connection.
+        # Birth messages, such as those of Home Assistant, do not close the connection.
         qos = 1 if version == mqtt.MQTTv5 else 0
         everything.client.publish("homeassistant/status", "online", qos=qos, retain=True).wait_for_publish(PATIENCE)
         send(device, b"2")
@@ -112,7 +112,7 @@ def read() -> None:
 
 
 def session() -> None:
-    """Whoever keeps a session hears what came meanwhile, also at another node; who does not, hears what is new."""
+    """A persistent session receives missed messages, even on another node. A clean session gets only new ones."""
     for version in VERSIONS:
         unique = uuid.uuid4().hex[:8]
         device = register(f"session-{unique}")
@@ -124,11 +124,11 @@ def session() -> None:
         for number in range(1, 4):
             send(device, b"%d" % number)
         again = Reader(*filters, name=f"back-{unique}", lasts=True, version=version, node=3).ready()
-        heard = [again.next(device).payload for _ in range(3)]
-        if heard[0] == b"0":
-            # Its acknowledgement had not been noted yet.
-            heard = [*heard[1:], again.next(device).payload]
-        assert heard == [b"1", b"2", b"3"], heard
+        received = [again.next(device).payload for _ in range(3)]
+        if received[0] == b"0":
+            # Redelivered because its acknowledgement had not been committed yet.
+            received = [*received[1:], again.next(device).payload]
+        assert received == [b"1", b"2", b"3"], received
         again.close()
         send(device, b"4")
         fresh = Reader(*filters, name=f"back-{unique}", version=version).ready()
@@ -138,71 +138,71 @@ def session() -> None:
 
 
 def shared() -> None:
-    """Members share the devices; one goes, a node dies, and each acknowledged message arrives, in order."""
+    """With a shared subscription, every acknowledged message arrives in order while a member and a node fail."""
     unique = uuid.uuid4().hex[:8]
     text = f"$share/{unique}/devices/+/telemetry/#"
     devices = [register(f"shared-{unique}-{number}") for number in range(12)]
     members = [Reader(text, node=number).ready() for number in (1, 3, 3)]
     acknowledged: dict[str, int] = defaultdict(int)
-    is_over = threading.Event()
+    is_stopped = threading.Event()
 
     def load(some: list[str]) -> None:
-        while not is_over.is_set():
+        while not is_stopped.is_set():
             for device in some:
                 send(device, str(acknowledged[device]).encode())
                 acknowledged[device] += 1
             time.sleep(0.02)
 
     senders = [threading.Thread(target=load, args=(devices[part::3],)) for part in range(3)]
-    heard: list[dict[str, list[int]]] = [defaultdict(list) for _ in members]
+    received: list[dict[str, list[int]]] = [defaultdict(list) for _ in members]
 
     def collect() -> int:
-        for member, seen in zip(members, heard, strict=True):
+        for member, seen in zip(members, received, strict=True):
             while not member.messages.empty():
                 message = member.messages.get()
                 device = message.topic.split("/")[1]
                 if device in acknowledged:
                     seen[device].append(int(message.payload))
-        return sum(len({value for seen in heard for value in seen[device]}) for device in devices)
+        return sum(len({value for seen in received for value in seen[device]}) for device in devices)
 
     def shares() -> bool:
-        before = [sum(map(len, seen.values())) for seen in heard]
+        before = [sum(map(len, seen.values())) for seen in received]
         time.sleep(1)
         collect()
-        after = [sum(map(len, seen.values())) for seen in heard]
+        after = [sum(map(len, seen.values())) for seen in received]
         return all(now > then for then, now in zip(before, after, strict=True))
 
     try:
         for sender in senders:
             sender.start()
-        eventually("every member has a share", shares)
+        eventually("every member has an assignment", shares)
         members[1].client.disconnect()
-        eventually("the others go on", lambda: collect() > sum(acknowledged.values()) - 60)
-        ask("kill 2")
-        ask("start 2")
-        ask("kill 1")
+        eventually("the other members continue", lambda: collect() > sum(acknowledged.values()) - 60)
+        request_action("kill 2")
+        request_action("start 2")
+        request_action("kill 1")
         time.sleep(3)
-        ask("start 1")
-        is_over.set()
+        request_action("start 1")
+        is_stopped.set()
         for sender in senders:
             sender.join()
-        eventually("everything was heard", lambda: collect() == sum(acknowledged.values()))
+        eventually("everything was received", lambda: collect() == sum(acknowledged.values()))
     finally:
-        is_over.set()
+        is_stopped.set()
         for member in members:
             member.close()
     total = sum(acknowledged.values())
-    repeated = sum(len(values) for seen in heard for values in seen.values()) - total
+    repeated = sum(len(values) for seen in received for values in seen.values()) - total
     print(f"{total} messages, {repeated} of them heard again")
     assert repeated < total / 2
-    for seen in heard:
+    for seen in received:
         for device, values in seen.items():
             first = list(dict.fromkeys(values))
             assert first == sorted(first), f"{device}: out of order"
 
 
 def strangers() -> None:
-    """A tenant hears its own, and a token that is none is refused."""
+    """A tenant receives only its own messages, and an invalid token is rejected."""
     unique = uuid.uuid4().hex[:8]
     tenant = {"Holdfast-Tenant": f"t{unique}"}
     assert http("POST", "/api/v1/tenants", json.dumps({"name": f"t{unique}"}).encode())[0] == 201
@@ -225,7 +225,7 @@ def strangers() -> None:
     wrong = Reader("devices/#", password="hft-0123456789ab-wrong")
     assert "uthor" in wrong.refused.get(timeout=PATIENCE)
     wrong.close()
-    # A token that is revoked ends what it has opened.
+    # Revoking a token closes its connections.
     revoked = Reader("devices/#", password=token["token"]).ready()
     assert http("DELETE", f"/api/v1/tokens/{token['id']}", headers=tenant)[0] in (200, 204)
     revoked.refused.get(timeout=PATIENCE)

@@ -1,6 +1,6 @@
-"""Notifications to receivers on loopback: mocks of documented formats, aiosmtpd, and Debian's Alertmanager.
+"""Tests notifications with receivers on loopback: mocks of documented formats, aiosmtpd and Debian's Alertmanager.
 
-Usage: notifications.py SCENARIO CLUSTER_JSON. Ends with 0 when every assertion held.
+Usage: notifications.py SCENARIO CLUSTER_JSON. Exits with code 0 if all assertions pass.
 """
 
 import email
@@ -22,7 +22,7 @@ from typing import Any
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import AuthResult
 from alarms import rule, tag
-from back_end import CLUSTER, ask, eventually, http, register, send
+from back_end import CLUSTER, eventually, http, register, request_action, send
 from routes import CERTIFICATE, DIRECTORY, PRIVATE_KEY, destination, free_port, put
 
 # Every secret contains this; the caller searches the log for it.
@@ -31,7 +31,7 @@ HOSTILE = '", "admin": true, "x": "\\ <!channel> [a](b)\n{{ 7 * 7 }}'
 
 
 class Receiver:
-    """A webhook that records the requests for which `error` returns nothing, and answers the others with 400."""
+    """A webhook that records a request if `error` returns nothing for it, and otherwise responds with 400."""
 
     def __init__(self, name: str, error: Callable[[Any], str | None], more: str = "") -> None:
         self.error = error
@@ -40,10 +40,10 @@ class Receiver:
         receiver = self
 
         class Handler(BaseHTTPRequestHandler):
-            """One request."""
+            """Handles one request."""
 
             def do_POST(self) -> None:
-                """Validates and records it."""
+                """Validates and records the request."""
                 body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
                 reason = receiver.error(body)
                 if not reason:
@@ -56,44 +56,44 @@ class Receiver:
                 self.wfile.write(response)
 
             def log_message(self, format: str, *args: Any) -> None:
-                """Logs nothing."""
+                """Disables request logging."""
 
         server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         threading.Thread(target=server.serve_forever, daemon=True).start()
         destination(name, f"http://127.0.0.1:{server.server_port}/hooks/path-{SECRET}", more)
 
     def wait(self, count: int) -> list[Any]:
-        """Returns the bodies once there are at least so many."""
+        """Waits for at least the given number of requests and returns their bodies."""
         eventually(f"{count} requests", lambda: len(self.bodies) >= count)
         return self.bodies
 
 
 def secret_file(name: str, text: str) -> Path:
-    """Writes one."""
+    """Writes a secret to a file."""
     path = DIRECTORY / f"destination-{name}.secret"
     path.write_text(text + "\n", encoding="utf-8")
     return path
 
 
 def command(words: str) -> str:
-    """Exit code and output of a holdfast command."""
-    ask(f"holdfast {words}")
+    """Runs a holdfast command and returns its exit code and output."""
+    request_action(f"holdfast {words}")
     return (DIRECTORY / "command.txt").read_text(encoding="utf-8")
 
 
 def metrics() -> str:
-    """Of the only node."""
+    """Returns the metrics of the single node."""
     with urllib.request.urlopen(f"http://{CLUSTER['nodes'][0]['http']}/metrics", timeout=20) as response:
         return str(response.read().decode())
 
 
 def slack_error(body: Any) -> str | None:
-    """An incoming webhook needs text."""
+    """Validates a Slack incoming webhook request, which requires text."""
     return None if isinstance(body, dict) and body.get("text") else "no_text"
 
 
 def teams_error(body: Any) -> str | None:
-    """A workflow needs a message with Adaptive Cards."""
+    """Validates a Teams workflow request, which requires a message with Adaptive Cards."""
     cards = body.get("attachments") if body.get("type") == "message" else None
     is_valid = cards and all(
         card["contentType"] == "application/vnd.microsoft.card.adaptive" and card["content"]["type"] == "AdaptiveCard"
@@ -103,7 +103,7 @@ def teams_error(body: Any) -> str | None:
 
 
 def pagerduty_error(body: Any) -> str | None:
-    """The required members of the Events API v2."""
+    """Validates the required fields of the PagerDuty Events API v2."""
     if body.get("routing_key") != SECRET or not 0 < len(body.get("dedup_key", "")) <= 255:
         return "invalid key"
     payload = body.get("payload", {})
@@ -113,7 +113,7 @@ def pagerduty_error(body: Any) -> str | None:
 
 
 def presets() -> None:
-    """Each service gets an alarm, a reminder and the end; device text stays text."""
+    """Each service receives an alarm, a reminder and the resolution. Text from devices is treated as plain text."""
     slack = Receiver("slack", slack_error, 'format = "slack"')
     teams = Receiver("teams", teams_error, 'format = "teams"')
     pager = Receiver("pager", pagerduty_error, f'format = "pagerduty"\nsecret_file = "{secret_file("key", SECRET)}"')
@@ -135,8 +135,8 @@ def presets() -> None:
     runs = [block["inlines"][0] for block in teams.wait(1)[0]["attachments"][0]["content"]["body"]]
     assert [run["text"] for run in runs] == ["pump is hot", *HOSTILE.split("\n")], runs
     send("pump", b'{"t": 20}')
-    eventually("Slack gets the end", lambda: slack.bodies[-1]["text"].startswith("[cleared] pump is hot"))
-    eventually("Teams gets the end", lambda: "[cleared] pump is hot" in json.dumps(teams.bodies[-1]))
+    eventually("Slack receives the resolution", lambda: slack.bodies[-1]["text"].startswith("[cleared] pump is hot"))
+    eventually("Teams receives the resolution", lambda: "[cleared] pump is hot" in json.dumps(teams.bodies[-1]))
     eventually("the incident is resolved", lambda: pager.bodies[-1]["event_action"] == "resolve")
     assert len({event["dedup_key"] for event in pager.bodies}) == 1, pager.bodies
     assert (pager.bodies[0]["payload"]["source"], pager.bodies[0]["payload"]["severity"]) == ("pump", "critical")
@@ -144,7 +144,7 @@ def presets() -> None:
 
 
 def templates() -> None:
-    """A receiver first rejects everything and quotes the secrets; then a rule and a route deliver their templates."""
+    """A receiver first rejects everything and echoes the secrets; then a rule and a route deliver their templates."""
     token = secret_file("token", f"Bearer {SECRET}")
     headers = f'headers = {{ X-Env = "test" }}\nheader_files = {{ Authorization = "{token}" }}'
     hook = Receiver("hook", lambda _: f"token {SECRET} expired\nat /hooks/path-{SECRET}", headers)
@@ -191,7 +191,7 @@ class Mailbox:
         self.mails: dict[str, list[Any]] = {}
 
     async def handle_RCPT(self, _server: Any, _session: Any, envelope: Any, address: str, _options: Any) -> str:
-        """As aiosmtpd calls it."""
+        """aiosmtpd callback."""
         if address.startswith("left@"):
             return "550 5.1.1 no such user"
         if address.startswith("full@") and self.is_full:
@@ -200,7 +200,7 @@ class Mailbox:
         return "250 OK"
 
     async def handle_DATA(self, _server: Any, _session: Any, envelope: Any) -> str:
-        """As aiosmtpd calls it."""
+        """aiosmtpd callback."""
         message = email.message_from_bytes(envelope.content, policy=email.policy.default)
         for address in envelope.rcpt_tos:
             self.mails.setdefault(address.split("@")[0], []).append(message)
@@ -208,7 +208,7 @@ class Mailbox:
 
 
 def mail() -> None:
-    """STARTTLS is required and verified; a rejected and a deferred recipient do not stop the others."""
+    """STARTTLS is required and verified. Rejected and deferred recipients do not block the others."""
     box, plain_box, port, plain_port = Mailbox(), Mailbox(), free_port(), free_port()
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(CERTIFICATE, PRIVATE_KEY)
@@ -232,7 +232,7 @@ def mail() -> None:
         result = http("POST", f"/api/v1/destinations/{name}/test")[1]
         assert not result["delivered"] and expected in result["error"], result
     assert not box.mails and not plain_box.mails
-    # Entries that are no address, or that the server cannot take, do not stop the others.
+    # Malformed addresses, and addresses that the server does not support, do not block the others.
     odd = ["ops@example..com", "j\u00fcrgen@example.com", "Doe, John <john@example.com>"]
     ascii_box, ascii_port = Mailbox(), free_port()
     Controller(ascii_box, hostname="127.0.0.1", port=ascii_port, ready_timeout=60, enable_SMTPUTF8=False).start()
@@ -253,8 +253,8 @@ def mail() -> None:
     assert "left@example.com and 1 more" in failures[0]["error"] and "no such user" in failures[0]["error"], failures
     assert len(box.mails["duty"]) == 1 and len(http("GET", "/api/v1/deliveries")[1]["items"]) == 1
     # The notification is stored until every recipient has it, so a restart sends it again.
-    ask("kill 1")
-    ask("start 1")
+    request_action("kill 1")
+    request_action("start 1")
     eventually("it is sent again", lambda: len(box.mails["duty"]) == 2)
     box.is_full = False
     [retried] = eventually("the deferred recipient gets it", lambda: box.mails.get("full"))
@@ -263,7 +263,7 @@ def mail() -> None:
 
 
 def alerts(port: int) -> Any:
-    """The firing alerts; None while Alertmanager does not answer."""
+    """Returns the firing alerts, or None while Alertmanager is unreachable."""
     try:
         with urllib.request.urlopen(f"http://127.0.0.1:{port}/api/v2/alerts", timeout=20) as response:
             return json.load(response)
@@ -273,7 +273,7 @@ def alerts(port: int) -> Any:
 
 @contextmanager
 def running_alertmanager(port: int) -> Iterator[None]:
-    """On loopback, without gossip and without receivers."""
+    """Runs Alertmanager on loopback, without gossip or receivers."""
     home = Path(os.environ.get("HOLDFAST_CACHE", Path.home() / ".cache/holdfast")) / "alertmanager"
     config = DIRECTORY / "alertmanager.yml"
     config.write_text("global: {resolve_timeout: 1s}\nroute: {receiver: none}\nreceivers: [{name: none}]\n", "utf-8")
@@ -287,8 +287,10 @@ def running_alertmanager(port: int) -> Iterator[None]:
 
 
 def alertmanager() -> None:
-    """An alert outlasts resolve_timeout and a restart, and ends with its alarm, also after an edit of its severity.
-    Quiet hours hold the refresh too."""
+    """An alert outlasts resolve_timeout and a restart, and resolves with its alarm.
+
+    This also holds after its severity is edited. Quiet hours suspend the refresh too.
+    """
     port = free_port()
     labels = {"alertname": "hot", "severity": "critical", "tenant": "default", "device": "pump"}
     with running_alertmanager(port):

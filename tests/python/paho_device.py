@@ -1,7 +1,7 @@
-"""What a device written with paho-mqtt sees of a Holdfast cluster.
+"""Tests a device that uses paho-mqtt.
 
-Usage: paho_device.py SCENARIO CLUSTER_JSON. Asks for faults by writing "kill N" or "start N" to
-standard output and waiting for "ok". Ends with 0 when every assertion held.
+Usage: paho_device.py SCENARIO CLUSTER_JSON. Requests faults by printing "kill N" or "start N" and
+waiting for "ok". Exits with code 0 if all assertions pass.
 """
 
 import json
@@ -22,14 +22,14 @@ with open(sys.argv[2], encoding="utf-8") as file:
     CLUSTER = json.load(file)
 
 
-def ask(line):
-    """Has a fault injected, and returns when it is."""
+def request_action(line):
+    """Requests a fault and waits until it has been injected."""
     print(line, flush=True)
     assert sys.stdin.readline() == "ok\n"
 
 
 def http(method, path, body=None, node=1, headers=None):
-    """Status and JSON of one request to the API."""
+    """Sends an API request and returns the status and JSON body."""
     request = urllib.request.Request(
         "http://{}{}".format(CLUSTER["nodes"][node - 1]["http"], path),
         method=method,
@@ -44,7 +44,7 @@ def http(method, path, body=None, node=1, headers=None):
 
 
 def telemetry(device, node=1):
-    """All rows of a device."""
+    """Returns all stored telemetry of a device."""
     items, after = [], 0
     while after is not None:
         status, page = http("GET", f"/api/v1/devices/{device}/telemetry?limit=1000&after_seq={after}", node=node)
@@ -55,7 +55,7 @@ def telemetry(device, node=1):
 
 
 def eventually(what, probe):
-    """Waits until probe() gives something."""
+    """Polls until probe() returns a result."""
     deadline = time.monotonic() + PATIENCE
     while time.monotonic() < deadline:
         found = probe()
@@ -66,7 +66,7 @@ def eventually(what, probe):
 
 
 class Device:
-    """A paho client whose callbacks end in queues. Runs paho's own loop in a thread."""
+    """A paho client whose callbacks write to queues. Runs paho's network loop in a thread."""
 
     packet_bytes_max = None
 
@@ -91,7 +91,7 @@ class Device:
         return f"devices/{self.name}/{rest}"
 
     def connect(self, node=1):
-        """Connects and returns the reason of the CONNACK."""
+        """Connects and returns the reason code of the CONNACK."""
         host, port = CLUSTER["nodes"][node - 1][self.port].split(":")
         more = {}
         if self.version == mqtt.MQTTv5:
@@ -112,7 +112,7 @@ class Device:
         return self
 
     def publish(self, payload, topic=None, properties=None):
-        """Publishes with QoS 1 and returns reason and user properties of its PUBACK."""
+        """Publishes with QoS 1 and returns the reason code and user properties of the PUBACK."""
         more = {}
         if properties:
             more["properties"] = Properties(PacketTypes.PUBLISH)
@@ -138,7 +138,7 @@ class Device:
         self.client.loop_stop()
 
     def vanish(self):
-        """Closes the socket without a word."""
+        """Closes the socket without sending DISCONNECT."""
         self.client.loop_stop()
         self.client.socket().close()
 
@@ -154,8 +154,8 @@ def receipts():
         assert reason == "Success", reason
         receipt = properties["holdfast-receipt"]
         for node in (1, 2, 3):
-            status, told = http("GET", "/api/v1/receipts/" + receipt, node=node)
-            assert (status, told["state"]) == (200, "committed"), told
+            status, result = http("GET", "/api/v1/receipts/" + receipt, node=node)
+            assert (status, result["state"]) == (200, "committed"), result
     rows = telemetry("receipts", 2)
     assert [row["seq"] for row in rows] == list(range(1, 21))
     assert rows[-1]["receipt"] == receipt, (rows[-1], receipt)
@@ -163,7 +163,7 @@ def receipts():
 
 
 def window(version):
-    """Two thousand publishes in paho's in-flight window: acknowledged and stored in order, once."""
+    """2,000 publishes through paho's in-flight window are acknowledged and stored once, in order."""
     name = "window-" + version
     device = Device(name, VERSIONS[version])
     device.client.max_inflight_messages_set(20)
@@ -176,7 +176,7 @@ def window(version):
 
 
 def failover(version):
-    """The node a device talks to is killed under load; the device goes on at another one."""
+    """The device's node is killed under load, and the device resumes on another node."""
     name = "failover-" + version
     device = Device(name, VERSIONS[version], clean=False, expiry=600).connected(3)
     acknowledged = set()
@@ -195,13 +195,13 @@ def failover(version):
     collector.start()
     sent = {}
     for n in range(300):
-        # After a reconnect paho sends all it holds at once, whatever the receive maximum is.
-        eventually("there is room", lambda: len(sent) - len(acknowledged) < 20)
+        # After a reconnect, paho sends all queued messages immediately and ignores the Receive Maximum.
+        eventually("the in-flight window has capacity", lambda: len(sent) - len(acknowledged) < 20)
         sent[device.client.publish(device.topic(), json.dumps(n), qos=1).mid] = n
         if n == 100:
             eventually("some are acknowledged", lambda: len(acknowledged) > 50)
-            ask("kill 3")
-            # paho reconnects to the address it knows: another node from now on.
+            request_action("kill 3")
+            # paho reconnects to its stored address, so point that at another node.
             device.client._host, device.client._port = (
                 CLUSTER["nodes"][0]["mqtt"].split(":")[0],
                 int(CLUSTER["nodes"][0]["mqtt"].split(":")[1]),
@@ -215,11 +215,11 @@ def failover(version):
     status, shown = http("GET", "/api/v1/devices/" + name)
     assert (status, shown["connection"]["node"]) == (200, 1), shown
     device.close()
-    ask("start 3")
+    request_action("start 3")
 
 
 def twin(version):
-    """Get, report, and be told of desired changes; two nodes, one document."""
+    """Twin reads, reports and desired property notifications are consistent across two nodes."""
     name = "twin-" + version
     device = Device(name, VERSIONS[version]).connected(1)
     assert not device.subscribe(device.topic("twin/#")).is_failure
@@ -252,12 +252,12 @@ def twin(version):
 
 
 def reasons():
-    """The protocol's own reason codes, in both versions."""
+    """Both MQTT versions return the standard reason codes."""
     for name, code in (("a b", 0x85), ("x" * 129, 0x85), ("sl/ash", 0x85)):
         reason = Device(name, mqtt.MQTTv5).connect()
         assert reason.value == code, (name, reason)
         assert Device(name, mqtt.MQTTv311).connect().value == 0x85, name  # paho's translation of 2
-    # MQTT 3.1 is not spoken: return code 1, which paho shows in its MQTT 5 clothes.
+    # MQTT 3.1 is not supported: return code 1, which paho maps to an MQTT 5 reason code.
     assert Device("old", mqtt.MQTTv31).connect().value == 0x84
     status, answer = http("PUT", "/api/v1/devices/banned", {"status": "disabled"})
     assert status in (200, 201), answer
@@ -279,11 +279,11 @@ def reasons():
     for topic, code in (("devices/other/#", 0x87), ("#", 0x87), ("$share/g/devices/reasons/#", 0x9E)):
         assert device.subscribe(topic).value == code, topic
     assert device.subscribe(device.topic("#")).value == 1
-    # Disabled while connected: the session ends, and the device cannot come back.
+    # Disabling a connected device closes its session and prevents it from reconnecting.
     status, answer = http("PATCH", "/api/v1/devices/reasons", {"status": "disabled"}, node=2)
     assert status == 200, answer
     device.client.publish(device.topic(), "2", qos=1)
-    # paho overlooks the reason of a DISCONNECT without properties; the raw tests look at it.
+    # paho ignores the reason code of a DISCONNECT without properties; the raw protocol tests check it.
     device.ends.get(timeout=PATIENCE)
     device.client.loop_stop()
     assert Device("reasons", mqtt.MQTTv5).connect().value == 0x87
@@ -291,7 +291,7 @@ def reasons():
 
 
 def wills(version):
-    """A will is stored after an abrupt end, and only then."""
+    """A will is stored only after an abnormal disconnect."""
     name = "will-" + version
     device = Device(name, VERSIONS[version], will='"gone"').connected(2)
     device.publish("1")
@@ -299,7 +299,7 @@ def wills(version):
     eventually(
         "it is offline", lambda: http("GET", "/api/v1/devices/" + name)[1]["connection"]["state"] == "disconnected"
     )
-    assert len(telemetry(name)) == 1, "a proper end leaves no will"
+    assert len(telemetry(name)) == 1, "a clean disconnect must not store the will"
     device = Device(name, VERSIONS[version], will='"gone"').connected(2)
     device.vanish()
     rows = eventually("the will is stored", lambda: len(telemetry(name)) > 1 and telemetry(name))
@@ -307,7 +307,7 @@ def wills(version):
 
 
 def ids(version):
-    """A message id is stored once, through whichever node it comes again."""
+    """A message ID is stored once, even if it is retransmitted through another node."""
     name = "ids-" + version
     for node in (1, 2, 3, 1):
         device = Device(name, VERSIONS[version]).connected(node)
@@ -325,7 +325,7 @@ def ids(version):
 
 
 def websocket(version):
-    """All of it over WebSocket, with packets larger than a frame of the server."""
+    """The same operations work over WebSocket, with packets larger than a server frame."""
     name = "socket-" + version
     device = Device(name, VERSIONS[version], transport="websockets")
     for path in ("/mqtt", "/", "/$iothub/websocket?iothub-no-client-cert=true"):
@@ -360,7 +360,7 @@ def mqtt5():
     properties = Properties(PacketTypes.PUBLISH)
     properties.TopicAlias = 16
     for topic in (device.topic(), ""):
-        # paho refuses an empty topic unless there is an alias.
+        # paho rejects an empty topic unless there is an alias.
         device.client.publish(topic, "{}", qos=1, properties=properties)
         assert device.pubacks.get(timeout=PATIENCE)[1] == "Success"
     assert len(telemetry("five")) == 2
@@ -398,7 +398,7 @@ def mqtt5():
     assert small.subscribe(small.topic("#")) == 1
     assert http("PATCH", "/api/v1/devices/small/twin", {"desired": {"text": "y" * 600}})[0] == 200
     assert http("PATCH", "/api/v1/devices/small/twin", {"desired": {"text": "short"}})[0] == 200
-    assert small.message(small.topic("twin/desired"))["text"] == "short", "what is too large is not sent"
+    assert small.message(small.topic("twin/desired"))["text"] == "short", "an oversized packet must not be sent"
     small.close()
 
 

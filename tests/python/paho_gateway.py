@@ -1,6 +1,6 @@
-"""A gateway device written with paho-mqtt, and its children.
+"""Tests a gateway device that uses paho-mqtt, and its child devices.
 
-Usage: paho_gateway.py SCENARIO CLUSTER_JSON. As paho_device.py, whose parts it uses.
+Usage: paho_gateway.py SCENARIO CLUSTER_JSON. Uses the helpers and conventions of paho_device.py.
 """
 
 import json
@@ -8,7 +8,7 @@ import sys
 import threading
 
 import paho.mqtt.client as mqtt
-from paho_device import Device, ask, eventually, http, telemetry
+from paho_device import Device, eventually, http, request_action, telemetry
 
 PREFIX = sys.argv[1].replace(":", "-")
 
@@ -28,7 +28,7 @@ def connection(name):
 
 
 def family(version, count, **options):
-    """A connected gateway and the names of its children."""
+    """Returns a connected gateway and the names of its children."""
     hub = Device(PREFIX + "-hub", version, **options)
     register(hub.name)
     children = [f"{PREFIX}-child-{n}" for n in range(count)]
@@ -42,7 +42,7 @@ def topic(child, rest="telemetry"):
 
 
 def acting(version):
-    """Telemetry and twins of children, each in its own device."""
+    """Telemetry and twin updates of each child are stored under that child."""
     hub, children = family(version, 3)
     for turn in range(5):
         for child in children:
@@ -76,7 +76,7 @@ def acting(version):
 
 
 def ids(version):
-    """A message id is stored once per child, whoever sends it."""
+    """A message ID is stored once per child, regardless of the sender."""
     hub, (one, two) = family(version, 2)
     for child in (one, two, one):
         if version == mqtt.MQTTv5:
@@ -89,7 +89,7 @@ def ids(version):
 
 
 def refusals(_):
-    """Who is not its child, and who is one no more."""
+    """A gateway cannot act for a device that is not, or is no longer, its child."""
     hub, (child, banned) = family(mqtt.MQTTv5, 2)
     other = PREFIX + "-other"
     register(other)
@@ -100,7 +100,7 @@ def refusals(_):
         assert telemetry(other) == []
     assert http("PATCH", "/api/v1/devices/" + banned, {"status": "disabled"})[0] == 200
     assert hub.publish("x", topic(banned))[0].value == 0x87
-    assert hub.publish("x", topic(child))[0] == "Success", "the connection goes on"
+    assert hub.publish("x", topic(child))[0] == "Success", "the connection is still open"
 
     assign(child, None)
     assert hub.publish("x", topic(child))[0].value == 0x87
@@ -112,7 +112,7 @@ def refusals(_):
     assert status == 400 and problem["type"].endswith("invalid-body"), problem
     hub.close()
 
-    # 3.1.1 has no code but 0x80, and but one answer to a publish: nothing behind it is stopped.
+    # MQTT 3.1.1 has only the code 0x80 and no negative PUBACK. A rejection must not block later publishes.
     old = Device(PREFIX + "-old", mqtt.MQTTv311)
     register(old.name)
     old.connected()
@@ -125,7 +125,7 @@ def refusals(_):
 
 
 def takeover(version):
-    """The newer one of child and gateway holds the child's session."""
+    """The child's session belongs to the more recent of its direct connection and its gateway."""
     hub, (name, sibling) = family(version, 2)
     assert hub.subscribe(topic(name, "#")) == 1
     hub.publish("1", topic(name))
@@ -135,20 +135,20 @@ def takeover(version):
     assert not child.flags.session_present
     child.publish("2", topic(name))
     hub.publish("1", topic(sibling))
-    assert "via" not in connection(name), "a gateway that does nothing for it takes nothing"
+    assert "via" not in connection(name), "an idle gateway must not take over the session"
     hub.publish("3", topic(name))
     child.ends.get(timeout=60)
     child.client.loop_stop()
     assert connection(name)["via"] == hub.name
     assert [row["body"] for row in telemetry(name)] == [1, 2, 3]
-    # Its subscription is back.
+    # The subscription is restored.
     assert http("PATCH", f"/api/v1/devices/{name}/twin", {"desired": {"level": 1}})[0] == 200
     assert hub.message(topic(name, "twin/desired"))["level"] == 1
     hub.close()
 
 
 def reconnect(version):
-    """A gateway that comes back to its session, on another node, still hears for its children."""
+    """A gateway that resumes its session on another node keeps its children's subscriptions."""
     hub, (one, two) = family(version, 2, clean=False, expiry=600)
     for child in (one, two):
         assert hub.subscribe(topic(child, "#")) == 1
@@ -162,7 +162,8 @@ def reconnect(version):
     hub = Device(hub.name, version, clean=False, expiry=600).connected(2)
     assert hub.flags.session_present
     eventually(
-        "the child is back", lambda: connection(one).get("via") == hub.name and connection(one)["state"] == "connected"
+        "the child has reconnected",
+        lambda: connection(one).get("via") == hub.name and connection(one)["state"] == "connected",
     )
     assert http("PATCH", f"/api/v1/devices/{one}/twin", {"desired": {"level": 1}})[0] == 200
     assert hub.message(topic(one, "twin/desired"))["level"] == 1
@@ -171,7 +172,7 @@ def reconnect(version):
 
 
 def methods(version):
-    """Operators call methods of children, from any node; the gateway answers."""
+    """Operators call methods of children from any node, and the gateway responds."""
     hub, children = family(version, 2)
     for child in children:
         assert hub.subscribe(topic(child, "methods/#")) == 1
@@ -199,28 +200,28 @@ def queue(child, message_id, node=1):
     body = {"payload": message_id, "message_id": message_id}
 
     def sent():
-        # Again under the same id where its leader has just died: it is queued once.
-        status, told = http("POST", path, body, node=node)
-        assert status in (200, 201, 503, 504), told
+        # Retry with the same ID if the leader has just crashed; the message is queued once.
+        status, result = http("POST", path, body, node=node)
+        assert status in (200, 201, 503, 504), result
         return status < 300
 
     eventually(message_id + " is queued for " + child, sent)
 
 
 def waiting(child):
-    status, told = http("GET", f"/api/v1/devices/{child}/messages")
-    assert status == 200, told
-    return [item["message_id"] for item in told["items"]]
+    status, result = http("GET", f"/api/v1/devices/{child}/messages")
+    assert status == 200, result
+    return [item["message_id"] for item in result["items"]]
 
 
 def outcomes(child):
-    status, told = http("GET", f"/api/v1/devices/{child}/messages/feedback")
-    assert status == 200, told
-    return [(item["message_id"], item["outcome"], item["delivery_count"]) for item in told["items"]]
+    status, result = http("GET", f"/api/v1/devices/{child}/messages/feedback")
+    assert status == 200, result
+    return [(item["message_id"], item["outcome"], item["delivery_count"]) for item in result["items"]]
 
 
 def arrive(device, count, again=()):
-    """Message ids by child, in the order in which they came; DUP may be set of those that came before."""
+    """Returns message IDs by child, in order of arrival. Redelivered messages may have DUP set."""
     came = {}
     for _ in range(count):
         message = device.messages.get(timeout=60)
@@ -232,10 +233,10 @@ def arrive(device, count, again=()):
 
 
 def messages(version):
-    """Messages to children come through their gateway, in order, and its PUBACK settles them."""
+    """Messages to children arrive in order through their gateway, and its PUBACK settles them."""
     hub, children = family(version, 3)
     ids = [f"m-{n:02}" for n in range(12)]
-    # Half of them wait for the gateway, half come while it listens; from every node.
+    # Half are queued before the gateway subscribes and half afterwards, through all nodes.
     for number, message_id in enumerate(ids[:6]):
         for child in children:
             queue(child, message_id, number % 3 + 1)
@@ -250,12 +251,12 @@ def messages(version):
         eventually(child + " has none left", lambda child=child: not waiting(child))
         assert outcomes(child) == [(message_id, "completed", 1) for message_id in ids], outcomes(child)
 
-    # Its own are not the children's, and one is not the other's.
+    # The gateway and each child have separate queues.
     assert hub.subscribe(hub.topic("messages/#")) == 1
     queue(hub.name, "own")
     assert arrive(hub, 1) == {hub.name: ["own"]}
 
-    # A child that is connected by itself gets them itself, and alone.
+    # A directly connected child receives its messages, and the gateway does not.
     name = children[0]
     child = Device(name, version).connected(2)
     assert child.subscribe(child.topic("messages/#")) == 1
@@ -271,7 +272,7 @@ def messages(version):
 
 
 def orphaned(version):
-    """The node that holds the gateway's connection is killed with messages on their way."""
+    """The gateway's node is killed while messages are in flight."""
     hub, children = family(version, 4, clean=False, expiry=600)
     hub.client.manual_ack_set(True)
     hub.close()
@@ -283,13 +284,13 @@ def orphaned(version):
         for child in children:
             queue(child, message_id)
     held = [hub.messages.get(timeout=60) for _ in range(12)]
-    # One of each child is acknowledged and settled, the others are not.
+    # One message per child is acknowledged and settled; the others are not.
     for message in held:
         if message.topic.endswith("/m-0"):
             hub.client.ack(message.mid, 1)
     for child in children:
         eventually("the first is settled", lambda child=child: waiting(child) == ids[1:3])
-    ask("kill 3")
+    request_action("kill 3")
     for message_id in ids[3:]:
         for child in children:
             queue(child, message_id)
@@ -303,11 +304,11 @@ def orphaned(version):
         counts = [1, 2, 2, 1, 1, 1]
         assert outcomes(child) == [(i, "completed", n) for i, n in zip(ids, counts)], outcomes(child)
     hub.close()
-    ask("start 3")
+    request_action("start 3")
 
 
 def killed(version):
-    """The leaders of the children's shards die while the gateway publishes for twenty of them."""
+    """The leaders of the children's shards crash while the gateway publishes for twenty children."""
     hub, children = family(version, 20)
     total = 1500
     acked, done = set(), threading.Event()
@@ -327,9 +328,9 @@ def killed(version):
         hub.client.publish(topic(child), json.dumps({"n": number}), qos=1)
         if number == total // 3:
             eventually("some are acknowledged", lambda: len(acked) > 20)
-            ask(f"kill {victim}")
+            request_action(f"kill {victim}")
     assert done.wait(timeout=60), f"{len(acked)} of {total}"
-    ask(f"start {victim}")
+    request_action(f"start {victim}")
     for at, child in enumerate(children):
         rows = telemetry(child)
         assert [row["seq"] for row in rows] == list(range(1, len(rows) + 1)), (child, rows)

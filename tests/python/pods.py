@@ -1,11 +1,11 @@
-"""Runs the pods of deploy/kubernetes/holdfast.yaml on this machine, as far as that goes without Kubernetes.
+"""Runs the pods of deploy/kubernetes/holdfast.yaml on this machine, without Kubernetes.
 
-usage: unshare --net --mount pods.py MANIFEST HOLDFAST     (as root)
+Usage: unshare --net --mount pods.py MANIFEST HOLDFAST     (as root)
 
-Each pod gets what the manifest gives it: its command, environment, configuration, secrets, volume,
-user, hooks and probes; names are looked up in a hosts file that tells where the pods are now. Then
-pods come back at other addresses: one after a kill, all at once after a loss of power, and a fourth
-joins. Ends with 0 when nothing acknowledged was lost and every pod was ready again.
+Each pod gets its command, environment, configuration, secrets, volume, user, hooks and probes from the
+manifest. A hosts file resolves pod names to their current addresses. The pods then restart with new
+addresses: one after a kill, and all together after a power failure. Finally a fourth pod joins.
+Exits with code 0 if no acknowledged data was lost and every pod became ready again.
 """
 
 import base64
@@ -29,7 +29,7 @@ def run(*command, **options):
 
 
 class Pod:
-    """One pod of the StatefulSet; started again, it has another address."""
+    """One pod of the StatefulSet. It gets a new address on every restart."""
 
     def __init__(self, world, ordinal):
         self.world, self.ordinal = world, ordinal
@@ -58,9 +58,9 @@ class Pod:
         run("ip", "-n", space, "link", "set", "lo", "up")
         for container in self.world.first:
             run(*container["command"], env={"PATH": self.world.bin}, stdout=subprocess.DEVNULL)
-        # Otherwise the kubelet keeps the address to itself until the postStart hook is done, which waits for others.
+        # Otherwise the kubelet withholds the address until the postStart hook finishes, which waits for other pods.
         self.is_known = bool(self.world.first)
-        self.world.tell_names()
+        self.world.write_hosts()
         user = self.world.user
         script = "\n".join(
             [
@@ -91,7 +91,7 @@ class Pod:
                 env[entry["name"]] = entry["value"]
             elif "fieldRef" in entry["valueFrom"]:
                 path = entry["valueFrom"]["fieldRef"]["fieldPath"]
-                # As on hosts without a zone: the pod has no such label.
+                # As on hosts without a zone, the pod has no zone label.
                 fields = {"metadata.name": self.name, "metadata.labels['topology.kubernetes.io/zone']": ""}
                 env[entry["name"]] = fields[path]
             else:
@@ -101,7 +101,7 @@ class Pod:
         return env
 
     def inside(self, command):
-        """What `kubectl exec` would say: the exit code, and what was printed."""
+        """Runs a command like `kubectl exec` and returns its exit code and output."""
         with open(os.path.join(self.dir, "pid"), encoding="utf-8") as file:
             pid = file.read().strip()
         enter = ["nsenter", "--target", pid, "--net", "--mount", "--"]
@@ -109,33 +109,33 @@ class Pod:
         return ended.returncode, ended.stdout + ended.stderr
 
     def hook(self, name):
-        code, said = self.inside(self.world.container["lifecycle"][name]["exec"]["command"])
-        assert code == 0, f"{name} of {self.name}: {said}"
+        code, printed = self.inside(self.world.container["lifecycle"][name]["exec"]["command"])
+        assert code == 0, f"{name} of {self.name}: {printed}"
 
     def wait_ready(self):
         probe = self.world.container["readinessProbe"]["exec"]["command"]
         end = time.monotonic() + PATIENCE
-        said = ""
+        printed = ""
         while time.monotonic() < end:
             assert self.process.poll() is None, f"{self.name} ended with {self.process.returncode}"
             if os.path.exists(os.path.join(self.dir, "pid")):
-                code, said = self.inside(probe)
+                code, printed = self.inside(probe)
                 if code == 0:
                     return
             time.sleep(0.2)
-        raise AssertionError(f"{self.name} is not ready: {said}")
+        raise AssertionError(f"{self.name} is not ready: {printed}")
 
     def kill(self):
-        """The pod and its network are gone at once."""
+        """Kills the pod and removes its network at the same time."""
         self.process.kill()
         self.process.wait()
         os.remove(os.path.join(self.dir, "pid"))
         run("ip", "netns", "delete", self.name)
         self.address = None
-        self.world.tell_names()
+        self.world.write_hosts()
 
 
-class World:
+class PodEnvironment:
     def __init__(self, manifest, program, directory):
         self.dir, self.last, self.pods = directory, 1, []
         with open(manifest, encoding="utf-8") as file:
@@ -152,16 +152,16 @@ class World:
         os.makedirs(self.bin)
         shutil.copy(program, os.path.join(self.bin, "holdfast"))
         self.hosts = os.path.join(directory, "hosts")
-        self.tell_names()
+        self.write_hosts()
         self.make_secrets(text)
-        # Where network namespaces are kept; gone with this process's own mounts.
+        # Network namespaces are stored here, and disappear with this process's mount namespace.
         run("mount", "-t", "tmpfs", "tmpfs", "/run")
         run("ip", "link", "set", "lo", "up")
         run("ip", "link", "add", BRIDGE, "type", "bridge")
         run("ip", "link", "set", BRIDGE, "up")
 
     def make_secrets(self, text):
-        """With the lines at the head of the manifest."""
+        """Creates the secrets with the commands in the manifest's header."""
         self.secrets = os.path.join(self.dir, "secrets")
         own = os.path.join(self.secrets, "holdfast")
         os.makedirs(own)
@@ -191,8 +191,8 @@ class World:
         self.last += 1
         return f"10.77.0.{self.last}"
 
-    def tell_names(self):
-        """What the cluster's DNS would say; the file is written in place, because pods have it mounted."""
+    def write_hosts(self):
+        """Simulates the cluster's DNS. The hosts file is written in place because pods have it mounted."""
         there = [pod for pod in self.pods if pod.address and pod.is_known]
         lines = ["127.0.0.1 localhost"]
         lines += [f"{pod.address} {pod.name}.{self.peers}" for pod in there]
@@ -214,15 +214,15 @@ def send(pod, device, count):
         message = ["holdfast", "device", "send", device, "--payload", str(number), "--message-id", f"m-{number}"]
         end = time.monotonic() + PATIENCE
         while True:
-            code, said = pod.inside(message)
+            code, printed = pod.inside(message)
             if code == 0:
                 break
-            assert time.monotonic() < end, said
+            assert time.monotonic() < end, printed
 
 
 def main(manifest, program):
     with tempfile.TemporaryDirectory(prefix="holdfast-pods-") as directory:
-        world = World(manifest, program, directory)
+        world = PodEnvironment(manifest, program, directory)
         world.pods = [Pod(world, ordinal) for ordinal in range(3)]
         try:
             drive(world)
@@ -246,8 +246,8 @@ def drive(world):
     first, second, third = world.pods
     world.start(world.pods)
     say("three pods are ready")
-    code, said = first.inside(["holdfast", "device", "create", "lamp"])
-    assert code == 0, said
+    code, printed = first.inside(["holdfast", "device", "create", "lamp"])
+    assert code == 0, printed
     send(second, "lamp", 5)
 
     third.kill()
@@ -259,15 +259,15 @@ def drive(world):
         pod.kill()
     world.start(world.pods)
     say("all came back at other addresses")
-    code, said = second.inside(["holdfast", "device", "messages", "lamp", "list", "--output", "json"])
-    assert code == 0 and all(f'"m-{n}"' in said for n in range(6)), said
+    code, printed = second.inside(["holdfast", "device", "messages", "lamp", "list", "--output", "json"])
+    assert code == 0 and all(f'"m-{n}"' in printed for n in range(6)), printed
 
     fourth = Pod(world, 3)
     world.pods.append(fourth)
     world.start([fourth])
     say("a fourth joined")
-    code, said = fourth.inside(["holdfast", "cluster", "rebalance"])
-    assert code == 0, said
+    code, printed = fourth.inside(["holdfast", "cluster", "rebalance"])
+    assert code == 0, printed
     first.hook("preStop")
     say("replicas moved to it, and a node was drained")
 

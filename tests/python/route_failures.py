@@ -1,6 +1,6 @@
-"""Routes skip nothing silently: destinations that reject everything, bad records, and the limits of Kafka clusters.
+"""Tests that routes never skip records silently: failing destinations, bad records and Kafka broker limits.
 
-Usage: route_failures.py SCENARIO CLUSTER_JSON. Exits with 0 when every assertion held.
+Usage: route_failures.py SCENARIO CLUSTER_JSON. Exits with code 0 if all assertions pass.
 """
 
 import itertools
@@ -9,7 +9,7 @@ import sys
 import urllib.request
 from typing import Any
 
-from back_end import CLUSTER, ask, eventually, http, register, send
+from back_end import CLUSTER, eventually, http, register, request_action, send
 from mock_kafka import PASSWORD, USER, MockKafka
 from routes import DIRECTORY, Hook, destination, pager, put, show
 
@@ -17,7 +17,7 @@ LETTERS = "/api/v1/routes/all/dead-letters"
 
 
 def metric(name: str, label: str = "") -> float:
-    """The sum over all nodes."""
+    """Returns the sum of a metric over all nodes."""
     total = 0.0
     for node in CLUSTER["nodes"]:
         headers = {"Authorization": "Bearer " + CLUSTER["token"]}
@@ -28,17 +28,17 @@ def metric(name: str, label: str = "") -> float:
 
 
 def status(field: str) -> Any:
-    """Of the route `all`; None while it cannot be read."""
+    """Returns the status of the route `all`, or None if the request fails."""
     return (show("all") or {}).get(field)
 
 
 def start_route(to: str) -> None:
-    """From the oldest record."""
+    """Creates a route that starts at the oldest record."""
     put("all", {"feed": "telemetry", "to": to, "from": "oldest"})
 
 
 class Receiver(Hook):
-    """Remembers what it accepted."""
+    """A webhook that records the requests it accepts."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -46,7 +46,7 @@ class Receiver(Hook):
         pager(self)
 
     def of(self, device: str) -> list[Any]:
-        """The bodies of one device, in the order of their first arrival."""
+        """Returns the bodies from one device, in order of first arrival."""
         self.events += [record["event"] for record in self.records()]
         return list(dict.fromkeys(event["body"] for event in self.events if event["device"] == device))
 
@@ -82,9 +82,9 @@ def dead_letters() -> None:
     assert (hook.of("pump"), hook.of("lamp")) == (["a", "b", "c"], ["d"]), hook.events
     eventually("the metric counts them", lambda: metric("holdfast_route_dead_letters") == 4)
     for node in (2, 3):
-        ask(f"kill {node}")
+        request_action(f"kill {node}")
         eventually("they survive", lambda: status("dead_letters") == 4)
-        ask(f"start {node}")
+        request_action(f"start {node}")
 
     first = eventually("a page is listed", lambda: (http("GET", f"{LETTERS}?limit=3")[1] or {}).get("next"))
     assert len(http("GET", f"{LETTERS}?after={first}")[1]["items"]) == 1
@@ -106,12 +106,12 @@ def dead_letters() -> None:
     assert hook.of("pump") == ["a", "b", "c", "bad2"], hook.events
 
     down = Hook()
-    down.away()
+    down.go_offline()
     pager(down, "down")
     put("all", {"feed": "telemetry", "to": "down"})
 
     def replay_fails() -> bool:
-        # Repeated, because the first replay may still go to the former destination.
+        # Retried because the first replay may still go to the previous destination.
         http("POST", f"{LETTERS}/replay")
         return "failed to replay dead letters" in (status("last_error") or "")
 
@@ -129,12 +129,12 @@ def dead_letters() -> None:
 
 
 def values(broker: MockKafka) -> list[bytes]:
-    """In the order of their first arrival."""
+    """Returns the values in order of first arrival."""
     return list(dict.fromkeys(value for _, _, value in broker.records))
 
 
 def scram() -> None:
-    """Both mechanisms are negotiated, and a broker that does not know the password receives nothing."""
+    """Both SCRAM mechanisms are negotiated, and a broker that does not know the password receives nothing."""
     send(register("pump"), b"21")
     (DIRECTORY / "lake.secret").write_text(PASSWORD, encoding="utf-8")
     login = f'user = "{USER}"\nsecret_file = "{DIRECTORY}/lake.secret"\n'

@@ -1,7 +1,7 @@
-"""What arrives at the destinations of routes: a webhook, Debian's mosquitto, and librdkafka's own Kafka cluster.
+"""Tests route delivery to a webhook, Debian's Mosquitto and librdkafka's mock Kafka cluster.
 
-Usage: routes.py SCENARIO CLUSTER_JSON. Ends with 0 when every assertion held. With the scenario "brokers" it is a Kafka
-cluster until it is killed, and writes its addresses.
+Usage: routes.py SCENARIO CLUSTER_JSON. Exits with code 0 if all assertions pass. The scenario "brokers" prints the
+addresses of a mock Kafka cluster and runs it until it is killed.
 """
 
 import base64
@@ -25,73 +25,73 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from back_end import CLUSTER, ask, eventually, http, register, send
+from back_end import CLUSTER, eventually, http, register, request_action, send
 
 KEY = b"a key that only the two of them know"
 NAME = f"r{uuid.uuid4().hex[:8]}"
 DIRECTORY = Path(sys.argv[2]).parent
-# Good for localhost, and issued by the cluster's own CA.
+# Valid for localhost, and issued by the cluster's CA.
 CERTIFICATE, PRIVATE_KEY = (DIRECTORY / "node-1" / f"node-1.{end}" for end in ("pem", "key"))
 
 
 def free_port() -> int:
-    """Of this machine, a moment ago."""
+    """Returns a local port that is currently free."""
     with socket.socket() as found:
         found.bind(("127.0.0.1", 0))
         return int(found.getsockname()[1])
 
 
 def destination(name: str, url: str, more: str = "") -> None:
-    """Writes it into each node's configuration, which is read again."""
+    """Adds a destination to each node's configuration and reloads it."""
     for number, node in enumerate(CLUSTER["nodes"], 1):
         with open(node["config"], "a", encoding="utf-8") as config:
             config.write(f'\n[destinations.{name}]\nurl = "{url}"\n{more}\n')
-        status, told = http("POST", "/api/v1/node/reload", b"", number)
-        assert status == 200, told
-        assert any(change["key"] == f"destinations.{name}" for change in told["changed"]), told
+        status, result = http("POST", "/api/v1/node/reload", b"", number)
+        assert status == 200, result
+        assert any(change["key"] == f"destinations.{name}" for change in result["changed"]), result
 
 
 def put(name: str, document: dict[str, Any], status: int = 200) -> Any:
-    """Makes a route."""
-    found, told = http("PUT", f"/api/v1/routes/{name}", json.dumps(document).encode())
-    assert found == status, told
-    return told
+    """Creates a route."""
+    found, result = http("PUT", f"/api/v1/routes/{name}", json.dumps(document).encode())
+    assert found == status, result
+    return result
 
 
 def show(name: str) -> Any:
-    """How it stands, as any node tells it."""
+    """Returns the status of a route from any node."""
     return http("GET", f"/api/v1/routes/{name}")[1]
 
 
 class Load:
-    """Devices that send until they are told to stop. Every message is acknowledged before the next one."""
+    """Devices that send until they are stopped. Each message is acknowledged before the next one is sent."""
 
     def __init__(self) -> None:
         self.devices = [register(f"{NAME}-{number}") for number in range(6)]
         self.acknowledged: dict[str, int] = defaultdict(int)
-        self.is_over = threading.Event()
+        self.is_stopped = threading.Event()
         self.senders = [threading.Thread(target=self.run, args=(device,)) for device in self.devices]
         for sender in self.senders:
             sender.start()
 
     def run(self, device: str) -> None:
-        """One device."""
-        while not self.is_over.is_set():
+        """Sends the messages of one device."""
+        while not self.is_stopped.is_set():
             send(device, str(self.acknowledged[device]).encode())
             self.acknowledged[device] += 1
 
     def total(self) -> int:
-        """Acknowledged messages."""
+        """Returns the number of acknowledged messages."""
         return sum(self.acknowledged.values())
 
-    def goes_on(self, count: int) -> None:
-        """Returns when there are so many more."""
+    def wait_for_more(self, count: int) -> None:
+        """Waits until the given number of additional messages has been acknowledged."""
         before = self.total()
-        eventually("the load goes on", lambda: self.total() > before + count)
+        eventually("the load continues", lambda: self.total() > before + count)
 
     def arrives(self, at: Callable[[], Iterator[tuple[str, int]]]) -> None:
-        """Ends the load, and compares with what arrived: everything, and in order, though some may come again."""
-        self.is_over.set()
+        """Stops the load and checks that every message arrived in order. Duplicates are allowed."""
+        self.is_stopped.set()
         for sender in self.senders:
             sender.join()
         seen: dict[str, list[int]] = defaultdict(list)
@@ -109,7 +109,7 @@ class Load:
 
 
 class Hook:
-    """A program that is written to. It believes signed requests only, and takes nothing while it is away."""
+    """A webhook receiver that accepts only signed requests and can simulate an outage."""
 
     def __init__(self, is_encrypted: bool = False) -> None:
         self.port = free_port()
@@ -118,23 +118,23 @@ class Hook:
         self.bodies: dict[str, bytes] = {}
         self.refuses: Callable[[Any], bool] = lambda _: False
         self.faults: list[str] = []
-        self.is_away = False
-        self.back()
+        self.is_offline = False
+        self.go_online()
 
-    def back(self) -> None:
-        """Listens again."""
+    def go_online(self) -> None:
+        """Starts listening."""
         hook = self
-        hook.is_away = False
+        hook.is_offline = False
 
         class Handler(BaseHTTPRequestHandler):
-            """One request."""
+            """Handles one request."""
 
             protocol_version = "HTTP/1.1"
 
             def do_POST(self) -> None:
-                """Judges and keeps it."""
+                """Verifies and records the request."""
                 body = self.rfile.read(int(self.headers["Content-Length"]))
-                if hook.is_away:
+                if hook.is_offline:
                     self.close_connection = True
                     return
                 identity, at = self.headers["webhook-id"], self.headers["webhook-timestamp"]
@@ -154,7 +154,7 @@ class Hook:
                 self.end_headers()
 
             def log_message(self, format: str, *args: Any) -> None:
-                """Says nothing."""
+                """Disables request logging."""
 
         self.server = ThreadingHTTPServer(("127.0.0.1", self.port), Handler)
         self.server.daemon_threads = True
@@ -164,26 +164,26 @@ class Hook:
             self.server.socket = context.wrap_socket(self.server.socket, server_side=True)
         threading.Thread(target=self.server.serve_forever, daemon=True).start()
 
-    def away(self) -> None:
-        """Nobody listens, and connections that are open have no answer."""
-        self.is_away = True
+    def go_offline(self) -> None:
+        """Starts an outage: stops listening and stops responding on open connections."""
+        self.is_offline = True
         self.server.shutdown()
         self.server.server_close()
 
     def records(self) -> Iterator[Any]:
-        """What has come since the last look."""
+        """Returns the records received since the previous call."""
         while not self.batches.empty():
             yield from self.batches.get()
 
     def numbers(self) -> Iterator[tuple[str, int]]:
-        """Devices and what they counted."""
+        """Returns the device and counter of each record."""
         for record in self.records():
             if record["event"]["device"].startswith(NAME):
                 yield record["event"]["device"], record["event"]["body"]
 
 
 def pager(hook: Hook, name: str = "pager") -> None:
-    """The hook as a destination."""
+    """Configures the webhook as a destination."""
     secret = DIRECTORY / f"{name}.secret"
     secret.write_text("whsec_" + base64.b64encode(KEY).decode() + "\n", encoding="utf-8")
     more = f'secret_file = "{secret}"'
@@ -194,39 +194,39 @@ def pager(hook: Hook, name: str = "pager") -> None:
 
 
 def webhook() -> None:
-    """A node is killed and the hook is away: each acknowledged message arrives, in order per device."""
+    """Every acknowledged message arrives in order per device, despite a node crash and a webhook outage."""
     hook = Hook()
     pager(hook)
     put("all", {"feed": "telemetry", "to": "pager"})
     load = Load()
     try:
         eventually("something arrives", lambda: not hook.batches.empty())
-        hook.away()
-        load.goes_on(100)
-        eventually("the route says what is wrong", lambda: (show("all") or {}).get("last_error"))
-        ask("kill 2")
-        load.goes_on(100)
-        hook.back()
-        load.goes_on(100)
-        ask("start 2")
-        load.goes_on(100)
+        hook.go_offline()
+        load.wait_for_more(100)
+        eventually("the route reports the error", lambda: (show("all") or {}).get("last_error"))
+        request_action("kill 2")
+        load.wait_for_more(100)
+        hook.go_online()
+        load.wait_for_more(100)
+        request_action("start 2")
+        load.wait_for_more(100)
         load.arrives(hook.numbers)
     finally:
-        load.is_over.set()
+        load.is_stopped.set()
     assert not hook.faults, hook.faults
-    eventually("the route has come to the end", lambda: show("all")["behind"] == 0 and not show("all")["last_error"])
+    eventually("the route has caught up", lambda: show("all")["behind"] == 0 and not show("all")["last_error"])
     assert show("all")["sent"] >= load.total(), show("all")
     assert show("all")["missed"] == show("all")["refused"] == 0, show("all")
-    # An operator has it begin anew; afterwards nothing comes any more.
-    status, told = http("POST", "/api/v1/groups/route%2Fall/cursors", b'{"to": "oldest"}')
-    assert status == 200, told
+    # An operator resets the route's offsets; afterwards nothing more is delivered.
+    status, result = http("POST", "/api/v1/groups/route%2Fall/cursors", b'{"to": "oldest"}')
+    assert status == 200, result
     load.arrives(hook.numbers)
     assert http("DELETE", "/api/v1/routes/all")[0] == 204
-    eventually("its place is forgotten", lambda: http("GET", "/api/v1/groups/route%2Fall")[0] == 404)
+    eventually("its offsets are deleted", lambda: http("GET", "/api/v1/groups/route%2Fall")[0] == 404)
 
 
 def selected() -> None:
-    """A route sends what its condition is true of, over TLS, and goes past what the destination never takes."""
+    """A route delivers the records that match its condition over TLS, and skips permanently rejected records."""
     hook = Hook(is_encrypted=True)
     pager(hook, "picky")
     hook.refuses = lambda record: record["event"].get("body") == {"t": 85}
@@ -243,15 +243,15 @@ def selected() -> None:
         seen.extend(record["event"] for record in hook.records())
         return len(seen) >= 4
 
-    eventually("what was selected arrives", last)
+    eventually("the matching records arrive", last)
     assert [event["body"]["t"] for event in seen if event["kind"] == "telemetry"] == [81, 90, 82], seen
     assert [event["device"] for event in seen if event["kind"] != "telemetry"] == [f"{NAME}-b"], seen
-    eventually("the refused one is counted", lambda: show("hot")["refused"] == 1)
+    eventually("the rejected record is counted", lambda: show("hot")["refused"] == 1)
     assert not hook.faults, hook.faults
 
 
 class Broker:
-    """Debian's mosquitto. It keeps what its clients have not got."""
+    """Debian's Mosquitto, configured to persist undelivered messages."""
 
     def __init__(self, directory: str) -> None:
         self.port = free_port()
@@ -264,7 +264,7 @@ class Broker:
         self.start()
 
     def start(self) -> None:
-        """Returns when it listens."""
+        """Starts the broker and waits until it listens."""
         self.process = subprocess.Popen(["/usr/sbin/mosquitto", "-c", self.config], stderr=subprocess.DEVNULL)
 
         def listens() -> bool:
@@ -274,13 +274,13 @@ class Broker:
         eventually("mosquitto listens", listens)
 
     def stop(self) -> None:
-        """It writes down what it has."""
+        """Stops the broker, which saves its state."""
         self.process.terminate()
         self.process.wait()
 
 
 def mqtt() -> None:
-    """The broker restarts and a node is killed: each acknowledged message arrives, in order per device."""
+    """Every acknowledged message arrives in order per device, despite a broker restart and a node crash."""
     import paho.mqtt.client as paho
 
     with tempfile.TemporaryDirectory() as directory:
@@ -320,22 +320,22 @@ def mqtt() -> None:
         try:
             eventually("something arrives", lambda: not messages.empty())
             broker.stop()
-            load.goes_on(100)
-            ask("kill 2")
-            load.goes_on(100)
+            load.wait_for_more(100)
+            request_action("kill 2")
+            load.wait_for_more(100)
             broker.start()
-            load.goes_on(100)
-            ask("start 2")
-            load.goes_on(100)
+            load.wait_for_more(100)
+            request_action("start 2")
+            load.wait_for_more(100)
             load.arrives(numbers)
         finally:
-            load.is_over.set()
+            load.is_stopped.set()
             client.loop_stop()
             broker.stop()
 
 
 def brokers() -> None:
-    """A cluster of three brokers, in the memory of this process."""
+    """Runs an in-memory cluster of three brokers in this process."""
     from confluent_kafka import Producer
 
     producer = Producer({"test.mock.num.brokers": 3, "log_level": 0})
@@ -346,7 +346,7 @@ def brokers() -> None:
 
 @contextmanager
 def kafka_cluster() -> Iterator[tuple[subprocess.Popen[str], str]]:
-    """The process and its addresses."""
+    """Starts the mock Kafka cluster and returns its process and addresses."""
     arguments = [sys.executable, __file__, "brokers", sys.argv[2]]
     process = subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True)
     try:
@@ -358,8 +358,10 @@ def kafka_cluster() -> Iterator[tuple[subprocess.Popen[str], str]]:
 
 
 def kafka() -> None:
-    """The cluster answers nothing for some seconds and a node is killed: each acknowledged message arrives, in order
-    per device, in the partition where other producers would write it."""
+    """Every acknowledged message arrives in order per device, despite a Kafka outage and a node crash.
+
+    Each is written to the partition that other producers would choose.
+    """
     from confluent_kafka import Consumer, Producer
 
     with kafka_cluster() as (cluster, servers):
@@ -386,17 +388,17 @@ def kafka() -> None:
             eventually("the route sends", lambda: show("out")["sent"])
             consumer.subscribe(["fleet"])
             cluster.send_signal(signal.SIGSTOP)
-            load.goes_on(100)
-            ask("kill 2")
-            load.goes_on(100)
+            load.wait_for_more(100)
+            request_action("kill 2")
+            load.wait_for_more(100)
             cluster.send_signal(signal.SIGCONT)
-            load.goes_on(100)
-            ask("start 2")
-            load.goes_on(100)
+            load.wait_for_more(100)
+            request_action("start 2")
+            load.wait_for_more(100)
             load.arrives(numbers)
         finally:
-            load.is_over.set()
-        # As Java's clients choose.
+            load.is_stopped.set()
+        # The partitioner of the Java clients.
         producer = Producer({**settings, "partitioner": "murmur2_random"})
         chosen: dict[str, int] = {}
         for device in load.devices:
@@ -411,16 +413,16 @@ def kafka() -> None:
 
 
 def sign_in() -> None:
-    """At a Kafka cluster that wants a password: this one, which lets nobody write and says so."""
+    """Authenticates to a Kafka endpoint that requires a password: this cluster, which rejects all writes."""
     address = CLUSTER["nodes"][0]["kafka"]
-    for name, token, said in [("known", CLUSTER["token"], "may not write"), ("unknown", "wrong", "not let")]:
+    for name, token, printed in [("known", CLUSTER["token"], "may not write"), ("unknown", "wrong", "not let")]:
         (DIRECTORY / f"{name}.secret").write_text(token, encoding="utf-8")
         more = f'user = "me"\nsecret_file = "{DIRECTORY}/{name}.secret"'
         destination(name, f"kafka://{address}/telemetry", more)
         put(name, {"feed": "changes", "to": name})
         register(f"{NAME}-{name}")
-        error = eventually("the route says why", lambda name=name: show(name)["last_error"])  # type: ignore[misc]
-        assert said in error, error
+        error = eventually("the route reports the reason", lambda name=name: show(name)["last_error"])  # type: ignore[misc]
+        assert printed in error, error
 
 
 if __name__ == "__main__":

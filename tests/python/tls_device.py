@@ -1,6 +1,6 @@
-"""What TLS clients see of a Holdfast cluster: paho, and python's ssl (OpenSSL) by itself.
+"""Tests TLS with paho and with Python's ssl module (OpenSSL).
 
-Usage: tls_device.py SCENARIO CLUSTER_JSON. Ends with 0 when every assertion held.
+Usage: tls_device.py SCENARIO CLUSTER_JSON. Exits with code 0 if all assertions pass.
 """
 
 import hashlib
@@ -18,8 +18,8 @@ DEVICES = 200
 CLUSTER = json.loads(Path(sys.argv[2]).read_text())
 
 
-def ask(line):
-    """Has something done by the test, and returns when it is."""
+def request_action(line):
+    """Requests an action from the test and waits until it is complete."""
     print(line, flush=True)
     assert sys.stdin.readline() == "ok\n"
 
@@ -40,8 +40,8 @@ def context(ca=None, version=None, alpn=None, certificate=None):
     return made
 
 
-class Raw:
-    """MQTT 3.1.1 by hand over TLS."""
+class RawClient:
+    """A minimal MQTT 3.1.1 client over TLS."""
 
     def __init__(self, name, tls=None, host="127.0.0.1", kind="mqtts", session=None):
         self.name = name
@@ -73,7 +73,7 @@ class Raw:
 
 
 def paho(kind, version):
-    """Publishes with QoS 1, checked by the CA, and is acknowledged."""
+    """paho verifies the server against the CA, publishes with QoS 1 and receives the PUBACK."""
     name = f"tls-paho-{kind}-{version}"
     transport = "websockets" if kind == "wss" else "tcp"
     client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, client_id=name, protocol=version, transport=transport)
@@ -86,7 +86,7 @@ def paho(kind, version):
         info = client.publish(f"devices/{name}/telemetry", json.dumps({"n": number}), qos=1)
         info.wait_for_publish(PATIENCE)
         assert info.is_published()
-    # Larger than one record of TLS and one frame of ours.
+    # Larger than one TLS record and one server frame.
     info = client.publish(f"devices/{name}/telemetry", b"x" * 100_000, qos=1)
     info.wait_for_publish(PATIENCE)
     assert info.is_published()
@@ -95,9 +95,9 @@ def paho(kind, version):
 
 
 def versions():
-    """1.2 and 1.3 are spoken, older ones are not."""
+    """TLS 1.2 and 1.3 are accepted; older versions are rejected."""
     for version in [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3]:
-        device = Raw("tls-version", context(version=version)).connected()
+        device = RawClient("tls-version", context(version=version)).connected()
         device.ping()
         assert device.sock.version() == version.name.replace("_", "."), device.sock.version()
 
@@ -106,63 +106,63 @@ def resumption():
     """The second connection needs no full handshake."""
     for version in [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3]:
         tls = context(version=version)
-        first = Raw("tls-resumed", tls).connected()
-        # In 1.3 the ticket comes behind the handshake.
+        first = RawClient("tls-resumed", tls).connected()
+        # In TLS 1.3 the session ticket arrives after the handshake.
         first.ping()
-        again = Raw("tls-resumed", tls, session=first.sock.session).connected()
+        again = RawClient("tls-resumed", tls, session=first.sock.session).connected()
         again.ping()
         assert again.sock.session_reused, version
 
 
 def certificates(certificate, key):
-    """A certificate is asked for, and its key has to be held; nothing else counts yet."""
+    """The server requests a client certificate and checks only that the client holds its key."""
     for version in [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3]:
-        Raw("tls-own", context(version=version, certificate=(certificate, key))).connected().ping()
+        RawClient("tls-own", context(version=version, certificate=(certificate, key))).connected().ping()
 
 
 def names():
-    """The certificate is good for the names it says, and there is no other one."""
-    Raw("tls-name", host="localhost").connected().ping()
+    """The server has one certificate, which is valid only for the names it lists."""
+    RawClient("tls-name", host="localhost").connected().ping()
     for host in ["elsewhere.example", "127.0.0.2"]:
         try:
-            Raw("tls-name", host=host)
+            RawClient("tls-name", host=host)
         except ssl.SSLCertVerificationError as error:
             assert "mismatch" in error.verify_message, error.verify_message
         else:
-            raise AssertionError(f"{host} is taken for the node")
+            raise AssertionError(f"the node's certificate was accepted for {host}")
     careless = context()
     careless.check_hostname = False
-    Raw("tls-name", careless, host="elsewhere.example").connected().ping()
+    RawClient("tls-name", careless, host="elsewhere.example").connected().ping()
 
 
 def alpn():
-    """MQTT takes any, HTTP its own."""
-    Raw("tls-alpn", context(alpn=["x-amzn-mqtt-ca"])).connected().ping()
-    http = Raw("tls-alpn", context(alpn=["h2", "http/1.1"]), kind="https")
+    """The MQTT listener accepts any ALPN protocol; the HTTP listener accepts only its own."""
+    RawClient("tls-alpn", context(alpn=["x-amzn-mqtt-ca"])).connected().ping()
+    http = RawClient("tls-alpn", context(alpn=["h2", "http/1.1"]), kind="https")
     assert http.sock.selected_alpn_protocol() == "http/1.1"
     try:
-        Raw("tls-alpn", context(alpn=["spdy/1"]), kind="https")
+        RawClient("tls-alpn", context(alpn=["spdy/1"]), kind="https")
     except ssl.SSLError as error:
         assert "ALERT" in str(error).upper(), error
     else:
-        raise AssertionError("a protocol that is not spoken was agreed on")
+        raise AssertionError("an unsupported protocol was negotiated")
 
 
 def goodbye():
-    """A connection that another one takes over is closed gently: close_notify, no reset."""
-    first = Raw("tls-goodbye").connected()
+    """A session takeover closes the old connection cleanly, with close_notify and without a reset."""
+    first = RawClient("tls-goodbye").connected()
     first.ping()
     # Unread input would make the kernel send a reset.
     first.sock.sendall(b"\xc0\x00")
-    Raw("tls-goodbye").connected().ping()
-    # suppress_ragged_eofs is off: an end without close_notify, or a reset, raises.
+    RawClient("tls-goodbye").connected().ping()
+    # suppress_ragged_eofs is off, so a reset or an EOF without close_notify raises an exception.
     while first.sock.recv(100):
         pass
 
 
 def slow_reader():
-    """What is not read does not come to pieces: large answers arrive whole."""
-    device = Raw("tls-slow").connected()
+    """Large responses arrive intact when the client reads slowly."""
+    device = RawClient("tls-slow").connected()
     topic = b"devices/tls-slow/twin/res/#"
     body = b"\x00\x01" + len(topic).to_bytes(2, "big") + topic + b"\x00"
     device.sock.sendall(b"\x82" + bytes([len(body)]) + body)
@@ -189,11 +189,11 @@ def slow_reader():
 
 
 def rotation():
-    """Certificates and roots change under connected devices, and none is disconnected."""
+    """Certificates and roots are rotated without disconnecting any device."""
     devices = []
     tls = context()
     for number in range(DEVICES):
-        devices.append(Raw(f"tls-rotating-{number}", tls).connected())
+        devices.append(RawClient(f"tls-rotating-{number}", tls).connected())
     before = devices[0].thumbprint()
 
     def all_live(when):
@@ -203,32 +203,32 @@ def rotation():
         assert not ended, f"{len(ended)} devices heard something {when}"
 
     old_root = Path(CLUSTER["ca"]).read_text(encoding="ascii")
-    ask("bad")
+    request_action("bad")
     all_live("when a bad certificate was refused")
-    assert Raw("tls-new", context()).connected().thumbprint() == before
-    ask("rotate")
+    assert RawClient("tls-new", context()).connected().thumbprint() == before
+    request_action("rotate")
     all_live("when the root was rotated")
     both = Path(CLUSTER["ca"]).read_text(encoding="ascii")
     assert both.count("BEGIN CERTIFICATE") == 2 and old_root.strip() in both
-    # Not issued anew yet: whoever has either bundle trusts the node.
-    assert Raw("tls-new", context()).connected().thumbprint() == before
-    ask("issue")
+    # The node's certificate has not been reissued yet, so clients with either CA bundle trust it.
+    assert RawClient("tls-new", context()).connected().thumbprint() == before
+    request_action("issue")
     all_live("when certificates were issued anew")
-    after = Raw("tls-new", context()).connected()
+    after = RawClient("tls-new", context()).connected()
     assert after.thumbprint() != before
-    ask("finish")
+    request_action("finish")
     all_live("when the former root was dropped")
-    Raw("tls-new", context()).connected().ping()
+    RawClient("tls-new", context()).connected().ping()
     with open(sys.argv[2] + ".old-root", "w", encoding="ascii") as file:
         file.write(old_root)
     try:
-        Raw("tls-new", context(ca=sys.argv[2] + ".old-root"))
+        RawClient("tls-new", context(ca=sys.argv[2] + ".old-root"))
     except ssl.SSLCertVerificationError:
         pass
     else:
-        raise AssertionError("the former root still vouches for the node")
-    # A session of before is still good.
-    resumed = Raw("tls-rotating-0", tls, session=devices[0].sock.session).connected()
+        raise AssertionError("the node is still trusted through the old root")
+    # A TLS session from before the rotation can still be resumed.
+    resumed = RawClient("tls-rotating-0", tls, session=devices[0].sock.session).connected()
     assert resumed.sock.session_reused
 
 
