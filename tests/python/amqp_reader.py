@@ -120,9 +120,9 @@ def strangers() -> None:
         raise AssertionError("a wrong key was accepted")
     except AuthenticationError as error:
         assert "policy" in str(error), error
-    missed = connection_string().replace("EntityPath=telemetry", "EntityPath=orders")
+    unknown_hub = connection_string().replace("EntityPath=telemetry", "EntityPath=orders")
     try:
-        consumer(string=missed).get_eventhub_properties()
+        consumer(string=unknown_hub).get_eventhub_properties()
         raise AssertionError("a nonexistent event hub was accepted")
     except EventHubError as error:
         assert "telemetry" in str(error), error
