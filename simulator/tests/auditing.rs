@@ -110,48 +110,48 @@ impl AuditFixture {
         let mut ops = Vec::new();
         let mut cluster = InMemoryAuditSource::default();
         for subject in 0..3u32 {
-            ops.push(HistoryRecord::ConnectionEventRecord(ConnectionEventRecord {
+            ops.push(HistoryRecord::ConnectionEvent(ConnectionEventRecord {
                 subject,
                 kind: ConnectionEventKind::Connected,
                 at_us: 1,
                 code: 0,
             }));
             let messages = 1..=MESSAGES;
-            ops.extend(messages.clone().map(|n| HistoryRecord::HistoryOp(sent(subject, n))));
+            ops.extend(messages.clone().map(|n| HistoryRecord::Op(sent(subject, n))));
             let id = format!("d-{}", subject + 1);
             cluster
                 .devices
                 .insert(id, messages.map(|n| stored(subject, n, n)).collect());
         }
-        ops.push(HistoryRecord::HistoryOp(twin_op(
+        ops.push(HistoryRecord::Op(twin_op(
             SimOpKind::DesiredWrite,
             1,
             1,
             100,
             110,
         )));
-        ops.push(HistoryRecord::HistoryOp(twin_op(
+        ops.push(HistoryRecord::Op(twin_op(
             SimOpKind::DesiredSeen,
             1,
             1,
             112,
             112,
         )));
-        ops.push(HistoryRecord::HistoryOp(twin_op(
+        ops.push(HistoryRecord::Op(twin_op(
             SimOpKind::DesiredWrite,
             2,
             2,
             200,
             210,
         )));
-        ops.push(HistoryRecord::HistoryOp(twin_op(
+        ops.push(HistoryRecord::Op(twin_op(
             SimOpKind::DesiredSeen,
             2,
             2,
             212,
             212,
         )));
-        ops.push(HistoryRecord::HistoryOp(twin_op(
+        ops.push(HistoryRecord::Op(twin_op(
             SimOpKind::OperatorRead,
             3,
             2,
@@ -172,7 +172,7 @@ impl AuditFixture {
 
     fn op(&mut self, subject: u32, kind: SimOpKind, n: u64) -> &mut HistoryOp {
         let found = self.ops.iter_mut().find_map(|record| match record {
-            HistoryRecord::HistoryOp(op) if (op.subject, op.kind, op.n) == (subject, kind, n) => Some(op),
+            HistoryRecord::Op(op) if (op.subject, op.kind, op.n) == (subject, kind, n) => Some(op),
             _ => None,
         });
         found.unwrap()
@@ -200,7 +200,7 @@ impl AuditFixture {
     /// Simulates devices that send no message IDs.
     fn without_ids(mut self) -> Self {
         for record in &mut self.ops {
-            if let HistoryRecord::HistoryOp(op) = record {
+            if let HistoryRecord::Op(op) = record {
                 op.has_id = false;
             }
         }
@@ -213,7 +213,7 @@ impl AuditFixture {
     /// Simulates MQTT 3.1.1 devices, which get no receipts.
     fn without_receipts(mut self) -> Self {
         for record in &mut self.ops {
-            if let HistoryRecord::HistoryOp(op) = record {
+            if let HistoryRecord::Op(op) = record {
                 if op.kind == SimOpKind::Telemetry {
                     (op.version, op.position) = (0, None);
                 }
@@ -272,7 +272,7 @@ fn restored_fixture() -> AuditFixture {
     }
     for record in &mut fixture.ops {
         match record {
-            HistoryRecord::HistoryOp(op) if op.kind == SimOpKind::Telemetry && op.n > 40 => {
+            HistoryRecord::Op(op) if op.kind == SimOpKind::Telemetry && op.n > 40 => {
                 op.version += RESTORED_SEQ_BASE - 40
             }
             _ => {}
@@ -458,7 +458,7 @@ fn injected_faults_are_detected() {
             "a desired update that never reached the device",
             |w| {
                 w.ops.retain(
-                    |r| !matches!(r, HistoryRecord::HistoryOp(op) if op.kind == SimOpKind::DesiredSeen && op.n == 2),
+                    |r| !matches!(r, HistoryRecord::Op(op) if op.kind == SimOpKind::DesiredSeen && op.n == 2),
                 )
             },
             &[(AuditInvariant::DesiredReaches, 1)],
@@ -546,7 +546,7 @@ fn earlier_run_does_not_mask_loss() {
     for has_receipts in [true, false] {
         let mut fixture = AuditFixture::valid().without_ids();
         for record in &mut fixture.ops {
-            if let HistoryRecord::HistoryOp(op) = record {
+            if let HistoryRecord::Op(op) = record {
                 if op.kind == SimOpKind::Telemetry {
                     op.version += MESSAGES;
                 }
@@ -648,7 +648,7 @@ fn expired_messages_without_receipts_are_not_lost() {
 fn desired_changes_reach_a_device_until_it_leaves() {
     for (leaves, unseen) in [("5s", 0), ("20s", 1)] {
         let mut fixture = AuditFixture::valid();
-        fixture.ops.push(HistoryRecord::HistoryOp(twin_op(
+        fixture.ops.push(HistoryRecord::Op(twin_op(
             SimOpKind::DesiredWrite,
             4,
             3,
@@ -664,7 +664,7 @@ fn desired_changes_reach_a_device_until_it_leaves() {
         assert!(findings.is_clean(), "{leaves}: {:?}", findings.violations);
         fixture
             .ops
-            .retain(|r| !matches!(r, HistoryRecord::HistoryOp(op) if op.kind == SimOpKind::DesiredSeen));
+            .retain(|r| !matches!(r, HistoryRecord::Op(op) if op.kind == SimOpKind::DesiredSeen));
         let findings = fixture.audit_as(&plan, true);
         assert_eq!(findings.count(AuditInvariant::DesiredReaches), unseen, "{leaves}");
     }
@@ -721,7 +721,7 @@ fn sample_cost_is_independent_of_run_length() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer =
         HistoryWriter::create(dir.path(), HistorySegmentHeader::new(RUN, "r0-w0-t0", "t", 1), None).unwrap();
-    (999_500..=1_000_000).for_each(|n| writer.record(&HistoryRecord::HistoryOp(sent(0, n))));
+    (999_500..=1_000_000).for_each(|n| writer.record(&HistoryRecord::Op(sent(0, n))));
     writer.flush();
     let plan = plan("constant", 1);
     let input = AuditInput {
@@ -773,7 +773,7 @@ fn audits_ten_million_operations_in_chunks() {
     let history = dir.path().join("history");
     let mut writer = HistoryWriter::create(&history, HistorySegmentHeader::new(RUN, "r0-w0-t0", "t", 1), None).unwrap();
     for n in 1..=per_device {
-        (0..devices).for_each(|subject| writer.record(&HistoryRecord::HistoryOp(sent(subject, n))));
+        (0..devices).for_each(|subject| writer.record(&HistoryRecord::Op(sent(subject, n))));
     }
     writer.close().unwrap();
     let plan = plan("constant", devices);

@@ -62,7 +62,7 @@ fn record(files: &RunDir, is_truncated: bool) {
     header.segment = if is_truncated { 3 } else { 0 };
     let mut history = HistoryWriter::create(&files.history(), header, None).unwrap();
     if !is_truncated {
-        history.record(&HistoryRecord::ConnectionEventRecord(ConnectionEventRecord {
+        history.record(&HistoryRecord::ConnectionEvent(ConnectionEventRecord {
             subject: 0,
             kind: ConnectionEventKind::Connected,
             at_us: 1,
@@ -77,7 +77,7 @@ fn record(files: &RunDir, is_truncated: bool) {
         (op.intended_us, op.sent_us, op.done_us) = (due_us, due_us, due_us + took_us);
         tally.latency.record(took_us).unwrap();
         if !is_truncated || n > 80 {
-            history.record(&HistoryRecord::HistoryOp(op));
+            history.record(&HistoryRecord::Op(op));
         }
     }
     history.close().unwrap();

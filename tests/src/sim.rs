@@ -136,7 +136,7 @@ pub fn operations(out: &Path) -> BTreeMap<String, Vec<HistoryOp>> {
     let plan = plan(out);
     let mut found: BTreeMap<String, Vec<HistoryOp>> = BTreeMap::new();
     let take = |record| {
-        if let HistoryRecord::HistoryOp(op) = record {
+        if let HistoryRecord::Op(op) = record {
             let (id, _) = plan.roster.subject_id(&plan.loaded, op.subject);
             found.entry(id).or_default().push(op);
         }

@@ -150,7 +150,7 @@ impl HistoryStats {
 
     /// First pass: takes each subject's shard from its first log position, and records which subjects have a rival.
     fn index_subject(&mut self, record: &HistoryRecord) {
-        if let HistoryRecord::HistoryOp(HistoryOp {
+        if let HistoryRecord::Op(HistoryOp {
             subject,
             position: Some(place),
             ..
@@ -158,7 +158,7 @@ impl HistoryStats {
         {
             self.shard_of.entry(*subject).or_insert(place.shard);
         }
-        if let HistoryRecord::ConnectionEventRecord(note) = record {
+        if let HistoryRecord::ConnectionEvent(note) = record {
             if matches!(
                 note.kind,
                 ConnectionEventKind::RivalAsked | ConnectionEventKind::RivalConnected
@@ -187,7 +187,7 @@ impl HistoryStats {
 
     fn add(&mut self, record: &HistoryRecord) {
         match record {
-            HistoryRecord::ConnectionEventRecord(note) => match note.kind {
+            HistoryRecord::ConnectionEvent(note) => match note.kind {
                 ConnectionEventKind::Connected => {
                     self.connected_at_end.insert(note.subject);
                     if let Some(contention) = self.contentions.get_mut(&note.subject) {
@@ -200,10 +200,10 @@ impl HistoryStats {
                     self.connected_at_end.remove(&note.subject);
                 }
                 ConnectionEventKind::Left | ConnectionEventKind::ConnectFailed => {
-                    drop(self.connected_at_end.remove(&note.subject))
+                    self.connected_at_end.remove(&note.subject);
                 }
             },
-            HistoryRecord::HistoryOp(op) => match op.kind {
+            HistoryRecord::Op(op) => match op.kind {
                 SimOpKind::Telemetry => self.add_telemetry(op),
                 SimOpKind::DesiredSeen => {
                     let seen = self.desired_seen.entry(op.subject).or_default();

@@ -17,7 +17,7 @@ fn acked(subject: u32, n: u64, at_ms: u64, term: u64, index: u64) -> HistoryReco
         term,
         index,
     });
-    HistoryRecord::HistoryOp(op)
+    HistoryRecord::Op(op)
 }
 
 fn request(
@@ -31,11 +31,11 @@ fn request(
     let mut op = HistoryOp::new(subject, kind, n);
     (op.intended_us, op.sent_us, op.done_us) = (at_ms * 1_000, at_ms * 1_000, (at_ms + duration_ms) * 1_000);
     (op.outcome, op.version, op.other) = (outcome, n, n);
-    HistoryRecord::HistoryOp(op)
+    HistoryRecord::Op(op)
 }
 
 fn note(subject: u32, kind: ConnectionEventKind, at_ms: u64) -> HistoryRecord {
-    HistoryRecord::ConnectionEventRecord(ConnectionEventRecord {
+    HistoryRecord::ConnectionEvent(ConnectionEventRecord {
         subject,
         kind,
         at_us: at_ms * 1_000,
@@ -53,7 +53,7 @@ fn records() -> Vec<HistoryRecord> {
         note(3, ConnectionEventKind::Connected, 15_090),
     ];
     for subject in 0..4u32 {
-        all.push(HistoryRecord::ConnectionEventRecord(ConnectionEventRecord {
+        all.push(HistoryRecord::ConnectionEvent(ConnectionEventRecord {
             subject,
             kind: ConnectionEventKind::Connected,
             at_us: 10,
@@ -296,7 +296,7 @@ fn detects_message_from_stale_session() {
         all.extend(notes.iter().map(|(kind, at_ms)| note(3, *kind, *at_ms)));
         // Keep only one message of device 3 after 15.1 s.
         all.retain(
-            |record| !matches!(record, HistoryRecord::HistoryOp(op) if op.subject == 3 && op.sent_us > 15_200_000),
+            |record| !matches!(record, HistoryRecord::Op(op) if op.subject == 3 && op.sent_us > 15_200_000),
         );
         let counts = violated(&evidence(&all));
         assert_eq!(counts.get("one_session").copied().unwrap_or(0), violations, "{notes:?}");
@@ -308,11 +308,11 @@ fn detects_duplicate_call_or_mismatched_response() {
     let with = |more: &[(SimOpKind, u64, u64)]| {
         let mut all = records();
         for (kind, n, other) in more {
-            let HistoryRecord::HistoryOp(mut op) = request(*kind, 1, *n, 7_000, 10, SimOpOutcome::Ok) else {
+            let HistoryRecord::Op(mut op) = request(*kind, 1, *n, 7_000, 10, SimOpOutcome::Ok) else {
                 unreachable!()
             };
             op.other = *other;
-            all.push(HistoryRecord::HistoryOp(op));
+            all.push(HistoryRecord::Op(op));
         }
         evidence(&all)
     };
@@ -411,14 +411,14 @@ fn latest_desired_change_is_determined_by_version() {
         let mut op = HistoryOp::new(2, SimOpKind::DesiredWrite, mark);
         (op.intended_us, op.sent_us, op.done_us) = (at_ms * 1_000, at_ms * 1_000, 9_300_000);
         op.version = version;
-        HistoryRecord::HistoryOp(op)
+        HistoryRecord::Op(op)
     };
     let mut all = records();
     all.extend([change(8, 9, 9_000), change(9, 8, 9_100)]);
     assert_violates(&evidence(&all), "desired_arrives");
     let mut seen = HistoryOp::new(2, SimOpKind::DesiredSeen, 8);
     (seen.version, seen.done_us) = (9, 9_400_000);
-    all.push(HistoryRecord::HistoryOp(seen));
+    all.push(HistoryRecord::Op(seen));
     assert_eq!(violated(&evidence(&all)), BTreeMap::new());
 }
 
@@ -427,7 +427,7 @@ fn detects_stall_of_unaffected_shard() {
     let with_stalled_shard = |shard: u32| {
         let mut all = records();
         for record in &mut all {
-            if let HistoryRecord::HistoryOp(op) = record {
+            if let HistoryRecord::Op(op) = record {
                 let is_on_shard = op.kind == SimOpKind::Telemetry && op.subject == shard;
                 if is_on_shard && (9_000_000..13_000_000).contains(&op.done_us) {
                     (op.outcome, op.position) = (SimOpOutcome::Unknown, None);

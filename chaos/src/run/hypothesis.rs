@@ -161,7 +161,7 @@ fn p99_from_windows(windows: &[StatsWindow], from_us: u64, to_us: u64) -> Option
 fn p99_from_history(dir: &Path, from_us: u64, to_us: u64) -> Option<f64> {
     let mut combined = histogram();
     let read = history::read(dir, |record| {
-        let HistoryRecord::HistoryOp(op) = record else { return };
+        let HistoryRecord::Op(op) = record else { return };
         let is_acked = op.kind == SimOpKind::Telemetry && op.outcome == SimOpOutcome::Ok;
         if is_acked && (from_us..to_us).contains(&op.done_us) {
             combined.saturating_record(op.latency_us().max(1));
@@ -216,7 +216,7 @@ mod tests {
             op.done_us = second * 1_000_000;
             op.sent_us = op.done_us - ms * 1_000;
             op.intended_us = op.sent_us;
-            history.record(&HistoryRecord::HistoryOp(op));
+            history.record(&HistoryRecord::Op(op));
         }
         history.close().unwrap();
         let p99 = |from: u64, to: u64| p99_ms(&run, from * 1_000_000, to * 1_000_000).map(f64::round);

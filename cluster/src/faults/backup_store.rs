@@ -29,7 +29,7 @@ impl Faults {
                     lease.hit();
                     let until_ms = self.now_ms() + ms;
                     let mut changes = self.changes();
-                    while self.now_ms() < until_ms && self.is_active(&lease) {
+                    while self.now_ms() < until_ms && self.is_lease_active(&lease) {
                         let remaining = Duration::from_millis(until_ms.saturating_sub(self.now_ms()));
                         // Wake up early if the lease is healed.
                         let _ = tokio::time::timeout(remaining, changes.changed()).await;

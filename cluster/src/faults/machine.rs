@@ -42,7 +42,7 @@ fn spawn(faults: &Arc<Faults>, lease: &Arc<Lease>, work: impl FnOnce(&Arc<Faults
 
 fn burn_cpu(faults: &Arc<Faults>, lease: &Arc<Lease>) {
     let mut x = lease.seed;
-    while faults.is_active(lease) {
+    while faults.is_lease_active(lease) {
         for round in 0..STEP_ROUNDS {
             x = black_box(x.rotate_left(7) ^ round);
         }
@@ -53,7 +53,7 @@ fn burn_cpu(faults: &Arc<Faults>, lease: &Arc<Lease>) {
 fn consume_memory(faults: &Arc<Faults>, lease: &Arc<Lease>, bytes: u64) {
     let mut held = Vec::new();
     let mut remaining = usize::try_from(bytes).unwrap_or(usize::MAX);
-    while remaining > 0 && faults.is_active(lease) {
+    while remaining > 0 && faults.is_lease_active(lease) {
         let step = remaining.min(STEP_BYTES);
         // Non-zero, because zeroed pages are not backed by memory until written.
         held.push(vec![0xA5_u8; step]);
@@ -67,7 +67,7 @@ fn consume_memory(faults: &Arc<Faults>, lease: &Arc<Lease>, bytes: u64) {
 fn consume_descriptors(faults: &Arc<Faults>, lease: &Arc<Lease>, leave: u64) {
     let mut held = Vec::new();
     // Counting open descriptors needs a free descriptor; if there is none, retry later.
-    while faults.is_active(lease) {
+    while faults.is_lease_active(lease) {
         let remaining = || -> Option<u64> {
             let (limit, _) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).ok()?;
             let open = std::fs::read_dir("/proc/self/fd").ok()?.count() as u64;

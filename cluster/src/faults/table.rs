@@ -262,7 +262,7 @@ impl Faults {
             .collect()
     }
 
-    pub(super) fn is_active(&self, lease: &Arc<Lease>) -> bool {
+    pub(super) fn is_lease_active(&self, lease: &Arc<Lease>) -> bool {
         self.lock().is_active(lease, self.now_ms())
     }
 

@@ -114,7 +114,7 @@ impl ReplicaManager {
 
     /// The reason a peer permanently rejects this node, if any.
     pub fn peer_rejection(&self) -> Option<String> {
-        let by_peer = |reason| self.transport.counters().disowned_for(reason) > 0;
+        let by_peer = |reason| self.transport.counters().refused_by_authenticated_peer_for(reason) > 0;
         let (node, dir) = (self.peers.me.node, self.env.config.data_dir.display());
         if by_peer(HandshakeRejection::Ledger) {
             return Some(format!(

@@ -18,7 +18,7 @@ macro_rules! counters {
             /// Handshakes of this node that a peer rejected, in the same order.
             pub refused_by_peer: [u64; HandshakeRejection::COUNT],
             /// The subset of those rejections that came from authenticated peers and can be trusted.
-            pub rejections: [u64; HandshakeRejection::COUNT],
+            pub refused_by_authenticated_peer: [u64; HandshakeRejection::COUNT],
         }
 
         #[derive(Default)]
@@ -26,7 +26,7 @@ macro_rules! counters {
             $(pub $name: AtomicU64,)*
             pub refused: [AtomicU64; HandshakeRejection::COUNT],
             pub refused_by_peer: [AtomicU64; HandshakeRejection::COUNT],
-            pub rejections: [AtomicU64; HandshakeRejection::COUNT],
+            pub refused_by_authenticated_peer: [AtomicU64; HandshakeRejection::COUNT],
         }
 
         impl Counters {
@@ -35,7 +35,7 @@ macro_rules! counters {
                     $($name: self.$name.load(Relaxed),)*
                     refused: std::array::from_fn(|i| self.refused[i].load(Relaxed)),
                     refused_by_peer: std::array::from_fn(|i| self.refused_by_peer[i].load(Relaxed)),
-                    rejections: std::array::from_fn(|i| self.rejections[i].load(Relaxed)),
+                    refused_by_authenticated_peer: std::array::from_fn(|i| self.refused_by_authenticated_peer[i].load(Relaxed)),
                 }
             }
         }
@@ -91,8 +91,8 @@ impl TransportCounters {
         self.refused_by_peer[reason.index()]
     }
 
-    pub fn disowned_for(&self, reason: HandshakeRejection) -> u64 {
-        self.disowned[reason.index()]
+    pub fn refused_by_authenticated_peer_for(&self, reason: HandshakeRejection) -> u64 {
+        self.refused_by_authenticated_peer[reason.index()]
     }
 }
 

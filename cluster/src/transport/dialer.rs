@@ -469,7 +469,7 @@ impl TransportShared {
             }
             HandshakeError::RefusedByAuthenticatedPeer(reason) => {
                 count(&self.counters.refused_by_peer[reason.index()]);
-                count(&self.counters.disowned[reason.index()]);
+                count(&self.counters.refused_by_authenticated_peer[reason.index()]);
                 "refused by peer"
             }
             HandshakeError::TimedOut => {

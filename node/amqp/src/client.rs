@@ -209,7 +209,7 @@ impl AmqpClient {
         let mut reader = AmqpReader::new(&frame.body);
         let performative = Performative::read(&mut reader)?;
         match performative {
-            Performative::OpenFrame(open) if !self.is_open => {
+            Performative::Open(open) if !self.is_open => {
                 self.open(open);
                 return Ok(());
             }
@@ -219,8 +219,8 @@ impl AmqpClient {
                 return Ok(());
             }
             _ if !self.is_open => return Err(MalformedAmqp("frame received before the open frame")),
-            Performative::OpenFrame(_) => return Err(MalformedAmqp("duplicate open frame")),
-            Performative::BeginFrame(begin) => {
+            Performative::Open(_) => return Err(MalformedAmqp("duplicate open frame")),
+            Performative::Begin(begin) => {
                 let limit = if self.is_authenticated() {
                     SESSIONS_MAX
                 } else {
@@ -244,7 +244,7 @@ impl AmqpClient {
         let out = &mut self.output;
         match performative {
             Performative::Attach(attach) => self.attach(channel, attach)?,
-            Performative::FlowFrame(flow) => session.on_flow(out, &flow),
+            Performative::Flow(flow) => session.on_flow(out, &flow),
             Performative::Transfer(transfer) => {
                 if let Some(delivery) = session.on_transfer(out, transfer, reader.rest())? {
                     self.on_delivery(channel, delivery);
@@ -268,7 +268,7 @@ impl AmqpClient {
                     self.release_link(link);
                 }
             }
-            Performative::OpenFrame(_) | Performative::BeginFrame(_) | Performative::Close { .. } => {}
+            Performative::Open(_) | Performative::Begin(_) | Performative::Close { .. } => {}
         }
         Ok(())
     }
@@ -286,7 +286,7 @@ impl AmqpClient {
             channel_max: Some(SESSIONS_MAX as u16 - 1),
             idle_ms: Some(IDLE_MS),
         };
-        self.put(0, Performative::OpenFrame(response));
+        self.put(0, Performative::Open(response));
     }
 
     fn attach(&mut self, channel: u16, attach: Box<Attach>) -> Result<(), MalformedAmqp> {

@@ -132,7 +132,7 @@ impl<T> AmqpSession<T> {
             outgoing_window: WINDOW,
             handle_max: Some(LINKS_MAX as u32 - 1),
         };
-        self.put(out, Performative::BeginFrame(begin));
+        self.put(out, Performative::Begin(begin));
     }
 
     fn flow(&self) -> FlowFrame {
@@ -155,7 +155,7 @@ impl<T> AmqpSession<T> {
             drain,
             ..self.flow()
         };
-        self.put(out, Performative::FlowFrame(flow));
+        self.put(out, Performative::Flow(flow));
     }
 
     /// Adds the link and responds to the client's attach. A sender gets credit immediately.
@@ -244,7 +244,7 @@ impl<T> AmqpSession<T> {
         self.remote_window_max = self.remote_window_max.max(self.remote_window);
         let Some(handle) = flow.handle else {
             if flow.echo {
-                self.put(out, Performative::FlowFrame(self.flow()));
+                self.put(out, Performative::Flow(self.flow()));
             }
             return;
         };
@@ -348,7 +348,7 @@ impl<T> AmqpSession<T> {
             .ok_or(MalformedAmqp("transfer exceeds the session window"))?;
         if self.window < WINDOW / 2 {
             self.window = WINDOW;
-            self.put(out, Performative::FlowFrame(self.flow()));
+            self.put(out, Performative::Flow(self.flow()));
         }
         let handle = transfer.handle;
         // The link was detached here, and the client has not received the detach yet.
@@ -565,7 +565,7 @@ mod tests {
         }
         let flows = take_frames(&mut out)
             .into_iter()
-            .filter(|(performative, _)| matches!(performative, Performative::FlowFrame(_)));
+            .filter(|(performative, _)| matches!(performative, Performative::Flow(_)));
         assert!(flows.count() >= 1, "credit is replenished");
         assert!(session
             .on_transfer(&mut out, transfer(Some(CREDIT), false), b"")

@@ -425,7 +425,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 }
                 Ok(())
             }
-            ClientPacket::SubscribePacket(subscribe) => self.on_subscribe(subscribe),
+            ClientPacket::Subscribe(subscribe) => self.on_subscribe(subscribe),
             ClientPacket::Unsubscribe { packet_id, filters } => {
                 self.on_unsubscribe(packet_id, filters);
                 Ok(())

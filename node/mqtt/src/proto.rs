@@ -25,7 +25,7 @@ pub enum ClientPacket {
         /// Always true in 3.1.1.
         accepted: bool,
     },
-    SubscribePacket(SubscribePacket),
+    Subscribe(SubscribePacket),
     Unsubscribe {
         packet_id: NonZeroU16,
         filters: Vec<ByteString>,
@@ -270,7 +270,7 @@ fn from_v3(packet: v3::Packet) -> Result<ClientPacket, ProtocolViolation> {
         v3::Packet::Subscribe {
             packet_id,
             topic_filters,
-        } => ClientPacket::SubscribePacket(SubscribePacket {
+        } => ClientPacket::Subscribe(SubscribePacket {
             packet_id,
             filters: topic_filters,
             identifier: 0,
@@ -303,7 +303,7 @@ fn from_v5(packet: v5::Packet) -> Result<ClientPacket, ProtocolViolation> {
             packet_id: ack.packet_id,
             accepted: (ack.reason_code as u8) < 0x80,
         },
-        v5::Packet::Subscribe(subscribe) => ClientPacket::SubscribePacket(SubscribePacket {
+        v5::Packet::Subscribe(subscribe) => ClientPacket::Subscribe(SubscribePacket {
             packet_id: subscribe.packet_id,
             filters: subscribe
                 .topic_filters

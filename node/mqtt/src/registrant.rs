@@ -109,7 +109,7 @@ impl DpsConnection {
             return true;
         }
         let keep_open = match self.protocol.decode(&mut socket.input) {
-            Ok(ClientPacket::SubscribePacket(subscribe)) => {
+            Ok(ClientPacket::Subscribe(subscribe)) => {
                 let granted = |(filter, _): &(bytestring::ByteString, QoS)| **filter == *azure::REGISTRATION_FILTER;
                 self.is_subscribed |= subscribe.filters.iter().any(granted);
                 let status = subscribe.filters.iter().map(|asked| match granted(asked) {

@@ -55,7 +55,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             return Ok(());
         }
         let Some(bytes) = self.admit_filters(subscribe.filters.iter().map(|(filter, _)| filter)) else {
-            self.hold(ClientPacket::SubscribePacket(subscribe));
+            self.hold(ClientPacket::Subscribe(subscribe));
             return Ok(());
         };
         if !own.is_empty() && !self.wants_desired() {

@@ -346,7 +346,7 @@ async fn check_at_most_once(
 ) -> Result<(), AuditError> {
     let mut observations: BTreeMap<u32, DeviceObservations> = BTreeMap::new();
     history::read(claims.history, |record| {
-        if let HistoryRecord::HistoryOp(op) = record {
+        if let HistoryRecord::Op(op) = record {
             if !matches!(op.kind, SimOpKind::Telemetry | SimOpKind::Repeat | SimOpKind::Report) {
                 observations.entry(op.subject).or_default().add(&op);
             }

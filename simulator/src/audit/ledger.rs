@@ -67,8 +67,8 @@ pub struct SubjectLedger {
 impl SubjectLedger {
     pub fn add(&mut self, record: &HistoryRecord, run: u32) {
         match record {
-            HistoryRecord::ConnectionEventRecord(note) => self.note(note),
-            HistoryRecord::HistoryOp(op) => {
+            HistoryRecord::ConnectionEvent(note) => self.note(note),
+            HistoryRecord::Op(op) => {
                 self.operations += 1;
                 self.op(op, run);
             }

@@ -119,7 +119,7 @@ impl DriveContext {
     }
 
     pub fn record(&mut self, op: HistoryOp) {
-        self.history.record(&HistoryRecord::HistoryOp(op));
+        self.history.record(&HistoryRecord::Op(op));
     }
 
     /// Records an abandoned message, either unsent or unanswered. It counts toward latency only if it waited for the
@@ -134,7 +134,7 @@ impl DriveContext {
 
     pub fn note(&mut self, subject: u32, kind: ConnectionEventKind, code: u16) {
         self.history
-            .record(&HistoryRecord::ConnectionEventRecord(ConnectionEventRecord {
+            .record(&HistoryRecord::ConnectionEvent(ConnectionEventRecord {
                 subject,
                 kind,
                 at_us: self.now_us,

@@ -10,7 +10,7 @@ use super::op::{ConnectionEventKind, HistoryOp, HistoryRecord, SimOpKind, SimOpO
 /// and empty fields are omitted.
 pub fn entry(record: &HistoryRecord, device: &str) -> Value {
     match record {
-        HistoryRecord::ConnectionEventRecord(note) => {
+        HistoryRecord::ConnectionEvent(note) => {
             let event = match note.kind {
                 ConnectionEventKind::Connected => "connected",
                 ConnectionEventKind::Lost => "lost",
@@ -21,7 +21,7 @@ pub fn entry(record: &HistoryRecord, device: &str) -> Value {
             };
             json!({ "kind": "connection", "device": device, "what": event, "at_us": note.at_us, "code": note.code })
         }
-        HistoryRecord::HistoryOp(op) => operation(op, device),
+        HistoryRecord::Op(op) => operation(op, device),
     }
 }
 

@@ -172,16 +172,16 @@ pub struct ConnectionEventRecord {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum HistoryRecord {
-    HistoryOp(HistoryOp),
-    ConnectionEventRecord(ConnectionEventRecord),
+    Op(HistoryOp),
+    ConnectionEvent(ConnectionEventRecord),
 }
 
 impl HistoryRecord {
     /// The device or child that the record refers to.
     pub fn subject(&self) -> u32 {
         match self {
-            Self::HistoryOp(op) => op.subject,
-            Self::ConnectionEventRecord(note) => note.subject,
+            Self::Op(op) => op.subject,
+            Self::ConnectionEvent(note) => note.subject,
         }
     }
 }
@@ -218,13 +218,13 @@ pub fn encode(record: &HistoryRecord, previous_us: &mut u64, out: &mut Vec<u8>) 
         *previous_us = at;
     };
     match record {
-        HistoryRecord::ConnectionEventRecord(note) => {
+        HistoryRecord::ConnectionEvent(note) => {
             out.push(NOTE | note.kind as u8);
             put_varint(u64::from(note.subject), out);
             time(note.at_us, out);
             put_varint(u64::from(note.code), out);
         }
-        HistoryRecord::HistoryOp(op) => {
+        HistoryRecord::Op(op) => {
             let (outcome, code) = match op.outcome {
                 SimOpOutcome::Ok => (0u8, 0),
                 SimOpOutcome::Refused(code) => (1, code),
@@ -312,7 +312,7 @@ fn decode_one(cursor: &mut HistoryDecoder<'_>, previous_us: &mut u64) -> Option<
         };
         let subject = cursor.narrow_varint()?;
         *previous_us = previous_us.wrapping_add(unzigzag(cursor.varint()?) as u64);
-        return Some(HistoryRecord::ConnectionEventRecord(ConnectionEventRecord {
+        return Some(HistoryRecord::ConnectionEvent(ConnectionEventRecord {
             subject,
             kind,
             at_us: *previous_us,
@@ -352,7 +352,7 @@ fn decode_one(cursor: &mut HistoryDecoder<'_>, previous_us: &mut u64) -> Option<
     op.has_id = flags & HAS_ID != 0;
     op.acked_out_of_order = flags & DISORDERED != 0;
     op.unconfirmed = flags & UNCONFIRMED != 0;
-    Some(HistoryRecord::HistoryOp(op))
+    Some(HistoryRecord::Op(op))
 }
 
 #[cfg(test)]
@@ -363,7 +363,7 @@ mod tests {
 
     fn random_record(rng: &mut SeededRng) -> HistoryRecord {
         if rng.hit(0.1) {
-            return HistoryRecord::ConnectionEventRecord(ConnectionEventRecord {
+            return HistoryRecord::ConnectionEvent(ConnectionEventRecord {
                 subject: rng.next_u32(),
                 kind: ConnectionEventKind::Lost,
                 at_us: rng.below(1 << 40),
@@ -394,7 +394,7 @@ mod tests {
         });
         op.digest = rng.next_u32();
         (op.has_id, op.acked_out_of_order, op.unconfirmed) = (rng.hit(0.5), rng.hit(0.5), rng.hit(0.5));
-        HistoryRecord::HistoryOp(op)
+        HistoryRecord::Op(op)
     }
 
     #[test]

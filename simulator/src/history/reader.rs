@@ -303,7 +303,7 @@ mod tests {
     fn op(n: u64) -> HistoryRecord {
         let mut op = HistoryOp::new(3, SimOpKind::Telemetry, n);
         (op.intended_us, op.sent_us, op.done_us) = (n * 1_000, n * 1_000 + 5, n * 1_000 + 900);
-        HistoryRecord::HistoryOp(op)
+        HistoryRecord::Op(op)
     }
 
     fn write(dir: &Path, count: u64, close: bool) {

@@ -134,9 +134,9 @@ impl HistorySummary {
     /// Adds a record to the statistics of its fleet and phase, and to the latency histogram.
     fn add_to_breakdowns(&mut self, record: &HistoryRecord, context: &SummaryContext<'_>) {
         let op = match record {
-            HistoryRecord::HistoryOp(op) if op.kind == SimOpKind::Telemetry => op,
-            HistoryRecord::ConnectionEventRecord(note) => return self.add_connection_event(note, context),
-            HistoryRecord::HistoryOp(_) => return,
+            HistoryRecord::Op(op) if op.kind == SimOpKind::Telemetry => op,
+            HistoryRecord::ConnectionEvent(note) => return self.add_connection_event(note, context),
+            HistoryRecord::Op(_) => return,
         };
         let is_acked = op.outcome == SimOpOutcome::Ok;
         let is_abandoned = matches!(op.outcome, SimOpOutcome::Unknown | SimOpOutcome::Dropped) && !op.unconfirmed;
@@ -215,7 +215,7 @@ impl HistorySummary {
     fn add(&mut self, record: &HistoryRecord) {
         self.records += 1;
         let op = match record {
-            HistoryRecord::ConnectionEventRecord(note) => {
+            HistoryRecord::ConnectionEvent(note) => {
                 let counts = &mut self.counts;
                 match note.kind {
                     ConnectionEventKind::Connected => {
@@ -234,7 +234,7 @@ impl HistorySummary {
                 }
                 return;
             }
-            HistoryRecord::HistoryOp(op) => op,
+            HistoryRecord::Op(op) => op,
         };
         self.track_wait(op);
         let counts = &mut self.counts;
@@ -340,7 +340,7 @@ mod tests {
         for (n, (subject, sent, done, outcome)) in rows.into_iter().enumerate() {
             let mut op = HistoryOp::new(subject, SimOpKind::Telemetry, n as u64 + 1);
             (op.intended_us, op.sent_us, op.done_us, op.outcome) = (0, sent, done, outcome);
-            writer.record(&HistoryRecord::HistoryOp(op));
+            writer.record(&HistoryRecord::Op(op));
         }
         writer.close().unwrap();
         assert_eq!(
@@ -367,7 +367,7 @@ mod tests {
             let mut op = HistoryOp::new(0, SimOpKind::Telemetry, n);
             (op.intended_us, op.sent_us, op.done_us) = (intended * 1_000, intended * 1_000, done * 1_000);
             op.outcome = outcome;
-            writer.record(&HistoryRecord::HistoryOp(op));
+            writer.record(&HistoryRecord::Op(op));
         }
         writer.close().unwrap();
         let phase = |start_us, end_us| PhaseSpan {
@@ -409,7 +409,7 @@ mod tests {
             (3, None, true),
         ] {
             let mut note = |kind, at_us, code| {
-                writer.record(&HistoryRecord::ConnectionEventRecord(ConnectionEventRecord {
+                writer.record(&HistoryRecord::ConnectionEvent(ConnectionEventRecord {
                     subject,
                     kind,
                     at_us,

@@ -94,8 +94,8 @@ impl HistoryWriter {
         }
         if self.in_block == 0 {
             let at = match record {
-                HistoryRecord::HistoryOp(op) => op.done_us,
-                HistoryRecord::ConnectionEventRecord(note) => note.at_us,
+                HistoryRecord::Op(op) => op.done_us,
+                HistoryRecord::ConnectionEvent(note) => note.at_us,
             };
             (self.base_us, self.previous_us) = (at, at);
         }

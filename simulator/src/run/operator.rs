@@ -270,7 +270,7 @@ impl SimOperatorContext {
         };
         (op.intended_us, op.sent_us, op.done_us) = (due_us, sent_us, self.clock.now_us());
         if let Ok(mut writer) = self.writer.lock() {
-            writer.record(&HistoryRecord::HistoryOp(op));
+            writer.record(&HistoryRecord::Op(op));
             writer.flush();
         }
     }

@@ -83,7 +83,7 @@ async fn wiped_node_gets_authenticated_rejection() {
     let (one, two) = wiped_pair(b"between us").await;
     eventually(
         "the node learns that its id is registered with another directory",
-        || two.transport.counters().disowned_for(HandshakeRejection::Ledger) > 0,
+        || two.transport.counters().refused_by_authenticated_peer_for(HandshakeRejection::Ledger) > 0,
     )
     .await;
     assert_eq!(one.echo(2, "no").await, Err(SendError::NotSent(2)));
@@ -99,7 +99,7 @@ async fn rejection_without_secret_is_not_trusted() {
     let counters = two.transport.counters();
     assert!(HandshakeRejection::ALL
         .into_iter()
-        .all(|reason| counters.disowned_for(reason) == 0));
+        .all(|reason| counters.refused_by_authenticated_peer_for(reason) == 0));
 }
 
 /// A node started from an older copy may know no peers and be unaware of its later runs.

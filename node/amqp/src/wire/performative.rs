@@ -15,10 +15,10 @@ const ERROR: u64 = 0x1d;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Performative {
-    OpenFrame(OpenFrame),
-    BeginFrame(BeginFrame),
+    Open(OpenFrame),
+    Begin(BeginFrame),
     Attach(Box<Attach>),
-    FlowFrame(FlowFrame),
+    Flow(FlowFrame),
     /// The message, or part of it, follows in the frame.
     Transfer(Transfer),
     Disposition(Disposition),
@@ -239,14 +239,14 @@ impl Performative {
         let (code, list) = fields(reader.value()?).ok_or(MalformedAmqp("frame without a performative"))?;
         let mut fields = PerformativeFields(list);
         Ok(match code {
-            OPEN => Self::OpenFrame(OpenFrame {
+            OPEN => Self::Open(OpenFrame {
                 container: fields.text(0).unwrap_or_default(),
                 hostname: fields.text(1),
                 frame_bytes_max: fields.u32(2),
                 channel_max: fields.u32(3).and_then(|number| number.try_into().ok()),
                 idle_ms: fields.u32(4),
             }),
-            BEGIN => Self::BeginFrame(BeginFrame {
+            BEGIN => Self::Begin(BeginFrame {
                 remote_channel: fields.u32(0).and_then(|number| number.try_into().ok()),
                 next_outgoing: fields.required_u32(1)?,
                 incoming_window: fields.required_u32(2)?,
@@ -266,7 +266,7 @@ impl Performative {
                 desired_capabilities: fields.take(12),
                 properties: fields.take(13),
             })),
-            FLOW => Self::FlowFrame(FlowFrame {
+            FLOW => Self::Flow(FlowFrame {
                 next_incoming: fields.u32(0),
                 incoming_window: fields.required_u32(1)?,
                 next_outgoing: fields.required_u32(2)?,
@@ -333,7 +333,7 @@ impl Performative {
         let text = |text: Option<String>| text.map_or(AmqpValue::Null, AmqpValue::Text);
         let error = |error: Option<Error>| error.map_or(AmqpValue::Null, |error| error.value());
         match self {
-            Self::OpenFrame(open) => (
+            Self::Open(open) => (
                 OPEN,
                 vec![
                     AmqpValue::Text(open.container),
@@ -343,7 +343,7 @@ impl Performative {
                     uint(open.idle_ms),
                 ],
             ),
-            Self::BeginFrame(begin) => (
+            Self::Begin(begin) => (
                 BEGIN,
                 vec![
                     ushort(begin.remote_channel),
@@ -372,7 +372,7 @@ impl Performative {
                     attach.properties,
                 ],
             ),
-            Self::FlowFrame(flow) => (
+            Self::Flow(flow) => (
                 FLOW,
                 vec![
                     uint(flow.next_incoming),
@@ -434,14 +434,14 @@ mod tests {
     #[test]
     fn performatives_round_trip() {
         let all = [
-            Performative::OpenFrame(OpenFrame {
+            Performative::Open(OpenFrame {
                 container: "me".into(),
                 hostname: Some("hub.test".into()),
                 frame_bytes_max: Some(65_536),
                 channel_max: Some(7),
                 idle_ms: Some(1_000),
             }),
-            Performative::BeginFrame(BeginFrame {
+            Performative::Begin(BeginFrame {
                 remote_channel: Some(1),
                 next_outgoing: 2,
                 incoming_window: 3,
@@ -461,7 +461,7 @@ mod tests {
                 desired_capabilities: AmqpValue::symbol("wish"),
                 properties: AmqpValue::Map(Vec::new()),
             })),
-            Performative::FlowFrame(FlowFrame {
+            Performative::Flow(FlowFrame {
                 handle: Some(1),
                 credit: Some(10),
                 drain: true,

@@ -31,7 +31,7 @@ fn valid_frames() -> Vec<Vec<u8>> {
     };
     let frames = [
         (Performative::Attach(Box::new(attach)), Vec::new()),
-        (Performative::FlowFrame(FlowFrame::default()), Vec::new()),
+        (Performative::Flow(FlowFrame::default()), Vec::new()),
         (Performative::Transfer(Transfer::default()), message.bytes()),
     ];
     let encode = |(performative, payload): (Performative, Vec<u8>)| {

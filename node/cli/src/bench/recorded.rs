@@ -104,7 +104,7 @@ impl FleetRecording {
     pub fn connects(&self, from_us: u64, to_us: u64) -> Result<(u64, u64), HarnessError> {
         let (mut opened, mut resumed) = (0, 0);
         let read = history::read(self.dir.path(), |record| match record {
-            HistoryRecord::ConnectionEventRecord(note)
+            HistoryRecord::ConnectionEvent(note)
                 if note.kind == ConnectionEventKind::Connected && (from_us..to_us).contains(&note.at_us) =>
             {
                 opened += 1;
@@ -167,7 +167,7 @@ pub fn first_acknowledged_us(dir: &Path, plan: &LoadPlan, shards: u16) -> Result
 
 fn for_each_op(dir: &Path, mut visit: impl FnMut(&HistoryOp)) -> Result<(), HarnessError> {
     let read = history::read(dir, |record| {
-        if let HistoryRecord::HistoryOp(op) = record {
+        if let HistoryRecord::Op(op) = record {
             visit(&op);
         }
     });

@@ -241,7 +241,7 @@ impl SubscriberSession<'_> {
     async fn handle_packet<S>(&mut self, packet: ClientPacket, socket: &mut Socket<S>) -> Result<(), DisconnectCause> {
         let out = &mut socket.output;
         let is_encoded = match packet {
-            ClientPacket::SubscribePacket(request) => {
+            ClientPacket::Subscribe(request) => {
                 let packet_id = request.packet_id;
                 let status = self.subscribe(request).await?;
                 self.reading.protocol.suback(out, packet_id, status)
