@@ -223,7 +223,9 @@ fn server_crash_never_passes() {
         let text = scenario(&stub, "drain = \"1s\"", "count = 10\nrate = 200", 4) + limits;
         let publishes = stub.publishes.clone();
         let killer = std::thread::spawn(move || {
-            support::eventually("nothing is sent", || publishes.load(Ordering::Relaxed) >= 400);
+            support::eventually("too few messages were sent", || {
+                publishes.load(Ordering::Relaxed) >= 400
+            });
             drop(stub);
         });
         run_scenario(&text, &out, &mut SilentWatcher::default());

@@ -161,7 +161,7 @@ fn built_in_drill_passes_and_cleans_up() {
     let last = output.lines().last().unwrap();
     assert!(last.starts_with("verdict: pass"), "{output}");
     assert!(
-        output.contains("again: holdfast chaos run ") && output.contains("--seed 1 --brief"),
+        output.contains("rerun: holdfast chaos run ") && output.contains("--seed 1 --brief"),
         "{output}"
     );
     let result = fixture.result();
@@ -222,10 +222,10 @@ fn each_crossing_raises_one_alarm_despite_node_kills() {
     let (output, code) = fixture.verdict(&drill, &["--brief"], "");
     assert_eq!(code, Some(0), "{output}");
     let result = fixture.result();
-    let find_invariant = invariant_result(&result, "one_alarm");
-    assert_eq!(find_invariant["holds"], "yes", "{result:#}");
-    for checked in ["notices", "patches of twins"] {
-        assert!(find_invariant.to_string().contains(checked), "{find_invariant:#}");
+    let one_alarm = invariant_result(&result, "one_alarm");
+    assert_eq!(one_alarm["holds"], "yes", "{result:#}");
+    for checked in ["notifications", "twin patches"] {
+        assert!(one_alarm.to_string().contains(checked), "{one_alarm:#}");
     }
 }
 
@@ -318,7 +318,10 @@ fn external_node_stop_is_not_a_violation() {
     assert_eq!(running.0.wait().unwrap().code(), Some(75));
     let result = fixture.result();
     let reasons = result["reasons"].to_string();
-    assert!(reasons.contains("somebody else: node 3 was stopped"), "{result:#}");
+    assert!(
+        reasons.contains("external interference: node 3 was stopped"),
+        "{result:#}"
+    );
 }
 
 /// If the fault agent is killed during a fault, the node resumes immediately and the drill reports a harness failure.
@@ -344,7 +347,7 @@ fn killed_fault_agent_is_reported_and_fault_healed() {
     let result = fixture.result();
     assert_eq!(result["faults"][0]["healed_by"], "journal", "{result:#}");
     assert!(
-        result["reasons"].to_string().contains("the warden has ended"),
+        result["reasons"].to_string().contains("the fault agent has exited"),
         "{result:#}"
     );
     assert_eq!(fixture.journals(), 0, "a journal was not removed");
@@ -418,7 +421,7 @@ fn concurrent_drills_use_different_ports() {
         let ended = drill.wait_with_output().unwrap();
         let output = String::from_utf8_lossy(&ended.stderr).into_owned();
         assert!(
-            output.contains("1-process.pause") && !output.contains("does not start"),
+            output.contains("1-process.pause") && !output.contains("failed to start the temporary cluster"),
             "{output}"
         );
     }
@@ -470,7 +473,7 @@ fn invalid_drill_and_dry_run_start_nothing() {
     let output = String::from_utf8_lossy(&plan.stdout);
     assert_eq!(plan.status.code(), Some(0), "{output}");
     assert!(
-        output.contains("predicted at worst") && output.contains("nothing was broken"),
+        output.contains("predicted worst case") && output.contains("no fault was injected"),
         "{output}"
     );
     assert!(!fixture.out().exists() && fixture.journals() == 0);

@@ -137,13 +137,13 @@ fn process_and_operator_faults_apply_and_heal() {
         ("process.kill", "busiest", 2, "kill -9"),
         ("process.stop", "node:1", 2, "graceful stop"),
         ("process.pause", "catalog", 2, "SIGSTOP"),
-        ("process.double_start", "node:2", 1, "was refused"),
+        ("process.double_start", "node:2", 1, "refused to start"),
         ("process.empty_disk", "node:3", 2, "empty directory"),
         ("operator.drain", "idlest", 2, "is drained"),
-        ("operator.scrub", "all", 1, "read everything"),
-        ("operator.snapshot_purge", "busiest", 3, "lets its log go"),
-        ("certificate.rotate", "all", 1, "by a new root"),
-        ("certificate.foreign", "node:1", 3, "nobody trusts"),
+        ("operator.scrub", "all", 1, "are scrubbing their data"),
+        ("operator.snapshot_purge", "busiest", 3, "purges its log"),
+        ("certificate.rotate", "all", 1, "from a new root CA"),
+        ("certificate.foreign", "node:1", 3, "untrusted certificate"),
     ];
     for (fault, on, seconds, expected) in rows {
         let result = inject(cluster.dir(), state.path(), fault, on, seconds);
@@ -205,7 +205,7 @@ fn membership_faults_leave_a_healthy_cluster() {
     let state = tempfile::tempdir().unwrap();
     for (fault, on, expected, nodes) in [
         ("operator.remove_readd", "node:2", "; ", 4),
-        ("operator.two_changes", "all", "the other was", 5),
+        ("operator.two_changes", "all", "the concurrent rebalance was", 5),
     ] {
         let result = inject(cluster.dir(), state.path(), fault, on, 1);
         assert_eq!(result["outcome"], "installed", "{fault}: {result:#}");

@@ -177,7 +177,7 @@ fn heal_deletes_leases_and_reports_failures() {
         (ran.status.code(), printed)
     };
     fixture.put_lease();
-    assert_eq!(heal(), (Some(0), "leases on node 2: undone\n".to_owned()));
+    assert_eq!(heal(), (Some(0), "leases on node 2: healed\n".to_owned()));
     assert_eq!(fixture.leases().unwrap()["leases"].as_array().map(Vec::len), Some(0));
     assert_eq!(heal(), (Some(0), "nothing was left behind\n".to_owned()));
     fixture.put_lease();
@@ -185,7 +185,7 @@ fn heal_deletes_leases_and_reports_failures() {
     paused.inject().unwrap();
     let (code, printed) = heal();
     assert_eq!(code, Some(75), "{printed}");
-    assert!(printed.contains("leases on node 2 could not be undone"), "{printed}");
+    assert!(printed.contains("failed to heal leases on node 2"), "{printed}");
     drop(paused);
     let (code, printed) = heal();
     assert_eq!(code, Some(0), "{printed}");

@@ -93,7 +93,7 @@ fn init_writes_a_valid_scenario_and_never_overwrites() {
     assert_eq!(sim(&["init", path]).0, BAD_INPUT);
     let (code, text) = sim(&["check", path, "--digest"]);
     assert_eq!(code, PASS, "{text}");
-    assert!(text.contains("is sound") && text.contains("digest "), "{text}");
+    assert!(text.contains("is valid") && text.contains("digest "), "{text}");
     // The seed determines the plan.
     assert_eq!(sim(&["check", path, "--digest"]).1, text);
     assert_ne!(sim(&["check", path, "--digest", "--seed", "7"]).1, text);
@@ -147,7 +147,7 @@ fn errors_name_line_and_key() {
         (
             "duration = \"3s\"",
             "duration = \"soon\"",
-            &[":15: phase[0].duration", "no length of time"],
+            &[":15: phase[0].duration", "not a valid duration"],
         ),
     ] {
         let file = write(dir.path(), &SMALL.replace(from, to));
@@ -294,7 +294,7 @@ fn an_interrupted_run_writes_its_report() {
     child.stdout.take().unwrap().read_to_string(&mut text).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(HARNESS), "{text}");
     assert!(text.contains("incomplete: stopped after"), "{text}");
-    assert!(text.contains("judged of whole runs only"), "{text}");
+    assert!(text.contains("evaluated only for complete runs"), "{text}");
     let report = report(&out);
     assert_eq!(report["counts"]["acked"], report["counts"]["sent"]);
     assert!(report["counts"]["acked"].as_u64().unwrap() > 100);
@@ -332,7 +332,7 @@ fn full_history_disk_stops_the_run_with_a_report() {
     );
     let (code, text) = exit_and_output(&Command::new("bash").args(["-c", &script]).output().unwrap());
     assert_eq!(code, DISK, "{text}");
-    assert!(text.contains("the history cannot be written"), "{text}");
+    assert!(text.contains("failed to write the history"), "{text}");
     assert!(out.join("report.html").exists(), "{text}");
 }
 
@@ -366,7 +366,7 @@ fn killed_simulator_can_be_resumed() {
     let path = out.to_str().unwrap();
     let (code, text) = sim(&["report", path]);
     assert_eq!(code, HARNESS, "{text}");
-    assert!(text.contains("broken off"), "{text}");
+    assert!(text.contains("the run was interrupted"), "{text}");
     let before = report(&out)["counts"]["acked"].as_u64().unwrap();
     assert!(before > 100, "{before}");
     let (code, text) = sim(&["run", path, "--resume"]);

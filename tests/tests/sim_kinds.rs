@@ -124,7 +124,7 @@ fn firmware_is_rolled_out_and_failures_are_reported() {
         let twin = twin(format!("torn-{number}"));
         let firmware = &twin["reported"]["firmware"];
         let reported = [&firmware["state"], &firmware["error"], &firmware["version"]];
-        assert_eq!(reported, ["failed", "the download broke off", "1.0.0"], "{twin}");
+        assert_eq!(reported, ["failed", "the download failed", "1.0.0"], "{twin}");
     }
 }
 

@@ -183,13 +183,13 @@ fn untrusted_server_gives_a_clear_error() {
             "",
             &["--dir", location, "--tls", "--roots", other],
             69,
-            "none of the trusted roots",
+            "not signed by a trusted root",
         ),
         (
             "",
             &["--mqtt", &secure, "--roots", other],
             69,
-            "none of the trusted roots",
+            "not signed by a trusted root",
         ),
         (
             "tls = { server_name = \"elsewhere.example\" }",
@@ -198,7 +198,12 @@ fn untrusted_server_gives_a_clear_error() {
             "another name",
         ),
         ("", &["--mqtt", &plain, "--roots", own], 69, "127.0.0.1"),
-        ("", &["--mqtt", &secure], 65, "nobody says whose certificates to trust"),
+        (
+            "",
+            &["--mqtt", &secure],
+            65,
+            "no trusted CA certificates are configured",
+        ),
         (
             "",
             &["--mqtt", &secure, "--roots", "/nowhere/ca.pem"],
@@ -268,7 +273,7 @@ fn root_rotation_keeps_1000_devices_connected() {
         reload();
         assert!(trusted(&both).is_ok());
         let refused = trusted(&old).unwrap_err();
-        assert!(refused.contains("none of the trusted roots"), "{refused}");
+        assert!(refused.contains("not signed by a trusted root"), "{refused}");
         // 4: the old root is removed.
         cert(&["rotate", "--finish"]);
         reload();

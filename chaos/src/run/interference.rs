@@ -19,8 +19,9 @@ use crate::site::{cluster_file, NodeEntry, TargetCluster};
 const AFTERMATH_US: u64 = 5_000_000;
 /// Number of bytes read from the end of an exited node's log.
 const LOG_TAIL_BYTES: u64 = 64 << 10;
-/// Log text that shows why a node exited. Must match the node's log messages.
-const STOPPED: &str = "stopping; a second signal ends at once";
+/// Log text that shows why a node exited. Must match the node's log messages, including those of released versions,
+/// which end the shutdown message differently.
+const STOPPED: &str = "stopping; a second signal";
 const CRASHED: [&str; 2] = ["panic", "holdfast ends:"];
 
 /// The party responsible for an event.
@@ -207,6 +208,11 @@ mod tests {
         let entry: NodeEntry = serde_json::from_value(entry).unwrap();
         for (log_text, by) in [
             (
+                "INFO serving\nINFO stopping; a second signal exits immediately\nINFO stopped\n",
+                Attribution::SomebodyElse,
+            ),
+            // The wording of older releases.
+            (
                 "INFO serving\nINFO stopping; a second signal ends at once\nINFO stopped\n",
                 Attribution::SomebodyElse,
             ),
@@ -214,7 +220,7 @@ mod tests {
             ("INFO serving\n", Attribution::Unknown),
             // The stop message is from an earlier run of the process.
             (
-                "INFO stopping; a second signal ends at once\nINFO serving\n",
+                "INFO stopping; a second signal exits immediately\nINFO serving\n",
                 Attribution::Unknown,
             ),
         ] {

@@ -70,7 +70,7 @@ pub fn run(args: &SimRunArgs, output: OutputMode) -> Result<u8, CliError> {
     verdict::print(&report, &out, output);
     let is_disk_error = file
         .incomplete
-        .is_some_and(|reason| reason.contains("cannot be written") || reason.contains("No space left"));
+        .is_some_and(|reason| reason.contains("failed to write") || reason.contains("No space left"));
     Ok(match report.verdict.exit_code() {
         75 if is_disk_error => Exit::Disk as u8,
         code => code,
