@@ -27,7 +27,7 @@ FLAGS := --release --locked
 RUNNER := $(HOLDFAST_PYTHON) .ci/tests.py $(if $(ONLY),--only '$(ONLY)') $(if $(LANES),--lanes $(LANES))
 TESTS := ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(RUNNER)
 
-.PHONY: help setup setup-build setup-rocksdb build planted package names docs demo check test soak chaos fuzz bench verify fmt clippy python node console console-check pictures
+.PHONY: help setup setup-build setup-rocksdb build planted package names docs demo check test soak chaos fuzz bench verify fmt clippy deny python node console console-check pictures
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
@@ -83,19 +83,24 @@ chaos: build ## run a brief version of every built-in drill; write the results t
 fuzz: setup-build ## fuzz the parsers of untrusted input, about a minute each
 	HOLDFAST_FUZZ_SECONDS=60 $(CARGO) test $(FLAGS) -p node-base --test fuzz_parsers -- --nocapture
 	PROPTEST_CASES=200000 $(CARGO) test $(FLAGS) -p node-mqtt --lib proto
+	PROPTEST_CASES=500000 $(CARGO) test $(FLAGS) -p node-amqp -p node-kafka --lib wire::tests
 	PROPTEST_CASES=20000 $(CARGO) test $(FLAGS) -p cluster --lib transport::tests::bad_input
 
 bench: build ## run the benchmark and print the results
 	bin/holdfast bench
 
 verify: SETUP_MODE := --complete
-verify: fmt clippy python node console-check test ## run all checks required for a change: formatting, lints, tests
+verify: fmt clippy deny python node console-check test ## run all checks required for a change: formatting, lints, licences, tests
 
 fmt:
 	$(CARGO) fmt --all -- --check
 
 clippy: setup-rocksdb
 	ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(CARGO) clippy --profile quick --locked --workspace --all-targets -- -D warnings
+
+# Advisories are not checked, because their database needs network access.
+deny: setup ## check the licences of dependencies, and banned crates
+	PATH="$$PATH:$(HOLDFAST_CACHE)/cargo-deny/bin" cargo-deny --locked --log-level error check licenses bans
 
 node: setup
 	cd tests/node && NODE_PATH=$(HOLDFAST_CACHE)/node/node_modules $(HOLDFAST_CACHE)/node/node_modules/.bin/eslint .
