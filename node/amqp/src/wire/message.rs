@@ -1,6 +1,6 @@
 //! AMQP messages, encoded as a sequence of sections.
 
-use super::value::{AmqpReader, AmqpValue, MalformedAmqp};
+use super::value::{decoded_bytes_max, AmqpReader, AmqpValue, MalformedAmqp};
 
 const HEADER: u64 = 0x70;
 const DELIVERY_ANNOTATIONS: u64 = 0x71;
@@ -55,7 +55,11 @@ impl AmqpMessage {
     /// # Errors
     /// The message is malformed.
     pub fn read(bytes: &[u8]) -> Result<Self, MalformedAmqp> {
-        let (mut reader, mut message) = (AmqpReader::new(bytes), Self::default());
+        Self::read_sections(&mut AmqpReader::new(bytes))
+    }
+
+    fn read_sections(reader: &mut AmqpReader<'_>) -> Result<Self, MalformedAmqp> {
+        let mut message = Self::default();
         let mut has_data = false;
         while !reader.is_empty() {
             let AmqpValue::Described(descriptor, value) = reader.value()? else {
@@ -88,10 +92,14 @@ impl AmqpMessage {
             return Self::read(bytes).map(|message| vec![message]);
         }
         let (mut reader, mut all) = (AmqpReader::new(bytes), Vec::new());
+        // The messages share one budget, so that many small messages cannot multiply the limit.
+        let mut budget_bytes = decoded_bytes_max(bytes.len());
         while !reader.is_empty() {
             if let AmqpValue::Described(descriptor, value) = reader.value()? {
                 if let (Some(DATA), AmqpValue::Binary(bytes)) = (descriptor.as_u64(), *value) {
-                    all.push(Self::read(&bytes)?);
+                    let mut sections = AmqpReader::with_budget(&bytes, budget_bytes);
+                    all.push(Self::read_sections(&mut sections)?);
+                    budget_bytes = sections.budget_bytes();
                 }
             }
         }

@@ -1,11 +1,22 @@
 //! The AMQP type system and its binary encoding.
 //!
-//! Input is untrusted: lengths are checked against the available bytes, and nesting depth is limited.
+//! Input is untrusted: lengths are checked against the available bytes, and both the nesting depth and the
+//! total decoded size are limited.
 
 /// Maximum nesting depth of lists, maps and described values.
 const DEPTH_MAX: usize = 16;
 /// Maximum number of zero-width elements in an array.
 const EMPTY_MAX: usize = 1024;
+/// Decoded size of one value, excluding its heap data.
+const VALUE_BYTES: usize = size_of::<AmqpValue>();
+
+/// The maximum total size, in bytes, of the values decoded from `input_bytes` of input.
+///
+/// Outside arrays, every value takes at least one byte of input, so only arrays can exceed this limit: their elements
+/// may have zero width, and each element gets a copy of the array's descriptor.
+pub(super) fn decoded_bytes_max(input_bytes: usize) -> usize {
+    input_bytes.saturating_add(EMPTY_MAX).saturating_mul(VALUE_BYTES)
+}
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum AmqpValue {
@@ -42,6 +53,7 @@ pub enum AmqpValue {
 pub struct MalformedAmqp(pub &'static str);
 
 const TRUNCATED: MalformedAmqp = MalformedAmqp("truncated value");
+pub(super) const TOO_LARGE: MalformedAmqp = MalformedAmqp("decoded values exceed the size limit");
 
 impl AmqpValue {
     pub fn symbol(text: &str) -> Self {
@@ -134,11 +146,23 @@ impl AmqpValue {
 #[derive(Clone)]
 pub struct AmqpReader<'b> {
     bytes: &'b [u8],
+    /// The decoded size that all remaining values may have together.
+    budget_bytes: usize,
 }
 
 impl<'b> AmqpReader<'b> {
     pub fn new(bytes: &'b [u8]) -> Self {
-        Self { bytes }
+        Self::with_budget(bytes, decoded_bytes_max(bytes.len()))
+    }
+
+    /// Creates a reader for one part of an input whose parts share a limit on the decoded size.
+    pub(super) fn with_budget(bytes: &'b [u8], budget_bytes: usize) -> Self {
+        Self { bytes, budget_bytes }
+    }
+
+    /// The unused part of the limit on the decoded size.
+    pub(super) fn budget_bytes(&self) -> usize {
+        self.budget_bytes
     }
 
     pub fn is_empty(&self) -> bool {
@@ -154,6 +178,20 @@ impl<'b> AmqpReader<'b> {
         let (taken, rest) = self.bytes.split_at_checked(count).ok_or(TRUNCATED)?;
         self.bytes = rest;
         Ok(taken)
+    }
+
+    /// Deducts `bytes` from the budget. Call it before allocating them.
+    fn charge(&mut self, bytes: usize) -> Result<(), MalformedAmqp> {
+        self.budget_bytes = self.budget_bytes.checked_sub(bytes).ok_or(TOO_LARGE)?;
+        Ok(())
+    }
+
+    /// Reads the contents of a binary, string or symbol, and charges for their copy.
+    fn variable_width(&mut self, is_long: bool) -> Result<&'b [u8], MalformedAmqp> {
+        let length = self.count(is_long)?;
+        let bytes = self.take(length)?;
+        self.charge(length)?;
+        Ok(bytes)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], MalformedAmqp> {
@@ -175,7 +213,7 @@ impl<'b> AmqpReader<'b> {
     }
 
     /// # Errors
-    /// The value is malformed.
+    /// The value is malformed, or the values of this reader together exceed the limit on the decoded size.
     pub fn value(&mut self) -> Result<AmqpValue, MalformedAmqp> {
         self.read_nested(DEPTH_MAX)
     }
@@ -186,6 +224,7 @@ impl<'b> AmqpReader<'b> {
             return self.read_typed(code, depth);
         }
         let depth = deeper(depth)?;
+        self.charge(VALUE_BYTES)?;
         let descriptor = self.read_nested(depth)?;
         Ok(AmqpValue::Described(descriptor.into(), self.read_nested(depth)?.into()))
     }
@@ -196,6 +235,7 @@ impl<'b> AmqpReader<'b> {
             let text = std::str::from_utf8(bytes).map_err(|_| MalformedAmqp("string is not valid UTF-8"))?;
             Ok(text.to_owned())
         };
+        self.charge(VALUE_BYTES)?;
         Ok(match code {
             0x40 => AmqpValue::Null,
             0x41 => AmqpValue::Bool(true),
@@ -218,27 +258,21 @@ impl<'b> AmqpReader<'b> {
             0x72 => AmqpValue::Double(f32::from_be_bytes(self.array()?).into()),
             0x82 => AmqpValue::Double(f64::from_be_bytes(self.array()?)),
             0x73 => {
+                self.charge(size_of::<char>())?;
                 let char = char::from_u32(u32::from_be_bytes(self.array()?));
                 AmqpValue::Text(char.ok_or(MalformedAmqp("invalid character"))?.into())
             }
             0x83 => AmqpValue::Timestamp(i64::from_be_bytes(self.array()?)),
             0x98 => AmqpValue::Uuid(self.array()?),
-            0xa0 | 0xb0 => {
-                let length = self.count(code == 0xb0)?;
-                AmqpValue::Binary(self.take(length)?.to_vec())
-            }
-            0xa1 | 0xb1 => {
-                let length = self.count(code == 0xb1)?;
-                AmqpValue::Text(text(self.take(length)?)?)
-            }
-            0xa3 | 0xb3 => {
-                let length = self.count(code == 0xb3)?;
-                AmqpValue::Symbol(text(self.take(length)?)?)
-            }
+            0xa0 | 0xb0 => AmqpValue::Binary(self.variable_width(code == 0xb0)?.to_vec()),
+            0xa1 | 0xb1 => AmqpValue::Text(text(self.variable_width(code == 0xb1)?)?),
+            0xa3 | 0xb3 => AmqpValue::Symbol(text(self.variable_width(code == 0xb3)?)?),
             0x45 => AmqpValue::List(Vec::new()),
             0xc0 | 0xd0 => {
                 let (mut inside, count) = self.compound(code == 0xd0)?;
-                AmqpValue::List(inside.values(count, deeper(depth)?)?)
+                let values = inside.values(count, deeper(depth)?)?;
+                self.budget_bytes = inside.budget_bytes;
+                AmqpValue::List(values)
             }
             0xc1 | 0xd1 => {
                 let (mut inside, count) = self.compound(code == 0xd1)?;
@@ -246,6 +280,7 @@ impl<'b> AmqpReader<'b> {
                     return Err(MalformedAmqp("map with an odd number of elements"));
                 }
                 let mut values = inside.values(count, deeper(depth)?)?.into_iter();
+                self.budget_bytes = inside.budget_bytes;
                 let mut pairs = Vec::with_capacity(count / 2);
                 while let (Some(key), Some(value)) = (values.next(), values.next()) {
                     pairs.push((key, value));
@@ -253,8 +288,10 @@ impl<'b> AmqpReader<'b> {
                 AmqpValue::Map(pairs)
             }
             0xe0 | 0xf0 => {
-                let (inside, count) = self.compound(code == 0xf0)?;
-                AmqpValue::List(inside.elements(count, deeper(depth)?)?)
+                let (mut inside, count) = self.compound(code == 0xf0)?;
+                let elements = inside.elements(count, deeper(depth)?)?;
+                self.budget_bytes = inside.budget_bytes;
+                AmqpValue::List(elements)
             }
             // Decimals are not needed here, and rejecting them is safer than misreading them.
             0x74 | 0x84 | 0x94 => return Err(MalformedAmqp("decimal numbers are not supported")),
@@ -262,10 +299,11 @@ impl<'b> AmqpReader<'b> {
         })
     }
 
-    /// Returns the contents of a list, map or array and its declared element count.
+    /// Returns the contents of a list, map or array and its declared element count. The caller must copy the remaining
+    /// budget back from the returned reader.
     fn compound(&mut self, is_long: bool) -> Result<(Self, usize), MalformedAmqp> {
         let length = self.count(is_long)?;
-        let mut inside = Self::new(self.take(length)?);
+        let mut inside = Self::with_budget(self.take(length)?, self.budget_bytes);
         let count = inside.count(is_long)?;
         Ok((inside, count))
     }
@@ -279,14 +317,16 @@ impl<'b> AmqpReader<'b> {
     }
 
     /// Decodes the elements of an array, which share one constructor.
-    fn elements(mut self, count: usize, depth: usize) -> Result<Vec<AmqpValue>, MalformedAmqp> {
+    fn elements(&mut self, count: usize, depth: usize) -> Result<Vec<AmqpValue>, MalformedAmqp> {
         if count == 0 {
             return Ok(Vec::new());
         }
         let mut code = self.u8()?;
         let mut descriptor = None;
         if code == 0 {
-            descriptor = Some(self.read_nested(depth)?);
+            let budget_before = self.budget_bytes;
+            let value = self.read_nested(depth)?;
+            descriptor = Some((value, budget_before - self.budget_bytes));
             code = self.u8()?;
         }
         if count > self.bytes.len().max(EMPTY_MAX) {
@@ -295,7 +335,10 @@ impl<'b> AmqpReader<'b> {
         let element = |_| {
             let value = self.read_typed(code, depth)?;
             Ok(match &descriptor {
-                Some(descriptor) => AmqpValue::Described(descriptor.clone().into(), value.into()),
+                Some((descriptor, descriptor_bytes)) => {
+                    self.charge(VALUE_BYTES + *descriptor_bytes)?;
+                    AmqpValue::Described(descriptor.clone().into(), value.into())
+                }
                 None => value,
             })
         };
