@@ -5,6 +5,8 @@
 
 mod api;
 mod reader;
+#[cfg(test)]
+mod tests;
 mod writer;
 
 pub use api::{KafkaApi, KafkaRequestHeader, APIS, API_VERSIONS};
