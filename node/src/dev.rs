@@ -115,6 +115,10 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
             });
         })),
     };
+    // Printed before the listeners start, so that the token is in the output by the time `/readyz` succeeds.
+    if output == OutputMode::Table {
+        output::line(&format!("holdfast is starting\n  token      {}", directory.file.token));
+    }
     let ended = serve::run(config, events).map_err(to_cli_error);
     directory.record_process(directory.file.nodes[0].id, None)?;
     ended
@@ -180,13 +184,12 @@ fn print_endpoints(directory: &ClusterDirectory, console: Option<&str>, output: 
         "holdfast is ready; Ctrl-C stops it\n\
          \x20 devices    mqtt://{}   (development mode: no credentials, this machine only)\n\
          \x20            ws://{}/mqtt\n{devices}\x20 operators  http://{}\n\
-         {operators}{kafka_line}\x20 console    {}   (single-use sign-in link)\n\x20 token      {}\n\
+         {operators}{kafka_line}\x20 console    {}   (single-use sign-in link)\n\
          \x20 data       {dir}\ntry\n\x20 mosquitto_pub -h {host} -p {port} -V 5 -q 1 -i lamp-1 -t \
          devices/lamp-1/telemetry -m '{{\"lit\":true}}'\n\x20 holdfast device telemetry lamp-1 --dir {dir}",
         node.mqtt,
         node.ws,
         node.http,
         console.unwrap_or("holdfast console"),
-        file.token
     ));
 }

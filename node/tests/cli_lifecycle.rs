@@ -217,6 +217,10 @@ fn dev_serves_immediately_and_cleans_up() {
     let mut output = String::new();
     while !output.contains("mosquitto_pub") && lines.read_line(&mut output).expect("readable") > 0 {}
     assert!(output.contains(&format!("mqtt://127.0.0.1:{base}")), "{output}");
+    assert!(
+        output.starts_with("holdfast is starting\n  token "),
+        "the token is printed first: {output}"
+    );
     let data = fs::read_dir(temporary.path())
         .expect("listed")
         .next()
