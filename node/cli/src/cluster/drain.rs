@@ -39,15 +39,21 @@ impl DrainArgs {
         }
     }
 
+    /// Fails unless the node is one of the directory's own nodes or was invited.
+    fn check_node_exists(&self, directory: &ClusterDirectory) -> Result<(), CliError> {
+        if directory.invited().iter().all(|(id, _)| *id != self.id) {
+            directory.node(self.id)?;
+        }
+        Ok(())
+    }
+
     /// One client per node, to query each node's own view; with --url only that node.
     fn clients(&self) -> Result<Vec<ApiClient>, CliError> {
         if self.target.url.is_some() {
             return Ok(vec![device::client(&self.target)?]);
         }
         let directory = ClusterDirectory::open(&self.target.dir)?;
-        if directory.invited().iter().all(|(id, _)| *id != self.id) {
-            directory.node(self.id)?;
-        }
+        self.check_node_exists(&directory)?;
         let nodes = directory.reachable(None);
         nodes.iter().map(|node| view::client(&directory, node)).collect()
     }
@@ -149,7 +155,7 @@ async fn send_with_retry(args: &DrainArgs, verb: &str) -> Result<(), CliError> {
 /// Sends the request to any node.
 async fn send_request(args: &DrainArgs, verb: &str) -> Result<(), CliError> {
     if args.target.url.is_none() {
-        ClusterDirectory::open(&args.target.dir)?.node(args.id)?;
+        args.check_node_exists(&ClusterDirectory::open(&args.target.dir)?)?;
     }
     let path = format!("/api/v1/cluster/nodes/{}/{verb}", args.id);
     let request = ApiRequest {
