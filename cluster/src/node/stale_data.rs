@@ -213,6 +213,8 @@ fn may_raise_epoch(entry: &RaftEntry) -> bool {
         CatalogCommand::Access(_)
             | CatalogCommand::Tenants(_)
             | CatalogCommand::UseRoot(_)
+            | CatalogCommand::RaiseLevel(_)
+            | CatalogCommand::Jobs(_)
             | CatalogCommand::Erasures(_)
             | CatalogCommand::GroupWindows(_)
             | CatalogCommand::Images(_)
@@ -226,6 +228,7 @@ mod tests {
     use std::sync::Arc;
 
     use actors::audit::{AuditOrigin, AuditRetention};
+    use actors::level::Level;
     use actors::time::Timestamp;
     use bytes::Bytes;
     use openraft::storage::{IOFlushed, RaftLogStorage as _};
@@ -321,5 +324,6 @@ mod tests {
             notes: Vec::new(),
         };
         assert_eq!(epoch_with(&[noted, revoke(), audited(revoke()), drain()]), 5);
+        assert_eq!(epoch_with(&[CatalogCommand::RaiseLevel(Level::JOBS)]), 4);
     }
 }
