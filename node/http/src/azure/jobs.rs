@@ -376,6 +376,8 @@ impl JobsQuery {
         let after = after.transpose()?;
         let jobs = context.app.backend.jobs();
         let mut items = Vec::new();
+        // The continuation token of the last execution that was read.
+        let mut position = None;
         for (id, job) in jobs.for_tenant(context.tenant) {
             let Some(original) = azure_request(job).filter(|_| self.job.as_ref().is_none_or(|name| *name == job.name))
             else {
@@ -387,12 +389,15 @@ impl JobsQuery {
                 _ => None,
             };
             let remaining = limit.saturating_sub(u32::try_from(items.len()).unwrap_or(u32::MAX));
+            if remaining == 0 {
+                return Ok((items, position));
+            }
             let query = JobExecutionQuery {
                 tenant: context.tenant,
                 job: id,
                 after: start_after,
                 reasons: Vec::new(),
-                limit: remaining.max(1),
+                limit: remaining,
             };
             let page = context.app.backend.job_executions(query, context.remaining());
             let page = context.finish(page, AccessKind::Read).await?;
@@ -401,6 +406,9 @@ impl JobsQuery {
                 .iter()
                 .map(|executions| execution_json(job, &original, executions));
             items.extend(executions.filter(|item| self.matches_item(item)));
+            if let Some(last) = page.executions.last() {
+                position = Some(format!("{id}/{}", last.device));
+            }
             if let Some(next) = page.next {
                 return Ok((items, Some(format!("{id}/{next}"))));
             }
