@@ -649,7 +649,9 @@ fn will_is_stored_at_most_once() {
     again.send(&publish(5, "devices/will/telemetry", 1, false, b"\"after\""));
     assert_eq!(again.puback(1), 0);
     let rows = fixture.cluster.http(1).telemetry("will");
-    assert!(rows.len() <= 2, "a will is recorded at most once: {rows:?}");
+    let published = rows.iter().filter(|row| row["body"] == "after").count();
+    assert_eq!(published, 1, "the acknowledged message is stored once: {rows:?}");
+    assert!(rows.len() - published <= 1, "a will is recorded at most once: {rows:?}");
     fixture.assert_still_serving();
 }
 

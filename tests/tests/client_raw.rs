@@ -4,6 +4,7 @@
 //! Each test then checks that a valid client is served, memory use is bounded and no panic was logged.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::eventually;
@@ -411,19 +412,30 @@ fn slow_reader_is_throttled_and_closed() {
     fixture.assert_still_serving();
 }
 
-/// A half-open connection is closed after 1.5 keep-alive intervals.
+/// A half-open connection is closed after 1.5 keep-alive intervals. A client with a longer interval stays connected.
 #[test]
 fn silent_client_is_closed_after_its_keep_alive() {
     let fixture = BadInputFixture::new("silent");
+    let mut control = fixture.open();
+    control.send(&connect(4, "silent-control", 60));
+    assert_eq!(control.next_packet().unwrap().1[1], 0);
     for (version, id) in [(4, "silent-4"), (5, "silent-5")] {
         let mut raw = fixture.open();
+        let started = Instant::now();
         raw.send(&connect(version, id, 1));
         assert_eq!(raw.next_packet().unwrap().1[1], 0);
         if version == 5 {
             assert_eq!(raw.disconnect_reason(), 0x8d);
         }
         assert!(raw.until_closed().is_empty());
+        let elapsed = started.elapsed();
+        assert!(
+            elapsed > Duration::from_secs(1),
+            "{id} was closed within its keep-alive interval: {elapsed:?}"
+        );
     }
+    control.send(&packet(0xc0, &[]));
+    assert_eq!(control.next_packet().unwrap().0, 0xd0, "expected a PINGRESP");
     let http = fixture.cluster.http(1);
     eventually("both are shown as disconnected", || {
         let state = |id| http.get(&format!("/api/v1/devices/{id}")).json()["connection"]["state"] == "disconnected";

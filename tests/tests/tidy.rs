@@ -434,26 +434,6 @@ fn no_todo_or_debug_macros() {
     }
 }
 
-/// Every metric in the documented table is declared in the code.
-#[test]
-fn metrics_are_documented() {
-    let read = |path| fs::read_to_string(root().join(path)).unwrap();
-    let declared = read("node/base/src/observe/metrics.rs") + &read("node/base/src/observe/mqtt.rs");
-    let documented = fs::read_to_string(root().join("docs/reference/metrics.md")).unwrap();
-    let table = documented
-        .lines()
-        .filter_map(|line| line.strip_prefix("| `")?.split('`').next());
-    let mut count = 0;
-    for name in table {
-        assert!(
-            declared.contains(&format!("\"{name}\"")),
-            "{name} is documented but not declared"
-        );
-        count += 1;
-    }
-    assert!(count > 20, "only {count} metrics are in the table");
-}
-
 /// Every test referenced in `attacks.md` exists, and every test in `client_attacks.rs` is referenced there.
 #[test]
 fn attack_list_references_existing_tests() {

@@ -1,7 +1,7 @@
 //! Retries timing-sensitive checks that can fail on a busy machine.
 
-/// Load on the machine can fail one or two attempts. An intermittent bug can also pass, so check the output for
-/// "attempt failed".
+/// Load on the machine can fail one or two attempts. An intermittent bug can also pass, so the test runner lists
+/// every "attempt failed" line in its summary.
 const ATTEMPTS_MAX: usize = 3;
 
 /// Panics with all failure reasons unless one attempt succeeds. The attempt itself must assert any invariant that holds

@@ -120,8 +120,11 @@ mod tests {
             file.set_len(bytes).unwrap();
         }
         let (_keep, never) = mpsc::channel::<()>();
+        let mut polls = 0;
         while left(&spent) > 0 {
-            pause(&never, STEP_INTERVAL);
+            assert!(polls < 600, "obsolete segments were not deleted within 60 s");
+            pause(&never, Duration::from_millis(100));
+            polls += 1;
         }
         drop(deleter);
         assert_eq!(fs::read(dir.path().join("000009.log")).unwrap(), b"in use");

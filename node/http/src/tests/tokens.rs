@@ -111,10 +111,13 @@ async fn routes_enforce_role_permissions() {
             let answer = send(edge.anonymous(method.as_str(), &path).bearer_auth(&token)).await;
             if role.permissions().has(*permission) {
                 assert!(
-                    !matches!(answer.status, 401 | 403) || answer.text.contains("drills"),
+                    !matches!(answer.status, 401 | 405 | 500),
                     "{role:?} {method} {path}: {}",
                     answer.text
                 );
+                if answer.status == 403 {
+                    answer.problem(403, "drills-not-allowed");
+                }
             } else {
                 let problem = answer.problem(403, "forbidden");
                 assert_eq!(problem["permission"], permission.name(), "{method} {path}");
