@@ -235,7 +235,7 @@ fn errors_name_file_line_and_key() {
     assert_rejected(
         &with("retention", "telemetry_age = \"3 weeks\""),
         &[],
-        "node.toml:12: retention.telemetry_age: \"3 weeks\" is no duration",
+        "node.toml:12: retention.telemetry_age: \"3 weeks\" is not a duration",
     );
     assert_rejected(&with("retention", "telemetry_age = 3"), &[], "must be a duration");
     assert_rejected(
@@ -796,7 +796,7 @@ fn file_encoding_does_not_affect_parsing() {
     }
     let latin = [SMALL.as_bytes(), b"# B\xfcro\n"].concat();
     for (bytes, expected) in [
-        (latin, "node.toml:11: holds the byte 0xFC, which is no UTF-8"),
+        (latin, "node.toml:11: contains the byte 0xFC, which is not valid UTF-8"),
         (
             SMALL.replace("id = \"c\"", "id = “c”").into_bytes(),
             "the line has “ where TOML expects \"",
@@ -894,7 +894,7 @@ fn token_files_are_normalized() {
     assert!(quoted.warnings[0].reason.contains("quotation mark"));
     let broken = check(b"a-token-of\nsome-length").map(|_| ()).expect_err("refused");
     assert!(
-        broken.contains(":10: security.operator_token_file: holds a line break at character 11")
+        broken.contains(":10: security.operator_token_file: contains a line break at character 11")
             && !broken.contains("a-token"),
         "{broken}"
     );
@@ -908,11 +908,11 @@ fn backup_location_is_directory_or_bucket() {
     assert!(backup("interval = \"5s\"").expect("accepted").url.is_none());
     let directory = backup("depot = \"/srv/backup\"").expect("accepted");
     assert_eq!(directory.url, Some(DepotPlace::Directory("/srv/backup".into())));
-    let keys = "access_key_id = \"holdfast\"\nsecret_access_key = \"by-chance\"\n";
+    let keys = "access_key_id = \"holdfast\"\nsecret_access_key = \"test-secret\"\n";
     let bucket = |more: &str| format!("depot = \"s3://fleet/site-1\"\n{more}");
     let given = backup(&bucket(&format!("{keys}endpoint = \"http://127.0.0.1:9000\""))).expect("accepted");
     assert_eq!(given.url.expect("given").to_string(), "s3://fleet/site-1");
-    assert_eq!(given.store.secret_access_key.expect("given").0, b"by-chance");
+    assert_eq!(given.store.secret_access_key.expect("given").0, b"test-secret");
     assert_eq!(given.store.endpoint.expect("given").port(), Some(9000));
     assert!(
         backup(&bucket("")).is_ok(),
@@ -953,7 +953,7 @@ fn production_requires_tls_to_remote_object_store() {
     let production = with("security", "mode = \"production\"\nkeys_at_rest = \"plain\"");
     let text = |endpoint: &str| {
         format!(
-            "{production}[backup]\ndepot = \"s3://fleet\"\naccess_key_id = \"a\"\nsecret_access_key = \"by-chance\"\n\
+            "{production}[backup]\ndepot = \"s3://fleet\"\naccess_key_id = \"a\"\nsecret_access_key = \"test-secret\"\n\
              endpoint = \"{endpoint}\"\n"
         )
     };
@@ -962,7 +962,7 @@ fn production_requires_tls_to_remote_object_store() {
         let config = read(&text(endpoint), &[]).expect("accepted");
         let shown = format!("{:?} {:?}", config.settings, config.backup);
         assert!(
-            shown.contains("secret_access_key") && !shown.contains("by-chance"),
+            shown.contains("secret_access_key") && !shown.contains("test-secret"),
             "{shown}"
         );
     }

@@ -110,7 +110,7 @@ mod tests {
 
     fn text(acknowledged: u32, fast: u32, all: u32) -> String {
         format!(
-            "# HELP holdfast_mqtt_connections Open device connections of this node.\n\
+            "# HELP holdfast_mqtt_connections Open device connections on this node.\n\
              holdfast_mqtt_connections 12\n\
              holdfast_ingest_messages_total{{outcome=\"acknowledged\"}} {acknowledged}\n\
              holdfast_ingest_messages_total{{outcome=\"refused\"}} 3\n\

@@ -389,7 +389,11 @@ mod tests {
         for (certificate, key, expected) in [
             ("own.key", "own.pem", "but a PRIVATE KEY; is it the right file?"),
             ("own.pem", "own.pem", "but a CERTIFICATE; is it the right file?"),
-            ("cut.pem", "own.key", "cut.pem:1: the block that begins here has no end"),
+            (
+                "cut.pem",
+                "own.key",
+                "cut.pem:1: the block that starts here has no END line",
+            ),
             ("windows.pfx", "own.key", "openssl pkcs12"),
             (
                 "own.pem",
