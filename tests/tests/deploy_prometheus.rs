@@ -19,7 +19,7 @@ const TOOLS: &str = "prometheus/usr/bin";
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Panels that show only errors, and are empty on a healthy cluster.
-const ERROR_PANELS: [&str; 2] = ["Answers other than success", "Contained faults"];
+const ERROR_PANELS: [&str; 2] = ["Rejected publishes", "Contained faults"];
 
 #[test]
 fn promtool_accepts_configuration_and_rules() {

@@ -269,7 +269,7 @@ fn no_command_touches_the_data_of_a_node_that_has_run() {
     fs::create_dir(&marker).unwrap();
     expect(&mut restore(), 65, "in use");
     drop(node);
-    expect(&mut restore(), 65, "holds data");
+    expect(&mut restore(), 65, "already contains data");
     expect(
         deployment.command(1, "backup restore").arg("--dir").arg(&data),
         65,

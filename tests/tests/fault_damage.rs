@@ -18,6 +18,13 @@ const ACKS_PER_STEP: u64 = 1_000;
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 const VICTIM: u64 = 2;
+/// What `cluster start` prints for a quarantined node.
+const QUARANTINED: &str = "is running but quarantined";
+
+/// Whether `cluster start` reports the victim as ready, or as serving while it rebuilds its state.
+fn reports_serving(output: &str) -> bool {
+    output.contains(&format!("node {VICTIM} is ready")) || output.contains("serves the data it has")
+}
 
 /// Starts a cluster that flushes its state and purges its log every second.
 fn cluster() -> TestCluster {
@@ -142,7 +149,7 @@ fn sole_corrupt_replica_is_left_in_place() {
     fs::write(&manifest, &intact[..40]).unwrap();
     cluster.try_start_all().unwrap_err();
     assert!(
-        cluster.log_contains(VICTIM, "is damaged"),
+        cluster.log_contains(VICTIM, "is corrupt"),
         "{}",
         cluster.log_tail(VICTIM)
     );
@@ -333,10 +340,7 @@ fn truncated_log_quarantines_the_node() {
         }
         let output = cluster.command_output(&["cluster", "start", &VICTIM.to_string()]);
         cluster.reload();
-        assert!(
-            output.contains("takes no part") && !output.contains("serves"),
-            "{output}"
-        );
+        assert!(output.contains(QUARANTINED) && !reports_serving(&output), "{output}");
         wait_for_state(&cluster, "damaged");
         work.wait_for_acks(ACKS_PER_STEP / 4);
         cluster.stop(VICTIM);
@@ -345,7 +349,7 @@ fn truncated_log_quarantines_the_node() {
     copy(&intact, &data);
     let output = cluster.command_output(&["cluster", "start", &VICTIM.to_string()]);
     cluster.reload();
-    assert!(output.contains("serves"), "{output}");
+    assert!(reports_serving(&output), "{output}");
     wait_for_state(&cluster, "up");
     work.finish_and_verify(&cluster);
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
@@ -364,7 +368,7 @@ fn wiped_first_node_does_not_bootstrap_again() {
     fs::remove_dir_all(data(&cluster, 1)).unwrap();
     let output = cluster.command_output(&["cluster", "start", "1"]);
     cluster.reload();
-    assert!(output.contains("takes no part"), "{output}");
+    assert!(output.contains(QUARANTINED), "{output}");
     let ready: Result<serde_json::Value, String> = cluster.get(1, "/readyz");
     assert!(ready.unwrap_err().contains("503"));
     work.wait_for_acks(ACKS_PER_STEP);
@@ -422,7 +426,7 @@ fn disk_copy_from_before_scale_out_acknowledges_nothing() {
         let output = start_and_assert_no_acks(&cluster);
         cluster.reload();
         assert!(
-            output.contains("takes no part") && output.contains("older copy"),
+            output.contains(QUARANTINED) && output.contains("older copy"),
             "{output}"
         );
         work.wait_for_acks(ACKS_PER_STEP);
@@ -451,7 +455,7 @@ fn corrupt_node_is_replaced_in_place_by_url() {
     let repair = ["cluster", "repair", &victim, "--url", &url, "--token", &token];
     let victim_url = format!("http://{}", cluster.node(VICTIM).http);
     let refused = cluster.try_command(&["cluster", "repair", &victim, "--url", &victim_url, "--token", &token]);
-    assert!(refused.unwrap_err().contains("is damaged itself"));
+    assert!(refused.unwrap_err().contains("is itself damaged"));
     let output = cluster.command_output(&[&repair[..], &["--no-wait", "--output", "json"]].concat());
     let output: serde_json::Value = serde_json::from_str(&output).unwrap();
     assert_eq!(output["healthy"], false);
@@ -480,7 +484,7 @@ fn corrupt_node_is_replaced_in_place_by_url() {
     let log = config.with_file_name("node.log");
     eventually_true("node 4 reports that it needs a new certificate", STATUS_TIMEOUT, || {
         let log = fs::read_to_string(&log).unwrap_or_default();
-        log.contains("this is node 4, and stays it")
+        log.contains("this is node 4 and its id cannot change")
     });
     let ca = cluster.node(1).dir.parent().unwrap().join("ca");
     cluster.command(&[

@@ -93,7 +93,7 @@ fn unhealthy_node_steps_down_and_reports_why() {
     install(&cluster, 3, json!({ "kind": "link.drop", "peer": "*" }));
     eventually("node 3 reports that it is isolated", PATIENCE, || {
         let own = reasons(&cluster, 3)?;
-        own.contains("hear").then_some(()).ok_or(own)
+        own.contains("cannot reach a majority").then_some(()).ok_or(own)
     });
     heal(&cluster, 3);
 

@@ -173,7 +173,7 @@ impl HealthInput<'_> {
         if let Some(message) = &row.exit_message {
             issues.serious(
                 format!("node {id} exited with: {message}"),
-                "see docs/operations for this message",
+                "see docs/troubleshooting.md for this message",
             );
         }
         for unfit in row.unfit.iter().filter(|unfit| !is_implied_by_state(unfit, row)) {

@@ -269,10 +269,13 @@ impl DevCluster {
     /// # Panics
     /// With the log line, if one has.
     pub fn assert_no_panic(&self) {
+        // Rust's default panic message, and the event of the node's panic hook in the text and JSON log formats.
+        const MARKERS: [&str; 3] = ["panicked at", ": panic place=", r#""message":"panic""#];
+        let is_panic = |line: &&str| MARKERS.iter().any(|marker| line.contains(marker));
         for node in self.file().nodes {
             let log = std::fs::read(&node.log).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);
-            if let Some(line) = log.lines().find(|line| line.contains("panicked at")) {
+            if let Some(line) = log.lines().find(is_panic) {
                 panic!("node {}: {line}", node.id);
             }
         }

@@ -85,8 +85,8 @@ metrics_table! {
     STATE_FLUSHES Counter "holdfast_state_flushes_total" [] "flushes"
         "Flushes of the state store.";
     DISK_FREE Gauge "holdfast_disk_free_bytes" [] "bytes"
-        "Free bytes on the data directory's disk; see docs/operations.md for the thresholds at which writes are \
-         rejected.";
+        "Free bytes on the data directory's disk; see docs/troubleshooting.md for the thresholds at which writes \
+         are rejected.";
     DISK_WAITS Counter "holdfast_disk_waits_total" ["store"] "waits"
         "Times a store paused writes because the disk was full.";
     MEMORY_LIMIT Gauge "holdfast_memory_limit_bytes" [] "bytes"
