@@ -25,11 +25,11 @@ macro_rules! log_contract_tests {
                 entries_follow_the_operations,
                 records_keep_their_newest_value,
                 reads_stay_within_the_range_and_the_bytes,
-                an_append_out_of_place_is_refused_for_good,
+                non_contiguous_append_fails_permanently,
                 completions_run_in_order_of_submission,
                 a_completion_may_read_and_submit,
                 close_completes_what_is_queued_and_refuses_the_rest,
-                forgetting_keeps_the_vote_and_says_where_the_log_ended,
+                retiring_keeps_vote_and_records_log_end,
             ]
         );
     };

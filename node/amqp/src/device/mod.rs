@@ -385,10 +385,10 @@ impl AmqpClient {
                 }
             }
             Some(DeviceBoundMessage::Desired(patch)) => {
-                drop(self.put_on_link(device, AmqpDeviceEndpoint::Twin, patch, None))
+                self.put_on_link(device, AmqpDeviceEndpoint::Twin, patch, None);
             }
             Some(DeviceBoundMessage::Method(call)) => {
-                drop(self.put_on_link(device, AmqpDeviceEndpoint::Methods, call, None))
+                self.put_on_link(device, AmqpDeviceEndpoint::Methods, call, None);
             }
             Some(DeviceBoundMessage::Message(_)) | None => {}
         }
