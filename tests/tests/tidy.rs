@@ -315,6 +315,7 @@ fn files(dir: &Path, endings: &[&str]) -> Vec<PathBuf> {
 
 /// The anchors of a page: its headings in lower case, without punctuation, hyphens for spaces.
 fn anchors(page: &str) -> BTreeSet<String> {
+    let explicit = page.split("<a id=\"").skip(1).filter_map(|rest| rest.split('"').next());
     let headings = page.split("\n```").step_by(2).flat_map(str::lines);
     headings
         .filter(|line| line.starts_with('#'))
@@ -323,6 +324,7 @@ fn anchors(page: &str) -> BTreeSet<String> {
             let allowed_chars = text.chars().filter(|c| c.is_alphanumeric() || "-_ ".contains(*c));
             allowed_chars.map(|c| if c == ' ' { '-' } else { c }).collect()
         })
+        .chain(explicit.map(str::to_owned))
         .collect()
 }
 
