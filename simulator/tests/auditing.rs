@@ -123,41 +123,11 @@ impl AuditFixture {
                 .devices
                 .insert(id, messages.map(|n| stored(subject, n, n)).collect());
         }
-        ops.push(HistoryRecord::Op(twin_op(
-            SimOpKind::DesiredWrite,
-            1,
-            1,
-            100,
-            110,
-        )));
-        ops.push(HistoryRecord::Op(twin_op(
-            SimOpKind::DesiredSeen,
-            1,
-            1,
-            112,
-            112,
-        )));
-        ops.push(HistoryRecord::Op(twin_op(
-            SimOpKind::DesiredWrite,
-            2,
-            2,
-            200,
-            210,
-        )));
-        ops.push(HistoryRecord::Op(twin_op(
-            SimOpKind::DesiredSeen,
-            2,
-            2,
-            212,
-            212,
-        )));
-        ops.push(HistoryRecord::Op(twin_op(
-            SimOpKind::OperatorRead,
-            3,
-            2,
-            300,
-            310,
-        )));
+        ops.push(HistoryRecord::Op(twin_op(SimOpKind::DesiredWrite, 1, 1, 100, 110)));
+        ops.push(HistoryRecord::Op(twin_op(SimOpKind::DesiredSeen, 1, 1, 112, 112)));
+        ops.push(HistoryRecord::Op(twin_op(SimOpKind::DesiredWrite, 2, 2, 200, 210)));
+        ops.push(HistoryRecord::Op(twin_op(SimOpKind::DesiredSeen, 2, 2, 212, 212)));
+        ops.push(HistoryRecord::Op(twin_op(SimOpKind::OperatorRead, 3, 2, 300, 310)));
         let mark = |version, k| FinalSection {
             version,
             mark: Some((RUN, k)),
@@ -457,9 +427,8 @@ fn injected_faults_are_detected() {
         (
             "a desired update that never reached the device",
             |w| {
-                w.ops.retain(
-                    |r| !matches!(r, HistoryRecord::Op(op) if op.kind == SimOpKind::DesiredSeen && op.n == 2),
-                )
+                w.ops
+                    .retain(|r| !matches!(r, HistoryRecord::Op(op) if op.kind == SimOpKind::DesiredSeen && op.n == 2))
             },
             &[(AuditInvariant::DesiredReaches, 1)],
             "desired version 2",

@@ -295,9 +295,7 @@ fn detects_message_from_stale_session() {
         let mut all = records();
         all.extend(notes.iter().map(|(kind, at_ms)| note(3, *kind, *at_ms)));
         // Keep only one message of device 3 after 15.1 s.
-        all.retain(
-            |record| !matches!(record, HistoryRecord::Op(op) if op.subject == 3 && op.sent_us > 15_200_000),
-        );
+        all.retain(|record| !matches!(record, HistoryRecord::Op(op) if op.subject == 3 && op.sent_us > 15_200_000));
         let counts = violated(&evidence(&all));
         assert_eq!(counts.get("one_session").copied().unwrap_or(0), violations, "{notes:?}");
     }

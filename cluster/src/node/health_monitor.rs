@@ -197,7 +197,9 @@ impl HealthMonitor {
     fn is_rejected_by_peers(&self) -> bool {
         let transport = self.peers.router.transport();
         let count = transport.map_or(0, |transport| {
-            transport.counters().refused_by_authenticated_peer_for(HandshakeRejection::UnknownNode)
+            transport
+                .counters()
+                .refused_by_authenticated_peer_for(HandshakeRejection::UnknownNode)
         });
         let now = self.peers.clock.monotonic_ms();
         let mut rejections = self.rejections.lock().expect("lock is not poisoned");

@@ -12,7 +12,7 @@ use actors::ports::{CallError, CallReply, CallResult};
 use actors::rules::RuleSet;
 use actors::wire::receipt::Receipt;
 use cluster::active_consumers::ActiveConsumers;
-use cluster::admin::{AnyAdminResponse, AdminRejection, AnyAdminRequest};
+use cluster::admin::{AdminRejection, AnyAdminRequest, AnyAdminResponse};
 use cluster::api::{
     AlarmPage, AlarmQuery, ClusterStatus, CountQuery, DeviceCount, DeviceQuery, FeedCursor, FeedGroup, FeedGroupKey,
     FeedPage, FeedPartition, FeedQuery, FeedbackPage, FoundPage, JobExecutionPage, JobExecutionQuery,

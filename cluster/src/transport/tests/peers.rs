@@ -83,7 +83,12 @@ async fn wiped_node_gets_authenticated_rejection() {
     let (one, two) = wiped_pair(b"between us").await;
     eventually(
         "the node learns that its id is registered with another directory",
-        || two.transport.counters().refused_by_authenticated_peer_for(HandshakeRejection::Ledger) > 0,
+        || {
+            two.transport
+                .counters()
+                .refused_by_authenticated_peer_for(HandshakeRejection::Ledger)
+                > 0
+        },
     )
     .await;
     assert_eq!(one.echo(2, "no").await, Err(SendError::NotSent(2)));

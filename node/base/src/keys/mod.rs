@@ -6,7 +6,7 @@ mod keyring;
 
 use actors::device::{Command, CommandResponse, KeyOwner, KeyProtection, Refusal};
 use actors::id::{DeviceKey, TenantId};
-use cluster::admin::{AnyAdminResponse, AdminRejection, AdminRejectionKind, AnyAdminRequest, PutEnrollment};
+use cluster::admin::{AdminRejection, AdminRejectionKind, AnyAdminRequest, AnyAdminResponse, PutEnrollment};
 
 pub use derived::derive_key;
 pub use keyring::Keyring;
