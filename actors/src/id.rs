@@ -1,10 +1,14 @@
 //! Identifiers of tenants, devices, shards and nodes. They are validated when they are parsed.
 
+mod shard_map;
+
 use std::fmt;
 use std::sync::Arc;
 
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub use shard_map::ShardMap;
 
 /// Identifies a tenant; the first component of every key. The catalog maps tenant names to these numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -118,18 +122,6 @@ pub struct DeviceKey {
 impl DeviceKey {
     pub fn new(tenant: TenantId, device: DeviceId) -> Self {
         Self { tenant, device }
-    }
-
-    /// The shard of this device. It never changes, because the shard count of a cluster is fixed.
-    pub fn shard(&self, shard_count: u16) -> ShardId {
-        // Hash in one call: the streaming hasher first initializes about 512 bytes of state.
-        let device = self.device.as_str().as_bytes();
-        let mut key = [0; 4 + DEVICE_ID_LEN_MAX];
-        key[..4].copy_from_slice(&self.tenant.0.to_be_bytes());
-        key[4..4 + device.len()].copy_from_slice(device);
-        let hash = xxhash_rust::xxh3::xxh3_64(&key[..4 + device.len()]);
-        let slot = hash % u64::from(shard_count.max(1));
-        ShardId(u16::try_from(slot).expect("a remainder of a u16 fits a u16"))
     }
 }
 

@@ -6,7 +6,7 @@
 mod common;
 
 use actors::device::{Command, CommandExtension};
-use actors::id::{DeviceId, DeviceKey, ShardId, TenantId, DEVICE_ID_LEN_MAX};
+use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId, DEVICE_ID_LEN_MAX};
 use actors::wire::codec::{self, CodecError};
 use actors::wire::receipt::Receipt;
 use actors::wire::topic;
@@ -182,9 +182,8 @@ fn device_ids_follow_the_alphabet() {
 #[test]
 fn devices_keep_their_shard() {
     let shard = |tenant, device: &str| {
-        DeviceKey::new(TenantId(tenant), DeviceId::parse(device).unwrap())
-            .shard(16)
-            .0
+        let key = DeviceKey::new(TenantId(tenant), DeviceId::parse(device).unwrap());
+        ShardMap::new(16).shard_of(&key).0
     };
     let all: Vec<u16> = (0..2000).map(|n| shard(1, &format!("device-{n}"))).collect();
     assert!(all.iter().all(|shard| *shard < 16));

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use actors::audit::AuditOrigin;
 use actors::device::{Command, Refusal, RootId};
-use actors::id::{DeviceKey, GatewayId, NodeId, ShardId, TenantId};
+use actors::id::{DeviceKey, GatewayId, NodeId, ShardId, ShardMap, TenantId};
 use actors::level::Level;
 use actors::ports::{CallError, CallResult, ReplyTo};
 use actors::shell::LivePolicy;
@@ -101,6 +101,11 @@ impl Cluster {
 
     pub fn shard_of(&self, device: &DeviceKey) -> ShardId {
         self.running.router.shard_of(device)
+    }
+
+    /// The shards of this cluster and the assignment of keys to them.
+    pub fn shard_map(&self) -> ShardMap {
+        ShardMap::new(self.running.config.shards)
     }
 
     /// Routes a command to the leader of its device's shard and passes the result to `reply`, on any thread. Makes one
@@ -240,7 +245,7 @@ impl Cluster {
     /// # Errors
     /// Any read error.
     pub async fn receipt(&self, receipt: Receipt, deadline: Duration) -> Result<ReceiptState, CallError> {
-        if receipt.shard.0 >= self.running.config.shards {
+        if !self.shard_map().contains(receipt.shard) {
             return Ok(ReceiptState::Absent);
         }
         self.running
@@ -470,8 +475,7 @@ impl Cluster {
     }
 
     fn groups(&self) -> impl Iterator<Item = ShardId> {
-        let shards = self.running.config.shards;
-        (0..shards).map(ShardId).chain([ShardId::CATALOG])
+        self.shard_map().shards_and_catalog()
     }
 
     /// This node's copy of the catalog, which may be stale.

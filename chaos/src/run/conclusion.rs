@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
+use actors::id::ShardMap;
 use serde::Deserialize;
 use serde_json::Value;
 use simulator::audit::RestoreEvent;
@@ -298,8 +299,9 @@ struct ReplicaDigestResponse {
 /// Collects each shard's digests, retrying until all its replicas report one or the timeout expires.
 fn digests(http: &NodeHttpClient, nodes: &[TargetNode], shards: usize, timeout: Duration) -> Vec<ReplicaDigests> {
     let deadline = Instant::now() + timeout;
-    (0..shards as u16)
-        .map(|shard| digest(http, nodes, shard, deadline))
+    ShardMap::new(shards as u16)
+        .shards()
+        .map(|shard| digest(http, nodes, shard.0, deadline))
         .collect()
 }
 

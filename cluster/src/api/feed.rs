@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use actors::feed::{self, FeedId, FeedTopic};
-use actors::id::{ShardId, TenantId};
+use actors::id::{ShardId, ShardMap, TenantId};
 use actors::time::Timestamp;
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
@@ -155,9 +155,7 @@ impl FeedGroupKey {
     }
 
     /// The shard that stores the group's offsets.
-    pub fn shard(&self, shards: u16) -> ShardId {
-        let hash = xxhash_rust::xxh3::xxh3_64(&codec::encode(self));
-        let shard = hash % u64::from(shards.max(1));
-        ShardId(u16::try_from(shard).expect("the remainder is below the shard count"))
+    pub fn shard(&self, shards: ShardMap) -> ShardId {
+        shards.shard_of_encoded(&codec::encode(self))
     }
 }

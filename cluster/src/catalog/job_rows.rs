@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
+use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
 use actors::wire::codec;
 
 use super::jobs::{JobChange, JobKey, JobRegistry, ModifiedEntries};
@@ -49,7 +49,7 @@ pub(super) fn write_lists(jobs: &JobRegistry, change: &JobChange, shards: u16, r
         JobChange::Create { at, devices, .. } => {
             let mut lists: BTreeMap<ShardId, Vec<&DeviceId>> = BTreeMap::new();
             for device in devices {
-                let shard = DeviceKey::new(at.0, device.clone()).shard(shards);
+                let shard = ShardMap::new(shards).shard_of(&DeviceKey::new(at.0, device.clone()));
                 lists.entry(shard).or_default().push(device);
             }
             for (shard, list) in lists {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actors::id::{DeviceKey, ShardId};
+use actors::id::{DeviceKey, ShardMap};
 use actors::ports::CallError;
 
 use super::merged::merge_pages;
@@ -27,7 +27,7 @@ impl Cluster {
                 .leader(shard, ListAlarms { shard, query }, deadline)
                 .await;
         }
-        let requests = (0..shards).map(ShardId).map(|shard| {
+        let requests = ShardMap::new(shards).shards().map(|shard| {
             let query = AlarmQuery {
                 limit: per_shard_limit(limit, shards),
                 ..query.clone()

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use actors::feed::{FeedId, FeedTopic};
-use actors::id::ShardId;
+use actors::id::{ShardId, ShardMap};
 
 use super::Cluster;
 use crate::active_consumers::{ActiveConsumers, ConsumerPosition};
@@ -100,7 +100,7 @@ fn add_active(offsets: &mut Offsets, active: Vec<(FeedGroupKey, ConsumerPosition
             ConsumerPosition::Subscribed(topics) => {
                 let group = offsets.entry(key).or_default();
                 for topic in topics {
-                    for shard in (0..shards).map(ShardId) {
+                    for shard in ShardMap::new(shards).shards() {
                         group.entry((topic, shard)).or_default();
                     }
                 }

@@ -60,7 +60,7 @@ impl Cluster {
 
     /// The shard that stores a group's offsets. Its leader coordinates the group.
     pub fn shard_of_group(&self, group: &FeedGroupKey) -> ShardId {
-        group.shard(self.shard_count())
+        group.shard(self.shard_map())
     }
 
     /// Commits a group's offsets, or deletes the group if `cursors` is `None`.
@@ -142,7 +142,7 @@ impl Cluster {
         tenant: TenantId,
         deadline: Duration,
     ) -> Result<Vec<(FeedGroupKey, FeedGroup)>, CallError> {
-        let requests = (0..self.shard_count()).map(ShardId).map(|shard| {
+        let requests = self.shard_map().shards().map(|shard| {
             let request = ListGroups {
                 shard,
                 tenant,

@@ -115,6 +115,6 @@ impl Cluster {
     }
 
     fn shards(&self) -> impl Iterator<Item = ShardId> {
-        (0..self.running.config.shards).map(ShardId)
+        self.shard_map().shards()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actors::id::ShardId;
+use actors::id::{ShardId, ShardMap};
 use actors::level::Level;
 use actors::ports::CallError;
 use tokio::time::Instant;
@@ -32,7 +32,7 @@ impl Cluster {
             ..query
         };
         let list = query.to_list().filter(|_| self.level() < Level::EXPRESSIONS);
-        let requests = (0..shards).map(ShardId).map(|shard| {
+        let requests = ShardMap::new(shards).shards().map(|shard| {
             let (list, query, rpc) = (list.clone(), &query, &self.running.rpc);
             async move {
                 match list {
@@ -57,7 +57,7 @@ impl Cluster {
     /// See [`Self::find_devices`].
     pub async fn count_devices(&self, query: CountQuery, deadline: Duration) -> Result<DeviceCount, CallError> {
         let end = Instant::now() + deadline;
-        let shards = (0..self.shard_count()).map(ShardId);
+        let shards = self.shard_map().shards();
         let parts = futures::future::try_join_all(shards.map(|shard| self.count_shard(shard, &query, end))).await?;
         let mut all = DeviceCount::default();
         parts.into_iter().for_each(|part| all.merge(part));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use actors::id::{NodeId, ShardId};
+use actors::id::{NodeId, ShardId, ShardMap};
 use actors::level::Level;
 use actors::time::Timestamp;
 
@@ -38,8 +38,9 @@ pub async fn collect_status(running: &RunningNode) -> ClusterStatus {
         .flatten()
         .map(|report| (report.node, report))
         .collect();
-    let shards: Vec<ShardGroupStatus> = (0..running.config.shards)
-        .map(|id| merge_shard(running.me.node, ShardId(id), &catalog, &reports))
+    let shards: Vec<ShardGroupStatus> = ShardMap::new(running.config.shards)
+        .shards()
+        .map(|shard| merge_shard(running.me.node, shard, &catalog, &reports))
         .collect();
     let nodes = known
         .iter()

@@ -103,7 +103,7 @@ async fn count(
         return counted;
     }
     let running = &cluster.running;
-    let shards = || (0..cluster.shard_count()).map(ShardId);
+    let shards = || cluster.shard_map().shards();
     let requests = shards().map(|shard| async move {
         let jobs = active_jobs.iter().map(|(at, job)| (*at, job.opened)).collect();
         let request = TallyJobs { shard, jobs };

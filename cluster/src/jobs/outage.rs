@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use actors::device::jobs::{ExecutionCounts, ExecutionState};
 use actors::device::ExecutionReason;
-use actors::id::ShardId;
+use actors::id::{ShardId, ShardMap};
 use actors::level::Level;
 use actors::time::Timestamp;
 
@@ -80,7 +80,7 @@ impl PartialCounts<'_> {
 
     /// The next step of the job's waves. It never ends the job, because the missing shards may have open executions.
     pub fn next(&self, job: &JobRecord, now: Timestamp, level: Level) -> JobStep {
-        let mut shards = (0..self.shard_count).map(ShardId);
+        let mut shards = ShardMap::new(self.shard_count).shards();
         let is_addressed = shards.all(|shard| job.addressed.contains(&shard) || self.missing.contains(&shard));
         let is_stopping = matches!(job.stage, JobStage::Stopping(_));
         if is_stopping || !is_addressed || !has_enough_shards(self.missing.len(), self.shard_count) {

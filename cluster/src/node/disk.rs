@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use actors::id::ShardId;
+use actors::id::ShardMap;
 use actors::level::Level;
 use actors::time::Clock;
 use rand::rngs::StdRng;
@@ -296,7 +296,7 @@ pub fn missing_log_data(data_dir: &Path, shards: u16, log: &dyn LogStore) -> std
     if let Some(reason) = shard_watermarks::detect_loss(data_dir, |shard| raft::log::watermark(log, shard))? {
         return Ok(Some(reason));
     }
-    for shard in (0..shards).map(ShardId).chain([ShardId::CATALOG]) {
+    for shard in ShardMap::new(shards).shards_and_catalog() {
         if let Some(reason) = raft::log::missing_prefix(log, shard)? {
             return Ok(Some(reason));
         }

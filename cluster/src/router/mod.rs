@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Duration;
 
 use actors::device::Command;
-use actors::id::{DeviceKey, NodeId, ShardId};
+use actors::id::{DeviceKey, NodeId, ShardId, ShardMap};
 use actors::level::CurrentLevel;
 use actors::ports::{CallError, ReplyTo};
 use bytes::Bytes;
@@ -47,7 +47,7 @@ pub type TraceSource = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
 pub struct Router {
     pub node: NodeId,
-    shards: u16,
+    shards: ShardMap,
     handles: RwLock<BTreeMap<ShardId, ShardHandle>>,
     /// Indexed by shard, with the catalog last.
     leaders: Vec<LeaderTracker>,
@@ -64,7 +64,7 @@ impl Router {
     pub fn new(node: NodeId, shards: u16) -> Self {
         Self {
             node,
-            shards,
+            shards: ShardMap::new(shards),
             handles: RwLock::default(),
             leaders: (0..=shards).map(|_| LeaderTracker::default()).collect(),
             changes: watch::channel(0).0,
@@ -119,7 +119,7 @@ impl Router {
     }
 
     pub fn shard_of(&self, key: &DeviceKey) -> ShardId {
-        key.shard(self.shards)
+        self.shards.shard_of(key)
     }
 
     pub fn set_epoch(&self, epoch: u64) {
@@ -134,7 +134,9 @@ impl Router {
         if shard == ShardId::CATALOG {
             return self.leaders.last();
         }
-        self.leaders.get(usize::from(shard.0)).filter(|_| shard.0 < self.shards)
+        self.leaders
+            .get(usize::from(shard.0))
+            .filter(|_| self.shards.contains(shard))
     }
 
     pub fn leader(&self, shard: ShardId) -> Option<NodeId> {
@@ -153,20 +155,20 @@ impl Router {
 
     /// Whether every shard is known to have a leader.
     pub fn all_have_leaders(&self) -> bool {
-        let shards = &self.leaders[..usize::from(self.shards)];
+        let shards = &self.leaders[..usize::from(self.shards.count())];
         shards.iter().all(|tracker| tracker.leader().is_some())
     }
 
     /// The leader of each shard that is known to have one.
     pub fn shard_leaders(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.leaders[..usize::from(self.shards)]
+        self.leaders[..usize::from(self.shards.count())]
             .iter()
             .filter_map(LeaderTracker::leader)
     }
 
     /// Whether the leader of any shard is known and `reached`.
     pub fn reaches_any(&self, reached: impl Fn(ShardId, NodeId) -> bool) -> bool {
-        let mut shards = (0..self.shards).map(ShardId);
+        let mut shards = self.shards.shards();
         shards.any(|shard| self.leader(shard).is_some_and(|leader| reached(shard, leader)))
     }
 
@@ -184,7 +186,7 @@ impl Router {
 
     /// Clears the leaderships reported by a peer whose process has exited.
     pub fn on_peer_exit(&self, peer: NodeId) {
-        for shard in (0..self.shards).map(ShardId) {
+        for shard in self.shards.shards() {
             self.update_leader(shard, |tracker| tracker.on_peer_exit(peer));
         }
     }

@@ -32,7 +32,7 @@ pub async fn run(cluster: Cluster) {
     let mut available_since = cluster.clock().now();
     loop {
         crate::aligned_tick::sleep(TICK).await;
-        let mut shards = (0..cluster.shard_count()).map(ShardId);
+        let mut shards = cluster.shard_map().shards();
         if !cluster.caught_up() || shards.any(|shard| cluster.leader(shard).is_none()) {
             available_since = cluster.clock().now();
         }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use actors::id::ShardId;
+use actors::id::{ShardId, ShardMap};
 use actors::rules::{GroupWindow, Rule};
 use actors::sums::RunningStats;
 use actors::time::Timestamp;
@@ -98,7 +98,7 @@ impl WindowQueue {
         self.pending.push_back(PendingWindow {
             window,
             sums: GroupAggregates::default(),
-            missing: (0..shards).map(ShardId).collect(),
+            missing: ShardMap::new(shards).shards().collect(),
             is_late,
         });
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actors::device::{DeliveryOutcome, Event};
 use actors::feed::{DecodedFeedRecord, FeedId, FeedTopic};
-use actors::id::{DeviceKey, ShardId, TenantId};
+use actors::id::{DeviceKey, ShardId, ShardMap, TenantId};
 use actors::ports::CallError;
 use cluster::api::{FeedCursor, FeedGroupKey, FeedQuery, FeedStart, FeedbackRow};
 use futures::future::{join_all, select_all};
@@ -153,7 +153,7 @@ fn query(tenant: TenantId, shard: ShardId, from: FeedStart, (bytes_max, wait): (
 async fn start_reader(backend: &dyn Backend, tenant: TenantId) -> Result<FeedbackReader, CallError> {
     let committed = backend.feed_group(group(tenant), DEADLINE).await?.unwrap_or_default();
     let cursors = &committed.cursors;
-    let starts = (0..backend.shard_count()).map(ShardId).map(|shard| async move {
+    let starts = ShardMap::new(backend.shard_count()).shards().map(|shard| async move {
         let number = match cursors.get(&(FeedTopic::Changes, shard)) {
             Some(cursor) => cursor.next,
             None => {

@@ -1,6 +1,6 @@
 //! Progress files, through which nodes share the backup progress of their shards in the backup store.
 
-use actors::id::{NodeId, ShardId};
+use actors::id::{NodeId, ShardId, ShardMap};
 use actors::time::Timestamp;
 use cluster::backup::RaftPosition;
 use futures::future::try_join_all;
@@ -51,7 +51,7 @@ pub struct FullBackupRef {
 
 /// All shard IDs of a cluster, including the catalog.
 pub fn all_shards(shard_count: u16) -> impl Iterator<Item = ShardId> {
-    (0..shard_count).map(ShardId).chain([ShardId::CATALOG])
+    ShardMap::new(shard_count).shards_and_catalog()
 }
 
 /// The progress files, without stray files such as those that NFS leaves.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actors::audit::AuditOrigin;
 use actors::device::{Command, KeyProtection};
-use actors::id::{DeviceKey, NodeId, ShardId, TenantId};
+use actors::id::{DeviceKey, NodeId, ShardId, ShardMap, TenantId};
 use actors::level::Level;
 use actors::ports::{CallError, CallReply, CallResult};
 use actors::rules::RuleSet;
@@ -244,7 +244,7 @@ pub trait Backend: Send + Sync + 'static {
     }
     /// Nodes that lead at least one device shard.
     fn leaders(&self) -> BTreeSet<NodeId> {
-        let shards = (0..self.shard_count()).map(ShardId);
+        let shards = ShardMap::new(self.shard_count()).shards();
         shards.filter_map(|shard| self.leader(shard)).collect()
     }
     /// Client listener addresses of every reachable node, by listener name.

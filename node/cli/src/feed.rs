@@ -1,5 +1,6 @@
 //! `holdfast feed …`: reads the ordered feeds of telemetry and device changes.
 
+use actors::id::ShardMap;
 use clap::{Args, Subcommand, ValueEnum};
 use futures::stream::FuturesUnordered;
 use futures::StreamExt as _;
@@ -112,8 +113,10 @@ impl FeedTailArgs {
         let topic = self.topic.name();
         let feed = get(client, &format!("/api/v1/feeds/{topic}")).await?;
         let shard_count = feed["parts"].as_array().map_or(0, Vec::len);
-        let shards = 0..u16::try_from(shard_count).unwrap_or(u16::MAX);
+        let shards = ShardMap::new(u16::try_from(shard_count).unwrap_or(u16::MAX));
         let shards: Vec<u16> = shards
+            .shards()
+            .map(|shard| shard.0)
             .filter(|shard| self.shard.is_none_or(|only| only == *shard))
             .collect();
         if shards.is_empty() {

@@ -10,7 +10,7 @@ use actix_web::http::header::HeaderMap;
 use actix_web::{web, FromRequest, HttpMessage as _, HttpRequest};
 use actors::audit::{bounded_text, AuditOrigin};
 use actors::device::{Command, CommandResponse};
-use actors::id::{DeviceId, DeviceKey, NodeId, TenantId};
+use actors::id::{DeviceId, DeviceKey, NodeId, ShardMap, TenantId};
 use actors::ports::{CallError, CallReply};
 use cluster::audit::CLUSTER;
 use cluster::requests::NodeRequest;
@@ -291,7 +291,11 @@ impl HttpRequestContext {
     pub async fn acquire_permit(&self, device: &DeviceKey) -> Result<CommandPermit<'_>, HttpProblem> {
         let shards = u16::try_from(self.app.shard_count().await).unwrap_or(1).max(1);
         let timeout = ADMISSION_TIMEOUT.min(self.remaining());
-        let limiter = self.app.config.limiters.for_shard(device.shard(shards));
+        let limiter = self
+            .app
+            .config
+            .limiters
+            .for_shard(ShardMap::new(shards).shard_of(device));
         limiter.acquire(device.tenant, timeout).await.ok_or_else(|| {
             let what = "telemetry of this shard".to_owned();
             HttpProblem::of_call(CallError::Overloaded { what }, AccessKind::Write)

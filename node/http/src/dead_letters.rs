@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix_web::{web, HttpResponse};
 use actors::feed::{DecodedFeedRecord, FeedTopic};
-use actors::id::ShardId;
+use actors::id::{ShardId, ShardMap};
 use actors::level::Level;
 use actors::ports::CallError;
 use cluster::api::{DeadLetterChange, DeadLetterCount, DeadLetterId, DeadLetterQuery, DeadLetterRecord, RouteKey};
@@ -288,7 +288,7 @@ async fn counts(context: &HttpRequestContext) -> Result<Vec<(ShardId, DeadLetter
     if backend.level() < Level::DEAD_LETTERS {
         return Ok(Vec::new());
     }
-    let shards = (0..backend.shard_count()).map(ShardId);
+    let shards = ShardMap::new(backend.shard_count()).shards();
     let reads = shards.map(|shard| {
         at_leader(
             context,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix_web::{web, HttpResponse};
 use actors::feed::FeedTopic;
-use actors::id::ShardId;
+use actors::id::ShardMap;
 use actors::time::Timestamp;
 use cluster::api::{FeedCursor, FeedGroup, FeedPartition, FeedStart};
 use cluster::catalog::{Definition, DefinitionChange, DefinitionKey, DefinitionKind};
@@ -281,7 +281,9 @@ async fn init_offsets(
         RouteStartOffset::End => FeedStart::End,
         RouteStartOffset::Oldest => FeedStart::Oldest,
     };
-    let parts = (0..context.app.backend.shard_count()).map(|shard| (topic, ShardId(shard)));
+    let parts = ShardMap::new(context.app.backend.shard_count())
+        .shards()
+        .map(|shard| (topic, shard));
     let requests = parts.map(|part| async move {
         let page = fetch_page(context, part, from, 0, Duration::ZERO).await?;
         let (next, metadata) = (page.from, String::new());

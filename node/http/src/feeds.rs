@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actix_web::{web, HttpResponse};
 use actors::feed::{DecodedFeedRecord, FeedId, FeedTopic};
-use actors::id::ShardId;
+use actors::id::{ShardId, ShardMap};
 use actors::level::Level;
 use actors::wire::duration;
 use cluster::api::{
@@ -91,7 +91,7 @@ pub struct FeedParams {
     responses((status = 200, description = "The oldest and end offset of each shard's partition", body = FeedView)))]
 pub async fn get(context: HttpRequestContext, topic: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let topic = topic_of(&context, &topic)?;
-    let shards = (0..context.app.backend.shard_count()).map(ShardId);
+    let shards = ShardMap::new(context.app.backend.shard_count()).shards();
     let requests = shards.map(|shard| fetch_page(&context, (topic, shard), FeedStart::Oldest, 0, Duration::ZERO));
     let pages = try_join_all(requests).await?;
     let parts = (0..).zip(pages).map(|(shard, page)| FeedPartView {
@@ -344,7 +344,7 @@ pub async fn move_group(
             None => FeedTopic::ALL.into_iter().filter(reads).collect(),
         };
         let from = parse_start(to)?;
-        let shards = (0..context.app.backend.shard_count()).map(ShardId);
+        let shards = ShardMap::new(context.app.backend.shard_count()).shards();
         let parts: Vec<FeedPartition> = shards
             .flat_map(|shard| topics.iter().map(move |topic| (*topic, shard)))
             .collect();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use actors::feed::FeedTopic;
-use actors::id::{NodeId, ShardId};
+use actors::id::{NodeId, ShardId, ShardMap};
 
 use super::brokers::{broker_id, BrokerEndpoint};
 use super::connection::KafkaClient;
@@ -51,7 +51,7 @@ pub async fn metadata(
     let mut listed = client.shared.brokers.unreachable(client.listener);
     listed.extend(brokers.clone());
     let me = client.shared.backend.node();
-    let shards: Vec<ShardId> = (0..client.shared.backend.shard_count()).map(ShardId).collect();
+    let shards: Vec<ShardId> = ShardMap::new(client.shared.backend.shard_count()).shards().collect();
     // This node is listed in place of an unreachable leader, because any node can serve any partition.
     let leader = |shard| broker_id(client.shared.brokers.leader(shard, &brokers).unwrap_or(me));
     let response = KafkaClusterMetadata {

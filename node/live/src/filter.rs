@@ -179,6 +179,8 @@ impl LiveFilter {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use actors::id::ShardMap;
+
     use super::*;
 
     fn filter(devices: &str, streams: &str, kinds: &str) -> Result<LiveFilter, InvalidLiveFilter> {
@@ -262,8 +264,15 @@ mod tests {
 
     #[test]
     fn shards_are_known_when_every_device_is_named() {
-        let shards = |list: &str| filter(list, "", "").unwrap().shards(|key| key.shard(16));
-        assert_eq!(shards("lamp-1"), Some(BTreeSet::from([key("lamp-1").shard(16)])));
+        let shards = |list: &str| {
+            filter(list, "", "")
+                .unwrap()
+                .shards(|key| ShardMap::new(16).shard_of(key))
+        };
+        assert_eq!(
+            shards("lamp-1"),
+            Some(BTreeSet::from([ShardMap::new(16).shard_of(&key("lamp-1"))]))
+        );
         assert_eq!(shards(""), None);
         assert_eq!(shards("lamp-1,pump*"), None);
     }

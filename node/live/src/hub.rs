@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, AsyncContext as _, Context, Handler, Message, MessageResult, SpawnHandle, WrapFuture as _};
-use actors::id::ShardId;
+use actors::id::{ShardId, ShardMap};
 use cluster::api::WatchFilter;
 use cluster::quota::{Resource, SharedLimit};
 use metrics::{counter, gauge};
@@ -151,7 +151,7 @@ impl LiveHub {
         });
         // Differs from the number of every earlier feed.
         let number = self.interest_tx.borrow().version;
-        for shard in (0..self.shard_count).map(ShardId) {
+        for shard in ShardMap::new(self.shard_count).shards() {
             let watched = self.subscribers.iter().any(|subscriber| subscriber.watches(shard));
             match (watched, self.feeds.contains_key(&shard)) {
                 (true, false) => {
@@ -237,7 +237,7 @@ impl Handler<SubscribeLive> for LiveHub {
             start_cursor: LiveCursor::default(),
             started: Some(started),
         };
-        for shard in (0..self.shard_count).map(ShardId) {
+        for shard in ShardMap::new(self.shard_count).shards() {
             if !subscriber.watches(shard) {
                 continue;
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actix::{Actor, Addr};
 use actors::device::{Event, TelemetryMessage, TelemetryRecorded};
-use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
+use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
 use actors::ports::CallError;
 use actors::time::Timestamp;
 use cluster::api::{LiveEntry, LiveItem, LivePage, LiveQuery};
@@ -155,7 +155,7 @@ impl LiveSource for MemoryLiveSource {
     }
 
     fn shard_for(&self, device: &DeviceKey) -> ShardId {
-        device.shard(SHARDS)
+        ShardMap::new(SHARDS).shard_of(device)
     }
 
     fn page(&self, query: LiveQuery, _: usize) -> LocalBoxFuture<'_, Result<LivePage, CallError>> {

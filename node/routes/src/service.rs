@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix_rt::Arbiter;
-use actors::id::{ShardId, TenantId};
+use actors::id::{ShardId, ShardMap, TenantId};
 use cluster::aligned_tick;
 use cluster::catalog::{DefinitionKey, DefinitionKind, Tenants};
 use node_base::backend::Backend;
@@ -170,7 +170,7 @@ impl RouteSupervisor {
             return;
         }
         let me = Some(backend.node());
-        let shards = (0..backend.shard_count()).map(ShardId);
+        let shards = ShardMap::new(backend.shard_count()).shards();
         let led: BTreeSet<ShardId> = shards.filter(|shard| backend.leader(*shard) == me).collect();
         self.led.send_if_modified(|known| {
             let has_changed = **known != led;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use actors::id::{DeviceId, DeviceKey, TenantId};
+use actors::id::{DeviceId, DeviceKey, ShardMap, TenantId};
 use hdrhistogram::Histogram;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -385,7 +385,11 @@ fn device(
 ) -> WitnessDevice {
     let id = name(config, number);
     let shard = match DeviceId::parse(&id) {
-        Ok(parsed) if config.shards > 0 => DeviceKey::new(TenantId::DEFAULT, parsed).shard(config.shards).0,
+        Ok(parsed) if config.shards > 0 => {
+            ShardMap::new(config.shards)
+                .shard_of(&DeviceKey::new(TenantId::DEFAULT, parsed))
+                .0
+        }
         _ => u16::MAX,
     };
     // The golden ratio spreads the versions evenly over devices, endpoints and shards.

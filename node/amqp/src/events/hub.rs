@@ -1,7 +1,7 @@
 //! The management node of an event hub: lists the partitions and reports the offset range of each.
 
 use actors::feed::{FeedId, FeedTopic};
-use actors::id::{ShardId, TenantId};
+use actors::id::{ShardId, ShardMap, TenantId};
 use actors::time::Timestamp;
 use cluster::api::{FeedQuery, FeedStart};
 use node_base::backend::Backend;
@@ -54,7 +54,10 @@ fn map<const N: usize>(pairs: [(&str, AmqpValue); N]) -> AmqpValue {
 }
 
 fn hub(topic: FeedTopic, shards: u16) -> AmqpValue {
-    let ids = (0..shards).map(|shard| shard.to_string()).collect();
+    let ids = ShardMap::new(shards)
+        .shards()
+        .map(|shard| shard.0.to_string())
+        .collect();
     map([
         ("name", AmqpValue::text(topic.name())),
         ("type", AmqpValue::text(HUB)),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use actors::device::{DeviceCredentials, DeviceState, KeyProtection, RootId, SecretKey};
 use actors::expr::{Expr, ExprDialect};
-use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
+use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
 use clap::Args;
 use cluster::backup::GroupReplay;
 use futures::{stream, StreamExt as _};
@@ -99,10 +99,14 @@ pub async fn run(
     let tenant = tenant_in_backup(&reader, &tenant_name).await?;
     let mut by_shard: BTreeMap<ShardId, Vec<DeviceId>> = BTreeMap::new();
     if filter.is_some() {
-        by_shard.extend((0..reader.shard_count).map(|shard| (ShardId(shard), Vec::new())));
+        by_shard.extend(
+            ShardMap::new(reader.shard_count)
+                .shards()
+                .map(|shard| (shard, Vec::new())),
+        );
     }
     for id in ids {
-        let shard = DeviceKey::new(tenant, id.clone()).shard(reader.shard_count);
+        let shard = ShardMap::new(reader.shard_count).shard_of(&DeviceKey::new(tenant, id.clone()));
         by_shard.entry(shard).or_default().push(id);
     }
     let mut restore = DeviceRestore {

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use actors::id::{DeviceId, DeviceKey, TenantId};
+use actors::id::{DeviceId, DeviceKey, ShardMap, TenantId};
 use simulator::drive::stats::histogram;
 use simulator::history::{
     self, ConnectionEventKind, HistoryOp, HistoryRecord, SimOpKind, SimOpOutcome, HANDSHAKE_RESUMED,
@@ -177,5 +177,5 @@ fn for_each_op(dir: &Path, mut visit: impl FnMut(&HistoryOp)) -> Result<(), Harn
 fn shard_of(plan: &LoadPlan, subject: u32, shards: u16) -> usize {
     let (id, _) = plan.roster.subject_id(&plan.loaded, subject);
     let id = DeviceId::parse(&id).expect("a validated scenario has valid device ids");
-    usize::from(DeviceKey::new(TenantId::DEFAULT, id).shard(shards).0)
+    usize::from(ShardMap::new(shards).shard_of(&DeviceKey::new(TenantId::DEFAULT, id)).0)
 }

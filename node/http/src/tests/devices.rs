@@ -1,7 +1,7 @@
 //! Registration: creating, changing, listing and deleting devices.
 
 use actors::device::{Command, OpenSession};
-use actors::id::{DeviceId, DeviceKey, GatewayId, TenantId};
+use actors::id::{DeviceId, DeviceKey, GatewayId, ShardMap, TenantId};
 use serde_json::json;
 
 use super::{json as as_json, send, test_server};
@@ -13,7 +13,8 @@ async fn device_lifecycle_from_put_to_delete() {
     assert!(created.header("x-holdfast-receipt").is_some());
     assert_eq!(created.header("location"), Some("/api/v1/devices/lamp"));
     let device = created.json();
-    let expected = DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("lamp").unwrap()).shard(super::fake::SHARDS);
+    let expected = ShardMap::new(super::fake::SHARDS)
+        .shard_of(&DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("lamp").unwrap()));
     assert_eq!(device["id"], "lamp");
     assert_eq!(device["status"], "enabled");
     assert_eq!(device["shard"], expected.0);

@@ -13,7 +13,7 @@ use actors::device::{
     KeyProtection, Policy, TwinSection,
 };
 use actors::expr::{DeviceFacts, Expr};
-use actors::id::{DeviceKey, NodeId, ShardId, TenantId};
+use actors::id::{DeviceKey, NodeId, ShardId, ShardMap, TenantId};
 use actors::level::Level;
 use actors::ports::{CallError, CallReply, CallResult};
 use actors::time::Timestamp;
@@ -257,7 +257,7 @@ impl FakeClusterState {
             self.index += 1;
         }
         let mut receipt = Receipt {
-            shard: key.shard(SHARDS),
+            shard: ShardMap::new(SHARDS).shard_of(key),
             term: 1,
             index: self.index,
             seq: 0,
@@ -482,7 +482,7 @@ impl LiveSource for FakeBackend {
     }
 
     fn shard_for(&self, device: &DeviceKey) -> ShardId {
-        device.shard(SHARDS)
+        ShardMap::new(SHARDS).shard_of(device)
     }
 
     /// The feed is always empty.
@@ -502,7 +502,7 @@ impl LiveSource for FakeBackend {
 
 impl Backend for FakeBackend {
     fn shard_of(&self, device: &DeviceKey) -> ShardId {
-        device.shard(SHARDS)
+        ShardMap::new(SHARDS).shard_of(device)
     }
 
     fn call<'a>(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
 use actors::feed::FeedTopic;
-use actors::id::{DeviceId, ShardId};
+use actors::id::{DeviceId, ShardId, ShardMap};
 use actors::wire::topic::{filter_matches, TOPIC_LEN_MAX};
 use cluster::api::{FeedPartition, GROUP_NAME_BYTES_MAX};
 use node_base::access::internal_group::MQTT_SHARE;
@@ -80,7 +80,7 @@ impl SubscriptionFilter {
 }
 
 fn all_partitions(topics: impl IntoIterator<Item = FeedTopic>, shards: u16) -> BTreeSet<FeedPartition> {
-    let shards = |topic| (0..shards).map(move |shard| (topic, ShardId(shard)));
+    let shards = |topic| ShardMap::new(shards).shards().map(move |shard| (topic, shard));
     topics.into_iter().flat_map(shards).collect()
 }
 

@@ -8,7 +8,7 @@ use actors::device::{
     answer, apply, decide, CloudToDeviceMessage, Command, CommandResponse, DeviceState, Event, Policy, TakenMessage,
     TelemetryRecorded, WriteOrigin,
 };
-use actors::id::{DeviceId, DeviceKey, GatewayId, NodeId, ShardId, TenantId};
+use actors::id::{DeviceId, DeviceKey, GatewayId, NodeId, ShardId, ShardMap, TenantId};
 use actors::level::Level;
 use actors::ports::{CallError, CallReply, CallResult, Downlink, DownlinkBody, MessagePushed, ReplyTo};
 use actors::time::Timestamp;
@@ -449,7 +449,7 @@ impl DevicePort for FakeDevices {
     }
 
     fn shard_of(&self, device: &DeviceKey) -> ShardId {
-        device.shard(16)
+        ShardMap::new(16).shard_of(device)
     }
 
     fn leader(&self, _: ShardId) -> Option<NodeId> {

@@ -1,0 +1,80 @@
+//! Maps keys to shards and enumerates the shards of a cluster. No other code does either (ADR 0084).
+
+use super::{DeviceKey, ShardId, DEVICE_ID_LEN_MAX};
+
+/// The shards of a cluster and the assignment of keys to them: the xxh3-64 hash of the key modulo the shard count.
+///
+/// Stored data depends on the assignment, so it must be the same in every release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardMap {
+    count: u16,
+}
+
+impl ShardMap {
+    /// The map of a cluster with `count` shards. If `count` is 0, the map has no shards and maps every key to shard 0.
+    pub const fn new(count: u16) -> Self {
+        Self { count }
+    }
+
+    /// The number of shards, excluding the catalog.
+    pub const fn count(self) -> u16 {
+        self.count
+    }
+
+    /// Whether `shard` is one of [`Self::shards`]. Returns false for the catalog.
+    pub const fn contains(self, shard: ShardId) -> bool {
+        shard.0 < self.count
+    }
+
+    /// All shards in ascending order, excluding the catalog.
+    pub fn shards(self) -> impl ExactSizeIterator<Item = ShardId> + Clone {
+        (0..self.count).map(ShardId)
+    }
+
+    /// All shards in ascending order, followed by the catalog.
+    pub fn shards_and_catalog(self) -> impl Iterator<Item = ShardId> + Clone {
+        self.shards().chain([ShardId::CATALOG])
+    }
+
+    /// The shard that stores a device.
+    pub fn shard_of(self, key: &DeviceKey) -> ShardId {
+        // Hash in one call: the streaming hasher first initializes about 512 bytes of state.
+        let device = key.device.as_str().as_bytes();
+        let mut bytes = [0; 4 + DEVICE_ID_LEN_MAX];
+        bytes[..4].copy_from_slice(&key.tenant.0.to_be_bytes());
+        bytes[4..4 + device.len()].copy_from_slice(device);
+        self.shard_of_encoded(&bytes[..4 + device.len()])
+    }
+
+    /// The shard that stores an encoded key, such as that of a consumer group. The encoding must never change.
+    #[inline]
+    pub fn shard_of_encoded(self, key: &[u8]) -> ShardId {
+        let shard = xxhash_rust::xxh3::xxh3_64(key) % u64::from(self.count.max(1));
+        ShardId(u16::try_from(shard).expect("the remainder is below the shard count"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_shards_below_the_count_are_listed() {
+        let map = ShardMap::new(2);
+        assert_eq!(map.shards().collect::<Vec<_>>(), [ShardId(0), ShardId(1)]);
+        assert_eq!(
+            map.shards_and_catalog().collect::<Vec<_>>(),
+            [ShardId(0), ShardId(1), ShardId::CATALOG]
+        );
+        assert!(map.contains(ShardId(1)));
+        assert!(!map.contains(ShardId(2)));
+        assert!(!map.contains(ShardId::CATALOG));
+    }
+
+    #[test]
+    fn empty_map_assigns_keys_to_shard_zero() {
+        let map = ShardMap::new(0);
+        assert_eq!(map.shards().len(), 0);
+        assert_eq!(map.shard_of_encoded(b"lamp"), ShardId(0));
+    }
+}
