@@ -1,5 +1,6 @@
 //! The cluster state as reported by one node: the fields of `GET /api/v1/cluster` that drills use.
 
+use actors::id::ShardMap;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -62,7 +63,7 @@ impl ObservedCluster {
         };
         Self {
             nodes: ids.iter().map(node).collect(),
-            shards: (0..shards).map(shard).collect(),
+            shards: ShardMap::new(shards).shards().map(|id| shard(id.0)).collect(),
             catalog: Some(shard(0)),
         }
     }

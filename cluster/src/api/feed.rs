@@ -159,3 +159,23 @@ impl FeedGroupKey {
         shards.shard_of_encoded(&codec::encode(self))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Stored offsets depend on this: a consumer group maps to the same shard in every release.
+    #[test]
+    fn consumer_groups_keep_their_shard() {
+        for (tenant, name, count, expected) in [
+            (1, "billing", 16, 10),
+            (2, "billing", 16, 8),
+            (1, "route/archive", 64, 3),
+            (1, "billing", 1000, 778),
+        ] {
+            let (tenant, name) = (TenantId(tenant), name.to_owned());
+            let group = FeedGroupKey { tenant, name };
+            assert_eq!(group.shard(ShardMap::new(count)), ShardId(expected), "{group:?}");
+        }
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use actors::id::NodeId;
+use actors::id::{NodeId, ShardMap};
 
 use crate::config::ClusterMember;
 
@@ -341,7 +341,9 @@ pub fn initial(members: &[ClusterMember], shards: u16, replication: u8) -> Vec<V
 fn along_ring(members: &[ClusterMember], shards: u16, replication: u8) -> Vec<Vec<NodeId>> {
     let ring = ring(members);
     let replicas = usize::from(replication).min(ring.len());
-    (0..usize::from(shards))
+    ShardMap::new(shards)
+        .shards()
+        .map(|shard| usize::from(shard.0))
         .map(|shard| {
             // Rotate the followers of shards with the same preferred leader, so that a failed node's shards fail over
             // evenly.
