@@ -281,6 +281,59 @@ fn libraries_are_used_only_where_allowed() {
     }
 }
 
+/// Returns whether `text` starts with an expression named like a shard count, such as `u64::from(self.shards)`.
+fn starts_with_shard_count(text: &str) -> bool {
+    let operand = text.split([' ', ',', ';']).next().unwrap_or_default().to_lowercase();
+    let operand = operand.split(").").next().unwrap_or_default();
+    ["shards", "shard_count", "shard_map"]
+        .iter()
+        .any(|name| operand.contains(name))
+}
+
+/// Returns whether a line computes a shard as a remainder or enumerates shards as a range. This is a heuristic based
+/// on names.
+fn bypasses_shard_map(line: &str) -> bool {
+    let maps =
+        line.split(" % ").skip(1).any(starts_with_shard_count) || line.contains(" % ") && line.contains("ShardId(");
+    // Ranges that only allocate or index a table do not produce shard IDs.
+    let is_table = line.contains(".map(|_|") || line.contains(".len()");
+    let enumerates = !is_table && line.split("0..").skip(1).any(starts_with_shard_count);
+    maps || enumerates
+}
+
+#[test]
+fn shard_map_rule_recognizes_bypasses() {
+    for (line, expected) in [
+        ("let shard = hash % u64::from(shard_count.max(1));", true),
+        ("ShardId((hash % count) as u16)", true),
+        ("for shard in 0..self.config.shards {", true),
+        ("(0..backend.shard_count()).map(ShardId)", true),
+        ("usize::from(shard.0) % arbiters", false),
+        ("(0..shards).map(|_| Limiter::default())", false),
+        ("for shard in ShardMap::new(shards).shards() {", false),
+    ] {
+        assert_eq!(bypasses_shard_map(line), expected, "{line}");
+    }
+}
+
+/// A second mapping could disagree with `ShardMap` and would be missed by a change to it (ADR 0084).
+#[test]
+fn only_shard_map_maps_keys_and_enumerates_shards() {
+    let mut wrong = Vec::new();
+    for (path, text) in CRATES.iter().flat_map(|name| sources(&root().join(name))) {
+        let path = path.strip_prefix(root()).unwrap();
+        if is_for_tests(path) || path == Path::new("actors/src/id/shard_map.rs") {
+            continue;
+        }
+        let code = code(&text);
+        let lines = code.split("\nmod tests {").next().unwrap().lines();
+        for (index, line) in lines.enumerate().filter(|(_, line)| bypasses_shard_map(line)) {
+            wrong.push(format!("{}:{}: {}", path.display(), index + 1, line.trim()));
+        }
+    }
+    assert!(wrong.is_empty(), "use actors::id::ShardMap in:\n{}", wrong.join("\n"));
+}
+
 #[test]
 fn every_file_has_a_module_comment() {
     for name in CRATES {
