@@ -11,7 +11,7 @@ use actors::ports::CallError;
 use cluster::api::{FeedCursor, FeedGroupKey, FeedQuery, FeedStart, FeedbackRow};
 use futures::future::{join_all, select_all};
 use node_base::access::internal_group::FEEDBACK;
-use node_base::backend::Backend;
+use node_base::backend::{Backend, FeedApi};
 use node_base::rfc3339;
 use serde_json::json;
 
@@ -150,7 +150,7 @@ fn query(tenant: TenantId, shard: ShardId, from: FeedStart, (bytes_max, wait): (
     }
 }
 
-async fn start_reader(backend: &dyn Backend, tenant: TenantId) -> Result<FeedbackReader, CallError> {
+async fn start_reader(backend: &dyn FeedApi, tenant: TenantId) -> Result<FeedbackReader, CallError> {
     let committed = backend.feed_group(group(tenant), DEADLINE).await?.unwrap_or_default();
     let cursors = &committed.cursors;
     let starts = ShardMap::new(backend.shard_count()).shards().map(|shard| async move {

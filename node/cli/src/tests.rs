@@ -17,7 +17,7 @@ mod reference_pages;
 
 /// The in-memory cluster from the HTTP server's tests.
 #[allow(dead_code)] // not all of it is used here
-#[path = "../../http/src/tests/fake.rs"]
+#[path = "../../http/src/tests/fake/mod.rs"]
 mod fake;
 
 const TOKEN: &str = "operator-token-of-the-tests";

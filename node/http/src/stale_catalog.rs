@@ -9,7 +9,7 @@ use actix_web::dev::ServiceRequest;
 use actix_web::http::header::AUTHORIZATION;
 use actix_web::http::Method;
 use cluster::catalog::access;
-use node_base::backend::Backend;
+use node_base::backend::NodeStatus;
 use node_base::identity::sas;
 
 use super::auth::Caller;
@@ -52,7 +52,7 @@ pub fn not_current() -> HttpProblem {
 }
 
 /// Whether the request diagnoses the node, or renews or ends an injected fault, which may be the cause.
-pub fn is_diagnostic(backend: &dyn Backend, request: &ServiceRequest) -> bool {
+pub fn is_diagnostic(backend: &dyn NodeStatus, request: &ServiceRequest) -> bool {
     let is_installed = |id: &str| {
         let leases = backend.faults().map(|faults| faults.leases()).unwrap_or_default();
         leases
@@ -89,7 +89,7 @@ pub fn names_catalog_item(path: &str) -> bool {
 
 /// Completes when the catalog lease expires, after which the node could miss the revocation of a long-lived response's
 /// credential.
-pub async fn lease_expired(caller: &Caller, backend: Arc<dyn Backend>) {
+pub async fn lease_expired(caller: &Caller, backend: Arc<dyn NodeStatus>) {
     if *caller == Caller::Config {
         return pending().await;
     }

@@ -18,7 +18,7 @@ use cluster::catalog::DefinitionKind;
 use cluster::requests::dead_letters::{ChangeDeadLetters, CountDeadLetters, ListDeadLetters};
 use cluster::requests::NodeRequest;
 use metrics::Gauge;
-use node_base::backend::Backend;
+use node_base::backend::{Backend, CatalogReader};
 use node_base::clock::now;
 use node_base::observe::metrics::names;
 use node_base::route::truncate_error;
@@ -220,7 +220,11 @@ pub async fn monitor(backend: Arc<dyn Backend>, replays: PendingReplays) {
     }
 }
 
-fn export(backend: &dyn Backend, totals: &BTreeMap<RouteKey, [u64; 2]>, exported: &mut BTreeMap<RouteKey, [Gauge; 2]>) {
+fn export(
+    backend: &dyn CatalogReader,
+    totals: &BTreeMap<RouteKey, [u64; 2]>,
+    exported: &mut BTreeMap<RouteKey, [Gauge; 2]>,
+) {
     let tenants = backend.tenants().borrow().clone();
     for route in totals.keys() {
         exported.entry(route.clone()).or_insert_with(|| {

@@ -4,7 +4,7 @@ use actors::feed::{FeedId, FeedTopic};
 use actors::id::{ShardId, ShardMap, TenantId};
 use actors::time::Timestamp;
 use cluster::api::{FeedQuery, FeedStart};
-use node_base::backend::Backend;
+use node_base::backend::FeedApi;
 
 use super::encode::timestamp;
 use crate::wire::AmqpValue;
@@ -24,7 +24,7 @@ pub struct HubManagementRequest {
 /// An HTTP-style status code, and the response body or an error description.
 pub type HubManagementResponse = (i32, Result<AmqpValue, String>);
 
-pub async fn handle(backend: &dyn Backend, tenant: TenantId, request: HubManagementRequest) -> HubManagementResponse {
+pub async fn handle(backend: &dyn FeedApi, tenant: TenantId, request: HubManagementRequest) -> HubManagementResponse {
     if !request.operation.eq_ignore_ascii_case("READ") {
         let reason = format!("the operation must be READ, not {:?}", request.operation);
         return (400, Err(reason));
@@ -69,7 +69,7 @@ fn hub(topic: FeedTopic, shards: u16) -> AmqpValue {
 }
 
 async fn partition_info(
-    backend: &dyn Backend,
+    backend: &dyn FeedApi,
     (tenant, topic, shard): (TenantId, FeedTopic, ShardId),
 ) -> HubManagementResponse {
     let query = |from| FeedQuery {

@@ -11,7 +11,7 @@ use cluster::api::{FeedCursor, FeedGroupKey, FeedPage, FeedQuery, FeedStart, GRO
 use cluster::quota::TenantSlot;
 use node_base::access::internal_group::{EVENT_HUB, FEEDBACK};
 use node_base::access::operation::Operation;
-use node_base::backend::Backend;
+use node_base::backend::FeedApi;
 use node_base::clock::now;
 use node_base::observe::metrics::names;
 use tokio::time::Instant;
@@ -75,7 +75,7 @@ impl PartitionReader {
     }
 
     /// Frees the partition of a reader with an epoch, in the background. If that fails, the claim expires.
-    pub fn release(&self, backend: Arc<dyn Backend>) {
+    pub fn release(&self, backend: Arc<dyn FeedApi>) {
         if self.epoch.is_some() {
             let lease = LeaseHandle::for_reader(self);
             actix_rt::spawn(async move {
@@ -295,7 +295,7 @@ impl AmqpClient {
 }
 
 /// Reads the next records, retrying for up to `RETRY_FOR`.
-async fn read(backend: &dyn Backend, query: FeedQuery, tracks_last_enqueued: bool) -> Result<PartitionPage, Error> {
+async fn read(backend: &dyn FeedApi, query: FeedQuery, tracks_last_enqueued: bool) -> Result<PartitionPage, Error> {
     let (mut attempt, mut first_failure) = (0, None);
     let feed = loop {
         match backend.feed(query.clone(), attempt).await {
@@ -313,7 +313,7 @@ async fn read(backend: &dyn Backend, query: FeedQuery, tracks_last_enqueued: boo
 }
 
 /// If the newest record is erased or cannot be read, the time is that of the newest record in `page`.
-async fn last_enqueued(backend: &dyn Backend, query: FeedQuery, page: &FeedPage) -> LastEnqueued {
+async fn last_enqueued(backend: &dyn FeedApi, query: FeedQuery, page: &FeedPage) -> LastEnqueued {
     let topic = query.feed.topic;
     let newest_time = |page: &FeedPage| {
         let (_, bytes) = page.records().filter(|(_, bytes)| !bytes.is_empty()).last()?;
@@ -338,7 +338,7 @@ async fn last_enqueued(backend: &dyn Backend, query: FeedQuery, page: &FeedPage)
 }
 
 /// Resolves the start position, and takes the partition unless a reader with a higher epoch has it.
-async fn start_reader(backend: &dyn Backend, mut reader: PartitionReader) -> Result<PartitionReader, Error> {
+async fn start_reader(backend: &dyn FeedApi, mut reader: PartitionReader) -> Result<PartitionReader, Error> {
     let busy = |_| unavailable();
     let query = FeedQuery {
         shard: reader.shard,
@@ -402,13 +402,13 @@ impl LeaseHandle {
         }
     }
 
-    async fn claim(&self, backend: &dyn Backend) -> Result<Option<PartitionLease>, actors::ports::CallError> {
+    async fn claim(&self, backend: &dyn FeedApi) -> Result<Option<PartitionLease>, actors::ports::CallError> {
         let group = backend.feed_group(self.group.clone(), DEADLINE).await?;
         let cursor = group.as_ref().and_then(|group| group.cursors.get(&self.part));
         Ok(cursor.and_then(|cursor| PartitionLease::read(&cursor.metadata)))
     }
 
-    async fn release(&self, backend: &dyn Backend) -> Result<(), actors::ports::CallError> {
+    async fn release(&self, backend: &dyn FeedApi) -> Result<(), actors::ports::CallError> {
         if self
             .claim(backend)
             .await?
@@ -427,7 +427,7 @@ impl LeaseHandle {
     }
 
     /// Writes this reader's lease, if it has an epoch.
-    async fn renew(&self, backend: &dyn Backend) -> Result<(), actors::ports::CallError> {
+    async fn renew(&self, backend: &dyn FeedApi) -> Result<(), actors::ports::CallError> {
         let Some(epoch) = self.epoch else { return Ok(()) };
         let cursor = FeedCursor {
             next: self.next,
@@ -441,7 +441,7 @@ impl LeaseHandle {
         Ok(())
     }
 
-    async fn is_owner(&self, backend: &dyn Backend) -> bool {
+    async fn is_owner(&self, backend: &dyn FeedApi) -> bool {
         match self.claim(backend).await {
             // If the check fails, reading continues: two readers may overlap, but neither loses records.
             Err(_) => true,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::rules::{AlarmTransition, PendingNotification, Rule};
 use cluster::api::AlarmQuery;
-use node_base::backend::Backend;
+use node_base::backend::RuleApi;
 use node_base::clock::now;
 use tokio::time::Instant;
 
@@ -51,7 +51,7 @@ impl RefreshCursor {
     /// Reads the next page of open alarms and returns one batch per rule. `to` is the destination's kind and name.
     pub async fn next_page(
         &mut self,
-        backend: &dyn Backend,
+        backend: &dyn RuleApi,
         to: &str,
         request: &RefreshRequest,
     ) -> Vec<NotificationBatch> {

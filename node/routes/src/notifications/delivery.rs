@@ -12,7 +12,7 @@ use actors::rules::{NotificationOutcome, NotificationTarget as Wanted, PendingNo
 use cluster::requests::delivery_errors::{SetDeliveryError, RETENTION};
 use futures::{stream, StreamExt as _};
 use metrics::Gauge;
-use node_base::backend::Backend;
+use node_base::backend::{Backend, CatalogReader, DeviceApi};
 use node_base::destinations::Destination;
 use node_base::observe::metrics::names;
 use node_base::route::truncate_error;
@@ -332,7 +332,7 @@ impl Drop for BusyGuard<'_> {
 
 /// Records the outcome of notifications in their devices' state.
 pub async fn settle(
-    backend: &dyn Backend,
+    backend: &dyn DeviceApi,
     notifications: &[DueNotification],
     make_outcome: &dyn Fn(Vec<u64>) -> NotificationOutcome,
 ) {
@@ -357,7 +357,7 @@ pub async fn settle(
         .await;
 }
 
-pub fn tenant_name(backend: &dyn Backend, tenant: TenantId) -> String {
+pub fn tenant_name(backend: &dyn CatalogReader, tenant: TenantId) -> String {
     let tenants = backend.tenants().borrow().clone();
     tenants.get(tenant).map_or("?", |tenant| &tenant.name).to_owned()
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use actors::id::DeviceKey;
 use actors::rules::NotificationOutcome;
-use node_base::backend::Backend;
+use node_base::backend::DeviceApi;
 use node_base::route::truncate_error;
 use tokio::sync::Semaphore;
 use tracing::warn;
@@ -41,7 +41,7 @@ impl MailRetries {
     /// Retries in the background, then records the notifications as sent, or as dead if a recipient lacks the mail.
     pub fn start(
         &self,
-        backend: Arc<dyn Backend>,
+        backend: Arc<dyn DeviceApi>,
         mailer: Mailer,
         dues: Vec<DueNotification>,
         partial: PartialDelivery,

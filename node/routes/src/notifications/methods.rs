@@ -13,7 +13,7 @@ use actors::ports::CallReply;
 use actors::rules::{NotificationOutcome, NotificationTarget, RuleRequest};
 use cluster::api::MethodError;
 use cluster::quota::{Resource, TenantPool};
-use node_base::backend::Backend;
+use node_base::backend::{Backend, DeviceApi};
 use node_base::observe::metrics::names;
 use tokio::sync::Semaphore;
 
@@ -72,7 +72,7 @@ impl RuleMethodCaller {
     }
 }
 
-async fn call(backend: &dyn Backend, due: &DueNotification, channel: NotificationTarget) {
+async fn call(backend: &dyn DeviceApi, due: &DueNotification, channel: NotificationTarget) {
     let NotificationTarget::Method {
         name,
         payload,
@@ -111,7 +111,7 @@ async fn call(backend: &dyn Backend, due: &DueNotification, channel: Notificatio
 }
 
 /// Checked first, because a read causes no write, whereas an attempted call does.
-async fn is_connected(backend: &dyn Backend, device: &DeviceKey) -> bool {
+async fn is_connected(backend: &dyn DeviceApi, device: &DeviceKey) -> bool {
     match backend.call(device, Command::ReadDevice, DEADLINE).await {
         Ok(CallReply {
             answer: CommandResponse::Device(view),

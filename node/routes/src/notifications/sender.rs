@@ -10,7 +10,7 @@ use actors::feed::{ChangeRecord, DecodedFeedRecord, FeedTopic};
 use actors::id::ShardId;
 use actors::rules::AlarmChanged;
 use futures::{stream, StreamExt as _};
-use node_base::backend::Backend;
+use node_base::backend::{Backend, DeviceApi};
 use node_base::clock::now;
 use node_base::destinations::{Destination, DestinationTarget, WebhookFormat};
 use node_base::email_template::{AlarmEmail, AlarmTemplateContext, AlarmTemplateData, LISTED_ALARMS_MAX};
@@ -173,7 +173,7 @@ fn standard_body(notifications: &NotificationBatch) -> Value {
 }
 
 async fn send_as_records(
-    backend: &dyn Backend,
+    backend: &dyn DeviceApi,
     notifications: &NotificationBatch,
     sink: &mut Sink,
 ) -> Result<(), SinkError> {

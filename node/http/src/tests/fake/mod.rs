@@ -2,15 +2,16 @@
 //!
 //! Devices use the real logic of `actors::device`; only replication and storage are omitted.
 
+mod backend;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use actors::audit::AuditOrigin;
 use actors::device::{
-    answer, apply, decide, device_view, CloudToDeviceMessage, Command, CommandResponse, DeviceState, Event,
-    KeyProtection, Policy, TwinSection,
+    answer, apply, decide, device_view, CloudToDeviceMessage, Command, CommandResponse, DeviceState, Event, Policy,
+    TwinSection,
 };
 use actors::expr::{DeviceFacts, Expr};
 use actors::id::{DeviceKey, NodeId, ShardId, ShardMap, TenantId};
@@ -20,19 +21,14 @@ use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
 use cluster::admin::*;
 use cluster::api::*;
-use cluster::audit::{AuditChainHead, AuditReadRequest, AuditReadResponse, AuditSearch, AuditSearchResult, ChainId};
 use cluster::catalog::images::ImageRefusal;
 use cluster::catalog::policy::WhichKey;
 use cluster::catalog::tenants::TenantRefusal;
 use cluster::catalog::{
-    AccessControl, ApiToken, Catalog, EnrollmentGroup, ImageChange, ImageRegistry, PolicyChange, TenantChange, Tenants,
+    AccessControl, Catalog, EnrollmentGroup, ImageChange, ImageRegistry, PolicyChange, TenantChange, Tenants,
 };
-use cluster::fitness::{NodeHealth, NodeHealthIssue, UnhealthyReason};
-use cluster::requests::images::ListStoredImages;
-use cluster::requests::protocol::{AnyRequest, AnyResponse, RpcResult};
 use futures::future::LocalBoxFuture;
 use futures::FutureExt as _;
-use node_base::backend::Backend;
 use node_live::source::LiveSource;
 use tokio::sync::watch;
 
@@ -497,313 +493,5 @@ impl LiveSource for FakeBackend {
             })
         }
         .boxed_local()
-    }
-}
-
-impl Backend for FakeBackend {
-    fn shard_of(&self, device: &DeviceKey) -> ShardId {
-        ShardMap::new(SHARDS).shard_of(device)
-    }
-
-    fn call<'a>(
-        &'a self,
-        device: &'a DeviceKey,
-        command: Command,
-        deadline: Duration,
-    ) -> LocalBoxFuture<'a, CallResult> {
-        self.commands.lock().unwrap().push(command.clone());
-        *self.last_timeout.lock().unwrap() = deadline;
-        self.call_with_fault(deadline, move |state| state.run(device, &command))
-    }
-
-    fn telemetry<'a>(
-        &'a self,
-        device: &'a DeviceKey,
-        query: TelemetryQuery,
-        deadline: Duration,
-    ) -> LocalBoxFuture<'a, Result<TelemetryPage, CallError>> {
-        self.call_with_fault(deadline, move |state| state.telemetry(device, &query))
-    }
-
-    fn messages<'a>(
-        &'a self,
-        device: &'a DeviceKey,
-        query: MessageQuery,
-        deadline: Duration,
-    ) -> LocalBoxFuture<'a, Result<MessagePage, CallError>> {
-        self.call_with_fault(deadline, move |state| state.messages(device, &query))
-    }
-
-    fn feedback<'a>(
-        &'a self,
-        device: &'a DeviceKey,
-        page: (u64, u32),
-        deadline: Duration,
-    ) -> LocalBoxFuture<'a, Result<FeedbackPage, CallError>> {
-        self.call_with_fault(deadline, move |state| state.feedback(device, page))
-    }
-
-    fn find_devices(
-        &self,
-        query: DeviceQuery,
-        with_twins: bool,
-        deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<FoundPage, CallError>> {
-        // Emulates nodes at the first feature level.
-        let upgrading = self.upgrading.load(Ordering::Relaxed);
-        self.call_with_fault(deadline, move |state| {
-            let mut page = state.find(&query, with_twins && !upgrading);
-            page.as_of.retain(|_| !upgrading);
-            Ok(page)
-        })
-    }
-
-    fn count_devices(
-        &self,
-        query: CountQuery,
-        deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<DeviceCount, CallError>> {
-        assert!(
-            !self.upgrading.load(Ordering::Relaxed),
-            "nodes of the first version cannot count"
-        );
-        self.call_with_fault(deadline, move |state| Ok(state.count(&query)))
-    }
-
-    fn receipt(&self, receipt: Receipt, deadline: Duration) -> LocalBoxFuture<'_, Result<ReceiptState, CallError>> {
-        self.call_with_fault(deadline, move |state| {
-            Ok(match receipt.term {
-                1 if receipt.index <= state.index => ReceiptState::Committed,
-                1 => ReceiptState::Absent,
-                _ => ReceiptState::Unknown,
-            })
-        })
-    }
-
-    fn invoke<'a>(
-        &'a self,
-        _: Option<AuditOrigin>,
-        device: &'a DeviceKey,
-        (name, payload): (&'a str, String),
-        timeout: Duration,
-    ) -> LocalBoxFuture<'a, MethodResult> {
-        let request = (device.clone(), name.to_owned(), payload, timeout);
-        let mut calls = self.calls.lock().unwrap();
-        calls.requests.push(request);
-        let answer = calls.results.pop_front().unwrap_or(Err(MethodError::NotConnected));
-        async move { answer }.boxed_local()
-    }
-
-    fn status(&self) -> LocalBoxFuture<'_, ClusterStatus> {
-        async { self.state.lock().unwrap().status() }.boxed_local()
-    }
-
-    fn digest(
-        &self,
-        shard: ShardId,
-        index: Option<u64>,
-        deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Vec<ReplicaStateDigest>, CallError>> {
-        self.call_with_fault(deadline, move |state| {
-            let applied = Some(index.unwrap_or(state.index));
-            let digest = Some(format!("{:032x}", shard.0));
-            let answers = |node| ReplicaStateDigest {
-                node,
-                applied,
-                digest: digest.clone(),
-                error: None,
-            };
-            let silent = ReplicaStateDigest {
-                node: 3,
-                applied: None,
-                digest: None,
-                error: Some("does not answer".into()),
-            };
-            Ok(vec![answers(1), answers(2), silent])
-        })
-    }
-
-    fn admin(
-        &self,
-        _: Option<AuditOrigin>,
-        ask: AnyAdminRequest,
-        deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<Result<AnyAdminResponse, AdminRejection>, CallError>> {
-        self.call_with_fault(deadline, move |state| {
-            let missing = || AdminRejection {
-                kind: AdminRejectionKind::NotFound,
-                reason: "there is no such group".into(),
-            };
-            Ok(match ask {
-                AnyAdminRequest::PutEnrollment(PutEnrollment { tenant, id, group, .. }) => {
-                    state.groups.insert((tenant, id.clone()), (*group).clone());
-                    Ok(AnyAdminResponse::Enrollments(vec![(id, *group)]))
-                }
-                AnyAdminRequest::DropEnrollment(DeleteEnrollment { tenant, id }) => {
-                    match state.groups.remove(&(tenant, id)) {
-                        Some(_) => Ok(EnrollmentDeleted.into()),
-                        None => Err(missing()),
-                    }
-                }
-                AnyAdminRequest::ReadEnrollments(ReadEnrollments { tenant, id }) => {
-                    let matches =
-                        |known: &(TenantId, String)| known.0 == tenant && id.as_ref().is_none_or(|id| *id == known.1);
-                    let found = state.groups.iter().filter(|(known, _)| matches(known));
-                    let found: Vec<_> = found.map(|((_, id), group)| (id.clone(), group.clone())).collect();
-                    match id.is_some() && found.is_empty() {
-                        true => Err(missing()),
-                        false => Ok(AnyAdminResponse::Enrollments(found)),
-                    }
-                }
-                AnyAdminRequest::Remove(RemoveNode { node: 3, dead: true }) => {
-                    Ok(NodeRemovalStarted { node: 3 }.into())
-                }
-                AnyAdminRequest::Rebalance(_) => Ok(AnyAdminResponse::from(RebalanceStarted {
-                    replicas: 19,
-                    replication: 3,
-                })),
-                AnyAdminRequest::Admit(newcomer) if newcomer.token.is_some() => Err(AdminRejection {
-                    kind: AdminRejectionKind::Forbidden,
-                    reason: "no such token".into(),
-                }),
-                AnyAdminRequest::Admit(newcomer) => Ok(AnyAdminResponse::Admitted(NodeAdmitted {
-                    node: newcomer.wanted.unwrap_or(4),
-                    shards: SHARDS,
-                    peers: vec![(1, "127.0.0.1:1".into())],
-                })),
-                AnyAdminRequest::AddApiToken(AddApiToken { id, life_ms, token }) => {
-                    let created = node_base::clock::now();
-                    let token = ApiToken {
-                        created,
-                        expires: created.plus_millis(life_ms),
-                        ..token
-                    };
-                    self.change(|access| access.tokens.insert(id, token.clone()));
-                    Ok(ApiTokenAdded { token }.into())
-                }
-                AnyAdminRequest::ChangeTenant(change) => self.change_tenants(&change),
-                AnyAdminRequest::ChangeImage(change) => self.change_images(change),
-                AnyAdminRequest::ChangePolicy(change) => self.change_policies(change),
-                AnyAdminRequest::ReadPolicy(ReadPolicy { tenant, name }) => {
-                    match self.access.borrow().policy(tenant, &name) {
-                        Some(policy) => Ok(AnyAdminResponse::Policy(Some(Box::new(policy.clone())))),
-                        None => Err(missing()),
-                    }
-                }
-                AnyAdminRequest::RevokeApiToken(RevokeApiToken { id, tenant }) => match self.change(|access| {
-                    let known = access.tokens.get(&id)?;
-                    let mine = tenant.is_none() || known.tenant == tenant;
-                    mine.then(|| access.tokens.remove(&id)).flatten()
-                }) {
-                    Some(_) => Ok(TokenRevoked.into()),
-                    None => Err(AdminRejection {
-                        kind: AdminRejectionKind::NotFound,
-                        reason: "there is no such token".into(),
-                    }),
-                },
-                _ => Err(AdminRejection {
-                    kind: AdminRejectionKind::Conflict,
-                    reason: "too few nodes would be left".into(),
-                }),
-            })
-        })
-    }
-
-    fn set_draining(
-        &self,
-        _: Option<AuditOrigin>,
-        (node, draining): (NodeId, bool),
-        deadline: Duration,
-    ) -> LocalBoxFuture<'_, Result<(), CallError>> {
-        self.call_with_fault(deadline, move |state| {
-            if draining {
-                state.draining.insert(node);
-            } else {
-                state.draining.remove(&node);
-            }
-            Ok(())
-        })
-    }
-
-    fn level(&self) -> Level {
-        match self.upgrading.load(Ordering::Relaxed) {
-            true => Level::FIRST,
-            false => Level::MAX_SUPPORTED,
-        }
-    }
-
-    fn raise_level(&self, _: AuditOrigin, deadline: Duration) -> LocalBoxFuture<'_, Result<Level, CallError>> {
-        self.call_with_fault(deadline, |_| Ok(Level::MAX_SUPPORTED))
-    }
-
-    fn ask(&self, _node: NodeId, ask: AnyRequest, deadline: Duration) -> LocalBoxFuture<'_, RpcResult> {
-        self.call_with_fault(deadline, move |_| match ask {
-            AnyRequest::StartScrub(_) => Ok(AnyResponse::from(ScrubReport {
-                running: true,
-                passes: 1,
-                bytes: 2,
-            })),
-            AnyRequest::StartFlush(_) => Ok(AnyResponse::from(())),
-            AnyRequest::ListStoredImages(ListStoredImages(ids)) => Ok(AnyResponse::from(ids)),
-            _ => Err(CallError::Unknown),
-        })
-    }
-
-    fn node(&self) -> NodeId {
-        1
-    }
-
-    fn key_protection(&self) -> KeyProtection {
-        KeyProtection::default()
-    }
-
-    fn audit(
-        &self,
-        _: AuditReadRequest,
-        _: Option<NodeId>,
-        _: Duration,
-    ) -> LocalBoxFuture<'_, Result<AuditReadResponse, CallError>> {
-        async { Err(CallError::Unknown) }.boxed_local()
-    }
-
-    fn audit_heads(
-        &self,
-        _: Vec<TenantId>,
-        _: Option<NodeId>,
-        _: Duration,
-    ) -> LocalBoxFuture<'_, Result<Vec<(ChainId, AuditChainHead)>, CallError>> {
-        async { Ok(Vec::new()) }.boxed_local()
-    }
-
-    fn audit_search(&self, _: AuditSearch, _: Duration) -> LocalBoxFuture<'_, Result<AuditSearchResult, CallError>> {
-        async { Ok(AuditSearchResult::default()) }.boxed_local()
-    }
-
-    fn catalog(&self) -> Arc<Catalog> {
-        self.catalog.lock().unwrap().clone()
-    }
-
-    fn access(&self) -> watch::Receiver<Arc<AccessControl>> {
-        self.access.subscribe()
-    }
-
-    fn tenants(&self) -> watch::Receiver<Arc<Tenants>> {
-        self.tenants.subscribe()
-    }
-
-    fn draining(&self) -> bool {
-        self.draining.load(Ordering::Relaxed)
-    }
-
-    fn unready_reasons(&self) -> Vec<NodeHealthIssue> {
-        let fitness = NodeHealth::default();
-        let note = |reason, is: &AtomicBool| fitness.report(reason, is.load(Ordering::Relaxed).then(String::new));
-        note(UnhealthyReason::Draining, &self.draining);
-        note(UnhealthyReason::Leaderless, &self.leaderless);
-        fitness.current()
-    }
-
-    fn caught_up(&self) -> bool {
-        !self.behind.load(Ordering::Relaxed)
     }
 }

@@ -1,0 +1,146 @@
+//! Device commands, direct methods and queries.
+
+use std::time::Duration;
+
+use actors::audit::AuditOrigin;
+use actors::device::Command;
+use actors::id::{DeviceKey, ShardId};
+use actors::ports::{CallError, CallReply, CallResult};
+use actors::wire::receipt::Receipt;
+use cluster::api::{
+    CountQuery, DeviceCount, DeviceQuery, FeedbackPage, FoundPage, MessagePage, MessageQuery, MethodResult,
+    ReceiptState, TelemetryPage, TelemetryQuery,
+};
+use futures::future::LocalBoxFuture;
+
+use super::{CatalogReader as _, KeyWrapping};
+use crate::keys;
+
+/// Sends commands to devices and reads their data.
+pub trait DeviceApi: Send + Sync + 'static {
+    fn shard_of(&self, device: &DeviceKey) -> ShardId;
+    fn call<'a>(
+        &'a self,
+        device: &'a DeviceKey,
+        command: Command,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'a, CallResult>;
+    fn telemetry<'a>(
+        &'a self,
+        device: &'a DeviceKey,
+        query: TelemetryQuery,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'a, Result<TelemetryPage, CallError>>;
+    fn messages<'a>(
+        &'a self,
+        device: &'a DeviceKey,
+        query: MessageQuery,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'a, Result<MessagePage, CallError>>;
+    /// `page` is `(after_seq, limit)`.
+    fn feedback<'a>(
+        &'a self,
+        device: &'a DeviceKey,
+        page: (u64, u32),
+        deadline: Duration,
+    ) -> LocalBoxFuture<'a, Result<FeedbackPage, CallError>>;
+    fn find_devices(
+        &self,
+        query: DeviceQuery,
+        with_twins: bool,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<FoundPage, CallError>>;
+    fn count_devices(
+        &self,
+        query: CountQuery,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<DeviceCount, CallError>>;
+    fn receipt(&self, receipt: Receipt, deadline: Duration) -> LocalBoxFuture<'_, Result<ReceiptState, CallError>>;
+    /// `call` is `(name, payload)`.
+    fn invoke<'a>(
+        &'a self,
+        by: Option<AuditOrigin>,
+        device: &'a DeviceKey,
+        call: (&'a str, String),
+        timeout: Duration,
+    ) -> LocalBoxFuture<'a, MethodResult>;
+}
+
+impl DeviceApi for KeyWrapping {
+    fn shard_of(&self, device: &DeviceKey) -> ShardId {
+        self.0.shard_of(device)
+    }
+
+    fn call<'a>(
+        &'a self,
+        device: &'a DeviceKey,
+        command: Command,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'a, CallResult> {
+        Box::pin(async move {
+            let protection = self.key_protection();
+            let command = keys::wrap_command(protection, device, command).map_err(CallError::Refused)?;
+            let reply = self.0.call(device, command, deadline).await?;
+            let answer = keys::unwrap_response(protection, device, reply.answer).map_err(CallError::Refused)?;
+            Ok(CallReply { answer, ..reply })
+        })
+    }
+
+    fn telemetry<'a>(
+        &'a self,
+        device: &'a DeviceKey,
+        query: TelemetryQuery,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'a, Result<TelemetryPage, CallError>> {
+        Box::pin(self.0.telemetry(device, query, deadline))
+    }
+
+    fn messages<'a>(
+        &'a self,
+        device: &'a DeviceKey,
+        query: MessageQuery,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'a, Result<MessagePage, CallError>> {
+        Box::pin(self.0.messages(device, query, deadline))
+    }
+
+    fn feedback<'a>(
+        &'a self,
+        device: &'a DeviceKey,
+        page: (u64, u32),
+        deadline: Duration,
+    ) -> LocalBoxFuture<'a, Result<FeedbackPage, CallError>> {
+        Box::pin(self.0.feedback(device, page, deadline))
+    }
+
+    fn find_devices(
+        &self,
+        query: DeviceQuery,
+        with_twins: bool,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<FoundPage, CallError>> {
+        Box::pin(self.0.find_devices(query, with_twins, deadline))
+    }
+
+    fn count_devices(
+        &self,
+        query: CountQuery,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<DeviceCount, CallError>> {
+        Box::pin(self.0.count_devices(query, deadline))
+    }
+
+    fn receipt(&self, receipt: Receipt, deadline: Duration) -> LocalBoxFuture<'_, Result<ReceiptState, CallError>> {
+        Box::pin(self.0.receipt(receipt, deadline))
+    }
+
+    fn invoke<'a>(
+        &'a self,
+        by: Option<AuditOrigin>,
+        device: &'a DeviceKey,
+        call: (&'a str, String),
+        timeout: Duration,
+    ) -> LocalBoxFuture<'a, MethodResult> {
+        Box::pin(self.0.invoke(by, device, call, timeout))
+    }
+}
