@@ -19,7 +19,7 @@ const fn store_fault(id: &'static str, does: &'static str, params: &'static [Par
             "chaos.allow_drills in the node's configuration, and a backup store (the fault has no effect without one)",
         heals: "the lease is deleted, or expires inside the node",
         params,
-        proof: "node/backup/src/blob_store/fault.rs",
+        proof: "node/backup/src/store_faults.rs",
     }
 }
 

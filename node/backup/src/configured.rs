@@ -2,8 +2,9 @@
 
 use node_base::config::NodeConfig;
 use node_base::identity::SecurityMode;
+use node_objectstore::{BlobStoreSettings, RedactedString, S3Settings};
 
-use crate::settings::{BackupWriterSettings, BlobStoreSettings, RedactedString, S3Settings};
+use crate::settings::BackupWriterSettings;
 
 /// Subdirectory of the data directory that spools uploads while the backup store is unavailable.
 const SPOOL: &str = "backup";

@@ -11,9 +11,9 @@ use actors::time::Timestamp;
 use metrics::gauge;
 use node_base::clock;
 use node_base::observe::metrics::names;
+use node_objectstore::BlobStoreError;
 use tokio::time::{sleep, timeout};
 
-use crate::blob_store::BlobStoreError;
 use crate::drills::{self, DrillReport};
 use crate::{current_name, pending_drill, BackupService};
 

@@ -1,9 +1,9 @@
 //! Restore drill reports. Each is a document in the backup store, so that all nodes and restored clusters can read it.
 
 use actors::time::Timestamp;
+use node_objectstore::{BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 
-use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::layout::BackupHistory;
 
 /// Maximum number of reports scanned for a passed drill.
@@ -65,7 +65,7 @@ pub async fn last(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::BlobStoreSettings;
+    use node_objectstore::BlobStoreSettings;
 
     #[tokio::test]
     async fn finds_latest_and_latest_passed_drill() {

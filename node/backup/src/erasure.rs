@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use actors::id::DeviceKey;
 use actors::time::Timestamp;
+use node_objectstore::{BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 
-use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::inventory::histories;
 use crate::layout::{parse_time, time_text, BackupHistory};
 use crate::lineage::{are_related, last_write, unless_foreign, Lineage};

@@ -9,10 +9,10 @@ use actors::id::ShardId;
 use actors::time::Timestamp;
 use bytes::Bytes;
 use cluster::backup::{BackupRow, FullBackupHeader, PlainLogEntry, RaftPosition};
+use node_objectstore::{BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, Semaphore};
 
-use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::format::base::{FullBackupReader, FullBackupWriter};
 use crate::format::log::{decode_span, encode_entries, LogEntrySpan};
 use crate::roots::RootKeyFileInfo;

@@ -1,9 +1,9 @@
 //! Requests new full backups from all nodes through an object in the backup store.
 
 use actors::time::Timestamp;
+use node_objectstore::{BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 
-use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::layout::BackupHistory;
 use crate::progress_file::{self, NodeBackupProgress};
 

@@ -1,11 +1,10 @@
 //! Cluster backups: storage, upload and object formats (`docs/adr/0055`).
 //!
-//! [`BlobStore`] is the backup store, a directory or a bucket. [`writer`] is the per-node task that uploads to it, and
+//! The backup store is a [`node_objectstore::BlobStore`]. [`writer`] is the per-node task that uploads to it, and
 //! [`inventory`] finds and verifies restore points. This crate opens no listeners and starts no cluster; the restore
 //! command does that.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // backup stores use real time
 
-pub mod blob_store;
 pub mod configured;
 pub mod current_name;
 pub mod drill_monitor;
@@ -25,12 +24,12 @@ pub mod retention;
 pub mod roots;
 pub mod service;
 pub mod settings;
+mod store_faults;
 #[cfg(test)]
 mod testing;
 pub mod writer;
 
-pub use blob_store::{BlobStore, BlobStoreError};
 pub use layout::BackupHistory;
 pub use service::BackupService;
-pub use settings::{BackupWriterSettings, BlobStoreSettings, RedactedString, S3Settings};
+pub use settings::BackupWriterSettings;
 pub use writer::BackupWriter;

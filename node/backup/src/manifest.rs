@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use actors::time::Timestamp;
+use node_objectstore::{BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 
-use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::layout::BackupHistory;
 use crate::lineage::Lineage;
 

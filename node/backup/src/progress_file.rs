@@ -4,9 +4,9 @@ use actors::id::{NodeId, ShardId, ShardMap};
 use actors::time::Timestamp;
 use cluster::backup::RaftPosition;
 use futures::future::try_join_all;
+use node_objectstore::{BlobMetadata, BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 
-use crate::blob_store::{BlobMetadata, BlobStore, BlobStoreError};
 use crate::layout::BackupHistory;
 
 /// The progress file of one node.

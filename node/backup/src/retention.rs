@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use actors::id::ShardId;
 use actors::time::Timestamp;
+use node_objectstore::{BlobMetadata, BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::blob_store::{BlobMetadata, BlobStore, BlobStoreError};
 use crate::inventory::{histories, DamageReport, LOG_OPEN_MAX_MS};
 use crate::layout::{BackupHistory, FullBackupName, LogObjectName};
 use crate::lineage::{are_related, last_write, unless_foreign, Lineage};
@@ -16,6 +16,9 @@ use crate::manifest::Manifest;
 use crate::settings::{BackupWriterSettings, RETENTION_DEFAULT};
 use crate::writer::BackupShardSource;
 use crate::{erasure, progress_file};
+
+/// The name suffixes of all backup objects.
+const OBJECT_SUFFIXES: &[&str] = &[".rows", ".log", ".json"];
 
 const RUN_INTERVAL: Duration = Duration::from_secs(3600);
 /// Delay before the first run, so that the node has caught up.
@@ -87,7 +90,7 @@ pub async fn delete_expired(
         return Ok(0);
     };
     let now = now.min(store_time);
-    store.delete_incomplete_uploads().await;
+    store.delete_incomplete_uploads(OBJECT_SUFFIXES).await;
     let mut found = RetentionCandidates::from_listing(&store.list(&current.folder).await?);
     let damaged = DamageReport::read(store, current).await?.objects;
     found.damaged = damaged.into_iter().map(|damaged| damaged.object).collect();

@@ -2,9 +2,9 @@
 //! disaster recovery. The keys themselves are never stored.
 
 use actors::id::NodeId;
+use node_objectstore::{BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 
-use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::layout::BackupHistory;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

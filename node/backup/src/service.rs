@@ -14,14 +14,15 @@ use actors::time::Timestamp;
 use cluster::faults::Faults;
 use metrics::gauge;
 use node_base::observe::metrics::names;
+use node_objectstore::{BlobStore, BlobStoreError, BlobStoreSettings};
 use tokio::time::{sleep, timeout};
 
-use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::drill_monitor::DrillMonitor;
 use crate::drills::{self, DrillReport};
 use crate::erasure;
 use crate::layout::{BackupHistory, FullBackupName};
-use crate::settings::{BackupWriterSettings, BlobStoreSettings};
+use crate::settings::BackupWriterSettings;
+use crate::store_faults::with_faults;
 use crate::writer::{BackupShardSource, BackupStoreFailure, BackupWriter, BackupWriterStatus};
 use crate::{full_backup_request, progress_file};
 
@@ -249,7 +250,7 @@ impl RunningBackup {
         writer: BackupWriterSettings,
     ) -> Result<Self, String> {
         let open = || match BlobStore::create(settings) {
-            Ok(store) => Ok(store.with_faults(faults)),
+            Ok(store) => Ok(with_faults(store, faults)),
             Err(error) => Err(error.to_string()),
         };
         let spool = writer.spool_dir.clone();

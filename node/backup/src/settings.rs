@@ -1,51 +1,10 @@
-//! Backup settings. The configuration module maps its keys to these types.
+//! Backup settings. The configuration module maps its keys to them.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The default of `backup.retention`.
 pub const RETENTION_DEFAULT: Duration = Duration::from_secs(35 * 24 * 3600);
-
-/// A string that is redacted in logs.
-#[derive(Clone, PartialEq, Eq)]
-pub struct RedactedString(pub String);
-
-impl fmt::Debug for RedactedString {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("[hidden]")
-    }
-}
-
-/// Location of the backup store and how to access it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BlobStoreSettings {
-    /// An absolute path, `file:///path`, or `s3://bucket/prefix`.
-    pub location: String,
-    /// For `s3://` only.
-    pub s3: S3Settings,
-}
-
-/// Connection settings for an S3 bucket. Credentials that are not set here are read from environment variables only.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct S3Settings {
-    /// URL of the object store. `None` selects the AWS endpoint of the region.
-    pub endpoint: Option<String>,
-    /// Defaults to `us-east-1`, which object stores without regions expect.
-    pub region: Option<String>,
-    /// Defaults to `AWS_ACCESS_KEY_ID`.
-    pub access_key_id: Option<String>,
-    /// Defaults to `AWS_SECRET_ACCESS_KEY`.
-    pub secret_access_key: Option<RedactedString>,
-    /// Defaults to `AWS_SESSION_TOKEN`, if set.
-    pub session_token: Option<RedactedString>,
-    /// PEM file with the CA certificates that verify the store's certificate. `None` uses the system's.
-    pub ca_file: Option<PathBuf>,
-    /// Whether a remote endpoint may use `http://`.
-    pub allow_http: bool,
-    /// Whether the endpoint's host name already contains the bucket name.
-    pub virtual_hosted: bool,
-}
 
 /// Settings of a node's backup writer.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -18,6 +18,7 @@ use cluster::catalog::{ErasedDevice, ErasureChange};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _};
+use node_objectstore::BlobStore;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
@@ -25,7 +26,6 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
-use crate::blob_store::BlobStore;
 use crate::layout::BackupHistory;
 use crate::writer::{BackupShardSource, ShardRowSnapshot};
 

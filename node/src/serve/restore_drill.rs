@@ -96,8 +96,9 @@ fn executable() -> PathBuf {
 #[cfg(test)]
 mod tests {
     use cluster::faults::Faults;
-    use node_backup::{BackupWriterSettings, BlobStoreSettings};
+    use node_backup::BackupWriterSettings;
     use node_base::clock::SystemClock;
+    use node_objectstore::BlobStoreSettings;
 
     use super::*;
 

@@ -6,8 +6,9 @@ use std::time::Duration;
 use actors::id::NodeId;
 use cluster::Cluster;
 use node_backup::roots::{self, RootKeyFileInfo};
-use node_backup::{configured, BackupHistory, BlobStore, BlobStoreError};
+use node_backup::{configured, BackupHistory};
 use node_base::config::NodeConfig;
+use node_objectstore::{BlobStore, BlobStoreError};
 use tracing::debug;
 
 const RETRY_DELAY: Duration = Duration::from_secs(2);

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use cluster::backup::{BackupRow, FullBackupHeader};
+use node_objectstore::{BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 
 use super::frame::{self, BackupFormatError, BackupFrameKind, FrameContentCursor};
 use super::stream::BackupFrameStream;
-use crate::blob_store::{BlobStore, BlobStoreError};
 
 /// The footer that readers use to verify a full backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,9 @@
 //! Reads only the footer of a full backup.
 
+use node_objectstore::{BlobStore, BlobStoreError};
+
 use super::base::FullBackupFooter;
 use super::frame::{self, BackupFrameKind};
-use crate::blob_store::{BlobStore, BlobStoreError};
 
 /// Bytes read from the end of the object. The footer is a single line of JSON.
 const TAIL_BYTES: u64 = 4096;

@@ -10,11 +10,11 @@ use actors::id::{NodeId, ShardId};
 use actors::time::Timestamp;
 use bytes::Bytes;
 use cluster::backup::{PlainLogEntry, RaftPosition};
+use node_objectstore::{BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 
 use super::frame::{self, BackupFormatError, BackupFrameKind, FrameContentCursor, TRAILER_BYTES};
 use super::stream::BackupFrameStream;
-use crate::blob_store::{BlobStore, BlobStoreError};
 
 /// Length value that marks an entry without a payload.
 const NO_PAYLOAD: u32 = u32::MAX;

@@ -2,9 +2,9 @@
 
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
+use node_objectstore::{BlobReader, BlobStore, BlobStoreError};
 
 use super::frame::{BackupFormatError, BackupFrameHeader, BackupFrameKind, HEADER_BYTES, TRAILER_BYTES};
-use crate::blob_store::{BlobReader, BlobStore, BlobStoreError};
 
 /// Reads the frames of an object in order. Holds one frame and two chunks in memory.
 pub struct BackupFrameStream {

@@ -8,6 +8,7 @@ use actors::time::Timestamp;
 use bytes::Bytes;
 use cluster::backup::{BackupRow, FullBackupHeader, PlainLogEntry, RaftPosition};
 use futures::executor::block_on;
+use node_objectstore::{BlobStore, BlobStoreError};
 use object_store::memory::InMemory;
 use proptest::prelude::*;
 
@@ -15,7 +16,6 @@ use super::base::{FullBackupReader, FullBackupWriter};
 use super::log::{
     contents, decode_span, encode_entries, encode_footer, LogEntrySpan, LogObjectFooter, LogObjectReader,
 };
-use crate::blob_store::{BlobStore, BlobStoreError};
 
 fn memory_store() -> BlobStore {
     BlobStore::from_store(Arc::new(InMemory::new()), "memory")

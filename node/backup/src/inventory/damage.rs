@@ -2,9 +2,9 @@
 //! every command avoids them without reading them again.
 
 use actors::time::Timestamp;
+use node_objectstore::{BlobMetadata, BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 
-use crate::blob_store::{BlobMetadata, BlobStore, BlobStoreError};
 use crate::layout::BackupHistory;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,8 +17,8 @@ pub(crate) use survey::{survey_cached, LogCache, LOG_OPEN_MAX_MS};
 pub(crate) use verify::check_object;
 pub use verify::{verify, BackupVerification, BackupVerifyProgress};
 
-use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::layout::BackupHistory;
+use node_objectstore::{BlobStore, BlobStoreError};
 
 /// An inclusive range of restore points.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

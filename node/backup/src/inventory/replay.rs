@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use cluster::backup::PlainLogEntry;
 use futures::StreamExt as _;
+use node_objectstore::{BlobStore, BlobStoreError, BlobStoreSettings};
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 use tokio::sync::OnceCell;
 
 use super::ShardRestorePlan;
-use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::format::log::{self, LogEntrySpan, LogObjectFooter};
 
 /// Maximum attempts to download an object that is rewritten concurrently.
@@ -84,7 +84,7 @@ impl LogObjectCache {
                 }
             }
         }
-        let copy = BlobStore::open(&crate::BlobStoreSettings {
+        let copy = BlobStore::open(&BlobStoreSettings {
             location: dir.display().to_string(),
             ..Default::default()
         })?;

@@ -6,9 +6,9 @@ use actors::id::ShardId;
 use actors::time::Timestamp;
 use cluster::backup::RaftPosition;
 use futures::{stream, StreamExt as _};
+use node_objectstore::{BlobMetadata, BlobStore, BlobStoreError};
 
 use super::DamageReport;
-use crate::blob_store::{BlobMetadata, BlobStore, BlobStoreError};
 use crate::format::log::{self, BackupWatermark, LogObjectFooter};
 use crate::format::read_footer;
 use crate::layout::{BackupHistory, FullBackupName, LogObjectName};

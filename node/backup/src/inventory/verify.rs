@@ -7,9 +7,9 @@ use actors::device::RootId;
 use actors::time::Timestamp;
 use cluster::backup::roots_of;
 use futures::{stream, StreamExt as _};
+use node_objectstore::{BlobStore, BlobStoreError};
 
 use super::{survey, BackupInventory, BackupLogGap, BackupScanScope, RestoreWindow};
-use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::erasure::erasures;
 use crate::format::base::FullBackupReader;
 use crate::format::log::LogObjectReader;

@@ -7,9 +7,9 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use actors::time::Timestamp;
+use node_objectstore::{BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 
-use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::inventory::histories;
 use crate::layout::{BackupHistory, FullBackupName};
 use crate::manifest::Manifest;

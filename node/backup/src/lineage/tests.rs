@@ -5,11 +5,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
 use cluster::backup::RaftPosition;
+use node_objectstore::BlobStoreSettings;
 
 use super::*;
 use crate::erasure::{erase, erasures, Erasure};
 use crate::retention::delete_expired;
-use crate::settings::BlobStoreSettings;
 use crate::testing::FlakyStore;
 
 const HOUR_MS: u64 = 3600 * 1000;

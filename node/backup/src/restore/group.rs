@@ -9,9 +9,9 @@ use actors::time::Timestamp;
 use cluster::backup::{
     receipts_of, GroupReplay, GroupRowWriter, PlainLogEntry, ReplayOutcome, RestoredGroup, StateRestore,
 };
+use node_objectstore::BlobStore;
 
 use super::{AcknowledgedMessage, BackupRestoreProgress, DigestComparison, RestoreError, RECEIPTS_MAX};
-use crate::blob_store::BlobStore;
 use crate::erasure::Erasures;
 use crate::format::base::FullBackupReader;
 use crate::format::read_footer;

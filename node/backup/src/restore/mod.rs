@@ -22,7 +22,6 @@ use futures::{StreamExt as _, TryStreamExt as _};
 
 pub use shard_reader::{AccessReport, ShardReader};
 
-use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::erasure::Erasures;
 use crate::format::base::FullBackupReader;
 use crate::format::read_footer;
@@ -31,6 +30,7 @@ use crate::inventory::{
 };
 use crate::layout::BackupHistory;
 use crate::lineage::{write_ancestors, Lineage};
+use node_objectstore::{BlobStore, BlobStoreError};
 use source::RestoreSource;
 
 /// Number of shards restored concurrently.

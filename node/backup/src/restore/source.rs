@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use actors::id::ShardId;
 use node_base::rfc3339;
+use node_objectstore::BlobStoreError;
 
 use super::{group, BackupRestoreRequest, RestoreError};
-use crate::blob_store::BlobStoreError;
 use crate::inventory::{check_object, survey, BackupInventory, BackupScanScope, RestorePlan};
 use crate::layout::FullBackupName;
 use crate::progress_file;

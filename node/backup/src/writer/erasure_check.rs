@@ -11,9 +11,9 @@ use cluster::catalog::{ErasedDevice, ErasureChange};
 use futures::{stream, StreamExt as _, TryStreamExt as _};
 use metrics::counter;
 use node_base::observe::metrics::names;
+use node_objectstore::BlobStoreError;
 
 use super::shared::BackupWriterShared;
-use crate::blob_store::BlobStoreError;
 use crate::erasure::{self, Erasure};
 use crate::layout::BackupHistory;
 use crate::retention;

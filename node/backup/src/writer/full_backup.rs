@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use actors::id::ShardId;
 use bytes::Bytes;
+use node_objectstore::{BlobStoreError, BlobUpload};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::progress::{due, FullBackupCriteria};
 use super::shared::BackupWriterShared;
-use crate::blob_store::{BlobStoreError, BlobUpload};
 use crate::format::base::FullBackupWriter;
 use crate::layout::{BackupHistory, FullBackupName};
 use crate::progress_file::FullBackupRef;

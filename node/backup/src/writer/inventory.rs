@@ -10,12 +10,12 @@ use actors::id::ShardId;
 use actors::time::Timestamp;
 use metrics::counter;
 use node_base::observe::metrics::names;
+use node_objectstore::{BlobMetadata, BlobStoreError};
 use tokio::time::sleep;
 
 use super::erasure_check::ErasureChecker;
 use super::shared::BackupWriterShared;
 use super::unrestored::{self, UnrestoredBackup};
-use crate::blob_store::{BlobMetadata, BlobStoreError};
 use crate::inventory::{survey_cached, BackupInventory, BackupScanScope, LogCache};
 use crate::layout::BackupHistory;
 use crate::manifest::Manifest;

@@ -35,10 +35,10 @@ pub use problems::{BackupHealthProblem, ProblemKind};
 pub use shared::{BackupStoreFailure, BackupWriterStatus};
 pub use source::{BackupShardSource, NodeBackupSource, ShardRowSnapshot};
 
-use crate::blob_store::BlobStore;
 use crate::erasure::Erasure;
 use crate::lineage::Lineage;
 use crate::settings::BackupWriterSettings;
+use node_objectstore::BlobStore;
 use shared::BackupWriterShared;
 
 /// Same priority as the state store's compaction threads.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use node_objectstore::BlobStoreError;
 use tokio::time::{sleep, timeout};
 
 use super::shared::BackupWriterShared;
-use crate::blob_store::BlobStoreError;
 use crate::layout::BackupHistory;
 use crate::{full_backup_request, progress_file};
 

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use actors::id::ShardId;
 use actors::time::Timestamp;
+use node_objectstore::{BlobMetadata, BlobStoreError};
 use tokio::time::sleep;
 
 use super::shared::BackupWriterShared;
-use crate::blob_store::{BlobMetadata, BlobStoreError};
 use crate::inventory::{check_object, DamageReport, DamagedObject};
 use crate::layout::BackupHistory;
 

@@ -8,6 +8,7 @@ use actors::id::ShardId;
 use actors::time::Timestamp;
 use metrics::{counter, gauge};
 use node_base::observe::metrics::names;
+use node_objectstore::{BlobStore, BlobStoreError};
 use tokio::sync::Notify;
 
 use super::inventory::Inventory;
@@ -16,7 +17,6 @@ use super::problems::{self, BackupHealthProblem, ProblemKind};
 use super::progress::ShardBackupProgress;
 use super::source::BackupShardSource;
 use super::spool::{LostLogEntries, Spool};
-use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::erasure::Erasure;
 use crate::layout::{BackupHistory, LogObjectName};
 use crate::lineage::Lineage;

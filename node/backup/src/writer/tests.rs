@@ -8,9 +8,9 @@ use std::time::Duration;
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
 use actors::time::Timestamp;
 use cluster::backup::BackupRow;
+use node_objectstore::{BlobStore, BlobStoreError};
 
 use super::{BackupWriter, ProblemKind};
-use crate::blob_store::{BlobStore, BlobStoreError};
 use crate::erasure::{erase, erasures, object_name};
 use crate::format::base::FullBackupReader;
 use crate::inventory::{survey, verify, BackupInventory, BackupLogReplay, BackupScanScope, LogObjectCache};

@@ -3,9 +3,9 @@
 //! The node cannot refuse to start instead: clusters may share a backup location and a cluster id.
 
 use actors::time::Timestamp;
+use node_objectstore::BlobStoreError;
 
 use super::shared::BackupWriterShared;
-use crate::blob_store::BlobStoreError;
 use crate::inventory::histories;
 use crate::layout::{BackupHistory, FullBackupName};
 use crate::lineage::{is_restored, last_write, unless_foreign, Lineage};

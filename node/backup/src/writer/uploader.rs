@@ -4,10 +4,10 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use node_objectstore::BlobStoreError;
 use tokio::time::{sleep, timeout};
 
 use super::shared::{BackupWriterShared, PendingBackupUpload};
-use crate::blob_store::BlobStoreError;
 use crate::layout::{BackupHistory, LogObjectName};
 use crate::progress_file::NodeBackupProgress;
 

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use actors::time::Timestamp;
 use clap::Args;
-use node_backup::{BlobStore, BlobStoreSettings};
 use node_base::backup_location::BackupLocation;
 use node_base::rfc3339;
+use node_objectstore::{BlobStore, BlobStoreSettings};
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::json;

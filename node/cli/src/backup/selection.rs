@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use actors::time::Timestamp;
 use node_backup::inventory::{histories, survey, BackupScanScope};
 use node_backup::lineage::{are_related, Lineage};
-use node_backup::{current_name, progress_file, BackupHistory, BlobStore};
+use node_backup::{current_name, progress_file, BackupHistory};
 use node_base::config::NodeConfig;
+use node_objectstore::BlobStore;
 
 use super::store::store_failure;
 use crate::failure::{CliError, Exit};

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use node_backup::{configured, BlobStore, BlobStoreError, BlobStoreSettings, RedactedString, S3Settings};
+use node_backup::configured;
 use node_base::backup_location::{endpoint, BackupLocation};
 use node_base::config;
 use node_base::keys::Keyring;
+use node_objectstore::{BlobStore, BlobStoreError, BlobStoreSettings, RedactedString, S3Settings};
 
 use crate::check::bad_config;
 use crate::cluster::ClusterDirectory;

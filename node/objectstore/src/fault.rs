@@ -1,4 +1,4 @@
-//! Fault injection for the backup store. Every request first checks the node's fault leases.
+//! Fault injection for an object store. Every request first consults a [`StoreFaultInjector`].
 
 use std::fmt;
 use std::io;
@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cluster::faults::Faults;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
@@ -18,13 +17,20 @@ use object_store::{
 
 use super::BlobStore;
 
+/// Decides whether a request is delayed or fails.
+#[async_trait]
+pub trait StoreFaultInjector: Send + Sync {
+    /// Runs before each request, and before each part of a multipart upload.
+    ///
+    /// # Errors
+    /// The request is not sent, and fails with this error.
+    async fn before_request(&self, is_write: bool) -> io::Result<()>;
+}
+
 impl BlobStore {
-    /// Adds fault injection if the node allows drills.
-    pub fn with_faults(self, faults: &Arc<Faults>) -> Self {
-        if !faults.allowed() {
-            return self;
-        }
-        let (store, faults) = (self.store, StoreFaultInjector(faults.clone()));
+    /// Passes every request through `injector` first.
+    pub fn with_fault_injector(self, injector: Arc<dyn StoreFaultInjector>) -> Self {
+        let (store, faults) = (self.store, SharedInjector(injector));
         Self {
             store: Arc::new(FaultInjectingStore { store, faults }),
             ..self
@@ -33,28 +39,28 @@ impl BlobStore {
 }
 
 #[derive(Clone)]
-struct StoreFaultInjector(Arc<Faults>);
+struct SharedInjector(Arc<dyn StoreFaultInjector>);
 
-impl fmt::Debug for StoreFaultInjector {
+impl fmt::Debug for SharedInjector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("fault leases")
+        f.write_str("fault injector")
     }
 }
 
-impl StoreFaultInjector {
+impl SharedInjector {
     async fn before_request(&self, is_write: bool) -> Result<()> {
         let failed = |error: io::Error| Error::Generic {
-            store: "depot",
+            store: "fault injector",
             source: Box::new(error),
         };
-        self.0.before_backup_request(is_write).await.map_err(failed)
+        self.0.before_request(is_write).await.map_err(failed)
     }
 }
 
 #[derive(Debug)]
 struct FaultInjectingStore {
     store: Arc<dyn ObjectStore>,
-    faults: StoreFaultInjector,
+    faults: SharedInjector,
 }
 
 impl fmt::Display for FaultInjectingStore {
@@ -64,7 +70,7 @@ impl fmt::Display for FaultInjectingStore {
 }
 
 impl FaultInjectingStore {
-    /// Starts the stream from `request` once the fault leases allow it.
+    /// Starts the stream from `request` once the injector allows it.
     fn stream<T: Send + 'static>(
         &self,
         request: impl FnOnce(&dyn ObjectStore) -> BoxStream<'static, Result<T>> + Send + 'static,
@@ -134,11 +140,11 @@ impl ObjectStore for FaultInjectingStore {
     }
 }
 
-/// Checks the leases for each part, because a fault can start during an upload.
+/// Consults the injector for each part, because a fault can start during an upload.
 #[derive(Debug)]
 struct FaultyUpload {
     parts: Box<dyn MultipartUpload>,
-    faults: StoreFaultInjector,
+    faults: SharedInjector,
 }
 
 #[async_trait]
@@ -160,72 +166,5 @@ impl MultipartUpload for FaultyUpload {
     async fn abort(&mut self) -> Result<()> {
         self.faults.before_request(false).await?;
         self.parts.abort().await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use cluster::faults::LeaseRequest;
-    use node_base::clock;
-    use object_store::memory::InMemory;
-    use serde_json::json;
-
-    use super::*;
-    use crate::BlobStoreError;
-
-    fn outcome<T>(result: std::result::Result<T, BlobStoreError>) -> &'static str {
-        match result {
-            Ok(_) => "fine",
-            Err(BlobStoreError::Unreachable(_)) => "unreachable",
-            Err(BlobStoreError::Full(_)) => "full",
-            Err(_) => "something else",
-        }
-    }
-
-    /// Each row has a fault and the expected results of a put, a get, a list and a multipart upload.
-    #[tokio::test]
-    async fn faults_apply_only_while_lease_is_active() {
-        let faults = Faults::new(1, true, Arc::new(clock::SystemClock::new()));
-        let blob_store = BlobStore::from_store(Arc::new(InMemory::new()), "memory").with_faults(&faults);
-        for (fault, all) in [
-            (json!({ "kind": "depot.unreachable" }), ["unreachable"; 4]),
-            (json!({ "kind": "depot.full" }), ["full", "fine", "fine", "full"]),
-            (json!({ "kind": "depot.slow", "ms": 1 }), ["fine"; 4]),
-        ] {
-            let lease = LeaseRequest::parse(&json!({ "fault": fault, "ttl_ms": 600_000 })).unwrap();
-            faults.install("x", lease).unwrap();
-            for (is_on, expected) in [(true, all), (false, ["fine"; 4])] {
-                let mut upload = blob_store.upload("large");
-                let written = upload.write(vec![0; 9 << 20].into()).await;
-                let uploaded = match written {
-                    Ok(()) => upload.finish().await,
-                    error => error,
-                };
-                let found = [
-                    outcome(blob_store.put("a", vec!["text".into()]).await),
-                    outcome(blob_store.get("a").await),
-                    outcome(blob_store.list("").await),
-                    outcome(uploaded),
-                ];
-                assert_eq!(found, expected, "{fault}, {is_on}");
-                assert!(faults.heal("x") == is_on);
-            }
-            assert!(faults.past().last().unwrap().hits > 0, "{fault}");
-        }
-    }
-
-    #[tokio::test]
-    async fn delayed_request_resumes_when_lease_is_healed() {
-        let faults = Faults::new(1, true, Arc::new(clock::SystemClock::new()));
-        let blob_store = BlobStore::from_store(Arc::new(InMemory::new()), "memory").with_faults(&faults);
-        let slow = json!({ "fault": { "kind": "depot.slow", "ms": 60_000 }, "ttl_ms": 600_000 });
-        faults.install("x", LeaseRequest::parse(&slow).unwrap()).unwrap();
-        let mut pending = std::pin::pin!(blob_store.list(""));
-        let early = tokio::time::timeout(Duration::from_millis(50), &mut pending).await;
-        assert!(early.is_err(), "the request was not delayed");
-        faults.heal("x");
-        pending.await.unwrap();
     }
 }

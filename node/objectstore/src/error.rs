@@ -1,4 +1,4 @@
-//! Backup store errors, classified by cause.
+//! Object store errors, classified by cause.
 
 use std::error::Error as _;
 use std::io;
@@ -15,17 +15,17 @@ pub enum BlobStoreError {
     #[error("{0}")]
     Settings(String),
     /// A transient failure.
-    #[error("the backup store cannot be reached: {0}")]
+    #[error("the object store cannot be reached: {0}")]
     Unreachable(String),
-    #[error("the backup bucket does not exist")]
+    #[error("the bucket does not exist")]
     NoBucket,
-    #[error("the backup store rejected the credentials: {0}")]
+    #[error("the object store rejected the credentials: {0}")]
     Credentials(String),
-    #[error("the backup store denied access: {0}")]
+    #[error("the object store denied access: {0}")]
     Permission(String),
-    #[error("the backup store is full: {0}")]
+    #[error("the object store is full: {0}")]
     Full(String),
-    #[error("{0} is missing from the backup store")]
+    #[error("{0} is missing from the object store")]
     Missing(String),
     /// The object was overwritten while it was being read.
     #[error("{0} changed while it was being read")]
@@ -37,7 +37,7 @@ pub enum BlobStoreError {
         offset: u64,
         reason: String,
     },
-    #[error("backup store request failed: {0}")]
+    #[error("object store request failed: {0}")]
     Failed(String),
 }
 
@@ -82,7 +82,8 @@ impl BlobStoreError {
         }
     }
 
-    pub(crate) fn damaged(object: &str, offset: u64, reason: impl ToString) -> Self {
+    /// Creates the error for an object that is corrupt at byte `offset`.
+    pub fn damaged(object: &str, offset: u64, reason: impl ToString) -> Self {
         Self::Damaged {
             object: object.to_owned(),
             offset,

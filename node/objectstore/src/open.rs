@@ -37,7 +37,8 @@ pub(super) fn open(settings: &BlobStoreSettings) -> Result<OpenedBlobStore, Blob
     }
     let path = location.strip_prefix("file://").unwrap_or(location);
     if !path.starts_with('/') {
-        let reason = format!("{location:?} is not a valid backup location: use an absolute path or s3://bucket/prefix");
+        let reason =
+            format!("{location:?} is not a valid object store location: use an absolute path or s3://bucket/prefix");
         return Err(BlobStoreError::Settings(reason));
     }
     Ok(OpenedBlobStore {
@@ -162,7 +163,7 @@ fn is_encrypted(settings: &S3Settings) -> Result<bool, String> {
         "https" => Ok(true),
         "http" if is_loopback || settings.allow_http => Ok(false),
         "http" => Err(format!(
-            "endpoint {endpoint} would carry backups unencrypted: use https://, or explicitly allow http"
+            "endpoint {endpoint} would carry data unencrypted: use https://, or explicitly allow http"
         )),
         _ => Err(format!("endpoint {endpoint:?} is neither https:// nor http://")),
     }
@@ -229,7 +230,7 @@ mod tests {
         let missing = dir.path().join("not/there");
         for (location, reason) in [
             ("", "absolute path"),
-            ("backups", "absolute path"),
+            ("relative", "absolute path"),
             ("s3://", "no bucket"),
             (file.to_str().unwrap(), "not a directory"),
             (missing.to_str().unwrap(), "No such file"),

@@ -58,8 +58,8 @@ impl ObjectStore for ChecksumNegotiator {
         self.with_checksum.put_opts(location, payload, options).await
     }
 
-    /// The backup writer uploads a progress file in every interval, so a multipart upload that is rejected for lack of a
-    /// checksum has one when it is retried.
+    /// Only single-part uploads detect the requirement. A multipart upload that is rejected for lack of a checksum has
+    /// one when it is retried after any single-part upload.
     async fn put_multipart_opts(
         &self,
         location: &Path,

@@ -1,12 +1,14 @@
-//! The backup store: named objects in a directory or an S3 bucket.
+//! Object store client: named objects in a directory or an S3 bucket.
 //!
-//! Writes are atomic: an object is either complete or absent. This module does not interpret object contents.
+//! Writes are atomic: an object is either complete or absent. This crate does not interpret object contents.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // file and network I/O use the real clock
 
 mod checksum;
 mod error;
 mod fault;
 mod http;
 mod open;
+mod settings;
 mod signing;
 #[cfg(test)]
 mod tests;
@@ -27,9 +29,9 @@ use serde::de::DeserializeOwned;
 use serde::Serialize;
 
 pub use error::BlobStoreError;
+pub use fault::StoreFaultInjector;
+pub use settings::{BlobStoreSettings, RedactedString, S3Settings};
 pub use upload::BlobUpload;
-
-use crate::settings::BlobStoreSettings;
 
 /// Size of a read chunk. Two chunks are in memory at a time.
 const CHUNK_BYTES: u64 = 4 << 20;
@@ -38,7 +40,7 @@ const DOCUMENT_BYTES_MAX: u64 = 16 << 20;
 /// Maximum concurrent deletes.
 const DELETES_MAX: usize = 8;
 
-/// A handle to a backup store. Cheap to clone.
+/// A handle to an object store. Cheap to clone.
 #[derive(Clone)]
 pub struct BlobStore {
     store: Arc<dyn ObjectStore>,
@@ -48,7 +50,7 @@ pub struct BlobStore {
 
 impl fmt::Debug for BlobStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Depot").field(&self.location).finish()
+        f.debug_tuple("BlobStore").field(&self.location).finish()
     }
 }
 
@@ -99,17 +101,18 @@ impl BlobStore {
     }
 
     /// Whether the store is a directory, where small reads are cheap.
-    pub(crate) fn is_directory(&self) -> bool {
+    pub fn is_directory(&self) -> bool {
         self.directory.is_some()
     }
 
     /// Deletes the temporary files of interrupted uploads in a directory. Buckets rely on their lifecycle rules
-    /// instead.
-    pub(crate) async fn delete_incomplete_uploads(&self) {
+    /// instead. Only uploads of objects whose names end with one of `suffixes` are deleted, because the directory may
+    /// contain unrelated files.
+    pub async fn delete_incomplete_uploads(&self, suffixes: &'static [&'static str]) {
         let Some(directory) = self.directory.clone() else {
             return;
         };
-        let deleted = tokio::task::spawn_blocking(move || unfinished::delete(&directory));
+        let deleted = tokio::task::spawn_blocking(move || unfinished::delete(&directory, suffixes));
         if let Ok(Err(error)) = deleted.await {
             tracing::warn!(%error, "failed to delete incomplete uploads");
         }

@@ -10,13 +10,13 @@ const STALE_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// # Errors
 /// Fails on a disk error; some files may already be deleted.
-pub fn delete(directory: &Path) -> io::Result<()> {
+pub fn delete(directory: &Path, suffixes: &[&str]) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name();
         if entry.file_type()?.is_dir() {
-            delete(&entry.path())?;
-        } else if is_unfinished(&name.to_string_lossy()) {
+            delete(&entry.path(), suffixes)?;
+        } else if is_unfinished(&name.to_string_lossy(), suffixes) {
             let age = entry.metadata()?.modified()?.elapsed();
             if age.is_ok_and(|age| age > STALE_AGE) {
                 fs::remove_file(entry.path())?;
@@ -27,10 +27,10 @@ pub fn delete(directory: &Path) -> io::Result<()> {
 }
 
 /// Temporary files are named after the object, followed by `#` and a number.
-fn is_unfinished(name: &str) -> bool {
-    let is_backup_object = |object: &str| [".rows", ".log", ".json"].iter().any(|end| object.ends_with(end));
+fn is_unfinished(name: &str, suffixes: &[&str]) -> bool {
+    let has_suffix = |object: &str| suffixes.iter().any(|end| object.ends_with(end));
     let parts = name.rsplit_once('#');
-    parts.is_some_and(|(object, number)| is_backup_object(object) && number.bytes().all(|byte| byte.is_ascii_digit()))
+    parts.is_some_and(|(object, number)| has_suffix(object) && number.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 #[cfg(test)]
@@ -44,14 +44,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("plant/base");
         fs::create_dir_all(&folder).unwrap();
-        let names = ["old.rows#1", "young.rows#1", "whole.rows", "somebody's#1"];
+        let names = ["old.rows#1", "young.rows#1", "whole.rows", "unrelated#1"];
         for name in names {
             let file = fs::File::create(folder.join(name)).unwrap();
             if name != "young.rows#1" {
                 file.set_modified(SystemTime::now() - 2 * STALE_AGE).unwrap();
             }
         }
-        delete(dir.path()).unwrap();
+        delete(dir.path(), &[".rows"]).unwrap();
         let left = names.map(|name| folder.join(name).exists());
         assert_eq!(left, [false, true, true, true]);
     }

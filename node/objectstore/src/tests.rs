@@ -11,11 +11,11 @@ use crate::settings::{BlobStoreSettings, RedactedString, S3Settings};
 
 fn directory(dir: &tempfile::TempDir) -> BlobStore {
     let settings = BlobStoreSettings {
-        location: format!("file://{}", dir.path().join("depot").display()),
+        location: format!("file://{}", dir.path().join("store").display()),
         ..BlobStoreSettings::default()
     };
     assert!(
-        BlobStore::open(&settings).is_err() && !dir.path().join("depot").exists(),
+        BlobStore::open(&settings).is_err() && !dir.path().join("store").exists(),
         "a reader creates nothing"
     );
     BlobStore::create(&settings).unwrap()
@@ -23,7 +23,7 @@ fn directory(dir: &tempfile::TempDir) -> BlobStore {
 
 fn bucket(port: u16) -> BlobStore {
     let settings = BlobStoreSettings {
-        location: "s3://fleet/backups".into(),
+        location: "s3://fleet/prefix".into(),
         s3: S3Settings {
             endpoint: Some(format!("http://127.0.0.1:{port}")),
             access_key_id: Some("the-id".into()),
@@ -140,7 +140,7 @@ async fn store_errors_are_classified() {
         assert_eq!(error, Err(expected), "{status} {code}");
         let recorded = recorded.lock().unwrap();
         assert!(
-            recorded[0].starts_with("PUT /fleet/backups/name HTTP/1.1"),
+            recorded[0].starts_with("PUT /fleet/prefix/name HTTP/1.1"),
             "{}",
             recorded[0]
         );
@@ -188,7 +188,7 @@ async fn deleting_needs_no_bulk_delete() {
     bucket(port).delete(&["name".to_owned()]).await.unwrap();
     let recorded = recorded.lock().unwrap();
     assert!(
-        recorded[0].starts_with("DELETE /fleet/backups/name HTTP/1.1"),
+        recorded[0].starts_with("DELETE /fleet/prefix/name HTTP/1.1"),
         "{}",
         recorded[0]
     );
