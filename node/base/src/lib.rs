@@ -19,7 +19,6 @@ pub mod email_template;
 pub mod health;
 pub mod https;
 pub mod identity;
-pub mod jobs;
 pub mod json_numbers;
 pub mod json_template;
 pub mod keys;

@@ -8,8 +8,8 @@ use actors::level::Level;
 use actors::rules::{AlarmState, RuleRequest, Severity};
 use cluster::api::{AlarmEntry, AlarmQuery};
 use node_base::clock::now;
-use node_base::jobs::amounts;
 use node_base::view::alarm::{AlarmItem, AlarmStep};
+use node_jobs::amounts;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 

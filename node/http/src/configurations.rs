@@ -8,8 +8,8 @@ use actors::device::{Command, CommandResponse, DeviceView, SectionView, TwinSect
 use cluster::admin::{CreateJob, JobCreated, PutConfiguration};
 use cluster::catalog::jobs::ConfigurationRecord;
 use cluster::catalog::plan::{condition, JobPlan, JobTarget, SettingsText, WaveAdvancePolicy};
-use node_base::jobs::{condition as read_condition, waves, WaveSpec};
 use node_base::{clock, rfc3339};
+use node_jobs::{condition as read_condition, waves, WaveSpec};
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Map, Value};
 use utoipa::ToSchema;

@@ -9,9 +9,9 @@ use cluster::requests::alarms::{AwaitRules, GetRuleStatus};
 use node_base::access::permission::Permission;
 use node_base::clock::now;
 use node_base::email_template;
-use node_base::jobs::{self, InvalidJob};
 use node_base::rfc3339;
 use node_base::route::{is_valid_name, NAME_CHARS_MAX};
+use node_jobs::InvalidJob;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
@@ -367,13 +367,13 @@ fn check_job(context: &HttpRequestContext, rule: &str, text: &str) -> Result<Per
             "this node stores no firmware images; use another node".to_owned(),
         )),
     };
-    let job = jobs::job_for_rule((context.tenant, rule), text, now(), &link).map_err(|error| {
+    let job = node_jobs::job_for_rule((context.tenant, rule), text, now(), &link).map_err(|error| {
         let mut problem = HttpProblem::from(error);
         problem.detail.insert_str(0, "job: ");
         problem
     })?;
     super::devices::check_level(context, Some(job.expression_level()))?;
-    Ok(jobs::required_permission(&job.plan.work))
+    Ok(node_jobs::required_permission(&job.plan.work))
 }
 
 fn check_templates(notification: &NotificationAction) -> Result<(), HttpProblem> {

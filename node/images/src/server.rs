@@ -13,9 +13,9 @@ use cluster::images::{ImageStore, UPLOADS_MAX};
 use cluster::quota::{Resource, TenantPermit, TenantPool};
 use cluster::Cluster;
 use node_base::config::Artifacts;
-use node_base::jobs::{ImageLinkInfo, InvalidJob};
 use node_base::observe::metrics::names;
 use node_base::rfc3339;
+use node_jobs::{ImageLinkInfo, InvalidJob};
 use tokio::sync::{watch, OwnedSemaphorePermit, Semaphore};
 
 use super::bandwidth::BandwidthLimiter;

@@ -19,7 +19,7 @@ use cluster::catalog::plan::{condition, JobTarget};
 use cluster::catalog::JobRecord;
 use futures::{StreamExt as _, TryStreamExt as _};
 use node_base::clock;
-use node_base::jobs::{amounts, required_permission, ImageLinkInfo, InvalidJob, JobSpec};
+use node_jobs::{amounts, required_permission, ImageLinkInfo, InvalidJob, JobSpec};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;

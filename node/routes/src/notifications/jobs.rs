@@ -16,7 +16,7 @@ use cluster::admin::CreateJob;
 use cluster::catalog::plan::JobTarget;
 use cluster::catalog::JobRegistry;
 use node_base::clock::now;
-use node_base::jobs::{self, ImageLinkInfo, InvalidJob};
+use node_jobs::{ImageLinkInfo, InvalidJob};
 use tokio::time::Instant;
 
 use super::delivery::{settle, DueNotification, DEADLINE};
@@ -78,7 +78,7 @@ impl RuleJobCreator {
                 continue;
             }
             let link = |id, until| (scheduler.links)((job_key.0, id), until);
-            let job = match jobs::job_for_rule((job_key.0, &rule.name), text, now(), &link) {
+            let job = match node_jobs::job_for_rule((job_key.0, &rule.name), text, now(), &link) {
                 Ok(job) => job,
                 Err(error) => {
                     dead_letter(scheduler, &dues, &error.to_string()).await;

@@ -14,12 +14,12 @@ use cluster::catalog::jobs::{LISTED_BYTES_MAX, LISTED_MAX};
 use cluster::catalog::plan::{
     FailureThreshold, JobPlan, JobTarget, Wave, WaveAdvancePolicy, WindowPlan, PPM_SCALE, SEEN,
 };
+use node_base::access::permission::Permission;
 use serde::Deserialize;
 use serde_json::{json, Map, Value};
 use utoipa::ToSchema;
 
 use super::{amounts, ImageLinkFn, ImageLinkInfo, InvalidJob};
-use crate::access::permission::Permission;
 
 const DAY: u64 = 86_400;
 const NAME_CHARS_MAX: usize = 128;

@@ -5,9 +5,8 @@ use std::time::Duration;
 use actors::time::Timestamp;
 use actors::wire::duration;
 use cluster::catalog::plan::{Rate, PPM_SCALE};
+use node_base::rfc3339;
 use serde_json::Value;
-
-use crate::rfc3339;
 
 /// Parses a percentage (`1%`, `0.5 %`) or a fraction (0.01) into parts per million.
 ///
