@@ -82,6 +82,7 @@ fn crate_dependencies_follow_the_layering() {
                 "actors",
                 "cluster",
                 "node-base",
+                "node-routes",
                 "node-jobs",
                 "node-objectstore",
                 "node-images",

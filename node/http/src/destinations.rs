@@ -13,8 +13,8 @@ use futures::{stream, StreamExt as _};
 use node_base::audit::AuditDetails;
 use node_base::clock::now;
 use node_base::destinations::{Destination, DestinationTarget, Destinations, WebhookFormat};
-use node_base::route::{self, RouteDefinition, RouteOffsetMetadata};
-use node_base::{email_template, json_template};
+use node_routes::definition::{self, RouteDefinition, RouteOffsetMetadata};
+use node_routes::{email_template, json_template};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::timeout;
@@ -194,7 +194,7 @@ async fn route_failures(context: &HttpRequestContext, tenant: TenantId) -> Optio
     let definitions = backend.definitions();
     let routes = definitions.for_tenant(tenant, DefinitionKind::Route);
     let failures = routes.filter_map(|(name, definition)| {
-        let mut cursors = groups.get(&route::group(tenant, name))?.cursors.values();
+        let mut cursors = groups.get(&definition::group(tenant, name))?.cursors.values();
         let error = cursors.find_map(|cursor| RouteOffsetMetadata::read(&cursor.metadata).told.error)?;
         Some(DestinationFailureView {
             tenant: tenant_name(context, tenant),

@@ -13,7 +13,7 @@ use cluster::quota::{Resource, ShareExceeded, SharedLimit};
 use futures::future::try_join_all;
 use node_base::access::permission::Permission;
 use node_base::rfc3339;
-use node_base::route::{
+use node_routes::definition::{
     self, RouteDefinition, RouteDeliveryStats, RouteOffsetMetadata, RouteStartOffset, NAME_CHARS_MAX, ROUTES_MAX,
 };
 use serde::{Deserialize, Serialize};
@@ -116,7 +116,7 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
         false => dead_letters::totals(&context).await,
     };
     let view = |(name, definition): &(&str, &std::sync::Arc<Definition>)| {
-        let group = groups.get(&route::group(context.tenant, name));
+        let group = groups.get(&definition::group(context.tenant, name));
         view(name, definition, group, &ends, totals.as_ref())
     };
     let items = all.iter().filter_map(view).collect();
@@ -134,7 +134,7 @@ pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result
 async fn show(context: &HttpRequestContext, name: &str) -> Result<HttpResponse, HttpProblem> {
     let definitions = context.app.backend.definitions();
     let definition = definitions.get(&key(context, name)).ok_or_else(|| not_found(name))?;
-    let group = route::group(context.tenant, name);
+    let group = definition::group(context.tenant, name);
     let group = context
         .finish(
             context.app.backend.feed_group(group, context.remaining()),
@@ -162,7 +162,7 @@ pub async fn put(
         return Err(HttpProblem::new(ProblemKind::Forbidden, detail).with("permission", read_feed.name()));
     }
     let name = name.into_inner();
-    if !route::is_valid_name(&name) {
+    if !definition::is_valid_name(&name) {
         let detail = format!("a route name must have 1 to {NAME_CHARS_MAX} letters, digits and -._");
         return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
     }
@@ -227,7 +227,7 @@ pub async fn delete(context: HttpRequestContext, name: web::Path<String>) -> Res
     let at = key(&context, &name);
     admin(&context, Box::new(DefinitionChange::Remove { at })).await?;
     // The leader of each shard removes the dead letters when it sees this change.
-    let group = route::group(context.tenant, &name);
+    let group = definition::group(context.tenant, &name);
     // A failure only leaves stale offsets behind, which is harmless: a new route sets its own.
     let _ = context
         .app
@@ -290,7 +290,7 @@ async fn init_offsets(
         Ok::<(FeedPartition, FeedCursor), HttpProblem>((part, FeedCursor { next, metadata }))
     });
     let cursors = try_join_all(requests).await?;
-    let group = route::group(context.tenant, name);
+    let group = definition::group(context.tenant, name);
     for cursors in [None, Some(cursors.into_iter().collect())] {
         let moved = context
             .app

@@ -8,10 +8,10 @@ use cluster::catalog::{Definition, DefinitionChange, DefinitionKey, DefinitionKi
 use cluster::requests::alarms::{AwaitRules, GetRuleStatus};
 use node_base::access::permission::Permission;
 use node_base::clock::now;
-use node_base::email_template;
 use node_base::rfc3339;
-use node_base::route::{is_valid_name, NAME_CHARS_MAX};
 use node_jobs::InvalidJob;
+use node_routes::definition::{is_valid_name, NAME_CHARS_MAX};
+use node_routes::email_template;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use utoipa::ToSchema;

@@ -21,7 +21,6 @@ use metrics::Gauge;
 use node_base::backend::{Backend, CatalogReader};
 use node_base::clock::now;
 use node_base::observe::metrics::names;
-use node_base::route::truncate_error;
 use node_kafka::records::RecordOrigin;
 use node_live::record::to_json;
 use tracing::{debug, warn};
@@ -29,6 +28,7 @@ use tracing::{debug, warn};
 use super::batch::{RouteBatch, RouteRecord};
 use super::route::ActiveRoute;
 use super::sink::SinkError;
+use crate::definition::truncate_error;
 
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Interval between checks of the lists.

@@ -4,18 +4,24 @@
 //! [`service`] watches the route definitions and starts a [`worker`] for each route, which manages the shards that this
 //! node leads. A [`forwarder`] reads one shard and passes batches to an [`sink`]. This crate does not depend on how
 //! feeds are stored.
+//!
+//! The HTTP API validates routes and rules with [`definition`], [`email_template`] and [`json_template`].
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // destinations run in real time
 
 mod backoff;
 mod batch;
 mod dead_letters;
+pub mod definition;
+pub mod email_template;
 mod forwarder;
+pub mod json_template;
 mod limiter;
 mod notifications;
 mod rejection;
 mod route;
 mod service;
 mod sink;
+mod template_check;
 mod worker;
 
 pub use notifications::test_destination;

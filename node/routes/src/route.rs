@@ -13,7 +13,6 @@ use metrics::{Counter, Gauge};
 use node_base::backend::Backend;
 use node_base::clock;
 use node_base::observe::metrics::names;
-use node_base::route::{RouteDeliveryStats, RouteStartOffset};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -21,6 +20,7 @@ use super::batch::RouteBatch;
 use super::dead_letters::PendingReplays;
 use super::limiter::{RouteLimiter, RouteSendPermit};
 use super::sink::{Sink, SinkError, SinkFactory};
+use crate::definition::{RouteDeliveryStats, RouteStartOffset};
 
 /// Maximum idle connections retained for reuse.
 const IDLE_MAX: usize = 4;
@@ -104,7 +104,7 @@ impl RouteMetrics {
 
 impl ActiveRoute {
     pub fn group(&self) -> FeedGroupKey {
-        node_base::route::group(self.tenant, &self.name)
+        crate::definition::group(self.tenant, &self.name)
     }
 
     pub fn key(&self) -> RouteKey {

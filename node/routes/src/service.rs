@@ -12,7 +12,6 @@ use cluster::aligned_tick;
 use cluster::catalog::{DefinitionKey, DefinitionKind, Tenants};
 use node_base::backend::Backend;
 use node_base::destinations::{Destination, Destinations};
-use node_base::route::{RouteDefinition as Defined, RouteOwner as Me, ROUTES_MAX};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -25,6 +24,7 @@ use super::notifications;
 use super::route::{ActiveRoute, RouteMetrics};
 use super::sink::{RouteIdentity, SinkFactory};
 use super::worker::{self, LedShards};
+use crate::definition::{RouteDefinition as Defined, RouteOwner as Me, ROUTES_MAX};
 
 /// Routes run at a lower priority than device traffic.
 const NICE: i32 = 10;

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use actors::id::{NodeId, ShardId};
 use cluster::api::{FeedCursor, FeedGroup, FeedPartition, FeedQuery, FeedStart};
-use node_base::route::{RouteOffsetMetadata, RouteOwner as Me};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{interval, timeout, Instant, MissedTickBehavior};
@@ -19,6 +18,7 @@ use tracing::{debug, warn};
 use super::dead_letters;
 use super::forwarder::forward;
 use super::route::{ActiveRoute, RouteOffset};
+use crate::definition::{RouteOffsetMetadata, RouteOwner as Me};
 
 /// Shards that this node leads.
 pub type LedShards = Rc<BTreeSet<ShardId>>;

@@ -19,14 +19,17 @@ pub fn is_reserved(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use actors::id::TenantId;
-
     use super::*;
 
     #[test]
     fn only_internal_names_are_reserved() {
-        assert!(is_reserved(&crate::route::group(TenantId::DEFAULT, "all").name));
-        for name in ["mqtt/lake", "$share/g/devices/#", "eventhub/$Default", FEEDBACK] {
+        for name in [
+            "route/all",
+            "mqtt/lake",
+            "$share/g/devices/#",
+            "eventhub/$Default",
+            FEEDBACK,
+        ] {
             assert!(is_reserved(name), "{name}");
         }
         for name in ["billing", "route", "routes/all", "team/route/all", "mqtt-bridge"] {

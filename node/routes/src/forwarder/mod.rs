@@ -9,7 +9,7 @@ use std::time::Duration;
 use actors::id::{DeviceId, ShardId};
 use actors::ports::CallError;
 use cluster::api::{FeedPage, FeedQuery, FeedStart, FEED_GAP_MIN};
-use node_base::route::truncate_error;
+use isolation::BatchRejection;
 use node_kafka::records::RecordOrigin;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -20,7 +20,7 @@ use super::limiter::RouteSendPermit;
 use super::rejection::RecordRejections;
 use super::route::ActiveRoute;
 use super::sink::SinkError;
-use isolation::BatchRejection;
+use crate::definition::truncate_error;
 
 /// Long-poll timeout for new records.
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -15,7 +15,6 @@ use metrics::Gauge;
 use node_base::backend::{Backend, CatalogReader, DeviceApi};
 use node_base::destinations::Destination;
 use node_base::observe::metrics::names;
-use node_base::route::truncate_error;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -26,6 +25,7 @@ use super::mail_retries::MailRetries;
 use super::rejections::NotificationRejections;
 use super::sender::NotificationTransport;
 use crate::backoff::DestinationBackoff;
+use crate::definition::truncate_error;
 use crate::sink::{unavailable_error, SinkError};
 
 /// Concurrent requests to one destination.

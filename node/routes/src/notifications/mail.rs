@@ -10,12 +10,12 @@ use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, CertificateStore, Tls, TlsParameters};
 use lettre::{Address, AsyncSmtpTransport, AsyncTransport as _, Message, Tokio1Executor};
 use node_base::destinations::{is_loopback_host, Destination, DestinationTarget};
-use node_base::email_template::AlarmEmail;
 use node_base::https;
-use node_base::route::truncate_error;
 use rustls::RootCertStore;
 use tokio::time::{sleep, timeout};
 
+use crate::definition::truncate_error;
+use crate::email_template::AlarmEmail;
 use crate::sink::{unavailable_error, SinkError, RESPONSE_TIMEOUT};
 
 /// Delays before each retry for a recipient that the server deferred while it accepted others.

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use actors::id::DeviceKey;
 use actors::rules::NotificationOutcome;
 use node_base::backend::DeviceApi;
-use node_base::route::truncate_error;
 use tokio::sync::Semaphore;
 use tracing::warn;
 
 use super::delivery::{settle, DueNotification, DEADLINE};
 use super::mail::{describe, Mailer, PartialDelivery};
+use crate::definition::truncate_error;
 
 /// Limits the mails that this node retries.
 static RETRY_SLOTS: Semaphore = Semaphore::const_new(128);

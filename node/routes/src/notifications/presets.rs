@@ -3,11 +3,11 @@
 use actors::audit::digest;
 use actors::rules::{AlarmTransition, Severity};
 use actors::time::Timestamp;
-use node_base::email_template::AlarmEmail;
 use node_base::rfc3339;
 use serde_json::{json, Value};
 
 use super::delivery::DueNotification;
+use crate::email_template::AlarmEmail;
 
 /// Slack recommends at most 4,000 characters, and Teams accepts 28 KB including the card's markup.
 const CHAT_TEXT_BYTES_MAX: usize = 3_000;

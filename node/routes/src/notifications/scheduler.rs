@@ -15,7 +15,6 @@ use cluster::requests::alarms::ListNotifications;
 use node_base::backend::Backend;
 use node_base::clock::{now, steps};
 use node_base::destinations::{Destination, Destinations, WebhookFormat};
-use node_base::email_template::covers_several_alarms;
 use tokio::sync::watch;
 use tokio::time::{sleep_until, Instant};
 use tokio_util::sync::CancellationToken;
@@ -25,6 +24,7 @@ use super::delivery::{settle, tenant_name, DueNotification, NotificationBatch, N
 use super::history::{ResolvedAction, RuleHistory};
 use super::jobs::{ImageLinkFactory, RuleJobCreator};
 use super::methods::RuleMethodCaller;
+use crate::email_template::covers_several_alarms;
 
 /// Poll interval while any rule has a notification action.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -13,9 +13,8 @@ use futures::{stream, StreamExt as _};
 use node_base::backend::{Backend, DeviceApi};
 use node_base::clock::now;
 use node_base::destinations::{Destination, DestinationTarget, WebhookFormat};
-use node_base::email_template::{AlarmEmail, AlarmTemplateContext, AlarmTemplateData, LISTED_ALARMS_MAX};
+use node_base::rfc3339;
 use node_base::view::alarm::AlarmNotification;
-use node_base::{json_template, rfc3339};
 use node_kafka::records::RecordOrigin;
 use node_live::record::to_json;
 use serde_json::{json, Value};
@@ -24,6 +23,8 @@ use super::delivery::{tenant_name, DueNotification, NotificationBatch, CONCURREN
 use super::mail::{Mailer, PartialDelivery};
 use super::presets;
 use crate::batch::{RouteBatch, RouteRecord};
+use crate::email_template::{AlarmEmail, AlarmTemplateContext, AlarmTemplateData, LISTED_ALARMS_MAX};
+use crate::json_template;
 use crate::sink::{unavailable_error, RouteIdentity, Sink, SinkError, SinkFactory, Webhook};
 
 /// Maximum alarms listed in one request.

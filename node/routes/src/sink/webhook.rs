@@ -9,8 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use hmac::{Hmac, Mac as _};
 use node_base::destinations::{signing_key, Destination, WebhookFormat};
-use node_base::route::truncate_error;
-use node_base::{clock, https, json_template};
+use node_base::{clock, https};
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Response, StatusCode, Url};
@@ -20,6 +19,8 @@ use tokio::time::timeout;
 
 use super::{unavailable_error, RouteIdentity, SinkError, RESPONSE_TIMEOUT};
 use crate::batch::RouteBatch;
+use crate::definition::truncate_error;
+use crate::json_template;
 
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 /// Many servers close connections after five idle seconds, which could race with the next request.

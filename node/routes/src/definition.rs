@@ -261,4 +261,10 @@ mod tests {
         assert!(oversized.text().len() <= CURSOR_METADATA_BYTES_MAX);
         assert_eq!(RouteOffsetMetadata::read(&oversized.text()).told.sent, 7);
     }
+
+    #[test]
+    fn route_groups_are_reserved() {
+        let name = group(TenantId::DEFAULT, "all").name;
+        assert!(node_base::access::internal_group::is_reserved(&name));
+    }
 }

@@ -9,10 +9,10 @@ use actors::id::DeviceId;
 use actors::rules::PendingNotification;
 use minijinja::value::Serde;
 use minijinja::{Environment, UndefinedBehavior};
+use node_base::rfc3339;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::rfc3339;
 use crate::template_check::{self, reason, Captures};
 
 /// The members of [`AlarmTemplateContext`].
