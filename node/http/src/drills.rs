@@ -1,15 +1,17 @@
 //! Drill endpoints: list the built-in drills, and start, monitor and stop runs. See `docs/chaos.md`.
 
+mod runner;
+
 use actix_web::{web, HttpResponse};
 use node_base::access::permission::Permission;
-use node_base::drills::{
-    builtin_drills, DrillRequest, DrillRun, DrillRunStore, DrillStartError, DrillTarget, RunDetail, RunState,
-    ShippedDrill,
-};
+use node_base::view::drill::ShippedDrill;
 use serde::Serialize;
 use serde_json::{json, Value};
 use utoipa::ToSchema;
 
+use self::runner::{
+    builtin_drills, DrillRequest, DrillRun, DrillRunStore, DrillStartError, DrillTarget, RunDetail, RunState,
+};
 use super::auth;
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;

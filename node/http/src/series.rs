@@ -1,5 +1,6 @@
 //! Serves telemetry as aggregated time series, for charts and ad hoc queries.
 
+mod aggregator;
 mod builder;
 
 use std::time::Duration;
@@ -14,10 +15,10 @@ use cluster::api::TelemetryQuery;
 use futures::stream::{StreamExt as _, TryStreamExt as _};
 use node_base::clock::now;
 use node_base::rfc3339;
-use node_base::series::{BucketPlan, GapFill, Point, POINTS_MAX};
 use serde::Serialize;
 use utoipa::{IntoParams, ToSchema};
 
+use self::aggregator::{BucketPlan, GapFill, Point, POINTS_MAX};
 use self::builder::SeriesBuilder;
 use super::context::HttpRequestContext;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};

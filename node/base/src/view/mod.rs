@@ -2,6 +2,7 @@
 
 pub mod alarm;
 pub mod audit;
+pub mod drill;
 pub mod telemetry;
 
 /// Header that selects the tenant for a cluster-wide token.

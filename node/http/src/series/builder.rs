@@ -6,9 +6,9 @@ use actors::event_time::TimeError;
 use actors::expr::{self, lookup};
 use actors::time::Timestamp;
 use cluster::api::TelemetryRow;
-use node_base::series::SeriesAggregator;
 use serde_json::Value;
 
+use super::aggregator::SeriesAggregator;
 use super::{SeriesPoint, SeriesQuery, SeriesView};
 
 /// Number of messages sampled for the field names that a hint suggests.

@@ -24,16 +24,6 @@ const RETAINED_RUNS_MAX: usize = 10;
 /// With fewer nodes, a single fault loses quorum.
 const NODES_MIN: usize = 3;
 
-/// A built-in drill.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct ShippedDrill {
-    pub name: String,
-    pub title: String,
-    pub teaches: String,
-    /// Whether the drill is safe for a permanent cluster: it changes no files, certificates or members.
-    pub anywhere: bool,
-}
-
 /// The cluster that a drill injects faults into.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]

@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
+use node_base::clock::now;
+use node_base::view::drill::ShippedDrill;
+use node_base::{program, rfc3339};
 use serde::Deserialize;
 
 use super::folder::{DrillRun, RunDirectory, RunMetadata};
-use super::{DrillRequest, ShippedDrill};
-use crate::clock::now;
-use crate::{program, rfc3339};
+use super::DrillRequest;
 
 /// A drill normally finishes within minutes. It is stopped after this timeout.
 const RUN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
