@@ -122,7 +122,7 @@ fn edited_config_is_kept_and_lost_secret_is_an_error() {
     fs::create_dir(directory.file.nodes[0].data_dir()).expect("the node was started once");
     fs::remove_file(directory.path.join("secret")).expect("removed");
     let error = directory.write_node_files().expect_err("refused");
-    assert!(error.to_string().contains("secret is gone"), "{error}");
+    assert!(error.to_string().contains("secret is missing"), "{error}");
 }
 
 #[test]
@@ -142,8 +142,8 @@ fn concurrent_commands_on_one_directory_are_rejected() {
     let path = dir.path().join("c");
     create_cluster(&path, 1);
     let _lock = ClusterDirectory::lock(&path).expect("free");
-    holdfast_with(&["cluster", "up", "--dir", text(&path)]).assert_exit(69, &["is being worked on"]);
-    holdfast_with(&["cluster", "down", "--dir", text(&path)]).assert_exit(69, &["is being worked on"]);
+    holdfast_with(&["cluster", "up", "--dir", text(&path)]).assert_exit(69, &["is locked"]);
+    holdfast_with(&["cluster", "down", "--dir", text(&path)]).assert_exit(69, &["is locked"]);
 }
 
 #[test]

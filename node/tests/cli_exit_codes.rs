@@ -186,10 +186,11 @@ fn unrelated_directory_is_rejected() {
     let dir = tempfile::tempdir().expect("temp dir");
     fs::write(dir.path().join("thesis.txt"), "years of work").expect("written");
     let result = holdfast_with(&["cluster", "up", "--dir", text(dir.path())]);
-    result.assert_exit(65, &["no cluster directory", "thesis.txt", "--dir"]);
+    result.assert_exit(65, &["is not a cluster directory", "thesis.txt", "--dir"]);
     fs::write(dir.path().join("cluster.json"), "{").expect("written");
     for command in ["up", "down", "status"] {
-        holdfast_with(&["cluster", command, "--dir", text(dir.path())]).assert_exit(65, &["describes no cluster"]);
+        holdfast_with(&["cluster", command, "--dir", text(dir.path())])
+            .assert_exit(65, &["is not a valid cluster file"]);
     }
     assert_eq!(
         fs::read_dir(dir.path()).expect("listed").count(),
@@ -239,7 +240,7 @@ fn dir_option_overrides_url_variable() {
         let both = [&typed[..], &["--url", url]].concat();
         with_address(&both).assert_exit(64, &["--dir and --url"]);
     }
-    with_address(&["device", "get", "a"]).assert_exit(69, &["no node answers", url]);
+    with_address(&["device", "get", "a"]).assert_exit(69, &["no node is reachable", url]);
     with_address(&["log", "level", "--node", "2"]).assert_exit(64, &["--node", url, "--dir"]);
     holdfast_with(&["device", "get", "a", "--url", url]).assert_exit(64, &["no token was provided", "--token"]);
     holdfast_with(&["cluster", "repair", "2", "--no-wait"]).assert_exit(64, &["--no-wait needs --url"]);
@@ -253,9 +254,9 @@ fn status_prefers_dir_variable_over_url_variable() {
     let mut status = holdfast();
     status.args(["cluster", "status"]);
     status.env("HOLDFAST_URL", url).env("HOLDFAST_TOKEN", "t");
-    run(&mut status).assert_exit(69, &["no node answers", url]);
+    run(&mut status).assert_exit(69, &["no node is reachable", url]);
     run(status.env("HOLDFAST_DIR", &missing)).assert_exit(69, &["there is no cluster", text(&missing)]);
-    run(status.args(["--url", url])).assert_exit(69, &["no node answers", url]);
+    run(status.args(["--url", url])).assert_exit(69, &["no node is reachable", url]);
 }
 
 #[test]
@@ -264,7 +265,7 @@ fn connection_refused_is_unavailable() {
     drop(listeners);
     let url = format!("http://127.0.0.1:{base}");
     let result = holdfast_with(&["device", "get", "a", "--url", &url, "--token", "t"]);
-    result.assert_exit(69, &["no node answers", "Connection refused"]);
+    result.assert_exit(69, &["no node is reachable", "Connection refused"]);
     holdfast_with(&["device", "get", "a", "--url", "nonsense", "--token", "t"])
         .assert_exit(64, &["is not a valid URL"]);
 }

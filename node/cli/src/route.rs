@@ -145,7 +145,7 @@ mod tests {
     fn row_shows_route_progress() {
         let route = json!({
             "name": "hot", "feed": "telemetry", "to": "pager", "behind": null, "sent": 3, "missed": 0, "refused": 0,
-            "dead_letters": 2, "last_success_at": null, "last_error": "it answers 500",
+            "dead_letters": 2, "last_success_at": null, "last_error": "the server returned 500",
         });
         assert_eq!(
             row(&route),
@@ -159,7 +159,7 @@ mod tests {
                 "0",
                 "2",
                 "",
-                "it answers 500"
+                "the server returned 500"
             ]
         );
     }

@@ -141,14 +141,14 @@ async fn unknown_outcome_is_distinct_from_failure() {
     let unknown = device(addr, &["create", "d"]).await.expect_err("no response");
     assert_eq!(unknown.exit, Exit::Unavailable);
     assert!(
-        unknown.message.contains("is unknown") && unknown.advice.contains("read it back"),
+        unknown.message.contains("is unknown") && unknown.advice.contains("check the current state before retrying"),
         "{unknown}"
     );
     let what = "queue".to_owned();
     fake.inject_fault(InjectedCallFault::Error(actors::ports::CallError::Overloaded { what }));
     let refused = device(addr, &["create", "d"]).await.expect_err("refused");
     assert_eq!(refused.exit, Exit::Unavailable);
-    assert!(refused.advice.contains("nothing was done"), "{refused}");
+    assert!(refused.advice.contains("nothing was changed"), "{refused}");
 }
 
 #[actix_rt::test]

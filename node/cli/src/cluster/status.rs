@@ -263,13 +263,13 @@ mod tests {
         responses.push(None);
         let found = issues_of(&directory, &nodes, responses);
         for expected in [
-            (true, "node 1 does not run", "holdfast cluster start 1 --dir /x"),
+            (true, "node 1 is not running", "holdfast cluster start 1 --dir /x"),
             (true, "1 of 2 shards have no leader", "majority"),
             (false, "node 2 is draining", "holdfast cluster undrain 2"),
             (
                 false,
                 "shard 1 on node 3 is 20000 entries behind",
-                "catches up by itself",
+                "catches up automatically",
             ),
         ] {
             let (serious, what, advice) = expected;
@@ -290,7 +290,7 @@ mod tests {
         let warning = found
             .iter()
             .find(|issue| issue.what.contains("one replica"))
-            .expect("told");
+            .expect("a warning");
         assert!(
             !warning.serious && warning.advice.contains("cluster add"),
             "{warning:?}"

@@ -335,7 +335,7 @@ mod tests {
         assert_eq!((listed, shards[0].leader), (vec![(1, "stopped"), (2, "up")], Some(2)));
         let found = survey.health_issues(&rows, &shards);
         let serious: Vec<&str> = found.iter().filter(|w| w.serious).map(|w| w.what.as_str()).collect();
-        assert_eq!(serious, ["node 1 does not run"]);
+        assert_eq!(serious, ["node 1 is not running"]);
         assert!(survey.url_args.starts_with("--url http://127.0.0.1:20011 "));
     }
 }

@@ -176,7 +176,7 @@ mod tests {
             );
         }
         let missing = read(Path::new("/nowhere/ids.txt")).expect_err("there is no file");
-        assert!(missing.cause.contains("not there"), "{missing}");
+        assert!(missing.cause.contains("does not exist"), "{missing}");
     }
 
     #[test]

@@ -377,7 +377,7 @@ mod tests {
             ("SELECT * FROM devices WHERE", "found the end"),
             (
                 "SELECT * FROM devices WHERE status = 'on'",
-                "position 38 of the query: status is 'enabled'",
+                "position 38 of the query: status must be 'enabled'",
             ),
             ("SELECT * FROM devices WHERE lastActivityTime > 'x'", "lastActivityTime"),
             ("SELECT * FROM devices ORDER BY deviceId", "ORDER BY"),

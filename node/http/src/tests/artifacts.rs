@@ -183,7 +183,7 @@ async fn tampered_or_expired_link_is_rejected() {
         expired["detail"]
             .as_str()
             .unwrap()
-            .contains("ended at 1970-01-01T00:00:01"),
+            .contains("expired at 1970-01-01T00:00:01"),
         "{expired}"
     );
     let later = good.replace("?until=1", "?until=2");

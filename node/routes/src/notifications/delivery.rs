@@ -378,13 +378,13 @@ mod tests {
     #[test]
     fn the_label_is_the_status_of_the_response() {
         for (reason, code) in [
-            ("it answers 401 Unauthorized: error 500", "401"),
+            ("the server returned 401 Unauthorized: error 500", "401"),
             (
                 "the mail server rejected it: permanent error (535): 5.7.8 bad credentials",
                 "535",
             ),
-            ("it cannot be reached: Connection refused (os error 111)", "none"),
-            ("broker:443 cannot be reached", "none"),
+            ("failed to connect: Connection refused (os error 111)", "none"),
+            ("failed to connect to broker:443", "none"),
         ] {
             assert_eq!(status_code(reason), code);
         }
