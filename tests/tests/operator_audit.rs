@@ -384,13 +384,13 @@ fn check_tamper_detection(fixture: &AuditLogFixture) {
     let (file, heads) = (file.to_str().unwrap(), heads.to_str().unwrap());
     eventually("all replicas agree", DEADLINE, || {
         let result = fixture.audit(&["verify", "--save-heads", heads]);
-        let intact = result.code == Some(0) && result.text.contains("replicas of nodes 1, 2, 3 say the same");
+        let intact = result.code == Some(0) && result.text.contains("replicas on nodes 1, 2, 3 match");
         intact.then_some(()).ok_or(result.text)
     });
     fixture.audit(&["export", file]).expect(0, &["records"]);
     fixture.audit(&["export", file]).expect(74, &["audit.jsonl"]);
     let offline = |path: &str| fixture.holdfast(&["audit", "verify", "--file", path, "--heads", heads]);
-    offline(file).expect(0, &["as they were written"]);
+    offline(file).expect(0, &["chains are intact"]);
 
     let lines: Vec<String> = std::fs::read_to_string(file)
         .unwrap()
@@ -415,7 +415,7 @@ fn check_tamper_detection(fixture: &AuditLogFixture) {
     swapped.swap(at, at + 1);
     offline(&write_export(fixture, "moved", &swapped)).expect(1, &[&name(&lines[at]), "was moved"]);
     let cut = &lines[..lines.len() - 1];
-    offline(&write_export(fixture, "cut", cut)).expect(1, &["is the last one there"]);
+    offline(&write_export(fixture, "cut", cut)).expect(1, &["is the last available record"]);
 
     // Remove whole chains and adjust the header line to match.
     let mut header: Value = serde_json::from_str(&lines[0]).unwrap();
@@ -429,8 +429,8 @@ fn check_tamper_detection(fixture: &AuditLogFixture) {
     let one = write_export(fixture, "one", &one);
     fixture
         .holdfast(&["audit", "verify", "--file", &one])
-        .expect(0, &["nothing was remembered"]);
-    offline(&one).expect(1, &["is gone"]);
+        .expect(0, &["no saved heads were given"]);
+    offline(&one).expect(1, &["is missing"]);
     let garbage = write_export(fixture, "garbage", &["{}".to_owned()]);
     offline(&garbage).expect(65, &["garbage.jsonl:1"]);
 }

@@ -123,7 +123,7 @@ fn acknowledged_writes_are_restorable_and_corruption_is_reported() {
     let verification = holdfast(&["backup", "verify", "--depot", location], &[]);
     assert_eq!(verification.code, 0, "{}{}", verification.out, verification.err);
     assert!(
-        verification.out.contains("keep it elsewhere") && !verification.out.contains("PROBLEM"),
+        verification.out.contains("not included in the backup") && !verification.out.contains("PROBLEM"),
         "{}",
         verification.out
     );
@@ -141,7 +141,7 @@ fn acknowledged_writes_are_restorable_and_corruption_is_reported() {
     let name = corrupted.strip_prefix(backup_dir.path()).unwrap().to_str().unwrap();
     assert_eq!(found.code, 1, "{}{}", found.out, found.err);
     assert!(
-        found.out.contains(&format!("PROBLEM {name} is damaged")),
+        found.out.contains(&format!("PROBLEM {name} is corrupt")),
         "{}",
         found.out
     );
@@ -178,7 +178,7 @@ fn erasure_is_recorded_in_the_backup_before_the_response() {
     http.get("/api/v1/devices/lamp-1").expect(200);
     assert_eq!(http.get("/api/v1/backups").expect(200).json()["depot"], Value::Null);
     let (_, status) = without.run(&["status"]);
-    assert!(status.contains("backup: none is made"), "{status}");
+    assert!(status.contains("backup: not configured"), "{status}");
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn backup_catches_up_after_a_store_outage() {
     };
     let refused = holdfast(&verify, &key("another-one"));
     assert!(
-        refused.code == 65 && refused.err.contains("refuses the credentials") && !refused.err.contains("another-one"),
+        refused.code == 65 && refused.err.contains("rejected the credentials") && !refused.err.contains("another-one"),
         "{}: {}",
         refused.code,
         refused.err
@@ -259,7 +259,7 @@ fn cli_backs_up_a_cluster_without_a_backup_store() {
         http.send("PUT", &path, &[], "").expect(201);
     }
     let none = holdfast(&["backup", "create", "--dir", dir], &[]);
-    assert!(none.code == 65 && none.err.contains("--to DEPOT"), "{}", none.err);
+    assert!(none.code == 65 && none.err.contains("--to LOCATION"), "{}", none.err);
     let created = holdfast(
         &["backup", "create", "--dir", dir, "--to", location, "--output", "json"],
         &[],

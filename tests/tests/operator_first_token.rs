@@ -41,7 +41,7 @@ fn wait_token_accepted(founders: &ProductionCluster, id: usize, token: &str) {
 fn assert_no_token_created(founders: &ProductionCluster, id: usize) {
     wait_ready(founders, id);
     let (_, log) = founders.output(id);
-    assert!(!log.contains("made the first operator token"), "{log}");
+    assert!(!log.contains("created the first operator token"), "{log}");
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn first_start_prints_a_token_once_and_stores_its_hash() {
     // The secret is not in the log, on disk, in the log API or in a support bundle.
     let (out, log) = founders.output(1);
     assert_eq!(out.matches(secret).count(), 1, "{out}");
-    assert!(log.contains("made the first operator token") && !log.contains(secret));
+    assert!(log.contains("created the first operator token") && !log.contains(secret));
     let log = http.get("/api/v1/node/log/lines").body;
     assert!(!String::from_utf8_lossy(&log).contains(secret));
     let bundle = founders.path().join("bundle.tar.gz");

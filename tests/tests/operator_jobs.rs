@@ -103,7 +103,7 @@ fn retry_runs_only_cancelled_executions() {
     eventually("the remaining executions are cancelled", || {
         (job(&http, &id)["counts"]["cancelled"] == 4).then_some(())
     });
-    assert!(stopped["why"].as_str().unwrap().contains("person"));
+    assert!(stopped["why"].as_str().unwrap().contains("stopped by an operator"));
     let again = http.send(
         "POST",
         &format!("{JOBS}/{id}/retry"),

@@ -295,7 +295,7 @@ fn drill_verifies_a_backup_and_cleans_up() {
     );
     eventually("the status reports the drill", || {
         let (_, status) = live.run(&["status"]);
-        status.contains("with success").then_some(())
+        status.contains("last successful drill").then_some(())
     });
 }
 

@@ -121,7 +121,7 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
     );
     send_sighup(&cluster, 1);
     eventually_true("the change is logged", PATIENCE, || {
-        cluster.log_contains(1, "configuration read again")
+        cluster.log_contains(1, "configuration reloaded")
     });
     assert!(cluster.log_contains(1, "this change needs a restart"));
     assert!(cluster.log_contains(1, "key=\"limits.packet_bytes_max\""));
@@ -247,13 +247,13 @@ fn log_filter_changes_immediately_and_expires() {
     eventually_true("the configured filter is back", PATIENCE, || {
         filter(json(&cluster, &["log", "level"])) == configured
     });
-    assert!(cluster.log_contains(1, "the configured log filter is in force again"));
+    assert!(cluster.log_contains(1, "restored the configured log filter"));
     let dir = cluster.dir().to_str().expect("text");
     let bad = holdfast(&["log", "level", "--filter", "x=y=z", "--dir", dir]);
     assert!(expect_exit(&bad, 65).contains("x=y=z"));
     assert_eq!(filter(json(&cluster, &["log", "level"])), configured);
     let lines = holdfast(&["log", "lines", "--dir", dir]);
-    assert!(expect_exit(&lines, 0).contains("in force again"));
+    assert!(expect_exit(&lines, 0).contains("restored the configured log filter"));
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn support_bundle_tolerates_a_down_node_and_has_no_secrets() {
         0,
     );
     assert!(
-        report.contains("not collected: everything that node 3 knows itself"),
+        report.contains("not collected: all API responses of node 3"),
         "{report}"
     );
     let files = unpack(&file, work_dir.path());

@@ -55,7 +55,7 @@ pub(crate) async fn run_once(store: &BlobStore, history: &BackupHistory, retenti
     match &result {
         Ok(0) => {}
         Ok(objects) => tracing::info!(objects, "deleted backups that are older than backup.retention"),
-        Err(error) => tracing::warn!(%error, "failed to delete expired backups; retrying in an hour"),
+        Err(error) => tracing::warn!(%error, "retention failed: expired backups were not deleted; retrying in an hour"),
     }
     let error = result.err().map(|error| error.to_string());
     if last_error(store, history).await.as_ref() != Ok(&error) {

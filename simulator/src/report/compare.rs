@@ -56,7 +56,7 @@ impl Significance {
     pub fn text(self) -> &'static str {
         match self {
             Self::StandsOut => "significant",
-            Self::WithinTheSpread => "not significant",
+            Self::WithinTheSpread => "not significant (within noise)",
             Self::Unknown => "",
         }
     }

@@ -197,7 +197,7 @@ impl BackupWriterShared {
             tracing::warn!(
                 error,
                 place = self.store.location(),
-                "backup store request failed; retrying"
+                "backup store request failed; the backup waits and retries"
             );
         }
         let since = before.map_or(now, |before| before.since);

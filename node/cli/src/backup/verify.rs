@@ -118,7 +118,10 @@ fn problems(checked: &BackupVerification, keyring: Option<&Keyring>) -> Vec<Stri
     let mut problems: Vec<String> = checked.damaged.iter().map(ToString::to_string).collect();
     problems.extend(checked.holes.iter().map(|hole| {
         let (first, last) = (hole.first, hole.last);
-        format!("shard {}: entries {first} to {last} are missing", hole.shard)
+        format!(
+            "shard {}: entries {first} to {last} are missing (found in no object)",
+            hole.shard
+        )
     }));
     let without = checked.without_base.iter();
     problems.extend(without.map(|shard| format!("shard {shard} has no intact full backup and cannot be restored")));

@@ -97,7 +97,7 @@ impl BackupStatusSummary {
             let newest = self.restorable.as_deref().unwrap_or("never");
             health_issues.push(HealthIssue {
                 serious: false,
-                what: format!("data written since {newest} is not backed up"),
+                what: format!("data written since {newest} is not in any backup"),
                 advice: match cause {
                     Some(cause) => format!("{cause}; the nodes retry automatically"),
                     None => "check the node logs, and that all nodes can reach the backup store".to_owned(),
@@ -153,13 +153,13 @@ mod tests {
         let stuck = r#"{"depot":"/b","trouble":{"since":"x","error":"the store is full"}}"#;
         for (text, count, part) in [
             (fresh, 0, ""),
-            (old.as_str(), 1, "since 2026-12-23T12:00:00.000Z is not backed up"),
+            (old.as_str(), 1, "since 2026-12-23T12:00:00.000Z is not in any backup"),
             (stuck, 1, "since never"),
             (
                 r#"{"depot":"/b","restorable":"noon","age_seconds":11.0,"trouble":{"since":"x","error":"down"},
                     "problems":[{"kind":"store","message":"down","advice":""}]}"#,
                 1,
-                "since noon is not backed up",
+                "since noon is not in any backup",
             ),
             (
                 r#"{"depot":"/b","problems":[{"kind":"stalled","message":"no node is writing","advice":""}]}"#,
