@@ -197,7 +197,7 @@ impl BackupWriterShared {
             tracing::warn!(
                 error,
                 place = self.store.location(),
-                "backup store request failed; the backup waits and retries"
+                "backup store request failed; retrying"
             );
         }
         let since = before.map_or(now, |before| before.since);

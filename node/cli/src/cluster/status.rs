@@ -133,7 +133,7 @@ fn print_table(
         output::line(&backup.line());
     }
     if issues.is_empty() {
-        return output::line("no health issues, nothing to worry about");
+        return output::line("no health issues");
     }
     for issue in issues {
         output::line(&format!(
