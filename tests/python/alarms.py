@@ -140,9 +140,7 @@ def jobs() -> None:
     for number, device in enumerate(devices):
         tag(device, site="o'north" if number < 5 else 7)
     work = {"do": {"message": {"body": "cool down"}}}
-    assert (
-        "leave out where" in rule("hot", {"raise": "true", "then": [{"job": {**work, "where": "true"}}]}, 400)["detail"]
-    )
+    assert "remove where" in rule("hot", {"raise": "true", "then": [{"job": {**work, "where": "true"}}]}, 400)["detail"]
     status, token = http("POST", "/api/v1/tokens", b'{"name": "twins", "role": "operator", "scopes": ["twins:write"]}')
     assert status == 201, token
     hot = {"raise": "body.t > 80", "then": [{"job": work, "wait": "1s"}]}

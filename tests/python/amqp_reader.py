@@ -138,7 +138,7 @@ def strangers() -> None:
         producer.send_batch([EventData("x")])
         raise AssertionError("another client was allowed to write telemetry")
     except EventHubError as error:
-        assert "nobody writes but devices" in str(error), error
+        assert "event hubs are read-only" in str(error), error
 
 
 def epochs() -> None:

@@ -415,7 +415,8 @@ def kafka() -> None:
 def sign_in() -> None:
     """Authenticates to a Kafka endpoint that requires a password: this cluster, which rejects all writes."""
     address = CLUSTER["nodes"][0]["kafka"]
-    for name, token, printed in [("known", CLUSTER["token"], "may not write"), ("unknown", "wrong", "not let")]:
+    cases = [("known", CLUSTER["token"], "may not write"), ("unknown", "wrong", "rejected user me")]
+    for name, token, printed in cases:
         (DIRECTORY / f"{name}.secret").write_text(token, encoding="utf-8")
         more = f'user = "me"\nsecret_file = "{DIRECTORY}/{name}.secret"'
         destination(name, f"kafka://{address}/telemetry", more)

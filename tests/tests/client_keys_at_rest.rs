@@ -315,7 +315,7 @@ fn config_check_validates_root_keys() {
         &format!("root_key = \"{}\"", root_key()),
     );
     fs::write(&file, inline).unwrap();
-    check("security.root_key: does not belong into this file");
+    check("security.root_key: must not be set in the configuration file");
     fs::write(&file, text).unwrap();
     fs::set_permissions(founders.path().join("root.key"), fs::Permissions::from_mode(0o600)).unwrap();
     let (code, output) = exit_and_output(&holdfast(&[

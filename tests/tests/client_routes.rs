@@ -91,11 +91,17 @@ fn invalid_routes_are_rejected_with_a_reason() {
     file.write_all(destinations.as_bytes()).unwrap();
     http.send("POST", "/api/v1/node/reload", &[], "").expect(200);
     for (route, expected) in [
-        (json!({"feed": "telemetry", "to": "theirs"}), "there are pager"),
-        (json!({"feed": "telemetry", "to": "nobody"}), "there are pager"),
+        (
+            json!({"feed": "telemetry", "to": "theirs"}),
+            "available destinations are pager",
+        ),
+        (
+            json!({"feed": "telemetry", "to": "nobody"}),
+            "available destinations are pager",
+        ),
         (
             json!({"feed": "events", "to": "pager"}),
-            "there are telemetry and changes",
+            "the feeds are telemetry and changes",
         ),
         (
             json!({"feed": "telemetry", "to": "pager", "where": "body.t >"}),

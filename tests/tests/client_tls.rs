@@ -132,7 +132,7 @@ fn cli_works_over_https() {
     let (code, printed) = exit_and_output(&holdfast(&[&device[..], &["--ca", &foreign_ca]].concat()));
     assert_eq!(code, 69, "{printed}");
     assert!(
-        printed.contains("--ca") && !printed.contains("nothing listens"),
+        printed.contains("--ca") && !printed.contains("nothing is listening"),
         "{printed}"
     );
 }
