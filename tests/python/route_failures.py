@@ -153,7 +153,7 @@ def scram() -> None:
 
 
 def kafka_limits() -> None:
-    """A topic-wide error skips nothing, requests shrink to the broker's limit, and an oversized record blocks no others."""
+    """A topic-wide error skips nothing; requests shrink to the broker's limit; a large record blocks no others."""
     broker = MockKafka()
     broker.errors = [87]
     destination("lake", f"kafka://127.0.0.1:{broker.port}/fleet")
