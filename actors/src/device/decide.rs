@@ -12,6 +12,7 @@ mod session;
 mod settings;
 mod telemetry;
 mod withdrawal;
+mod working_state;
 
 use super::{
     Command, DeviceRegistration, DeviceSession, DeviceState, Event, Fence, Policy, Refusal, RegistrationStatus,

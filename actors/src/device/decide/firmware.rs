@@ -1,7 +1,8 @@
 //! The server side of the firmware protocol (`docs/firmware-protocol.md`): writes the update request to
 //! `desired.firmware`, and advances a job execution from the reports in `reported.firmware`.
 
-use super::executions::{text, truncate_detail, WorkingState};
+use super::executions::{text, truncate_detail};
+use super::working_state::WorkingState;
 use crate::device::document::{parse_object, CanonicalJson, CanonicalObject};
 use crate::device::jobs::{ActiveJob, ExecutionReason, JobAction, JobExecution, JobId};
 use crate::device::{Command, DeviceState, Event, SectionWrite, TwinSection, WriteMode};

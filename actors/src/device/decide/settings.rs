@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::executions::WorkingState;
+use super::working_state::WorkingState;
 use super::DecisionContext;
 use crate::device::document::{parse_object, CanonicalJson, CanonicalObject};
 use crate::device::jobs::{value_at, JobId, ManagedPath, POSITIONS_END};

@@ -1,8 +1,9 @@
 //! Withdraws a job's request from a device: the firmware request, the queued message, or the patch of `desired`.
 //! `executions.rs` decides when to do so.
 
-use super::executions::{text, WorkingState};
+use super::executions::text;
 use super::settings::{insert, overlap};
+use super::working_state::WorkingState;
 use crate::device::document::{parse_object, CanonicalJson, CanonicalObject};
 use crate::device::jobs::{
     leaves, value_at, ExecutionReason, JobAction, JobExecution, JobId, PatchUndo, ReplacedValue,
