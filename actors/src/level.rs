@@ -58,7 +58,7 @@ impl Level {
     pub const JOB_CONTROL: Self = Self(2);
     /// The catalog records the last evaluated window of each group rule.
     pub const GROUP_WINDOWS: Self = Self(2);
-    /// The verdict on a group names the end of its window.
+    /// The evaluation result of a group includes the end of its window.
     pub const GROUP_EVENT_TIME: Self = Self(2);
     /// A restored cluster is paused until it is resumed, and its shards renumber in their logs.
     pub const RESTORE_PAUSE: Self = Self(2);

@@ -23,7 +23,7 @@ impl Expr {
     }
 
     /// As [`Self::selects_event`]; `None` if a wrong type or an arithmetic error leaves it undecided. A missing value
-    /// is an ordinary way not to be selected.
+    /// is not an error: the event is not selected.
     pub fn evaluate_event(&self, event: &Json) -> Option<bool> {
         let facts = EventFacts(event);
         self.truth(&facts).ok().flatten().or_else(|| {

@@ -1,8 +1,9 @@
 //! Fingerprints of a device: one per twin member, one per member and value, and several for its registration and
 //! session.
 //!
-//! [`Prefilter::may_match_fingerprints`](super::Clue::may_fit) tests them so that a query can skip most devices without
-//! reading them. Fingerprints can collide. They are held in memory only and may change between releases.
+//! [`Prefilter::may_match_fingerprints`](super::Prefilter::may_match_fingerprints) tests them so that a query can
+//! skip most devices without reading them.
+//! Fingerprints can collide. They are held in memory only and may change between releases.
 
 use std::borrow::Cow;
 use std::fmt;

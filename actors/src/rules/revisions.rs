@@ -14,7 +14,7 @@ use crate::time::Timestamp;
 const PREDECESSORS_MAX: usize = 16;
 
 impl Rule {
-    /// Marks it as the revision that replaced `previous` at `edited_at`.
+    /// Marks this rule as the revision that replaced `previous` at `edited_at`.
     #[must_use]
     pub fn replacing(mut self, previous: &Self, edited_at: Timestamp) -> Self {
         let includes_previous = |new: &Expr| previous.message_filter.as_ref().is_some_and(|old| old.implies(new));

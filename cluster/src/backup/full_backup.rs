@@ -37,7 +37,7 @@ pub struct FullBackup {
 
 impl FullBackup {
     /// # Errors
-    /// Same as [`super::Source::base`].
+    /// Same as [`super::BackupSource::full_backup`].
     pub(super) fn of(group: &GroupShared, level: Level) -> io::Result<Self> {
         let shard = group.shard;
         let (meta, view) = group.consistent_view()?;

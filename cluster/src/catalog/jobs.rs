@@ -451,7 +451,7 @@ impl JobTotals {
 pub struct JobTallies {
     /// One for each job, in the order of the request.
     pub tallies: Vec<JobTotals>,
-    /// The shards that did not answer, in ascending order. Their devices are in no count.
+    /// The shards that did not respond, in ascending order. Their devices are not counted.
     pub missing: Vec<ShardId>,
     pub shard_count: u16,
 }
@@ -465,7 +465,7 @@ impl JobTallies {
         }
     }
 
-    /// Adds a shard's answer. `None`: it gave none.
+    /// Adds a shard's counts. `None` if the shard did not respond.
     pub(crate) fn add(&mut self, shard: ShardId, answer: Option<Vec<JobTotals>>) {
         match answer {
             Some(counts) => self.tallies.iter_mut().zip(&counts).for_each(|(all, one)| all.add(one)),

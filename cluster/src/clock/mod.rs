@@ -1,7 +1,7 @@
 //! Cluster time: derived from the clocks of all nodes, and stable when they disagree.
 //!
 //! All timestamps and expirations use it, so one wrong clock causes no wrong timestamp or early expiry. [`estimator`]
-//! computes the time, [`persistence`] preserves it across restarts, and [`exchange`] shares readings between nodes
+//! computes the time, [`persisted`] preserves it across restarts, and [`reading`] shares readings between nodes
 //! (docs/adr/0044).
 
 mod estimator;

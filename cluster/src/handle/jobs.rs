@@ -20,7 +20,7 @@ impl Cluster {
         self.running.jobs.borrow().clone()
     }
 
-    /// The same, with every change.
+    /// Subscribes to changes of [`Self::jobs`].
     pub fn watch_jobs(&self) -> tokio::sync::watch::Receiver<Arc<JobRegistry>> {
         self.running.jobs.clone()
     }
@@ -91,8 +91,8 @@ impl Cluster {
         Ok(JobExecutionPage { executions, next })
     }
 
-    /// The place of the first share that does not belong to the lowest `count` of those waiting; `None`: there are no
-    /// more than that. The `missing` shards are left out.
+    /// The rollout position of the first waiting execution after the lowest `count`, or `None` if at most `count` are
+    /// waiting. The `missing` shards are excluded.
     ///
     /// # Errors
     /// As [`Self::job_totals`].

@@ -1,6 +1,6 @@
 //! Decides a job's next step while some shards are unavailable. Pure, and not durable.
 //!
-//! Waves are judged on the shards that answer. A missing shard contributes the failures that it reported last, and
+//! Waves are evaluated on the shards that answer. A missing shard contributes the failures that it reported last, and
 //! never a success.
 
 use std::collections::BTreeMap;
@@ -40,9 +40,9 @@ impl LastCounts {
 
 /// One job during an outage.
 pub struct PartialCounts<'a> {
-    /// Of the shards that answer.
+    /// The counts of the available shards.
     pub current: &'a JobTotals,
-    /// What the missing shards reported last.
+    /// The last counts that the missing shards reported.
     pub stale: ExecutionCounts,
     pub missing: &'a [ShardId],
     pub shard_count: u16,
@@ -67,7 +67,7 @@ impl PartialCounts<'_> {
         progress::exceeds_threshold(job, self.current) || progress::exceeds_threshold(job, &known)
     }
 
-    /// The counts that waves are judged on.
+    /// The counts that waves are evaluated on.
     pub fn evidence(&self) -> JobTotals {
         let mut negative = self.stale.clone();
         negative
@@ -90,7 +90,7 @@ impl PartialCounts<'_> {
         if evidence.counts.open() == 0 || progress::exceeds_threshold(job, &evidence) {
             return JobStep::Nothing;
         }
-        // The shards that answer may have too few devices to prove a wave.
+        // The shards that answer may have too few devices to validate a wave.
         let needs_proof = !job.waves.is_empty() && job.proven_since != Some(JobRecord::ADVANCED);
         match progress::wave_step(job, &evidence, now, level) {
             JobStep::Open(_) | JobStep::SetThresholdMet(Some(_))

@@ -15,7 +15,7 @@ pub const KIND_CALL: u8 = 32;
 pub const KIND_CALL_EXTENDED: u8 = 42;
 /// An [`AnyRequest`](crate::requests::protocol::AnyRequest). The response is an `RpcResult`.
 pub const KIND_REQUEST: u8 = 33;
-/// [`KIND_REQUEST`] from level 1 on: a [`RpcResponseExtension`](crate::requests::protocol::ToldMore) follows the
+/// [`KIND_REQUEST`] from level 1 on: a [`crate::requests::protocol::RpcResponseExtension`] follows the
 /// response.
 pub const KIND_REQUEST_EXTENDED: u8 = 43;
 /// A `Downlink`. One-way.

@@ -23,7 +23,7 @@ pub struct PendingWindow {
 }
 
 impl PendingWindow {
-    /// The groups that get a verdict. An empty window is evaluated only if it began at or after `complete_since`:
+    /// The groups to evaluate. An empty window is evaluated only if it began at or after `complete_since`:
     /// before that, an outage or an edit may be the reason why it is empty.
     pub fn conclusive_groups(
         &self,

@@ -152,7 +152,7 @@ pub(crate) fn parse_name(object: &str) -> Option<(Timestamp, u64)> {
     Some((parse_time(time)?, u64::from_str_radix(hash, 16).ok()?))
 }
 
-/// Writes an erasure record to the store immediately. A running node uses [`crate::keeper::BackupWriter::erase`]
+/// Writes an erasure record to the store immediately. A running node uses [`crate::writer::BackupWriter::erase`]
 /// instead.
 ///
 /// # Errors

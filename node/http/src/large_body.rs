@@ -61,7 +61,7 @@ async fn read(
     content_bytes: usize,
     origin: &'static str,
 ) -> Result<HttpRequestBody, HttpProblem> {
-    // Leaves room for quotes and indentation.
+    // Allows for quotes and indentation.
     let bytes = 2 * content_bytes;
     let limit = BodyLimit { bytes, origin };
     let normal = BodyLimit::configured(&context.app).bytes as u64;

@@ -138,7 +138,7 @@ impl ImageServer {
         self.deps.images.borrow().clone()
     }
 
-    /// Whether a kept job of the tenant installs the image, or did.
+    /// Whether a retained job of the tenant installs or installed the image.
     pub fn is_used_by_job(&self, tenant: TenantId, id: ImageId) -> bool {
         let (jobs, digits) = (self.deps.jobs.borrow().clone(), id.digits());
         let mut kept = jobs.for_tenant(tenant);

@@ -128,7 +128,7 @@ pub struct RouteDeliveryStats {
     /// The destination rejected them while it accepted others, and they were skipped.
     #[serde(skip_serializing_if = "is_zero")]
     pub refused: u64,
-    /// The route's condition could not be evaluated, so they were not sent.
+    /// Records that were not sent because the route's condition could not be evaluated.
     #[serde(skip_serializing_if = "is_zero")]
     pub unevaluated: u64,
     /// Time of the last successful delivery.

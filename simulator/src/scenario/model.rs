@@ -529,7 +529,7 @@ pub struct ScenarioJob {
     /// Target the devices of this fleet. Default: all devices of the run, unless `where` or `devices` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fleet: Option<String>,
-    /// Fleets on whose every device the job must be done; otherwise the audit fails.
+    /// Fleets in which every device must complete the job; otherwise the audit fails.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub must_finish: Vec<String>,
     #[serde(flatten)]

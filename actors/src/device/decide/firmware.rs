@@ -103,7 +103,7 @@ impl WorkingState<'_> {
     }
 
     /// Whether the device runs the job's version but is about to leave it, because it was already installing another
-    /// update when that order was withdrawn. The reported state may be stale, so this holds for `silence` at most.
+    /// update when its request was withdrawn. The reported state may be stale, so this lasts for `silence` at most.
     pub(super) fn may_change_version(&self, order: &ActiveJob, execution: &JobExecution) -> bool {
         let JobAction::Firmware { version, .. } = &order.action else {
             return false;

@@ -138,7 +138,7 @@ impl RuleEvaluator<'_> {
     /// When the watermark will reach `target`, by the server's clock; `None` if it already has.
     pub(super) fn watermark_due(&self, rule: &Rule, head: &RuleTimers, target: Timestamp) -> Option<Timestamp> {
         if is_group(&self.key.device) {
-            // The verdicts on windows that waited for a shard arrive one after another.
+            // Results for windows that were delayed by a shard arrive consecutively.
             let began = self.alarm(&rule.name).and_then(|alarm| alarm.steps.first());
             let catch_up = began.and_then(|step| self.pending_until(step.at, GROUP_VERDICT_GRACE_MS));
             return self
@@ -224,13 +224,13 @@ impl RuleEvaluator<'_> {
                 },
             );
         } else if verdict.clear && !is_window && rule.per.is_none() {
-            // The alarm began by another clock, before an edit of `time` or an upgrade.
+            // The alarm was raised on a different time base, before an edit of `time` or an upgrade.
             let head = self.head(rule);
             self.count_late(rule, head);
         }
     }
 
-    /// Applies the verdict on a group's window. Without `window_end`, that is the latest one.
+    /// Applies the evaluation result of a group's window. Without `window_end`, that is the latest one.
     pub fn apply_group_verdict(&mut self, rule: &Rule, verdict: &GroupVerdict, window_end: Option<Timestamp>) {
         let end = window_end.unwrap_or_else(|| GroupWindow::latest(rule, self.now).to);
         match rule.time {

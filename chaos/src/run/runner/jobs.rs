@@ -1,4 +1,4 @@
-//! Keeps the fleet running until the devices that must finish a job have a result. The audit judges those results.
+//! Keeps the fleet running until the devices that must finish a job have a result. The audit checks those results.
 
 use std::time::{Duration, Instant};
 

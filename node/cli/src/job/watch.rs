@@ -40,7 +40,7 @@ pub async fn watch(client: &ApiClient, id: &str, output: OutputMode) -> Result<u
     }
 }
 
-/// A stopped job still waits for devices that were at it. Partial counts allow no verdict.
+/// A stopped job is not finished while executions are in progress. Partial counts are inconclusive.
 fn is_finished(job: &Value) -> bool {
     match job["state"].as_str() {
         _ if job["partial"] == true => false,
