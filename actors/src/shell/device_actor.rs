@@ -18,7 +18,7 @@ use crate::device::{
 };
 use crate::id::DeviceKey;
 use crate::ports::{Downlink, EventJournal, ReplyTo, Submission, Ticket};
-use crate::rules::{self, RecentOutages, RuleEvalCache, RuleRequest, TenantRules as Watched};
+use crate::rules::{self, RecentOutages, RuleEvalCache, RuleRequest, TenantRules};
 use crate::time::{Clock, Timestamp};
 
 /// The signature of [`crate::device::decide`].
@@ -233,7 +233,7 @@ impl DeviceActor {
         if policy.rules.disabled.contains(&self.slot.key.tenant) && self.head.registration.is_some() {
             return;
         }
-        let tenant_rules = tenant_rules.map_or_else(|| Watched::none(), Arc::as_ref);
+        let tenant_rules = tenant_rules.map_or_else(|| TenantRules::none(), Arc::as_ref);
         let applied = (&events[..], is_forced);
         #[cfg(feature = "planted")]
         let applied = inject_alarm_bugs(&mut self.head, self.rule_cache.is_empty(), applied);

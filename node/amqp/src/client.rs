@@ -8,7 +8,7 @@ use actors::id::{DeviceId, TenantId};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use node_base::access::operation::Operation;
-use node_base::consumer_auth::{ConsumerConnectionPermit, ConsumerRejection, FeedPrincipal as Signed};
+use node_base::consumer_auth::{ConsumerConnectionPermit, ConsumerRejection, FeedPrincipal};
 use tokio::sync::mpsc;
 
 use super::access::TokenGrant;
@@ -87,7 +87,7 @@ pub enum AmqpCompletion {
         result: Result<(), Error>,
     },
     /// A token was checked against the latest catalog.
-    TokenChecked(Box<(TokenRequest, Result<Signed, ConsumerRejection>)>),
+    TokenChecked(Box<(TokenRequest, Result<FeedPrincipal, ConsumerRejection>)>),
     /// A response from `$cbs` or `$management`.
     Response {
         channel: u16,

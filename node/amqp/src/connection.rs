@@ -10,7 +10,7 @@ use cluster::quota::SlotPool;
 use futures::StreamExt as _;
 use node_base::audit::AuditBuffer;
 use node_base::backend::Backend;
-use node_base::consumer_auth::{ConsumerAuthenticator, ConsumerRejection, FeedPrincipal as Signed};
+use node_base::consumer_auth::{ConsumerAuthenticator, ConsumerRejection, FeedPrincipal};
 use node_base::pipe::PipeAcceptor;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
@@ -213,7 +213,7 @@ async fn write<S: AsyncWrite + Unpin>(stream: &mut S, output: &mut Vec<u8>) -> i
 enum AmqpHandshake {
     /// The client presents a token later, or has a certificate.
     Deferred,
-    Authenticated(Box<Signed>),
+    Authenticated(Box<FeedPrincipal>),
     Rejected,
     /// This node cannot check credentials at present.
     Unavailable,
@@ -311,7 +311,7 @@ async fn authenticate_plain(
     shared: &AmqpContext,
     plain: &[u8],
     host: Option<&str>,
-) -> Option<Result<Signed, ConsumerRejection>> {
+) -> Option<Result<FeedPrincipal, ConsumerRejection>> {
     let mut parts = plain.splitn(3, |byte| *byte == 0).skip(1);
     let mut text = || parts.next().and_then(|part| std::str::from_utf8(part).ok());
     let (user, password) = (text()?, text()?);

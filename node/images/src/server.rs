@@ -56,7 +56,7 @@ pub enum DownloadError {
     Revoked(JobId),
     #[error("the device's firmware order was withdrawn; discard the download and wait for a new order")]
     Withdrawn,
-    #[error("failed to read the device's firmware order; ask again in a moment")]
+    #[error("failed to read the device's firmware order; retry shortly")]
     OrderUnknown,
     #[error("there is no such image")]
     NotFound,
@@ -141,8 +141,8 @@ impl ImageServer {
     /// Whether a retained job of the tenant installs or installed the image.
     pub fn is_used_by_job(&self, tenant: TenantId, id: ImageId) -> bool {
         let (jobs, digits) = (self.deps.jobs.borrow().clone(), id.digits());
-        let mut kept = jobs.for_tenant(tenant);
-        kept.any(|(_, job)| job.plan.firmware_order_contains(&digits))
+        let mut retained = jobs.for_tenant(tenant);
+        retained.any(|(_, job)| job.plan.firmware_order_contains(&digits))
     }
 
     /// Hold the permit for the duration of an upload. `None`: the tenant has used its share of this node's concurrent

@@ -15,9 +15,7 @@ use node_base::access::operation::Operation;
 use node_base::audit::{AuditBuffer, AuditDetails};
 use node_base::backend::Backend;
 use node_base::clock::now;
-use node_base::consumer_auth::{
-    ConsumerAuthenticator, ConsumerConnectionPermit, ConsumerRejection, FeedPrincipal as Signed,
-};
+use node_base::consumer_auth::{ConsumerAuthenticator, ConsumerConnectionPermit, ConsumerRejection, FeedPrincipal};
 use node_base::observe::metrics::names;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
@@ -84,7 +82,7 @@ impl KafkaContext {
 /// An authenticated client.
 pub struct KafkaClient {
     pub shared: Rc<KafkaContext>,
-    pub reader: Signed,
+    pub reader: FeedPrincipal,
     pub tenant: TenantId,
     /// The listener on which the client connected.
     pub listener: &'static str,
@@ -179,7 +177,7 @@ async fn authenticate(
     shared: &KafkaContext,
     plain: &[u8],
     peer: SocketAddr,
-) -> Result<Result<(Signed, ConsumerConnectionPermit), String>, KafkaConnectionError> {
+) -> Result<Result<(FeedPrincipal, ConsumerConnectionPermit), String>, KafkaConnectionError> {
     let principal = shared
         .authenticator
         .authenticate(|authenticator| authenticator.sign_in_plain(plain))
@@ -206,7 +204,7 @@ async fn sasl_exchange<S: AsyncRead + AsyncWrite + Unpin>(
     shared: &KafkaContext,
     stream: &mut S,
     peer: SocketAddr,
-) -> Result<Option<(Signed, ConsumerConnectionPermit)>, KafkaConnectionError> {
+) -> Result<Option<(FeedPrincipal, ConsumerConnectionPermit)>, KafkaConnectionError> {
     let (mut failures, mut is_bare) = (0, false);
     while let Some(frame) = read(stream, AUTH_REQUEST_BYTES_MAX).await? {
         // As early as possible: some clients report a disconnection during SASL as an authentication failure.

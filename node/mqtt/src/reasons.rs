@@ -7,9 +7,7 @@ use actors::device::{CloseCause, Refusal};
 use actors::ports::CallError;
 use rmqtt_codec::error::DecodeError;
 use rmqtt_codec::v3::ConnectAckReason as Connack3;
-use rmqtt_codec::v5::{
-    ConnectAckReason as Connack5, DisconnectReasonCode as Bye, PublishAckReason, SubscribeAckReason,
-};
+use rmqtt_codec::v5::{ConnectAckReason as Connack5, DisconnectReasonCode, PublishAckReason, SubscribeAckReason};
 
 /// A client's violation of the protocol or of a limit. Each one closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,18 +27,18 @@ pub enum ProtocolViolation {
 }
 
 impl ProtocolViolation {
-    pub fn code(self) -> Bye {
+    pub fn code(self) -> DisconnectReasonCode {
         match self {
-            ProtocolViolation::Malformed => Bye::MalformedPacket,
+            ProtocolViolation::Malformed => DisconnectReasonCode::MalformedPacket,
             ProtocolViolation::Protocol | ProtocolViolation::SecondConnect | ProtocolViolation::UnexpectedPacket => {
-                Bye::ProtocolError
+                DisconnectReasonCode::ProtocolError
             }
-            ProtocolViolation::PacketTooLarge => Bye::PacketTooLarge,
-            ProtocolViolation::TopicName => Bye::TopicNameInvalid,
-            ProtocolViolation::TopicAlias => Bye::TopicAliasInvalid,
-            ProtocolViolation::Qos2 => Bye::QosNotSupported,
+            ProtocolViolation::PacketTooLarge => DisconnectReasonCode::PacketTooLarge,
+            ProtocolViolation::TopicName => DisconnectReasonCode::TopicNameInvalid,
+            ProtocolViolation::TopicAlias => DisconnectReasonCode::TopicAliasInvalid,
+            ProtocolViolation::Qos2 => DisconnectReasonCode::QosNotSupported,
             // There is no code for "too many properties", so use 0x83. Metrics record the exact reason.
-            ProtocolViolation::TooManyProperties => Bye::ImplementationSpecificError,
+            ProtocolViolation::TooManyProperties => DisconnectReasonCode::ImplementationSpecificError,
         }
     }
 
@@ -106,21 +104,21 @@ pub enum DisconnectCause {
 
 impl DisconnectCause {
     /// Returns the DISCONNECT reason for an MQTT 5 client, or `None` if the client disconnected or the socket was lost.
-    pub fn code(&self) -> Option<Bye> {
+    pub fn code(&self) -> Option<DisconnectReasonCode> {
         Some(match self {
             DisconnectCause::Goodbye { .. } | DisconnectCause::Lost => return None,
             DisconnectCause::ProtocolViolation(violation) => violation.code(),
-            DisconnectCause::Broken(_) => Bye::ImplementationSpecificError,
-            DisconnectCause::KeepAlive => Bye::KeepAliveTimeout,
-            DisconnectCause::SlowReader | DisconnectCause::BuffersFull => Bye::QuotaExceeded,
-            DisconnectCause::TakenOver => Bye::SessionTakenOver,
-            DisconnectCause::NotAuthorised => Bye::NotAuthorized,
-            DisconnectCause::Missed => Bye::AdministrativeAction,
-            DisconnectCause::Unavailable => Bye::ServerBusy,
-            DisconnectCause::Draining => Bye::UseAnotherServer,
-            DisconnectCause::ShuttingDown => Bye::ServerShuttingDown,
-            DisconnectCause::Unanswered { overloaded: true } => Bye::QuotaExceeded,
-            DisconnectCause::Unanswered { overloaded: false } => Bye::ServerBusy,
+            DisconnectCause::Broken(_) => DisconnectReasonCode::ImplementationSpecificError,
+            DisconnectCause::KeepAlive => DisconnectReasonCode::KeepAliveTimeout,
+            DisconnectCause::SlowReader | DisconnectCause::BuffersFull => DisconnectReasonCode::QuotaExceeded,
+            DisconnectCause::TakenOver => DisconnectReasonCode::SessionTakenOver,
+            DisconnectCause::NotAuthorised => DisconnectReasonCode::NotAuthorized,
+            DisconnectCause::Missed => DisconnectReasonCode::AdministrativeAction,
+            DisconnectCause::Unavailable => DisconnectReasonCode::ServerBusy,
+            DisconnectCause::Draining => DisconnectReasonCode::UseAnotherServer,
+            DisconnectCause::ShuttingDown => DisconnectReasonCode::ServerShuttingDown,
+            DisconnectCause::Unanswered { overloaded: true } => DisconnectReasonCode::QuotaExceeded,
+            DisconnectCause::Unanswered { overloaded: false } => DisconnectReasonCode::ServerBusy,
         })
     }
 

@@ -9,7 +9,7 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::v5;
-use rmqtt_codec::v5::DisconnectReasonCode as Bye;
+use rmqtt_codec::v5::DisconnectReasonCode;
 
 fn metrics() -> &'static PrometheusHandle {
     static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
@@ -186,135 +186,150 @@ fn violations_end_the_connection() {
         packet.properties = Some(v5::PublishProperties::default());
         encode(v5::Packet::Publish(packet))
     };
-    let rows: Vec<(&str, Vec<u8>, Bye, &str)> = vec![
+    let rows: Vec<(&str, Vec<u8>, DisconnectReasonCode, &str)> = vec![
         (
             "a second CONNECT",
             b"\x10\x11\0\x04MQTT\x05\x02\0\x3c\0\0\x04lamp".to_vec(),
-            Bye::ProtocolError,
+            DisconnectReasonCode::ProtocolError,
             "second_connect",
         ),
         (
             "CONNACK",
             b"\x20\x03\0\0\0".to_vec(),
-            Bye::ProtocolError,
+            DisconnectReasonCode::ProtocolError,
             "unexpected_packet",
         ),
         (
             "SUBACK",
             b"\x90\x04\0\x01\0\0".to_vec(),
-            Bye::ProtocolError,
+            DisconnectReasonCode::ProtocolError,
             "unexpected_packet",
         ),
-        ("PINGRESP", b"\xd0\0".to_vec(), Bye::ProtocolError, "unexpected_packet"),
-        ("AUTH", b"\xf0\0".to_vec(), Bye::ProtocolError, "unexpected_packet"),
+        (
+            "PINGRESP",
+            b"\xd0\0".to_vec(),
+            DisconnectReasonCode::ProtocolError,
+            "unexpected_packet",
+        ),
+        (
+            "AUTH",
+            b"\xf0\0".to_vec(),
+            DisconnectReasonCode::ProtocolError,
+            "unexpected_packet",
+        ),
         (
             "PUBREL",
             b"\x62\x02\0\x01".to_vec(),
-            Bye::ProtocolError,
+            DisconnectReasonCode::ProtocolError,
             "unexpected_packet",
         ),
-        ("packet type 0", b"\0\0".to_vec(), Bye::MalformedPacket, "malformed"),
+        (
+            "packet type 0",
+            b"\0\0".to_vec(),
+            DisconnectReasonCode::MalformedPacket,
+            "malformed",
+        ),
         (
             "SUBSCRIBE with wrong flags",
             b"\x80\x06\0\x01\0\0\x01a\0".to_vec(),
-            Bye::MalformedPacket,
+            DisconnectReasonCode::MalformedPacket,
             "malformed",
         ),
         (
             "SUBSCRIBE to nothing",
             b"\x82\x03\0\x01\0".to_vec(),
-            Bye::ProtocolError,
+            DisconnectReasonCode::ProtocolError,
             "protocol",
         ),
         (
             "UNSUBSCRIBE without id",
             b"\xa2\x06\0\0\0\0\x01a".to_vec(),
-            Bye::MalformedPacket,
+            DisconnectReasonCode::MalformedPacket,
             "malformed",
         ),
         (
             "packet id 0",
             b"\x32\x08\0\x03a/b\0\0\0".to_vec(),
-            Bye::MalformedPacket,
+            DisconnectReasonCode::MalformedPacket,
             "malformed",
         ),
         (
             "QoS 3",
             b"\x36\x08\0\x03a/b\0\x01\0".to_vec(),
-            Bye::MalformedPacket,
+            DisconnectReasonCode::MalformedPacket,
             "malformed",
         ),
-        ("QoS 2", qos2, Bye::QosNotSupported, "qos2"),
+        ("QoS 2", qos2, DisconnectReasonCode::QosNotSupported, "qos2"),
         (
             "an endless length",
             b"\x30\xff\xff\xff\xff".to_vec(),
-            Bye::MalformedPacket,
+            DisconnectReasonCode::MalformedPacket,
             "malformed",
         ),
         (
             "a packet too large",
             b"\x30\xff\xff\xff\x7f".to_vec(),
-            Bye::PacketTooLarge,
+            DisconnectReasonCode::PacketTooLarge,
             "packet_too_large",
         ),
         (
             "a topic that is not UTF-8",
             b"\x30\x05\0\x02\xc3\x28\0".to_vec(),
-            Bye::MalformedPacket,
+            DisconnectReasonCode::MalformedPacket,
             "malformed",
         ),
         (
             "U+0000 in a topic",
             b"\x30\x06\0\x03a\0b\0".to_vec(),
-            Bye::TopicNameInvalid,
+            DisconnectReasonCode::TopicNameInvalid,
             "topic_name",
         ),
         (
             "an empty topic",
             b"\x30\x03\0\0\0".to_vec(),
-            Bye::TopicNameInvalid,
+            DisconnectReasonCode::TopicNameInvalid,
             "topic_name",
         ),
         (
             "a wildcard",
             encode(publish5(1, "devices/lamp/+", "x")),
-            Bye::TopicNameInvalid,
+            DisconnectReasonCode::TopicNameInvalid,
             "topic_name",
         ),
         (
             "a topic alias beyond the maximum",
             encode(with(&|p, _| p.topic_alias = 17.try_into().ok())),
-            Bye::TopicAliasInvalid,
+            DisconnectReasonCode::TopicAliasInvalid,
             "topic_alias",
         ),
         (
             "topic alias 0",
             b"\x30\x07\0\x01a\x03\x23\0\0".to_vec(),
-            Bye::TopicAliasInvalid,
+            DisconnectReasonCode::TopicAliasInvalid,
             "topic_alias",
         ),
         (
             "an undefined topic alias",
             b"\x30\x06\0\0\x03\x23\0\x02".to_vec(),
-            Bye::ProtocolError,
+            DisconnectReasonCode::ProtocolError,
             "protocol",
         ),
         (
             "U+0000 in a property",
             encode(with(&|p, _| p.user_properties = vec![("a\0".into(), "b".into())])),
-            Bye::MalformedPacket,
+            DisconnectReasonCode::MalformedPacket,
             "malformed",
         ),
         (
             "a subscription id in a publish",
             encode(with(&|p, _| p.subscription_ids = vec![1.try_into().unwrap()])),
-            Bye::ProtocolError,
+            DisconnectReasonCode::ProtocolError,
             "protocol",
         ),
         (
             "a session expiry in DISCONNECT after none in CONNECT",
             b"\xe0\x07\0\x05\x11\0\0\0\x09".to_vec(),
-            Bye::ProtocolError,
+            DisconnectReasonCode::ProtocolError,
             "protocol",
         ),
     ];
@@ -713,7 +728,7 @@ fn slow_reader_is_closed() {
 fn silent_client_is_closed() {
     with_gateway(MqttLimits::default(), |bench| async move {
         let (mut lamp, _) = Client5::open(&bench, "lamp", |connect| connect.keep_alive = 1).await;
-        assert_eq!(lamp.disconnect_reason().await, Bye::KeepAliveTimeout);
+        assert_eq!(lamp.disconnect_reason().await, DisconnectReasonCode::KeepAliveTimeout);
         eventually("offline", || bench.fake.state("lamp").connected_via().is_none()).await;
     });
 }

@@ -124,9 +124,9 @@ async fn assert_unknown_tenants_get(bench: &GatewayFixture, expected: (v5::Conne
 /// Real SDKs retry after "unavailable", but never after "not authorized".
 #[test]
 fn stale_node_never_rejects_permanently() {
-    use {v3::ConnectAckReason as Told3, v5::ConnectAckReason as Told5};
-    let retryable = (Told5::ServerUnavailable, Told3::ServiceUnavailable);
-    let permanent = (Told5::NotAuthorized, Told3::NotAuthorized);
+    use {v3::ConnectAckReason as Connack3, v5::ConnectAckReason as Connack5};
+    let retryable = (Connack5::ServerUnavailable, Connack3::ServiceUnavailable);
+    let permanent = (Connack5::NotAuthorized, Connack3::NotAuthorized);
     with_gateway(MqttLimits::default(), |bench| async move {
         bench.fake.set_caught_up(false);
         assert_unknown_tenants_get(&bench, retryable).await;
@@ -135,7 +135,7 @@ fn stale_node_never_rejects_permanently() {
         bench.fake.set_catalog_reachable(false);
         assert_unknown_tenants_get(&bench, retryable).await;
         let (_, response) = native(&bench, "lamp", "lamp").await;
-        assert_eq!(response.reason_code, Told5::Success);
+        assert_eq!(response.reason_code, Connack5::Success);
         bench.fake.set_catalog_reachable(true);
         assert_unknown_tenants_get(&bench, permanent).await;
     });

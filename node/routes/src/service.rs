@@ -24,7 +24,7 @@ use super::notifications;
 use super::route::{ActiveRoute, RouteMetrics};
 use super::sink::{RouteIdentity, SinkFactory};
 use super::worker::{self, LedShards};
-use crate::definition::{RouteDefinition as Defined, RouteOwner as Me, ROUTES_MAX};
+use crate::definition::{RouteDefinition, RouteOwner, ROUTES_MAX};
 
 /// Routes run at a lower priority than device traffic.
 const NICE: i32 = 10;
@@ -111,7 +111,7 @@ struct RunningRoute {
 
 struct RouteSupervisor {
     config: RoutesConfig,
-    me: Me,
+    me: RouteOwner,
     capacity: RouteCapacity,
     replays: PendingReplays,
     led: watch::Sender<LedShards>,
@@ -122,7 +122,7 @@ struct RouteSupervisor {
 
 async fn supervise(config: RoutesConfig, destinations: watch::Receiver<Arc<Destinations>>, stop: CancellationToken) {
     let mut supervisor = RouteSupervisor {
-        me: Me {
+        me: RouteOwner {
             node: config.backend.node(),
             run: rand::random(),
         },
@@ -186,7 +186,7 @@ impl RouteSupervisor {
         let all = definitions.all(DefinitionKind::Route).take(ROUTES_MAX);
         for (key, definition) in all.filter(|(key, _)| tenants.is_enabled(key.0)) {
             // Another version may have written a definition that this one cannot parse.
-            let Ok(route) = serde_json::from_str::<Defined>(&definition.text) else {
+            let Ok(route) = serde_json::from_str::<RouteDefinition>(&definition.text) else {
                 continue;
             };
             let spec = RouteWorkerSpec {
@@ -210,7 +210,7 @@ impl RouteSupervisor {
         }
     }
 
-    fn start(&mut self, key: DefinitionKey, spec: RouteWorkerSpec, defined: &Defined, tenants: &Tenants) {
+    fn start(&mut self, key: DefinitionKey, spec: RouteWorkerSpec, defined: &RouteDefinition, tenants: &Tenants) {
         let Ok(read) = defined.read() else { return };
         let (tenant, _, name) = key.clone();
         let identity = RouteIdentity {
@@ -252,7 +252,7 @@ fn name_of(tenants: &Tenants, tenant: TenantId) -> &str {
     tenants.get(tenant).map_or("?", |tenant| &tenant.name)
 }
 
-fn destination(name: &str, tenant: &str, all: &Destinations, me: &Me) -> Result<Arc<Destination>, String> {
+fn destination(name: &str, tenant: &str, all: &Destinations, me: &RouteOwner) -> Result<Arc<Destination>, String> {
     let found = all.get(name);
     let found = found.ok_or_else(|| format!("the configuration of node {} has no destination {name}", me.node))?;
     match found.allows_tenant(tenant) {

@@ -18,7 +18,7 @@ use tracing::{debug, warn};
 use super::dead_letters;
 use super::forwarder::forward;
 use super::route::{ActiveRoute, RouteOffset};
-use crate::definition::{RouteOffsetMetadata, RouteOwner as Me};
+use crate::definition::{RouteOffsetMetadata, RouteOwner};
 
 /// Shards that this node leads.
 pub type LedShards = Rc<BTreeSet<ShardId>>;
@@ -45,7 +45,7 @@ struct ForwarderTask {
 
 pub struct RouteWorker {
     route: Rc<ActiveRoute>,
-    me: Me,
+    me: RouteOwner,
     led: watch::Receiver<LedShards>,
     tasks: BTreeMap<ShardId, ForwarderTask>,
     /// Shards being released whose release is not committed yet, with the time at which their task is aborted.
@@ -63,7 +63,7 @@ pub struct RouteWorker {
 /// exists; offsets are committed only while it does.
 pub async fn run(
     route: Rc<ActiveRoute>,
-    me: Me,
+    me: RouteOwner,
     led: watch::Receiver<LedShards>,
     stop: CancellationToken,
     is_defined: Box<dyn Fn() -> bool>,
@@ -382,7 +382,7 @@ impl RouteWorker {
     }
 }
 
-fn cursor(progress: &RouteOffset, owner: Option<Me>) -> FeedCursor {
+fn cursor(progress: &RouteOffset, owner: Option<RouteOwner>) -> FeedCursor {
     let status = progress.status.clone();
     FeedCursor {
         next: progress.next,

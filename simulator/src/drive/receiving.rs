@@ -12,7 +12,7 @@ use super::ingest;
 use super::sending::op_of;
 use crate::history::{self, HistoryOp, ReceiptPosition, SimOpKind, SimOpOutcome};
 use crate::profiles::methods;
-use crate::protocol::{SimIncomingPacket, SimPubackOutcome as Answered};
+use crate::protocol::{SimIncomingPacket, SimPubackOutcome};
 use crate::scenario::DeviceProtocol;
 
 /// Pause after a rejected publish, to honor the server's backpressure, in µs.
@@ -115,13 +115,13 @@ impl SimDevice {
         }
     }
 
-    fn on_puback(&mut self, packet_id: u16, ack: Answered, cx: &mut DriveContext) {
+    fn on_puback(&mut self, packet_id: u16, ack: SimPubackOutcome, cx: &mut DriveContext) {
         let Some((flight, oldest)) = self.in_flight.remove(packet_id) else {
             cx.tally.counts.acks_foreign += 1;
             return;
         };
         let (outcome, seq, position) = match ack {
-            Answered::Stored(receipt) => {
+            SimPubackOutcome::Stored(receipt) => {
                 let position = receipt.map(|receipt| ReceiptPosition {
                     shard: receipt.shard.0,
                     term: receipt.term,
@@ -129,7 +129,7 @@ impl SimDevice {
                 });
                 (SimOpOutcome::Ok, receipt.map_or(0, |receipt| receipt.seq), position)
             }
-            Answered::Refused(code) => (SimOpOutcome::Refused(u16::from(code)), 0, None),
+            SimPubackOutcome::Refused(code) => (SimOpOutcome::Refused(u16::from(code)), 0, None),
         };
         self.complete_publish(flight, oldest, outcome, seq, position, cx);
     }

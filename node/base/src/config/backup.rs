@@ -6,7 +6,7 @@ use std::time::Duration;
 use actors::wire::text::quoted;
 use cluster::config::ClusterSecret;
 
-use super::reader::{ConfigReader, ValueSource as Given};
+use super::reader::{ConfigReader, ValueSource};
 use super::schema::{resolve, secs};
 use super::security::{self, SECRET_BYTES_MAX};
 use super::tls;
@@ -122,7 +122,7 @@ fn store(reader: &mut ConfigReader<'_>, directory: &Path, is_bucket: bool) -> Ob
     let region = reader.text_or(SECTION, "region", "us-east-1");
     let access_key_id = reader.optional_text(SECTION, "access_key_id");
     let secret_access_key = secret(reader, directory);
-    let has = |reader: &ConfigReader<'_>, name: &str| reader.source(SECTION, name) != Given::Unset;
+    let has = |reader: &ConfigReader<'_>, name: &str| reader.source(SECTION, name) != ValueSource::Unset;
     let has_secret = has(reader, "secret_access_key") || has(reader, "secret_access_key_file");
     match (is_bucket, &access_key_id) {
         (true, Some(_)) if !has_secret => {

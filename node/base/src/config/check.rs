@@ -148,8 +148,8 @@ fn check_join(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         .filter(|(_, address)| no_advertised_host && address.ip().is_unspecified())
     {
         let reason = format!(
-            "{address} cannot be announced to others; say with cluster.advertised_host by which name or IP address \
-             they find this node"
+            "{address} cannot be advertised; set cluster.advertised_host to the host name or IP address \
+             at which this node is reachable"
         );
         reader.reject("listen", name, reason);
     }

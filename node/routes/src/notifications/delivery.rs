@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use actors::device::Command;
 use actors::id::{DeviceKey, TenantId};
-use actors::rules::{NotificationOutcome, NotificationTarget as Wanted, PendingNotification, RuleRequest};
+use actors::rules::{NotificationOutcome, NotificationTarget, PendingNotification, RuleRequest};
 use cluster::requests::delivery_errors::{SetDeliveryError, RETENTION};
 use futures::{stream, StreamExt as _};
 use metrics::Gauge;
@@ -50,7 +50,7 @@ pub struct NotificationBatch {
     /// The templates belong to an action in `after`.
     pub is_after: bool,
     /// The action's channel, which holds the call for a notification that invokes a device method.
-    pub channel: Option<Wanted>,
+    pub channel: Option<NotificationTarget>,
 }
 
 impl NotificationBatch {
