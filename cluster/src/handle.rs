@@ -30,21 +30,20 @@ use tokio::time::Instant;
 
 use crate::admin::{self, AdminRejection, AnyAdminRequest, AnyAdminResponse};
 use crate::api::{
-    ArbiterHandle, ClusterStartError, ClusterStatus, DownlinkSink, FeedbackPage, MessagePage, MessageQuery,
-    MessagesTaken, ReceiptState, ReplicaStateDigest, TakeMessages, TelemetryPage, TelemetryQuery,
+    ArbiterHandle, ClusterStatus, FeedbackPage, MessagePage, MessageQuery, MessagesTaken, ReceiptState,
+    ReplicaStateDigest, TakeMessages, TelemetryPage, TelemetryQuery,
 };
 use crate::audit::{
     self, AuditChainHead, AuditEvent, AuditReadRequest, AuditReadResponse, AuditSearch, AuditSearchResult, ChainId,
 };
 use crate::backup;
 use crate::catalog::{AccessControl, Catalog, CatalogCommand, Definitions, ImageRegistry, Tenants};
-use crate::config::ClusterConfig;
 use crate::fatal::FatalError;
 use crate::faults::Faults;
 use crate::fitness::{NodeHealth, NodeHealthIssue, UnhealthyReason};
 use crate::freshness::Freshness;
 use crate::images::ImageStore;
-use crate::node::start::{start, RunningNode};
+use crate::node::running::RunningNode;
 use crate::quota::{QuotaKind, QuotaTracker};
 use crate::raft::log::watermarks;
 use crate::requests::catalog::{
@@ -73,19 +72,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Opens the data directory, connects to peers and starts all replicas. Must be called inside an actix `System`.
-    /// Returns before the shards are available; see [`Self::wait_ready`].
-    ///
-    /// # Errors
-    /// See [`ClusterStartError`]. Nothing is left running.
-    pub async fn start(
-        config: ClusterConfig,
-        clock: Arc<dyn Clock>,
-        downlinks: Arc<dyn DownlinkSink>,
-    ) -> Result<Self, ClusterStartError> {
-        let running = Arc::new(start(config, clock, downlinks).await?);
+    pub(crate) fn new(running: Arc<RunningNode>) -> Self {
         let methods = Arc::new(methods::MethodCallBudget::new(&running.tenants));
-        Ok(Self { running, methods })
+        Self { running, methods }
     }
 
     /// The identity of this node's process, as recorded in sessions.

@@ -32,8 +32,10 @@ pub mod requests;
 pub mod restore;
 mod router;
 pub mod rules;
+pub mod services;
 mod shard;
 mod skip_index;
+mod startup;
 pub mod storage;
 #[cfg(test)]
 mod testing;

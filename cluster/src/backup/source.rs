@@ -8,7 +8,7 @@ use actors::id::ShardId;
 use super::{FullBackup, PlainLogEntry, RaftPosition};
 use crate::catalog::{erasures, ErasedDevice};
 use crate::node::replicas::run_on;
-use crate::node::start::RunningNode;
+use crate::node::running::RunningNode;
 use crate::raft::group::{seeded, RaftGroup};
 
 /// Read access to a node's Raft groups for backups. Cheap to clone, and usable from any thread.

@@ -12,7 +12,7 @@ use crate::catalog::{Catalog, NodeRecord, NodeStage};
 use crate::fitness::unready;
 use crate::node::bootstrap::initial_record;
 use crate::node::replicas::own_version;
-use crate::node::start::RunningNode;
+use crate::node::running::RunningNode;
 use crate::requests::node::{status_of, GetNodeReport, NodeCondition, NodeReport};
 
 /// How long the status waits for one peer.

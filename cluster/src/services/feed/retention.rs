@@ -9,10 +9,10 @@ use actors::shell::supervisor::{StopSignal, TaskError};
 use actors::time::Clock;
 use tokio::sync::watch;
 
-use super::peers::PeerRegistry;
 use crate::background::BackgroundWorker;
 use crate::config::ClusterConfig;
 use crate::feed::{self, trimming, FeedChange};
+use crate::node::peers::PeerRegistry;
 use crate::storage::reserve::DiskLevel;
 
 /// Interval between retention runs.

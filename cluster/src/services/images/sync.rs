@@ -12,9 +12,9 @@ use actors::shell::supervisor::{StopSignal, TaskError};
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::peers::PeerRegistry;
 use crate::catalog::{Catalog, ImageRegistry};
 use crate::images::ImageStore;
+use crate::node::peers::PeerRegistry;
 use crate::requests::images::{ReadImage, CHUNK_BYTES};
 use crate::requests::RpcClient;
 
