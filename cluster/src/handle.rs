@@ -1,17 +1,11 @@
-//! The cluster API used by `node`: a single handle with plain types that hides Raft.
+//! The cluster API used by `node`: a single handle with plain types that hides Raft. Each service adds its own methods
+//! in `services`.
 
-mod alarms;
-mod consumer_lag;
-mod feed;
 mod history;
-mod jobs;
-mod live;
-mod merged;
+pub(crate) mod merged;
 mod methods;
-mod search;
+pub(crate) mod search;
 mod status;
-
-pub use consumer_lag::ConsumerLag;
 
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -36,13 +30,11 @@ use crate::api::{
 use crate::audit::{
     self, AuditChainHead, AuditEvent, AuditReadRequest, AuditReadResponse, AuditSearch, AuditSearchResult, ChainId,
 };
-use crate::backup;
-use crate::catalog::{AccessControl, Catalog, CatalogCommand, Definitions, ImageRegistry, Tenants};
+use crate::catalog::{AccessControl, Catalog, CatalogCommand, Definitions, Tenants};
 use crate::fatal::FatalError;
 use crate::faults::Faults;
 use crate::fitness::{NodeHealth, NodeHealthIssue, UnhealthyReason};
 use crate::freshness::Freshness;
-use crate::images::ImageStore;
 use crate::node::running::RunningNode;
 use crate::quota::{QuotaKind, QuotaTracker};
 use crate::raft::log::watermarks;
@@ -90,6 +82,11 @@ impl Cluster {
 
     pub fn shard_of(&self, device: &DeviceKey) -> ShardId {
         self.running.router.shard_of(device)
+    }
+
+    /// Fixed when the cluster is created.
+    pub fn shard_count(&self) -> u16 {
+        self.running.config.shards
     }
 
     /// The shards of this cluster and the assignment of keys to them.
@@ -482,19 +479,9 @@ impl Cluster {
         self.running.tenants.clone()
     }
 
-    /// Firmware image metadata as applied on this node.
-    pub fn images(&self) -> tokio::sync::watch::Receiver<Arc<ImageRegistry>> {
-        self.running.images.clone()
-    }
-
     /// Routes, rules and tables as applied on this node.
     pub fn definitions(&self) -> watch::Receiver<Arc<Definitions>> {
         self.running.definitions.clone()
-    }
-
-    /// This node's firmware image files.
-    pub fn image_store(&self) -> Arc<ImageStore> {
-        self.running.service.images.clone()
     }
 
     /// Tenant usage and quotas.
@@ -736,11 +723,6 @@ impl Cluster {
             Some(reason) => reason,
             None => std::future::pending().await,
         }
-    }
-
-    /// This node's data source for backups.
-    pub fn backup_source(&self) -> backup::BackupSource {
-        backup::BackupSource::new(self.running.clone())
     }
 
     /// Log fsync counters since startup, for metrics.

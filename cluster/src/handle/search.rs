@@ -89,7 +89,7 @@ impl Cluster {
 
 /// The number of devices to request per shard for a page of `limit`. Assumes an even distribution; if one shard has
 /// more, the page ends early.
-pub(super) fn per_shard_limit(limit: u32, shards: u16) -> u32 {
+pub(crate) fn per_shard_limit(limit: u32, shards: u16) -> u32 {
     let even = 2 * limit / u32::from(shards.max(1));
     limit.min(even + 16)
 }

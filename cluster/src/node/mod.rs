@@ -3,6 +3,7 @@
 pub mod bootstrap;
 mod catching_up;
 pub mod damage_handler;
+mod definition_cache;
 pub mod disk;
 pub mod downlink_counters;
 pub mod failover;

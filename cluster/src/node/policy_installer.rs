@@ -9,9 +9,9 @@ use actors::shell::supervisor::{StopSignal, TaskError};
 use actors::shell::LivePolicy;
 use tokio::sync::watch;
 
+use super::definition_cache::DefinitionCache;
 use crate::catalog::{Definitions, JobRegistry, Tenants};
 use crate::freshness::{CatalogState, CatalogVersion, Freshness};
-use crate::rules::DefinitionCache;
 
 pub struct PolicyInstaller {
     pub tenants: watch::Receiver<Arc<Tenants>>,

@@ -1,5 +1,20 @@
 //! The features built on the replicated state. Each service has one folder for its `Cluster` methods and its background
 //! tasks (`docs/adr/0083`).
 
+pub mod backup;
 pub(crate) mod feed;
 pub(crate) mod images;
+pub mod jobs;
+pub mod restore;
+mod rules;
+
+use crate::handle::Cluster;
+
+/// Starts the services that act through the [`Cluster`] handle, on the first arbiter. Call it once, after the node's
+/// root key has been checked, and not on a quarantined node. [`Cluster::start`] starts the feed and image services.
+pub fn start(cluster: &Cluster) {
+    let arbiter = &cluster.running.arbiter_handles[0];
+    restore::start(cluster, arbiter);
+    jobs::start(cluster, arbiter);
+    rules::start(cluster, arbiter);
+}

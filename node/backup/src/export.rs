@@ -8,7 +8,7 @@ use std::sync::Arc;
 use actors::id::ShardId;
 use actors::time::Timestamp;
 use bytes::Bytes;
-use cluster::backup::{BackupRow, FullBackupHeader, PlainLogEntry, RaftPosition};
+use cluster::services::backup::{BackupRow, FullBackupHeader, PlainLogEntry, RaftPosition};
 use node_objectstore::{BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, Semaphore};

@@ -16,8 +16,8 @@
 
 use actors::id::{NodeId, ShardId};
 use actors::time::Timestamp;
-use cluster::backup::RaftPosition;
 use cluster::catalog::{Catalog, NodeRecord, NodeStage};
+use cluster::services::backup::RaftPosition;
 use time::macros::format_description;
 use time::{OffsetDateTime, PrimitiveDateTime};
 

@@ -2,7 +2,7 @@
 
 use actors::id::{NodeId, ShardId, ShardMap};
 use actors::time::Timestamp;
-use cluster::backup::RaftPosition;
+use cluster::services::backup::RaftPosition;
 use futures::future::try_join_all;
 use node_objectstore::{BlobMetadata, BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};

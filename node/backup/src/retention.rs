@@ -290,7 +290,7 @@ impl RetentionCandidates {
 
 #[cfg(test)]
 mod tests {
-    use cluster::backup::RaftPosition;
+    use cluster::services::backup::RaftPosition;
 
     use super::*;
 

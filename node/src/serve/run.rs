@@ -133,11 +133,7 @@ async fn serve(
     let _ = control.cluster.set(cluster.clone());
     watch_memory(cluster.clone(), control);
     if cluster.quarantine().is_none() {
-        let arbiter = cluster.arbiters().swap_remove(0);
-        let cluster = cluster.clone();
-        arbiter.spawn(cluster::restore::run(cluster.clone()));
-        arbiter.spawn(cluster::jobs::run(cluster.clone()));
-        arbiter.spawn(cluster::rules::run(cluster));
+        cluster::services::start(&cluster);
     }
     let authority = tls::authority(control);
     let backups = backup::start(&config, &cluster);

@@ -1,6 +1,7 @@
 //! The firmware image service: opens the local image store and keeps it in sync with the catalog. The store is in the
 //! top-level `images` module, because request handlers read it.
 
+mod client;
 mod sync;
 
 use std::sync::atomic::AtomicUsize;

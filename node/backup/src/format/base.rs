@@ -1,7 +1,7 @@
 //! Reads and writes full backups: the rows of one shard at one point in time.
 
 use bytes::Bytes;
-use cluster::backup::{BackupRow, FullBackupHeader};
+use cluster::services::backup::{BackupRow, FullBackupHeader};
 use node_objectstore::{BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ pub struct FullBackupFooter {
     pub rows: u64,
     /// Uncompressed size of all keys and values.
     pub bytes: u64,
-    /// The result of [`cluster::backup::FullBackup::digest`].
+    /// The result of [`cluster::services::backup::FullBackup::digest`].
     pub digest: String,
 }
 

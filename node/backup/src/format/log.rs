@@ -9,7 +9,7 @@ use std::ops::Range;
 use actors::id::{NodeId, ShardId};
 use actors::time::Timestamp;
 use bytes::Bytes;
-use cluster::backup::{PlainLogEntry, RaftPosition};
+use cluster::services::backup::{PlainLogEntry, RaftPosition};
 use node_objectstore::{BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,7 @@ use actors::id::ShardId;
 use actors::level::Level;
 use actors::time::Timestamp;
 use bytes::Bytes;
-use cluster::backup::{BackupRow, FullBackupHeader, PlainLogEntry, RaftPosition};
+use cluster::services::backup::{BackupRow, FullBackupHeader, PlainLogEntry, RaftPosition};
 use futures::executor::block_on;
 use node_objectstore::{BlobStore, BlobStoreError};
 use object_store::memory::InMemory;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use cluster::backup::PlainLogEntry;
+use cluster::services::backup::PlainLogEntry;
 use futures::StreamExt as _;
 use node_objectstore::{BlobStore, BlobStoreError, BlobStoreSettings};
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use actors::id::ShardId;
 use actors::time::Timestamp;
-use cluster::backup::RaftPosition;
+use cluster::services::backup::RaftPosition;
 use futures::{stream, StreamExt as _};
 use node_objectstore::{BlobMetadata, BlobStore, BlobStoreError};
 

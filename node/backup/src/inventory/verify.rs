@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use actors::device::RootId;
 use actors::time::Timestamp;
-use cluster::backup::roots_of;
+use cluster::services::backup::roots_of;
 use futures::{stream, StreamExt as _};
 use node_objectstore::{BlobStore, BlobStoreError};
 

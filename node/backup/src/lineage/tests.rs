@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
-use cluster::backup::RaftPosition;
+use cluster::services::backup::RaftPosition;
 use node_objectstore::BlobStoreSettings;
 
 use super::*;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use actors::device::RootId;
 use actors::time::Timestamp;
-use cluster::backup::{
+use cluster::services::backup::{
     receipts_of, GroupReplay, GroupRowWriter, PlainLogEntry, ReplayOutcome, RestoredGroup, StateRestore,
 };
 use node_objectstore::BlobStore;

@@ -16,7 +16,7 @@ use actors::device::RootId;
 use actors::id::{DeviceKey, ShardId};
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
-use cluster::backup::{active_root_in_entry, active_root_in_row, RestoredGroup, StateRestore};
+use cluster::services::backup::{active_root_in_entry, active_root_in_row, RestoredGroup, StateRestore};
 use cluster::storage::reserve::disk_free;
 use futures::{StreamExt as _, TryStreamExt as _};
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use actors::device::DeviceState;
 use actors::id::{DeviceKey, ShardId};
 use actors::time::Timestamp;
-use cluster::backup::{GroupReplay, RevertedChange, StateRestore};
+use cluster::services::backup::{GroupReplay, RevertedChange, StateRestore};
 use node_base::clock;
 
 use super::source::RestoreSource;

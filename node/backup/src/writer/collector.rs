@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use actors::id::ShardId;
 use actors::time::Timestamp;
-use cluster::backup::RaftPosition;
+use cluster::services::backup::RaftPosition;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use actors::id::{NodeId, ShardId};
 use actors::time::Timestamp;
 use bytes::Bytes;
-use cluster::backup::PlainLogEntry;
+use cluster::services::backup::PlainLogEntry;
 
 use crate::format::log::{encode_entries, encode_footer, BackupWatermark, LogEntrySpan, LogObjectFooter};
 use crate::format::BackupFormatError;

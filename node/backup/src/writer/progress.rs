@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use actors::id::ShardId;
 use actors::time::Timestamp;
-use cluster::backup::RaftPosition;
+use cluster::services::backup::RaftPosition;
 
 use crate::progress_file::{FullBackupRef, ShardBackupCheckpoint};
 

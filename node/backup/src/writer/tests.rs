@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
 use actors::time::Timestamp;
-use cluster::backup::BackupRow;
+use cluster::services::backup::BackupRow;
 use node_objectstore::{BlobStore, BlobStoreError};
 
 use super::{BackupWriter, ProblemKind};
@@ -709,7 +709,7 @@ fn log_object_rewrites_are_limited() {
     let (mut log, mut uploaded) = (super::object::OpenLogObject::new(name), 0);
     for index in 1.. {
         let noise = (0..6_000_u64).flat_map(|at| xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes()).to_le_bytes());
-        let entry = cluster::backup::PlainLogEntry {
+        let entry = cluster::services::backup::PlainLogEntry {
             index,
             term: 1,
             payload: Some(noise.collect()),

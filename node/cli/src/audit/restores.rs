@@ -20,7 +20,7 @@ impl RestoreHistory {
     }
 
     pub fn observe(&mut self, item: &ChainItem) {
-        if item.who == cluster::restore::AUDIT_ACTOR {
+        if item.who == cluster::services::restore::AUDIT_ACTOR {
             let state = serde_json::from_str(&item.after).ok();
             self.found.extend(state.filter(|state| !self.found.contains(state)));
         }

@@ -10,7 +10,7 @@ use actors::device::{DeviceCredentials, DeviceState, KeyProtection, RootId, Secr
 use actors::expr::{Expr, ExprDialect};
 use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
 use clap::Args;
-use cluster::backup::GroupReplay;
+use cluster::services::backup::GroupReplay;
 use futures::{stream, StreamExt as _};
 use node_backup::restore::{BackupRestoreRequest, ShardReader};
 use node_base::keys::Keyring;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use actors::id::NodeId;
 use actors::time::Timestamp;
-use cluster::backup::{node_uuid, RestoredGroup};
+use cluster::services::backup::{node_uuid, RestoredGroup};
 use node_backup::inventory::histories;
 use node_backup::restore::BackupRestoreRequest;
 use node_backup::{progress_file, BackupHistory};
@@ -152,7 +152,7 @@ fn would_be_rejected(peer: NodeId, backup: &BackupHistory) -> CliError {
 #[cfg(test)]
 mod tests {
     use actors::id::ShardId;
-    use cluster::backup::RaftPosition;
+    use cluster::services::backup::RaftPosition;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! The post-restore notice about re-enabled access and paused activity, and `holdfast backup resume`.
 
-use cluster::backup::{RevertedChange, RevertedKind};
+use cluster::services::backup::{RevertedChange, RevertedKind};
 use node_backup::restore::AccessReport;
 use node_base::rfc3339;
 use reqwest::Method;

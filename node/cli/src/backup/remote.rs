@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use actors::id::{NodeId, ShardId};
 use actors::time::Timestamp;
-use cluster::backup::{PlainLogEntry, RaftPosition};
+use cluster::services::backup::{PlainLogEntry, RaftPosition};
 use futures::future::BoxFuture;
 use node_backup::export::{self, BackupExportInfo, DownloadedFullBackup};
 use node_backup::writer::{BackupShardSource, BackupWriter, ShardRowSnapshot};

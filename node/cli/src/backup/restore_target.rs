@@ -9,7 +9,7 @@ use actors::device::RootId;
 use actors::id::NodeId;
 use actors::time::Timestamp;
 use actors::wire::cluster::FILE;
-use cluster::backup::{RestoredCluster, RestoredNode};
+use cluster::services::backup::{RestoredCluster, RestoredNode};
 use cluster::storage::identity::{is_volume_metadata, DirIdentity, RESTORE_IN_PROGRESS};
 use node_backup::restore::{BackupRestoreRequest, RestoredBackupState};
 use node_backup::roots::{self, RootKeyFileInfo};

@@ -9,7 +9,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use actors::time::Timestamp;
-use cluster::backup::{RestoredCluster, RestoredNode};
+use cluster::services::backup::{RestoredCluster, RestoredNode};
 use cluster::storage::identity::{is_volume_metadata, RESTORE_IN_PROGRESS};
 use cluster::storage::restore_marker::RestoreMarker;
 use node_backup::current_name;

@@ -8,7 +8,7 @@ use cluster::api::JobExecutionEntry;
 use cluster::catalog::jobs::{JobStage, JobTallies, JobTotals};
 use cluster::catalog::plan::PPM_SCALE;
 use cluster::catalog::JobRecord;
-use cluster::jobs::{has_enough_shards, progress};
+use cluster::services::jobs::{has_enough_shards, progress};
 use node_base::{clock, rfc3339};
 use serde::Serialize;
 use serde_json::Value;

@@ -111,7 +111,7 @@ mod tests {
     use actors::id::TenantId;
 
     use super::*;
-    use crate::jobs::progress::tests::{running_job, tally, NOW};
+    use crate::services::jobs::progress::tests::{running_job, tally, NOW};
 
     type Rows<'a> = &'a [(ExecutionReason, u64)];
 

@@ -1,7 +1,8 @@
-//! Background tasks for rules. On every node, [`reloader`] reloads the definitions and updates devices that would not
+//! The rule service: alarm queries and background tasks. On every node, [`reloader`] updates devices that would not
 //! otherwise notice a changed rule. On the catalog leader, [`groups`] evaluates rules over groups of devices.
 //! Per-device evaluation happens in `actors`.
 
+mod client;
 mod groups;
 mod reloader;
 mod skip_metrics;
@@ -11,15 +12,19 @@ use std::fmt::Debug;
 use std::future::Future;
 use std::time::Duration;
 
-pub(crate) use reloader::DefinitionCache;
-
-use crate::Cluster;
+use crate::api::ArbiterHandle;
+use crate::handle::Cluster;
 
 /// Delay before a failed task is restarted.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
+/// Starts the reloader, the group rule evaluator and the metrics exporter on `arbiter`.
+pub(super) fn start(cluster: &Cluster, arbiter: &ArbiterHandle) {
+    arbiter.spawn(run(cluster.clone()));
+}
+
 /// Runs until the node stops. Requires a `LocalSet`.
-pub async fn run(cluster: Cluster) {
+async fn run(cluster: Cluster) {
     let mut stop = cluster.running.stop.subscribe();
     let reload = supervise("the rule reloader", || {
         reloader::RuleReloader::new(cluster.clone()).run()

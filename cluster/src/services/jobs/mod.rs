@@ -2,6 +2,7 @@
 //! the [`driver`] opens waves and stops and finishes jobs. Neither has durable state: each device actor decides and
 //! stores the state of its own executions.
 
+mod client;
 mod dispatcher;
 mod driver;
 mod outage;
@@ -14,9 +15,10 @@ use std::time::Duration;
 
 use actors::shell::supervisor::TaskError;
 
+use crate::api::ArbiterHandle;
 use crate::catalog::jobs::{JobKey, JobStage};
 use crate::catalog::{JobRecord, JobRegistry};
-use crate::Cluster;
+use crate::handle::Cluster;
 
 pub use outage::has_enough_shards;
 
@@ -25,8 +27,13 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 type ActiveJobs = Vec<(JobKey, Arc<JobRecord>)>;
 
+/// Starts the dispatcher and the driver on `arbiter`.
+pub(super) fn start(cluster: &Cluster, arbiter: &ArbiterHandle) {
+    arbiter.spawn(run(cluster.clone()));
+}
+
 /// Runs until the node stops. Must run on a `LocalSet`.
-pub async fn run(cluster: Cluster) {
+async fn run(cluster: Cluster) {
     let mut stop = cluster.running.stop.subscribe();
     let dispatcher = restart_forever("foreman", || dispatcher::JobDispatcher::new(cluster.clone()).run());
     let driver = restart_forever("job driver", || driver::run(cluster.clone()));

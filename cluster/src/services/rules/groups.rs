@@ -16,9 +16,9 @@ use super::window_queue::{PendingWindow, WindowQueue};
 use crate::api::RULE_GROUPS_MAX;
 use crate::catalog::group_windows::{self, GroupWindows};
 use crate::catalog::{write_catalog, CatalogCommand};
+use crate::handle::Cluster;
 use crate::raft::group::RaftGroup;
 use crate::requests::groups::SumGroups;
-use crate::Cluster;
 
 const TICK: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(5);

@@ -6,12 +6,12 @@ use std::time::Duration;
 use actors::id::ShardId;
 use actors::ports::CallError;
 
-use super::merged::merge_pages;
-use super::search::per_shard_limit;
-use super::Cluster;
 use crate::api::{JobExecutionPage, JobExecutionQuery};
 use crate::catalog::jobs::{JobKey, JobTallies, JobTotals};
 use crate::catalog::JobRegistry;
+use crate::handle::merged::merge_pages;
+use crate::handle::search::per_shard_limit;
+use crate::handle::Cluster;
 use crate::requests::jobs::{ListJobExecutions, LowestRolloutPositions, TallyJobs};
 
 impl Cluster {

@@ -9,9 +9,10 @@ use actors::time::Timestamp;
 use serde_json::json;
 
 use crate::admin::AnyAdminRequest;
+use crate::api::ArbiterHandle;
 use crate::audit::{AuditEvent, AuditRecordKind, CLUSTER};
 use crate::catalog::Definitions;
-use crate::Cluster;
+use crate::handle::Cluster;
 
 /// `who` of the audit record of a restore. No request has this actor.
 pub const AUDIT_ACTOR: &str = "restore";
@@ -19,8 +20,13 @@ pub const AUDIT_ACTOR: &str = "restore";
 const RETRY: Duration = Duration::from_millis(100);
 const DEADLINE: Duration = Duration::from_secs(5);
 
+/// Starts the task that monitors the restore state on `arbiter`.
+pub(super) fn start(cluster: &Cluster, arbiter: &ArbiterHandle) {
+    arbiter.spawn(run(cluster.clone()));
+}
+
 /// Runs until the node stops.
-pub async fn run(cluster: Cluster) {
+async fn run(cluster: Cluster) {
     let mut stop = cluster.running.stop.subscribe();
     tokio::select! {
         _ = stop.wait_for(|stopped| *stopped) => {}

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use actors::ports::CallError;
 
-use super::Cluster;
 use crate::api::{LivePage, LiveQuery};
+use crate::handle::Cluster;
 use crate::requests::devices::ReadLiveEvents;
 use crate::shard::live::WAIT_MAX;
 
@@ -13,11 +13,6 @@ use crate::shard::live::WAIT_MAX;
 const GRACE: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// Fixed when the cluster is created.
-    pub fn shard_count(&self) -> u16 {
-        self.running.config.shards
-    }
-
     /// Reads the next page of a shard's events from the local replica, or from a peer if there is no local voter.
     /// `attempt` counts consecutive failures and selects a different peer.
     ///

@@ -5,10 +5,10 @@ use std::time::Duration;
 use actors::id::{DeviceKey, ShardMap};
 use actors::ports::CallError;
 
-use super::merged::merge_pages;
-use super::search::per_shard_limit;
-use super::Cluster;
 use crate::api::{AlarmPage, AlarmQuery};
+use crate::handle::merged::merge_pages;
+use crate::handle::search::per_shard_limit;
+use crate::handle::Cluster;
 use crate::requests::alarms::ListAlarms;
 
 impl Cluster {

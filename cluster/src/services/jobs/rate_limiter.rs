@@ -98,7 +98,7 @@ mod tests {
     use super::*;
     use crate::catalog::jobs::JobTotals;
     use crate::catalog::plan::Rate;
-    use crate::jobs::progress::tests::{running_job, NOW};
+    use crate::services::jobs::progress::tests::{running_job, NOW};
 
     const JOB: JobKey = (TenantId::DEFAULT, JobId(1));
     const SHARDS: u16 = 16;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use actors::feed::{FeedId, FeedTopic};
 use actors::id::{ShardId, ShardMap};
 
-use super::Cluster;
 use crate::active_consumers::{ActiveConsumers, ConsumerPosition};
 use crate::api::{partition_lag, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedStart, FEED_GAP_MIN};
+use crate::handle::Cluster;
 
 /// The next offset of each group in each of its partitions; `None`: it has committed none.
 type Offsets = BTreeMap<FeedGroupKey, BTreeMap<FeedPartition, Option<u64>>>;

@@ -18,8 +18,8 @@ use super::rate_limiter::RateLimiter;
 use super::ActiveJobs;
 use crate::catalog::jobs::{JobKey, JobStage, JobTallies, JobTotals};
 use crate::catalog::{write_catalog, CatalogCommand, JobChange, JobRecord};
+use crate::handle::Cluster;
 use crate::requests::jobs::{TallyForDriver, TallyJobs};
-use crate::Cluster;
 
 const TICK: Duration = Duration::from_millis(500);
 const DEADLINE: Duration = Duration::from_secs(5);

@@ -4,6 +4,7 @@
 //! after it ([`BackupSource::entries`]). This module does not know where backups are stored or how their objects are
 //! encoded.
 
+mod client;
 mod finalize;
 mod full_backup;
 mod inspection;

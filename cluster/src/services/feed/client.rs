@@ -6,12 +6,12 @@ use std::time::Duration;
 use actors::id::{NodeId, ShardId, TenantId};
 use actors::ports::CallError;
 
-use super::Cluster;
 use crate::api::{
     FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, ListenerAddresses, SessionCommit,
 };
 use crate::feed::WAIT_MAX;
 use crate::fitness::UnhealthyReason;
+use crate::handle::Cluster;
 use crate::requests::consumer_sessions::{CommitSession, ReadSessionOwner};
 use crate::requests::feed::{CheckGroupInactive, ListGroups, ReadFeed, UpdateGroupOffsets};
 use crate::requests::node::GetListenerAddresses;

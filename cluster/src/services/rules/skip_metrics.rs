@@ -5,7 +5,7 @@ use std::time::Duration;
 use actors::rules::RuleSet;
 
 use crate::catalog::Tenants;
-use crate::Cluster;
+use crate::handle::Cluster;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
