@@ -365,7 +365,7 @@ fn unlisted_node_joins() {
     assert_rejected(
         &open,
         &[id],
-        "listen.peer: 0.0.0.0:7400 cannot be advertised to other nodes",
+        "listen.peer: 0.0.0.0:7400 cannot be advertised; set cluster.advertised_host",
     );
     assert_rejected(
         &open,

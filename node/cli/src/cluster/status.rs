@@ -264,7 +264,7 @@ mod tests {
         let found = issues_of(&directory, &nodes, responses);
         for expected in [
             (true, "node 1 is not running", "holdfast cluster start 1 --dir /x"),
-            (true, "1 of 2 shards have no leader", "majority"),
+            (true, "1 of 2 shards have no leader", "quorum"),
             (false, "node 2 is draining", "holdfast cluster undrain 2"),
             (
                 false,
