@@ -385,7 +385,9 @@ fn restore_falls_back_on_corrupt_objects_and_warns() {
         .expect(204);
     lost.kill(1);
 
-    let all = files(backup_dir.path());
+    // The kill can leave an unfinished upload behind, named `OBJECT#N`.
+    let mut all = files(backup_dir.path());
+    all.retain(|file| !file.to_str().unwrap().contains('#'));
     let last_in = |folder: &str| {
         all.iter()
             .rfind(|file| file.to_str().unwrap().contains(folder))
