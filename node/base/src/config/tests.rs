@@ -370,7 +370,7 @@ fn unlisted_node_joins() {
     assert_rejected(
         &open,
         &[id, (announce, "node-3:7400")],
-        "cluster.advertised_host: \"node-3:7400\" is not a valid host",
+        "cluster.announce: \"node-3:7400\" is not a valid host",
     );
     for (host, found) in [
         ("node-3.peers", "node-3.peers:7400"),
