@@ -28,7 +28,7 @@ mod tests {
     use super::*;
     use crate::Cli;
 
-    /// Command lines in which `alias/name` stands for either word.
+    /// Command lines in which `alias/name` is tested with each of the two words.
     const LINES: &[&str] = &[
         "artifact add/create image.bin",
         "artifact remove/delete image.bin",

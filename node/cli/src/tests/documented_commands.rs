@@ -201,7 +201,7 @@ fn split_words(text: &str, jsx: bool) -> Vec<String> {
     words
 }
 
-/// Whether the word may stand for any number of arguments.
+/// Whether the word is a placeholder for any number of arguments.
 fn is_wildcard(word: &str) -> bool {
     word.contains([ELLIPSIS, '$']) || word.contains("...")
 }
