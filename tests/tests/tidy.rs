@@ -90,6 +90,7 @@ fn crate_dependencies_follow_the_layering() {
                 "node-live",
             ],
         ),
+        ("node/bench", &["actors", "node-api", "simulator", "chaos"]),
         (
             "node/cli",
             &[
@@ -98,6 +99,7 @@ fn crate_dependencies_follow_the_layering() {
                 "node-base",
                 "node-objectstore",
                 "node-backup",
+                "node-bench",
                 "simulator",
                 "chaos",
             ],
@@ -273,10 +275,12 @@ fn libraries_are_used_only_where_allowed() {
             path.starts_with("cluster/src/storage/") || path.starts_with("cluster/tests/storage/")
         }),
         ("chaos", |path| {
-            path.starts_with("chaos/") || path.starts_with("node/cli/") || path.starts_with("tests/")
+            ["chaos/", "node/bench/", "node/cli/", "tests/"]
+                .iter()
+                .any(|location| path.starts_with(location))
         }),
         ("simulator", |path| {
-            ["chaos/", "simulator/", "node/cli/", "tests/"]
+            ["chaos/", "simulator/", "node/bench/", "node/cli/", "tests/"]
                 .iter()
                 .any(|location| path.starts_with(location))
         }),

@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use node_bench::harness::{parse_duration, HarnessError, Interrupt, EXIT_HARNESS};
+use node_bench::local_cluster::{LocalCluster, LocalClusterOptions};
 use simulator::audit::{AuditFindings, AuditInvariant};
 use simulator::report::conclude::{conclude, AuditMode};
 use simulator::report::numbers::grouped;
@@ -19,10 +21,8 @@ use simulator::report::{SimulatorReport, SimulatorVerdict};
 use simulator::run::{self, RunControl, RunObserver, RunProgress, SimRunOptions};
 use simulator::scenario::{self, LoadedScenario};
 
-use super::local::{HarnessError, Interrupt, LocalCluster, LocalClusterOptions};
+use super::launcher::CurrentBinaryLauncher;
 
-/// Exit code for a harness failure, which implies nothing about the cluster.
-const EXIT_HARNESS: u8 = 75;
 /// Downtime of the killed node.
 const DOWNTIME: Duration = Duration::from_secs(4);
 /// Connections opened per second during ramp-up.
@@ -40,7 +40,7 @@ const SCENARIO: &str = include_str!("demo.toml");
 )]
 pub struct DemoArgs {
     /// How long the fleet publishes; the node is killed halfway through (10s..1h)
-    #[arg(long, default_value = "30s", value_parser = duration)]
+    #[arg(long, default_value = "30s", value_parser = parse_duration)]
     pub duration: Duration,
     /// Number of simulated devices, each with its own connection
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
@@ -51,16 +51,6 @@ pub struct DemoArgs {
     /// Keep the cluster's directory (data, logs) and print its path; the nodes are still stopped
     #[arg(long)]
     pub keep: bool,
-}
-
-/// Parses `30s`, `2m`, `500ms`, `1h`, or plain seconds.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let time = text.parse().map(Duration::from_secs);
-    let time = time.or_else(|_| actors::wire::duration::parse(text))?;
-    match (Duration::from_secs(1)..=Duration::from_secs(3_600)).contains(&time) {
-        true => Ok(time),
-        false => Err("must be 1s to 1h".into()),
-    }
 }
 
 /// Runs the demo and returns the exit code: 0 if nothing was lost, 1 for a violated guarantee, 75 for a harness
@@ -87,6 +77,7 @@ fn demo(args: &DemoArgs, interrupt: &Interrupt) -> Result<u8, HarnessError> {
     let mut screen = DemoProgress::new(args.duration + ramp(args.devices));
     screen.set_status(&format!("starting {} nodes", args.nodes));
     let mut cluster = LocalCluster::up(
+        &CurrentBinaryLauncher,
         LocalClusterOptions {
             nodes: args.nodes,
             keep: args.keep,
@@ -435,21 +426,5 @@ mod tests {
             summary.to_string(),
             "acknowledged 61,204 · lost 0 · duplicated 0 · longest gap 412 ms · 3 nodes, 16 shards"
         );
-    }
-
-    #[test]
-    fn durations_parse_with_units() {
-        for (text, millis) in [
-            ("30s", 30_000),
-            ("2m", 120_000),
-            ("1500ms", 1_500),
-            ("45", 45_000),
-            ("1h", 3_600_000),
-        ] {
-            assert_eq!(duration(text), Ok(Duration::from_millis(millis)), "{text}");
-        }
-        for bad in ["", "s", "0s", "2h", "30x", "-5s", "1.5s", "99999999999999999999s"] {
-            assert!(duration(bad).is_err(), "{bad}");
-        }
     }
 }

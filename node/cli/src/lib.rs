@@ -10,7 +10,6 @@ pub mod api;
 mod artifact;
 mod audit;
 mod backup;
-pub mod bench;
 mod cert;
 mod chaos;
 mod check;
@@ -27,10 +26,11 @@ mod enrollment;
 pub mod environment;
 pub mod failure;
 mod feed;
+mod free_ports;
 mod group;
 mod help_topics;
 mod job;
-mod local;
+mod launcher;
 mod log;
 mod manual;
 mod messages;
@@ -61,6 +61,7 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use clap::{error::ErrorKind, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use node_bench::BenchOutput;
 
 use failure::{CliError, Exit};
 use output::{Format, OutputMode};
@@ -99,7 +100,7 @@ enum CliCommand {
     /// Run a demo: three local nodes, a simulated fleet, a kill -9, and a data loss check
     Demo(demo::DemoArgs),
     /// Measure speed, memory, failover and restart on this machine
-    Bench(bench::BenchArgs),
+    Bench(node_bench::BenchArgs),
     /// Run a single node for development
     Dev(DevArgs),
     /// Run one node of a cluster
@@ -297,7 +298,13 @@ fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
     };
     match cli.command {
         CliCommand::Demo(args) => return block_on(async { Ok(demo::run(args).await) }),
-        CliCommand::Bench(args) => return block_on(async { Ok(bench::run(args, output).await) }),
+        CliCommand::Bench(args) => {
+            let output = match output {
+                OutputMode::Table => BenchOutput::Table,
+                OutputMode::Json => BenchOutput::Json,
+            };
+            return block_on(async { Ok(node_bench::run(args, output, &launcher::CurrentBinaryLauncher).await) });
+        }
         CliCommand::Sim(command) => return sim::run(command, output),
         CliCommand::Chaos(command) => return chaos::run(command, output),
         CliCommand::Dev(args) => (program.dev)(&args, output),

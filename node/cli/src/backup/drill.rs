@@ -19,7 +19,7 @@ use super::source::{with_progress, RestoreSourceArgs};
 use crate::api::ApiClient;
 use crate::device::ClusterTarget;
 use crate::failure::{CliError, Exit};
-use crate::local::scratch_base_port;
+use crate::free_ports::scratch_base_port;
 use crate::output::{self, OutputMode, ProgressLine};
 use crate::value_parsers;
 

@@ -20,7 +20,7 @@ use chaos::site::{HttpError, NodeHttpClient, TargetCluster, TargetClusterError, 
 use super::DrillTargetArgs;
 use crate::api::is_https;
 use crate::failure::{CliError, Exit};
-use crate::local::free_base_ports;
+use crate::free_ports::free_base_ports;
 use crate::output;
 
 /// TTL of resources that last for the entire drill; they are cleaned up when it ends.

@@ -11,7 +11,6 @@ use clap::Args;
 use serde_json::json;
 
 use super::{environment, DrillTargetArgs};
-use crate::demo::duration;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 use crate::sim::screen::Signals;
@@ -25,7 +24,7 @@ pub struct InjectArgs {
     #[arg(long, default_value = "random", value_name = "TARGET")]
     on: String,
     /// Duration (1s..1h)
-    #[arg(long = "for", default_value = "10s", value_name = "TIME", value_parser = duration)]
+    #[arg(long = "for", default_value = "10s", value_name = "TIME", value_parser = node_bench::harness::parse_duration)]
     length: Duration,
     /// Fault parameter, such as percent=20; may be repeated
     #[arg(long = "with", value_name = "KEY=VALUE")]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use chaos::process::ProcessHandle;
 use tempfile::TempDir;
 
-use crate::local::{HarnessError, Interrupt};
+use crate::harness::{HarnessError, Interrupt};
 
 const BINARY: &str = "/usr/sbin/mosquitto";
 const START_DEADLINE: Duration = Duration::from_secs(10);

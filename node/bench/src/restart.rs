@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use simulator::report::numbers::grouped;
 
-use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use super::report::{BenchReport, MeasuredSystem};
-use super::{log_progress, memory, BenchArgs};
-use crate::local::{HarnessError, Interrupt, LocalCluster};
+use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
+use crate::local_cluster::LocalCluster;
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{log_progress, memory, BenchArgs};
 
 /// Payload size in bytes. Large messages fill the disk with little CPU.
 const FILL_PAYLOAD: u32 = 16 * 1024;
@@ -19,12 +20,17 @@ const FILL_SECS_MIN: u64 = 60;
 const WRITE_DEADLINE: Duration = Duration::from_secs(120);
 const DRAIN: Duration = Duration::from_secs(20);
 
-pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -> Result<(), HarnessError> {
+pub fn measure(
+    args: &BenchArgs,
+    launcher: &'static dyn ClusterLauncher,
+    report: &mut BenchReport,
+    interrupt: &Interrupt,
+) -> Result<(), HarnessError> {
     log_progress(&format!(
         "restart: registering {} devices, storing {} bytes",
         args.restart_devices, args.restart_bytes
     ));
-    let mut cluster = LocalCluster::up(args.plan(), interrupt)?;
+    let mut cluster = LocalCluster::up(launcher, args.plan(), interrupt)?;
     memory::register(&cluster, "reg", args.restart_devices, interrupt)?;
     let stored = fill(&cluster, args.restart_bytes, interrupt)?;
     log_progress(&format!("restart: kill -9 of all nodes with {stored} messages stored"));

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::local::{HarnessError, LocalCluster};
+use crate::harness::HarnessError;
+use crate::local_cluster::LocalCluster;
 
 const TOPIC: &str = "telemetry";
 /// Response timeout.

@@ -2,30 +2,36 @@
 
 use std::time::{Duration, Instant};
 
-use super::fleet::BenchLoad;
-use super::ingest::{BenchServer, IngestRunner, IngestSample};
-use super::report::{BenchReport, MeasuredSystem};
-use super::{log_progress, BenchArgs};
-use crate::local::{HarnessError, Interrupt, LocalCluster, LocalClusterOptions};
+use crate::fleet::BenchLoad;
+use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
+use crate::ingest::{BenchServer, IngestRunner, IngestSample};
+use crate::local_cluster::{LocalCluster, LocalClusterOptions};
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{log_progress, BenchArgs};
 
 /// Shard counts of a local and a production cluster, each with the CPU target of an idle node in percent of a core.
 const IDLE_PERCENT_MAX: [(u16, f64); 2] = [(16, 0.7), (64, 1.0)];
 const IDLE_MIB_MAX: f64 = 50.0;
 /// Time for leaders to be placed, the first scrub to finish, and the allocator to release their memory.
-pub(super) const SETTLING: Duration = Duration::from_secs(15);
+pub(crate) const SETTLING: Duration = Duration::from_secs(15);
 /// Lengthens the idle measurement, because CPU time has a resolution of 10 ms and an idle node uses little.
 const IDLE_DURATION_FACTOR: u32 = 5;
 const LOW_RATE_PER_SECOND: f64 = 500.0;
 const LOW_RATE_CPU_MS_MAX: f64 = 0.4;
 
-pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -> Result<(), HarnessError> {
+pub fn measure(
+    args: &BenchArgs,
+    launcher: &'static dyn ClusterLauncher,
+    report: &mut BenchReport,
+    interrupt: &Interrupt,
+) -> Result<(), HarnessError> {
     for (shards, percent_max) in IDLE_PERCENT_MAX {
         log_progress(&format!("idle: {shards} shards"));
         let plan = LocalClusterOptions {
             shards: Some(shards),
             ..args.plan()
         };
-        let cluster = LocalCluster::up(plan, interrupt)?;
+        let cluster = LocalCluster::up(launcher, plan, interrupt)?;
         interrupt.sleep(SETTLING)?;
         let (percent, mib) = idle(&cluster, args.time * IDLE_DURATION_FACTOR, interrupt)?;
         let name = |metric| format!("idle node, {shards} shards: {metric}");

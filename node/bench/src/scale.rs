@@ -3,10 +3,11 @@
 
 use std::time::{Duration, Instant};
 
-use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use super::report::{BenchReport, MeasuredSystem};
-use super::{log_progress, memory, BenchArgs};
-use crate::local::{HarnessError, Interrupt, LocalCluster};
+use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
+use crate::local_cluster::LocalCluster;
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{log_progress, memory, BenchArgs};
 
 /// Registered devices in the baseline cluster.
 const FEW: u32 = 1_000;
@@ -17,9 +18,14 @@ const WINDOW: u16 = 32;
 const COST_RATIO_MAX: f64 = 1.2;
 const RESTART_SECS_MAX: f64 = 10.0;
 
-pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -> Result<(), HarnessError> {
+pub fn measure(
+    args: &BenchArgs,
+    launcher: &'static dyn ClusterLauncher,
+    report: &mut BenchReport,
+    interrupt: &Interrupt,
+) -> Result<(), HarnessError> {
     let few = {
-        let cluster = LocalCluster::up(args.plan(), interrupt)?;
+        let cluster = LocalCluster::up(launcher, args.plan(), interrupt)?;
         samples(args, &cluster, FEW, interrupt)?
     };
     let rate = f64::from(args.scale_rate);
@@ -29,7 +35,7 @@ pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt
         "ms/1k msg",
         &few,
     );
-    let mut cluster = LocalCluster::up(args.plan(), interrupt)?;
+    let mut cluster = LocalCluster::up(launcher, args.plan(), interrupt)?;
     log_progress(&format!("scale: registering {} devices", args.scale_devices));
     let started = Instant::now();
     memory::register(&cluster, "reg", args.scale_devices, interrupt)?;

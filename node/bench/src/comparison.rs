@@ -1,7 +1,7 @@
 //! Compares results with Mosquitto's under the same load, as ratios with targets.
 
-use super::ingest::IngestSample;
-use super::report::BenchReport;
+use crate::ingest::IngestSample;
+use crate::report::BenchReport;
 
 /// Target ratios for one in-flight window: minimum throughput, and maximum CPU per message summed over all nodes.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +25,7 @@ pub const TARGETS: [RatioTargets; 2] = [
 ];
 
 /// Adds the ratios to the report. The second entry of `samples` is Mosquitto's; without it nothing is added.
-pub(super) fn compare(report: &mut BenchReport, name: &str, samples: &[Vec<IngestSample>], targets: RatioTargets) {
+pub(crate) fn compare(report: &mut BenchReport, name: &str, samples: &[Vec<IngestSample>], targets: RatioTargets) {
     let [ours, theirs] = samples else { return };
     let values =
         |samples: &[IngestSample], value: fn(&IngestSample) -> f64| -> Vec<f64> { samples.iter().map(value).collect() };

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use chaos::process::ProcessHandle;
 
-use super::comparison::{compare, TARGETS};
-use super::fleet::{BenchFleet, BenchLoad, FleetSpec, FleetTlsSettings};
-use super::mosquitto::MosquittoBroker;
-use super::report::{BenchReport, MeasuredSystem};
-use super::{log_progress, BenchArgs};
-use crate::local::{HarnessError, Interrupt, LocalCluster};
+use crate::comparison::{compare, TARGETS};
+use crate::fleet::{BenchFleet, BenchLoad, FleetSpec, FleetTlsSettings};
+use crate::harness::{HarnessError, Interrupt};
+use crate::local_cluster::LocalCluster;
+use crate::mosquitto::MosquittoBroker;
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{log_progress, BenchArgs};
 
 const DRAIN: Duration = Duration::from_secs(10);
 const FSYNC_COUNTER: &str = "holdfast_log_fsyncs_total";
@@ -21,7 +22,7 @@ const P99_AT_HALF: &str = "latency p99 from intended send";
 /// Target p99 latency at half of Holdfast's maximum throughput.
 const P99_MS_MAX: f64 = 25.0;
 
-pub(super) struct BenchServer<'a> {
+pub(crate) struct BenchServer<'a> {
     pub system: MeasuredSystem,
     pub endpoints: Vec<SocketAddr>,
     pub secure: Option<FleetTlsSettings>,
@@ -52,7 +53,7 @@ impl<'a> BenchServer<'a> {
 
 /// One measurement; NaN marks values that were not measured.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct IngestSample {
+pub(crate) struct IngestSample {
     pub rate: f64,
     pub cpu_ms_per_1k: f64,
     pub fsyncs_per_1k: f64,
@@ -62,9 +63,9 @@ pub(super) struct IngestSample {
 }
 
 /// Name, unit and accessor of one metric of a sample.
-pub(super) type IngestMetric = (&'static str, &'static str, fn(&IngestSample) -> f64);
+pub(crate) type IngestMetric = (&'static str, &'static str, fn(&IngestSample) -> f64);
 
-pub(super) const CLOSED: [IngestMetric; 5] = [
+pub(crate) const CLOSED: [IngestMetric; 5] = [
     ("throughput", "msg/s", |s| s.rate),
     ("server CPU", "ms/1k msg", |s| s.cpu_ms_per_1k),
     ("fsyncs, all nodes", "per 1k msg", |s| s.fsyncs_per_1k),
@@ -160,7 +161,7 @@ fn add(
     }
 }
 
-pub(super) struct IngestRunner<'a> {
+pub(crate) struct IngestRunner<'a> {
     pub args: &'a BenchArgs,
     pub interrupt: &'a Interrupt,
     pub run: u32,
@@ -273,7 +274,6 @@ struct MeasuredWindow {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::bench::BenchArgs;
     use clap::Parser;
 
     #[derive(Parser)]

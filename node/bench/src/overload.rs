@@ -13,11 +13,12 @@ use std::time::{Duration, Instant};
 use chaos::process::ProcessHandle;
 use simulator::drive::stats::LoadCounters;
 
-use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use super::recorded::IntervalStats;
-use super::report::{BenchReport, MeasuredSystem};
-use super::{log_progress, BenchArgs};
-use crate::local::{HarnessError, Interrupt, LocalCluster};
+use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use crate::harness::{HarnessError, Interrupt};
+use crate::local_cluster::LocalCluster;
+use crate::recorded::IntervalStats;
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{log_progress, BenchArgs};
 
 /// Unacknowledged publishes per device; equal to the server's limit.
 const WINDOW: u16 = 32;

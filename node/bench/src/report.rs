@@ -4,7 +4,7 @@ use comfy_table::{Cell, CellAlignment, Table};
 use serde::Serialize;
 use simulator::report::numbers::grouped;
 
-use crate::local::HarnessError;
+use crate::harness::HarnessError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]

@@ -10,11 +10,12 @@ use chaos::process::{ProcessFault, ProcessPause};
 use simulator::audit::{audit, AuditInput, AuditInvariant, HttpAuditSource};
 use simulator::drive::Endpoints;
 
-use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use super::recorded::FleetRecording;
-use super::report::{BenchReport, MeasuredSystem};
-use super::{log_progress, BenchArgs};
-use crate::local::{HarnessError, Interrupt, LocalCluster};
+use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use crate::harness::{HarnessError, Interrupt};
+use crate::local_cluster::LocalCluster;
+use crate::recorded::FleetRecording;
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{log_progress, BenchArgs};
 
 const DEVICES: u32 = 300;
 const READ_DEADLINE: Duration = Duration::from_secs(30);

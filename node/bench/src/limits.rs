@@ -6,9 +6,9 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-use super::report::{BenchReport, MeasuredSystem};
-use super::BenchArgs;
-use crate::local::{HarnessError, Interrupt};
+use crate::harness::{HarnessError, Interrupt};
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::BenchArgs;
 
 const MEASUREMENT_TIME: Duration = Duration::from_secs(2);
 /// Caps the writes of a measurement on very fast machines.

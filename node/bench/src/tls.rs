@@ -7,12 +7,13 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::fleet::{BenchFleet, BenchLoad, FleetSpec, FleetTlsSettings};
-use super::ingest::{BenchServer, IngestRunner, CLOSED};
-use super::mosquitto::MosquittoBroker;
-use super::report::{BenchReport, MeasuredSystem};
-use super::{log_progress, BenchArgs};
-use crate::local::{HarnessError, Interrupt, LocalCluster};
+use crate::fleet::{BenchFleet, BenchLoad, FleetSpec, FleetTlsSettings};
+use crate::harness::{HarnessError, Interrupt};
+use crate::ingest::{BenchServer, IngestRunner, CLOSED};
+use crate::local_cluster::LocalCluster;
+use crate::mosquitto::MosquittoBroker;
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{log_progress, BenchArgs};
 
 /// Number of devices that reconnect continuously; small enough to fit into one burst of any listener's rate limit.
 const CHURN_DEVICES: u32 = 64;

@@ -11,7 +11,7 @@ use simulator::plan::LoadPlan;
 use simulator::report::numbers::LatencyPercentiles;
 use tempfile::TempDir;
 
-use crate::local::HarnessError;
+use crate::harness::HarnessError;
 
 /// The history of a finished fleet. Its directory is deleted on drop.
 pub struct FleetRecording {

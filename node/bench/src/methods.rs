@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use super::report::{BenchReport, MeasuredSystem};
-use super::{log_progress, BenchArgs};
-use crate::local::{HarnessError, Interrupt, LocalCluster};
+use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use crate::harness::{HarnessError, Interrupt};
+use crate::local_cluster::LocalCluster;
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{log_progress, BenchArgs};
 
 const DEVICES: usize = 100;
 /// Calls that warm up connections and activate the devices.

@@ -9,11 +9,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use super::idle::SETTLING;
-use super::report::{BenchReport, MeasuredSystem};
-use super::{log_progress, BenchArgs};
-use crate::local::{HarnessError, Interrupt, LocalCluster};
+use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
+use crate::idle::SETTLING;
+use crate::local_cluster::LocalCluster;
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{log_progress, BenchArgs};
 
 /// Requests in flight while registering.
 const CONCURRENT_REQUESTS: usize = 128;
@@ -26,9 +27,14 @@ const WARM_UP_DEVICES: u32 = 100;
 /// Target for an idle connection, including session, actor and buffers.
 const CONNECTION_BYTES_MAX: f64 = 8_000.0;
 
-pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -> Result<(), HarnessError> {
+pub fn measure(
+    args: &BenchArgs,
+    launcher: &'static dyn ClusterLauncher,
+    report: &mut BenchReport,
+    interrupt: &Interrupt,
+) -> Result<(), HarnessError> {
     log_progress(&format!("memory: {} idle connections", args.idle_connections));
-    let cluster = LocalCluster::up(args.plan(), interrupt)?;
+    let cluster = LocalCluster::up(launcher, args.plan(), interrupt)?;
     let connection = per_connection(args, &cluster, interrupt)?;
     report
         .add(
@@ -39,14 +45,14 @@ pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt
         )
         .at_most(CONNECTION_BYTES_MAX);
     drop(cluster);
-    let active = per_device(args, "1h", interrupt)?;
+    let active = per_device(args, launcher, "1h", interrupt)?;
     report.add(
         MeasuredSystem::Holdfast,
         "memory per registered device, active",
         "bytes",
         &[active.bytes],
     );
-    let passive = per_device(args, "1s", interrupt)?;
+    let passive = per_device(args, launcher, "1s", interrupt)?;
     report.add(
         MeasuredSystem::Holdfast,
         "memory per registered device, passive",
@@ -96,7 +102,12 @@ struct PerDeviceMemory {
     rate: f64,
 }
 
-fn per_device(args: &BenchArgs, passivate_after: &str, interrupt: &Interrupt) -> Result<PerDeviceMemory, HarnessError> {
+fn per_device(
+    args: &BenchArgs,
+    launcher: &'static dyn ClusterLauncher,
+    passivate_after: &str,
+    interrupt: &Interrupt,
+) -> Result<PerDeviceMemory, HarnessError> {
     log_progress(&format!(
         "memory: {} devices, passivated after {passivate_after}",
         args.registered_devices
@@ -104,7 +115,7 @@ fn per_device(args: &BenchArgs, passivate_after: &str, interrupt: &Interrupt) ->
     let mut plan = args.plan();
     plan.env
         .push(("HOLDFAST_LIMITS_PASSIVATE_AFTER", passivate_after.to_owned()));
-    let cluster = LocalCluster::up(plan, interrupt)?;
+    let cluster = LocalCluster::up(launcher, plan, interrupt)?;
     register(&cluster, "warm", WARM_UP_DEVICES, interrupt)?;
     let before = cluster.resident_bytes()?;
     let started = Instant::now();

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use chaos::process::ProcessHandle;
 
-use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use super::kafka_consumer::{BenchConsumer, ConsumerStart};
-use super::report::{BenchReport, MeasuredSystem};
-use super::{log_progress, BenchArgs};
-use crate::local::{HarnessError, Interrupt, LocalCluster};
+use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use crate::harness::{HarnessError, Interrupt};
+use crate::kafka_consumer::{BenchConsumer, ConsumerStart};
+use crate::local_cluster::LocalCluster;
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{log_progress, BenchArgs};
 
 const WINDOW: u16 = 32;
 const DRAIN: Duration = Duration::from_secs(10);

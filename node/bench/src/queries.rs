@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::{json, Value};
 
-use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use super::report::{BenchReport, MeasuredSystem};
-use super::{log_progress, memory, BenchArgs};
-use crate::local::{HarnessError, Interrupt, LocalCluster};
+use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use crate::harness::{HarnessError, Interrupt};
+use crate::local_cluster::LocalCluster;
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{log_progress, memory, BenchArgs};
 
 const PREFIX: &str = "asked";
 /// One in this many devices matches the query.

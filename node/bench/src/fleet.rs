@@ -17,9 +17,9 @@ use simulator::plan::LoadPlan;
 use simulator::scenario;
 use tempfile::TempDir;
 
-use super::log_progress;
-use super::recorded::{first_acknowledged_us, FleetRecording};
-use crate::local::{HarnessError, Interrupt};
+use crate::harness::{HarnessError, Interrupt};
+use crate::log_progress;
+use crate::recorded::{first_acknowledged_us, FleetRecording};
 
 /// Default connection rate per second.
 const CONNECT_RATE: u32 = 1_000;

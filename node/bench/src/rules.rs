@@ -6,10 +6,11 @@ use std::time::Duration;
 use chaos::process::ProcessHandle;
 use serde_json::{json, Value};
 
-use super::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use super::report::{BenchReport, MeasuredSystem};
-use super::{log_progress, BenchArgs};
-use crate::local::{HarnessError, Interrupt, LocalCluster};
+use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use crate::harness::{HarnessError, Interrupt};
+use crate::local_cluster::LocalCluster;
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{log_progress, BenchArgs};
 
 const WINDOW: u16 = 32;
 const DRAIN: Duration = Duration::from_secs(10);

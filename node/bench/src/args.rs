@@ -1,43 +1,12 @@
-//! `holdfast bench`: measures Holdfast on this machine, and compares it with the machine's limits and with Mosquitto
-//! under the same load in the same run.
-//!
-//! The load generator runs in this process on a few threads and shares the machine with the servers. Compare server CPU
-//! per message across machines, and messages per second only within one run. Every section is limited in count and
-//! time. Results are shown with their targets, if any; a missed target does not fail the run.
-
-mod comparison;
-mod consumers;
-mod failover;
-mod fleet;
-mod idle;
-mod ingest;
-mod kafka_consumer;
-mod limits;
-mod memory;
-mod messages;
-mod methods;
-mod mosquitto;
-mod overload;
-mod queries;
-mod recorded;
-mod report;
-mod restart;
-mod rules;
-mod scale;
-mod tls;
-mod twin;
+//! Command-line options of `holdfast bench`.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use super::local::{HarnessError, Interrupt, LocalCluster, LocalClusterOptions};
-use super::output::OutputMode;
-use report::BenchReport;
-
-/// The harness failed; the result says nothing about the product.
-const EXIT_HARNESS: u8 = 75;
+use crate::harness::parse_duration;
+use crate::local_cluster::LocalClusterOptions;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum BenchSection {
@@ -96,10 +65,10 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=20))]
     pub repetitions: u32,
     /// Duration of each ingest measurement
-    #[arg(long = "duration", alias = "time", value_name = "DURATION", default_value = "6s", value_parser = super::demo::duration)]
+    #[arg(long = "duration", alias = "time", value_name = "DURATION", default_value = "6s", value_parser = parse_duration)]
     pub time: Duration,
     /// Warm-up time before each ingest measurement
-    #[arg(long, default_value = "2s", value_parser = super::demo::duration)]
+    #[arg(long, default_value = "2s", value_parser = parse_duration)]
     pub warm_up: Duration,
     /// Number of devices in the ingest measurements
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=15_000))]
@@ -140,14 +109,14 @@ pub struct BenchArgs {
 }
 
 impl BenchArgs {
-    fn is_selected(&self, section: BenchSection) -> bool {
+    pub(crate) fn is_selected(&self, section: BenchSection) -> bool {
         match self.sections.is_empty() {
             true => section != BenchSection::Scale,
             false => self.sections.contains(&section),
         }
     }
 
-    fn plan(&self) -> LocalClusterOptions {
+    pub(crate) fn plan(&self) -> LocalClusterOptions {
         LocalClusterOptions {
             nodes: 3,
             parent: self.dir.clone(),
@@ -173,114 +142,6 @@ fn bytes(text: &str) -> Result<u64, String> {
     match (1..=100_000_000_000).contains(&size) {
         true => Ok(size),
         false => Err("must be between 1B and 100GB".into()),
-    }
-}
-
-/// Runs the benchmark, prints the results and returns the exit code: 0 on success, 1 if an acknowledged message was
-/// lost, 75 if a measurement failed.
-pub async fn run(args: BenchArgs, output: OutputMode) -> u8 {
-    let result = match Interrupt::install() {
-        Ok(interrupt) => tokio::task::spawn_blocking(move || bench(&args, output, &interrupt)).await,
-        Err(error) => Ok(Err(error)),
-    };
-    match result {
-        Ok(Ok(code)) => code,
-        Ok(Err(error)) => {
-            eprintln!("the benchmark failed: {error}");
-            EXIT_HARNESS
-        }
-        Err(error) => {
-            eprintln!("the benchmark task failed: {error}");
-            EXIT_HARNESS
-        }
-    }
-}
-
-/// Runs the sections in order. Completed results are printed even if a later section fails.
-fn bench(args: &BenchArgs, output: OutputMode, interrupt: &Interrupt) -> Result<u8, HarnessError> {
-    raise_file_limit();
-    let mut report = BenchReport::default();
-    let measured = sections(args, &mut report, interrupt);
-    match output {
-        OutputMode::Table => report.print_table(),
-        OutputMode::Json => report.print_json()?,
-    }
-    measured?;
-    Ok(report.exit_code())
-}
-
-fn sections(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -> Result<(), HarnessError> {
-    if args.is_selected(BenchSection::Limits) {
-        log_progress("machine limits");
-        limits::measure(args, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Ingest) {
-        let cluster = LocalCluster::up(args.plan(), interrupt)?;
-        ingest::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Twin) {
-        let cluster = LocalCluster::up(args.plan(), interrupt)?;
-        twin::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Methods) {
-        let cluster = LocalCluster::up(args.plan(), interrupt)?;
-        methods::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Overload) {
-        let cluster = LocalCluster::up(args.plan(), interrupt)?;
-        overload::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Failover) {
-        let mut cluster = LocalCluster::up(args.plan(), interrupt)?;
-        failover::measure(args, &mut cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Memory) {
-        memory::measure(args, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Restart) {
-        restart::measure(args, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Scale) {
-        scale::measure(args, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Messages) {
-        let cluster = LocalCluster::up(args.plan(), interrupt)?;
-        messages::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Queries) {
-        let cluster = LocalCluster::up(args.plan(), interrupt)?;
-        queries::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Consumers) {
-        let cluster = LocalCluster::up(args.plan(), interrupt)?;
-        consumers::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Rules) {
-        let cluster = LocalCluster::up(args.plan(), interrupt)?;
-        rules::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Tls) {
-        let cluster = LocalCluster::up(args.plan(), interrupt)?;
-        tls::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Idle) {
-        idle::measure(args, report, interrupt)?;
-    }
-    Ok(())
-}
-
-/// Prints progress to stderr, so that stdout contains only the results.
-fn log_progress(text: &str) {
-    eprintln!("bench: {text}");
-}
-
-/// Raises the open file limit for thousands of sockets. The nodes inherit it.
-fn raise_file_limit() {
-    use nix::sys::resource::{getrlimit, setrlimit, Resource};
-    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        if let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
-            log_progress(&format!("failed to raise the open file limit: {error}"));
-        }
     }
 }
 

@@ -5,11 +5,9 @@
 //! the directory. All waits have deadlines and end early on interruption.
 
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Arc;
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use actors::wire::cluster::{self, LocalClusterFile, NodeEntry};
@@ -17,76 +15,11 @@ use chaos::process::{with_argument_below, ProcessHandle};
 use serde::Deserialize;
 use tempfile::TempDir;
 
-const FIRST_PORT: u16 = 18830;
-const PORTS_PER_NODE: u16 = 10;
-/// Number of base ports to try. A cluster of up to nine nodes fits between two bases.
-const BASES_TRIED: u16 = 50;
-const PORTS_BETWEEN_BASES: u16 = 100;
+use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
+
 /// `cluster up` and `cluster start` have shorter deadlines of their own.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(150);
 const POLL: Duration = Duration::from_millis(20);
-
-/// Failure of the harness itself, which implies nothing about the cluster.
-#[derive(Debug, thiserror::Error)]
-pub enum HarnessError {
-    #[error("interrupted")]
-    Interrupted,
-    #[error("{0}")]
-    Failed(String),
-}
-
-impl HarnessError {
-    pub fn new(context: impl std::fmt::Display, cause: impl std::fmt::Display) -> Self {
-        Self::Failed(format!("{context}: {cause}"))
-    }
-}
-
-/// Flag that is set when the user interrupts the command.
-#[derive(Clone, Default)]
-pub struct Interrupt(Arc<AtomicBool>);
-
-impl Interrupt {
-    /// Installs handlers for SIGINT and SIGTERM. Must be called within a tokio runtime.
-    ///
-    /// # Errors
-    /// Fails if a handler cannot be installed.
-    pub fn install() -> Result<Self, HarnessError> {
-        use tokio::signal::unix::{signal, SignalKind};
-        let watch = |kind| signal(kind).map_err(|e| HarnessError::new("failed to install signal handlers", e));
-        let (mut int, mut term) = (watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?);
-        let interrupt = Self::default();
-        let flag = interrupt.0.clone();
-        tokio::spawn(async move {
-            tokio::select! { _ = int.recv() => {}, _ = term.recv() => {} }
-            flag.store(true, Ordering::Relaxed);
-        });
-        Ok(interrupt)
-    }
-
-    /// # Errors
-    /// The user interrupted.
-    pub fn check(&self) -> Result<(), HarnessError> {
-        match self.0.load(Ordering::Relaxed) {
-            true => Err(HarnessError::Interrupted),
-            false => Ok(()),
-        }
-    }
-
-    /// Sleeps, and returns early with an error when the user interrupts.
-    ///
-    /// # Errors
-    /// The user interrupted.
-    pub fn sleep(&self, time: Duration) -> Result<(), HarnessError> {
-        let end = Instant::now() + time;
-        loop {
-            self.check()?;
-            match end.saturating_duration_since(Instant::now()) {
-                Duration::ZERO => return Ok(()),
-                left => std::thread::sleep(left.min(Duration::from_millis(50))),
-            }
-        }
-    }
-}
 
 #[derive(Debug, Deserialize)]
 struct LeadershipResponse {
@@ -100,6 +33,7 @@ struct ShardLeaderEntry {
     term: u64,
 }
 
+/// A running cluster. Dropping it kills the nodes.
 pub struct LocalCluster {
     pub file: LocalClusterFile,
     dir: PathBuf,
@@ -107,6 +41,7 @@ pub struct LocalCluster {
     _temporary: Option<TempDir>,
     http: reqwest::Client,
     runtime: tokio::runtime::Runtime,
+    launcher: &'static dyn ClusterLauncher,
     env: Vec<(&'static str, String)>,
     interrupt: Interrupt,
 }
@@ -130,7 +65,11 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails, after cleaning up, if no ports are free, the directory cannot be created, or the nodes do not start.
-    pub fn up(plan: LocalClusterOptions, interrupt: &Interrupt) -> Result<Self, HarnessError> {
+    pub fn up(
+        launcher: &'static dyn ClusterLauncher,
+        plan: LocalClusterOptions,
+        interrupt: &Interrupt,
+    ) -> Result<Self, HarnessError> {
         // Cleanup identifies the nodes by the absolute paths in their command lines.
         let parent = std::path::absolute(plan.parent.unwrap_or_else(std::env::temp_dir))
             .map_err(|e| HarnessError::new("failed to resolve the cluster directory", e))?;
@@ -148,13 +87,14 @@ impl LocalCluster {
             true => (temporary.keep(), None),
             false => (temporary.path().to_owned(), Some(temporary)),
         };
-        let base = free_base_port(nodes)?;
+        let base = launcher.free_base_port(nodes)?;
         let mut cluster = Self {
             file: LocalClusterFile::default(),
             dir: dir.join("cluster"),
             _temporary: temporary,
             http: client()?,
             runtime: runtime()?,
+            launcher,
             env: plan.env,
             interrupt: interrupt.clone(),
         };
@@ -233,7 +173,8 @@ impl LocalCluster {
     /// Returns a closure that starts node `id` from another thread. Call [`Self::reload`] afterwards.
     pub fn starter(&self, id: u64) -> impl FnOnce() -> Result<(), HarnessError> + Send + 'static {
         let (dir, env, interrupt) = (self.dir.clone(), self.env.clone(), self.interrupt.clone());
-        move || command(&dir, &["cluster", "start", &id.to_string()], &env, &interrupt)
+        let launcher = self.launcher;
+        move || command(launcher, &dir, &["cluster", "start", &id.to_string()], &env, &interrupt)
     }
 
     /// The leader of each shard according to the first responding node; 0 if there is none.
@@ -351,7 +292,7 @@ impl LocalCluster {
     }
 
     fn command(&self, arguments: &[&str]) -> Result<(), HarnessError> {
-        command(&self.dir, arguments, &self.env, &self.interrupt)
+        command(self.launcher, &self.dir, arguments, &self.env, &self.interrupt)
     }
 }
 
@@ -369,8 +310,9 @@ impl Drop for LocalCluster {
     }
 }
 
-/// Runs this binary with `arguments` on the cluster in `dir`.
+/// Runs `holdfast` with `arguments` on the cluster in `dir`.
 fn command(
+    launcher: &dyn ClusterLauncher,
     dir: &Path,
     arguments: &[&str],
     env: &[(&'static str, String)],
@@ -380,11 +322,8 @@ fn command(
     let log = dir.with_extension("log");
     let output = File::create(&log).map_err(|e| HarnessError::new(log.display(), e))?;
     let errors = output.try_clone().map_err(|e| HarnessError::new(log.display(), e))?;
-    let mut command = Command::new(node_base::program::current_binary());
-    for name in crate::environment::ignored_by_temporary_cluster() {
-        command.env_remove(name);
-    }
-    let child = command
+    let child = launcher
+        .command()
         .args(arguments)
         .arg("--dir")
         .arg(dir)
@@ -448,39 +387,6 @@ fn runtime() -> Result<tokio::runtime::Runtime, HarnessError> {
     built.map_err(|e| HarnessError::new("failed to create the async runtime", e))
 }
 
-/// The first base port from which all ports of `nodes` nodes are free.
-pub fn free_base_port(nodes: u16) -> Result<u16, HarnessError> {
-    free_base_ports(nodes)
-        .next()
-        .ok_or_else(|| HarnessError::Failed(format!("no free ports between {FIRST_PORT} and 32000")))
-}
-
-/// Base ports for which all ports of `nodes` nodes are currently free. Another process may take them before they are
-/// used.
-pub fn free_base_ports(nodes: u16) -> impl Iterator<Item = u16> {
-    let step = PORTS_BETWEEN_BASES.max(nodes * PORTS_PER_NODE);
-    let bases = (0..BASES_TRIED).map(move |attempt| FIRST_PORT + attempt * step);
-    bases
-        .take_while(move |base| u32::from(*base) + u32::from(nodes * PORTS_PER_NODE) <= 32_000)
-        .filter(move |base| are_ports_free(*base, nodes))
-}
-
-/// A free base port for one short-lived node. Each process starts its search elsewhere, below the default ports, so
-/// that concurrent restore drills choose different ports.
-pub fn scratch_base_port(process_id: u32) -> Result<u16, HarnessError> {
-    const PORTS: std::ops::Range<u16> = 14_000..18_000;
-    let bases = PORTS.step_by(usize::from(PORTS_PER_NODE));
-    let count = bases.len();
-    let mut bases = bases.cycle().skip(process_id as usize % count).take(count);
-    let found = bases.find(|base| are_ports_free(*base, 1));
-    found.ok_or_else(|| HarnessError::Failed(format!("no free ports between {} and {}", PORTS.start, PORTS.end)))
-}
-
-fn are_ports_free(base: u16, nodes: u16) -> bool {
-    let free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    (0..nodes).all(|node| (0..7).all(|offset| free(base + node * PORTS_PER_NODE + offset)))
-}
-
 /// Values of all series of one counter in Prometheus text format, regardless of labels.
 fn counter_values(page: &str, name: &str) -> Vec<f64> {
     let value = |line: &str| {
@@ -501,18 +407,5 @@ mod tests {
     fn counters_are_summed_over_labels() {
         let page = "# TYPE a_total counter\na_total{x=\"1 2\"} 3\na_total{x=\"2\"} 4.5\na_total_more 100\na_total 1\n";
         assert_eq!(counter_values(page, "a_total"), [3.0, 4.5, 1.0]);
-    }
-
-    #[test]
-    fn concurrent_processes_choose_different_scratch_ports() {
-        assert_ne!(scratch_base_port(100).unwrap(), scratch_base_port(200).unwrap());
-    }
-
-    /// Ports in use are skipped.
-    #[test]
-    fn base_port_is_free() {
-        let base = free_base_port(3).unwrap();
-        let _taken = TcpListener::bind((Ipv4Addr::LOCALHOST, base + 21)).unwrap();
-        assert_ne!(free_base_port(3).unwrap(), base);
     }
 }

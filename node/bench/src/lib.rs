@@ -1,0 +1,167 @@
+//! `holdfast bench`: measures Holdfast on this machine, and compares it with the machine's limits and with Mosquitto
+//! under the same load in the same run.
+//!
+//! The load generator runs in this process on a few threads and shares the machine with the servers. Compare server CPU
+//! per message across machines, and messages per second only within one run. Every section is limited in count and
+//! time. Results are shown with their targets, if any; a missed target does not fail the run.
+//!
+//! `holdfast demo` uses the same temporary cluster ([`local_cluster`]).
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // benchmarks use the real clock
+
+mod args;
+mod comparison;
+mod consumers;
+mod failover;
+mod fleet;
+pub mod harness;
+mod idle;
+mod ingest;
+mod kafka_consumer;
+mod limits;
+pub mod local_cluster;
+mod memory;
+mod messages;
+mod methods;
+mod mosquitto;
+mod overload;
+mod queries;
+mod recorded;
+mod report;
+mod restart;
+mod rules;
+mod scale;
+mod tls;
+mod twin;
+
+use args::BenchSection;
+use harness::{ClusterLauncher, HarnessError, Interrupt, EXIT_HARNESS};
+use local_cluster::LocalCluster;
+use report::BenchReport;
+
+pub use args::BenchArgs;
+
+/// How the results are printed.
+#[derive(Clone, Copy, Debug)]
+pub enum BenchOutput {
+    Table,
+    Json,
+}
+
+/// Runs the benchmark, prints the results and returns the exit code: 0 on success, 1 if an acknowledged message was
+/// lost, 75 if a measurement failed.
+pub async fn run(args: BenchArgs, output: BenchOutput, launcher: &'static dyn ClusterLauncher) -> u8 {
+    let result = match Interrupt::install() {
+        Ok(interrupt) => tokio::task::spawn_blocking(move || bench(&args, output, launcher, &interrupt)).await,
+        Err(error) => Ok(Err(error)),
+    };
+    match result {
+        Ok(Ok(code)) => code,
+        Ok(Err(error)) => {
+            eprintln!("the benchmark failed: {error}");
+            EXIT_HARNESS
+        }
+        Err(error) => {
+            eprintln!("the benchmark task failed: {error}");
+            EXIT_HARNESS
+        }
+    }
+}
+
+/// Runs the sections in order. Completed results are printed even if a later section fails.
+fn bench(
+    args: &BenchArgs,
+    output: BenchOutput,
+    launcher: &'static dyn ClusterLauncher,
+    interrupt: &Interrupt,
+) -> Result<u8, HarnessError> {
+    raise_file_limit();
+    let mut report = BenchReport::default();
+    let measured = sections(args, launcher, &mut report, interrupt);
+    match output {
+        BenchOutput::Table => report.print_table(),
+        BenchOutput::Json => report.print_json()?,
+    }
+    measured?;
+    Ok(report.exit_code())
+}
+
+fn sections(
+    args: &BenchArgs,
+    launcher: &'static dyn ClusterLauncher,
+    report: &mut BenchReport,
+    interrupt: &Interrupt,
+) -> Result<(), HarnessError> {
+    let start_cluster = || LocalCluster::up(launcher, args.plan(), interrupt);
+    if args.is_selected(BenchSection::Limits) {
+        log_progress("machine limits");
+        limits::measure(args, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Ingest) {
+        let cluster = start_cluster()?;
+        ingest::measure(args, &cluster, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Twin) {
+        let cluster = start_cluster()?;
+        twin::measure(args, &cluster, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Methods) {
+        let cluster = start_cluster()?;
+        methods::measure(args, &cluster, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Overload) {
+        let cluster = start_cluster()?;
+        overload::measure(args, &cluster, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Failover) {
+        let mut cluster = start_cluster()?;
+        failover::measure(args, &mut cluster, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Memory) {
+        memory::measure(args, launcher, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Restart) {
+        restart::measure(args, launcher, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Scale) {
+        scale::measure(args, launcher, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Messages) {
+        let cluster = start_cluster()?;
+        messages::measure(args, &cluster, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Queries) {
+        let cluster = start_cluster()?;
+        queries::measure(args, &cluster, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Consumers) {
+        let cluster = start_cluster()?;
+        consumers::measure(args, &cluster, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Rules) {
+        let cluster = start_cluster()?;
+        rules::measure(args, &cluster, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Tls) {
+        let cluster = start_cluster()?;
+        tls::measure(args, &cluster, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Idle) {
+        idle::measure(args, launcher, report, interrupt)?;
+    }
+    Ok(())
+}
+
+/// Prints progress to stderr, so that stdout contains only the results.
+fn log_progress(text: &str) {
+    eprintln!("bench: {text}");
+}
+
+/// Raises the open file limit for thousands of sockets. The nodes inherit it.
+fn raise_file_limit() {
+    use nix::sys::resource::{getrlimit, setrlimit, Resource};
+    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        if let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
+            log_progress(&format!("failed to raise the open file limit: {error}"));
+        }
+    }
+}
