@@ -39,7 +39,7 @@ fn assert_names_retained(list: &str, found: &PublicNames) {
     let removed: Vec<&str> = stored.difference(found).map(String::as_str).collect();
     assert!(
         removed.is_empty(),
-        "gone, and programs outside may rely on it:\n  {}\nKeep the former name working as an alias, and list it in \
+        "these public names were removed; clients may depend on them:\n  {}\nKeep each as an alias, and list it in \
          docs/reference/aliases.md; see tests/names/{list}.txt",
         removed.join("\n  ")
     );

@@ -159,7 +159,7 @@ impl HttpConfig {
         check_count("connections_max", self.connections_max, 1, 65_536)?;
         check_count("event_subscribers_max", self.event_subscribers_max, 1, 10_000)?;
         check_count("body_bytes_max", self.body_bytes_max, 1024, 2 * 1024 * 1024)?;
-        check_count("answer_bytes_max", self.response_bytes_max, 16 << 20, 1 << 36)?;
+        check_count("response_bytes_max", self.response_bytes_max, 16 << 20, 1 << 36)?;
         check_millis("slow_reader_timeout", self.slow_reader_timeout, 1_000, 3_600_000)?;
         check_millis("request_timeout", self.request_timeout, 1_000, 60_000)?;
         check_millis("keep_alive", self.keep_alive, 1_000, 600_000)?;
