@@ -11,12 +11,12 @@ use cluster::audit::{
     AuditRecordKind as RecordKind, AuditSearch, ChainId, CLUSTER,
 };
 use cluster::catalog::token::hex;
+use node_api::audit::{
+    AuditList, AuditListParams, ChainItem, ChainList, ChainPage, ChainParams, ChainView, ChainsParams, RecordView,
+};
 use node_base::clock::now;
 use node_base::rfc3339;
-use node_base::view::audit::{ChainItem, ChainView};
-use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use utoipa::{IntoParams, ToSchema};
 
 use super::context::{params, HttpRequestContext};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
@@ -26,83 +26,6 @@ use super::series::parse_time;
 const LIMIT: u32 = 100;
 /// Upper limit on the length of a cursor, with headroom.
 const CURSOR_BYTES_MAX: usize = 128;
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct RecordView {
-    /// The record's chain. `seq` is its number in that chain, starting at 1.
-    pub chain: String,
-    pub seq: u64,
-    pub at: String,
-    /// `changed`, `read` (a secret was read, or a device method was called) or `refused`.
-    pub kind: &'static str,
-    /// The actor: `config`, `token:ID`, `join:ID`, `enrollment:ID`, `device:ID`, `node-N`, `nobody`, or `others`.
-    pub who: String,
-    /// The token's name.
-    pub name: String,
-    /// The client address, as seen by the node.
-    pub from: String,
-    /// The node that received the request.
-    pub node: u64,
-    pub what: String,
-    /// The affected object, such as `device lamp`.
-    pub object: String,
-    /// The state before the change; null if there was none.
-    #[schema(value_type = Object, nullable)]
-    pub before: Option<Box<RawValue>>,
-    #[schema(value_type = Object, nullable)]
-    pub after: Option<Box<RawValue>>,
-    /// Number of similar events in this record, the first at `since` and the last at `until`.
-    pub count: u64,
-    pub since: String,
-    pub until: String,
-    pub hash: String,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct AuditList {
-    /// In chronological order.
-    pub items: Vec<RecordView>,
-    /// Cursor for the next page; null on the last page.
-    pub next: Option<String>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ChainList {
-    pub chains: Vec<ChainView>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ChainPage {
-    #[serde(flatten)]
-    pub head: ChainView,
-    pub items: Vec<ChainItem>,
-}
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct AuditListParams {
-    /// Start time: RFC 3339, milliseconds since the Unix epoch, or relative, such as `-24h`.
-    since: Option<String>,
-    /// End time, exclusive.
-    until: Option<String>,
-    /// The actor as it appears in the records, such as `token:0123456789ab`.
-    who: Option<String>,
-    /// A substring of the operation, such as `PATCH` or `/twin`.
-    what: Option<String>,
-    /// Device id.
-    device: Option<String>,
-    /// The affected object, such as `node 2`.
-    object: Option<String>,
-    /// `changed`, `read` or `refused`.
-    kind: Option<String>,
-    /// 1..=1000; default 100.
-    limit: Option<String>,
-    cursor: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
 
 #[utoipa::path(get, path = "/api/v1/audit", tag = "audit", operation_id = "listAudit", params(AuditListParams),
     responses((status = 200, description = "Records of all chains in chronological order", body = AuditList)))]
@@ -164,17 +87,6 @@ fn tenants(context: &HttpRequestContext) -> Vec<TenantId> {
     }
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct ChainsParams {
-    /// Read this node's replicas, which may be stale. Default: read from the leaders, including everything committed.
-    node: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
-
 #[utoipa::path(get, path = "/api/v1/audit/chains", tag = "audit", operation_id = "listAuditChains", params(ChainsParams),
     responses((status = 200, description = "The first and last position of each chain. Save them to verify later that no records were removed", body = ChainList)))]
 pub async fn chains(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
@@ -187,21 +99,6 @@ pub async fn chains(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
     let heads = context.finish(call, AccessKind::Read).await?;
     let chains = heads.iter().map(|(chain, head)| head_view(*chain, head)).collect();
     Ok(HttpResponse::Ok().json(ChainList { chains }))
-}
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct ChainParams {
-    /// Only records after this sequence number.
-    after: Option<String>,
-    /// 1..=1000; default 100.
-    limit: Option<String>,
-    /// Read this node's replica, which may be stale. Default: read from the leader.
-    node: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
 }
 
 #[utoipa::path(get, path = "/api/v1/audit/chains/{chain}", tag = "audit", operation_id = "getAuditChain",
@@ -283,7 +180,7 @@ fn view(chain: ChainId, record: AuditRecord, hash: &AuditHash) -> RecordView {
         chain: chain.to_string(),
         seq: record.seq,
         at: rfc3339::text(record.at),
-        kind: record.kind.name(),
+        kind: record.kind.name().to_owned(),
         who: record.who,
         name: record.name,
         from: record.from,

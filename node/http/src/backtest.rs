@@ -11,6 +11,7 @@ use actors::rules::{group_id, Backtest, BacktestAlarm, GroupBacktest, Rule, Rule
 use actors::time::Timestamp;
 use cluster::api::{DeviceQuery, FoundDevice, TelemetryQuery, TelemetryRow};
 use cluster::catalog::DefinitionKind;
+use node_api::unevaluated::UnevaluatedView;
 use node_base::clock::now;
 use node_base::rfc3339;
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,7 @@ use super::body::HttpRequestBody;
 use super::context::{params, HttpRequestContext};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::series::parse_time;
-use super::unevaluated::{self, UnevaluatedView};
+use super::unevaluated;
 
 /// Limits on the devices, messages and alarms of one backtest.
 const DEVICES_MAX: usize = 10_000;

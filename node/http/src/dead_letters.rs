@@ -13,13 +13,13 @@ use cluster::catalog::DefinitionKind;
 use cluster::requests::dead_letters::{ChangeDeadLetters, CountDeadLetters, ListDeadLetters};
 use cluster::requests::NodeRequest;
 use futures::future::try_join_all;
+use node_api::dead_letters::{DeadLetterParams, RouteDeadLetter, RouteDeadLetterList, RouteDeadLettersChanged};
 use node_base::audit::AuditDetails;
 use node_base::clock::now;
 use node_base::rfc3339;
-use serde::{Deserialize, Serialize};
-use serde_json::{json, Value};
+use serde::Deserialize;
+use serde_json::json;
 use tokio::time::{sleep, timeout};
-use utoipa::{IntoParams, ToSchema};
 
 use super::context::{params, HttpRequestContext};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
@@ -30,60 +30,6 @@ const LIMIT_DEFAULT: u32 = 100;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A route's status is shown without its dead letters if they cannot be counted in this time.
 const STATUS_DEADLINE: Duration = Duration::from_secs(2);
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct RouteDeadLetter {
-    /// Feed, shard and record number, such as `telemetry-3-70`.
-    pub id: String,
-    pub feed: &'static str,
-    pub shard: u16,
-    pub number: u64,
-    pub device: String,
-    /// When the record was committed.
-    pub stored_at: String,
-    /// When the destination last rejected it.
-    pub rejected_at: String,
-    pub reason: String,
-    /// Size of the stored record.
-    pub bytes: u64,
-    /// A replay was requested and has not finished.
-    pub replaying: bool,
-    /// The record, in the shape of a live event. Only when one dead letter is requested.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Object>)]
-    pub event: Option<Value>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct RouteDeadLetterList {
-    /// Ordered by shard and record number.
-    pub items: Vec<RouteDeadLetter>,
-    /// The `after` value for the next page; null on the last page.
-    pub next: Option<String>,
-    /// Total number of the route's dead letters.
-    pub total: u64,
-    /// Number of dead letters evicted from the full list since it was last purged.
-    pub dropped: u64,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct RouteDeadLettersChanged {
-    /// Dead letters that were marked for replay, or purged.
-    pub count: u64,
-}
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct DeadLetterParams {
-    /// The `next` value of the previous page.
-    after: Option<String>,
-    /// 1..=1000, default 100.
-    limit: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
 
 /// Rejects query parameters: changes take no filter, and ignoring one would purge more than intended.
 #[derive(Debug, Deserialize)]
@@ -369,7 +315,7 @@ fn view(shard: ShardId, DeadLetterRecord { id, header, .. }: DeadLetterRecord) -
     let (feed, number) = (id.0.name(), id.1);
     RouteDeadLetter {
         id: format!("{feed}-{}-{number}", shard.0),
-        feed,
+        feed: feed.to_owned(),
         shard: shard.0,
         number,
         device: header.device.to_string(),

@@ -9,11 +9,13 @@ use actors::expr::DeviceFilters;
 use base64::Engine as _;
 use cluster::admin::{DeleteEnrollment, Enrollments, PutEnrollment, ReadEnrollments};
 use cluster::catalog::{EnrollmentGroup, Reprovision, AUTHORITIES_MAX, AUTHORITY_BYTES_MAX};
+use node_api::enrollments::{
+    EnrollmentGroupBody, EnrollmentGroupList, EnrollmentGroupView, RegistrationList, RegistrationParams,
+    RegistrationRecord, ReprovisionMode,
+};
 use node_base::rfc3339;
 use node_base::tls;
-use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use utoipa::{IntoParams, ToSchema};
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::{params, HttpRequestContext};
@@ -22,96 +24,6 @@ use super::etag::{self, IfMatchHeader};
 use super::membership::{admin, unexpected_response};
 use super::problem::{HttpProblem, ProblemKind};
 use super::{cursor, devices};
-
-/// The writable fields of an enrollment group.
-#[derive(Debug, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = GroupBody)]
-pub struct EnrollmentGroupBody {
-    /// 16 to 64 bytes in base64; generated if omitted.
-    #[serde(default)]
-    primary_key: Option<String>,
-    #[serde(default)]
-    secondary_key: Option<String>,
-    /// Alternative to keys: one or two root or intermediate CA certificates in PEM format. Devices with a certificate
-    /// issued by one of them may register.
-    #[serde(default)]
-    authorities: Vec<String>,
-    /// Whether devices may register through this group. Default: `true`.
-    #[serde(default)]
-    enabled: Option<bool>,
-    /// Whether new devices are disabled until an operator enables them. Default: `false`.
-    #[serde(default)]
-    quarantine: bool,
-    /// What happens when a device registers again: `keep` (the default), `reset` or `never`.
-    #[serde(default)]
-    #[schema(value_type = Option<String>)]
-    reprovision: Reprovision,
-    /// Initial desired properties of a device.
-    #[serde(default)]
-    #[schema(value_type = Option<Object>)]
-    desired: Option<Box<RawValue>>,
-    /// Initial tags of a device.
-    #[serde(default)]
-    #[schema(value_type = Option<Object>)]
-    tags: Option<Box<RawValue>>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Group)]
-pub struct EnrollmentGroupView {
-    pub id: String,
-    /// Only for groups that use keys.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub primary_key: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub secondary_key: Option<String>,
-    /// CA certificates in PEM format; only for groups that use certificates.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub authorities: Vec<String>,
-    pub enabled: bool,
-    /// Whether new devices are disabled until an operator enables them.
-    pub quarantine: bool,
-    #[schema(value_type = String)]
-    pub reprovision: Reprovision,
-    #[schema(value_type = Object)]
-    pub desired: Box<RawValue>,
-    #[schema(value_type = Object)]
-    pub tags: Box<RawValue>,
-    /// Version of the group; send it quoted in `If-Match`.
-    pub etag: String,
-    pub created_at: String,
-    pub updated_at: String,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = GroupList)]
-pub struct EnrollmentGroupList {
-    /// Ordered by id, including secrets.
-    pub items: Vec<EnrollmentGroupView>,
-}
-
-impl EnrollmentGroupView {
-    fn new(id: String, group: &EnrollmentGroup) -> Self {
-        let text =
-            |key: &SecretKey| (!key.0.is_empty()).then(|| base64::engine::general_purpose::STANDARD.encode(&key.0));
-        let json = |text: &str| RawValue::from_string(text.to_owned()).unwrap_or_else(|_| RawValue::NULL.to_owned());
-        Self {
-            id,
-            primary_key: text(&group.primary),
-            secondary_key: text(&group.secondary),
-            authorities: group.authorities.iter().map(|der| tls::pem(der)).collect(),
-            enabled: group.enabled,
-            quarantine: group.quarantine,
-            reprovision: group.reprovision,
-            desired: json(&group.desired),
-            tags: json(&group.tags),
-            etag: group.version.to_string(),
-            created_at: rfc3339::text(group.created),
-            updated_at: rfc3339::text(group.updated),
-        }
-    }
-}
 
 #[utoipa::path(put, path = "/api/v1/enrollments/{id}", tag = "enrollments", operation_id = "putEnrollment",
     params(("id" = String, Path, description = "Group id"),
@@ -157,7 +69,11 @@ pub async fn put(
         secondary: group_key("secondary_key", body.secondary_key)?,
         enabled: body.enabled.unwrap_or(true),
         quarantine: body.quarantine,
-        reprovision: body.reprovision,
+        reprovision: match body.reprovision {
+            ReprovisionMode::Keep => Reprovision::Keep,
+            ReprovisionMode::Reset => Reprovision::Reset,
+            ReprovisionMode::Never => Reprovision::Never,
+        },
         desired: section(body.desired, "desired")?,
         tags: section(body.tags, "tags")?,
         version: 0,
@@ -179,9 +95,7 @@ pub async fn put(
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let tenant = context.tenant;
     let groups = admin(&context, ReadEnrollments { tenant, id: None }).await?;
-    let items = groups
-        .iter()
-        .map(|(id, group)| EnrollmentGroupView::new(id.clone(), group));
+    let items = groups.iter().map(|(id, group)| group_view(id.clone(), group));
     let items = items.collect();
     Ok(HttpResponse::Ok()
         .insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")))
@@ -205,43 +119,6 @@ pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Resul
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// A device that registered itself.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct RegistrationRecord {
-    pub device: String,
-    /// `disabled` if the device is quarantined or an operator has disabled it.
-    #[schema(value_type = String)]
-    pub status: RegistrationStatus,
-    pub first_at: String,
-    /// Time of the latest registration request.
-    pub last_at: String,
-    /// Number of registration requests.
-    pub times: u64,
-    /// The device's current credential type.
-    pub credentials: &'static str,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct RegistrationList {
-    /// Ordered by device id.
-    pub items: Vec<RegistrationRecord>,
-    /// The `cursor` for the next page; null on the last page.
-    pub next: Option<String>,
-}
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct RegistrationParams {
-    /// 1..=1000, default 100.
-    limit: Option<String>,
-    /// The `next` value of the previous page.
-    cursor: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
-
 #[utoipa::path(get, path = "/api/v1/enrollments/{id}/registrations", tag = "enrollments", operation_id = "listRegistrations",
     params(("id" = String, Path, description = "Group id; it may have been deleted since"), RegistrationParams),
     responses((status = 200, description = "Devices whose latest registration used this group", body = RegistrationList)))]
@@ -261,13 +138,17 @@ pub async fn registrations(context: HttpRequestContext, id: web::Path<String>) -
     .await?;
     let record = |view: &DeviceView| {
         let enrolled = view.enrolled.as_ref()?;
+        let status = match view.status {
+            RegistrationStatus::Enabled => "enabled",
+            RegistrationStatus::Disabled => "disabled",
+        };
         Some(RegistrationRecord {
             device: view.id.to_string(),
-            status: view.status,
+            status: status.to_owned(),
             first_at: rfc3339::text(enrolled.first_at),
             last_at: rfc3339::text(enrolled.last_at),
             times: enrolled.times,
-            credentials: view.credentials.name(),
+            credentials: view.credentials.name().to_owned(),
         })
     };
     Ok(HttpResponse::Ok().json(RegistrationList {
@@ -336,7 +217,31 @@ fn one(groups: Enrollments) -> Result<HttpResponse, HttpProblem> {
         [(id, group)] => Ok(HttpResponse::Ok()
             .insert_header((ETAG, etag::text(group.version)))
             .insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")))
-            .json(EnrollmentGroupView::new(id.clone(), group))),
+            .json(group_view(id.clone(), group))),
         _ => Err(unexpected_response(&groups.into())),
+    }
+}
+
+fn group_view(id: String, group: &EnrollmentGroup) -> EnrollmentGroupView {
+    let text = |key: &SecretKey| (!key.0.is_empty()).then(|| base64::engine::general_purpose::STANDARD.encode(&key.0));
+    let json = |text: &str| RawValue::from_string(text.to_owned()).unwrap_or_else(|_| RawValue::NULL.to_owned());
+    let reprovision = match group.reprovision {
+        Reprovision::Keep => "keep",
+        Reprovision::Reset => "reset",
+        Reprovision::Never => "never",
+    };
+    EnrollmentGroupView {
+        id,
+        primary_key: text(&group.primary),
+        secondary_key: text(&group.secondary),
+        authorities: group.authorities.iter().map(|der| tls::pem(der)).collect(),
+        enabled: group.enabled,
+        quarantine: group.quarantine,
+        reprovision: reprovision.to_owned(),
+        desired: json(&group.desired),
+        tags: json(&group.tags),
+        etag: group.version.to_string(),
+        created_at: rfc3339::text(group.created),
+        updated_at: rfc3339::text(group.updated),
     }
 }

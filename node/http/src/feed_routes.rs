@@ -11,13 +11,12 @@ use cluster::api::{FeedCursor, FeedGroup, FeedPartition, FeedStart};
 use cluster::catalog::{Definition, DefinitionChange, DefinitionKey, DefinitionKind};
 use cluster::quota::{Resource, ShareExceeded, SharedLimit};
 use futures::future::try_join_all;
+use node_api::routes::{RouteList, RouteSpecBody, RouteStartPosition, RouteView};
 use node_base::access::permission::Permission;
 use node_base::rfc3339;
 use node_routes::definition::{
     self, RouteDefinition, RouteDeliveryStats, RouteOffsetMetadata, RouteStartOffset, NAME_CHARS_MAX, ROUTES_MAX,
 };
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
@@ -25,73 +24,6 @@ use super::dead_letters;
 use super::feeds::{ends, fetch_page, EffectiveEndOffsets};
 use super::membership::admin;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
-
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = RouteGiven)]
-pub struct RouteSpecBody {
-    /// `telemetry` or `changes`.
-    feed: String,
-    /// Only records that match this condition, with the same syntax as for live events. Default: all.
-    #[serde(rename = "where")]
-    condition: Option<String>,
-    /// The name of a destination in the nodes' configuration.
-    to: String,
-    /// Where a new route starts: `end` (the default) or `oldest`.
-    #[serde(default)]
-    from: RouteStartPosition,
-    /// For a webhook: a Jinja template with `number` and `event` for the JSON body. Each record is then one request.
-    body: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, Default, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-#[schema(as = RouteBegin)]
-pub enum RouteStartPosition {
-    #[default]
-    End,
-    Oldest,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct RouteView {
-    pub name: String,
-    pub feed: String,
-    #[serde(rename = "where")]
-    pub condition: Option<String>,
-    pub to: String,
-    pub from: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub body: Option<String>,
-    pub updated_at: String,
-    pub by: String,
-    /// Lag: records not yet processed; null if a shard did not respond.
-    pub behind: Option<u64>,
-    /// Records delivered to the destination, possibly including duplicates.
-    pub sent: u64,
-    /// Records deleted by retention before the route reached them.
-    pub missed: u64,
-    /// Records that were skipped because the destination rejected them while it accepted others.
-    pub refused: u64,
-    /// Records that were not sent because `where` could not be evaluated, for example for text in place of a number.
-    pub unevaluated: u64,
-    /// Skipped records that can be replayed; null if a shard did not respond.
-    pub dead_letters: Option<u64>,
-    /// Dead letters evicted from a full list since it was last purged; null if a shard did not respond.
-    pub dead_letters_dropped: Option<u64>,
-    /// `ok`, or `down` while delivery fails in any shard.
-    pub state: &'static str,
-    /// Time of the last successful delivery.
-    pub last_success_at: Option<String>,
-    /// The current delivery error.
-    pub last_error: Option<String>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct RouteList {
-    /// Ordered by name.
-    pub items: Vec<RouteView>,
-}
 
 #[utoipa::path(get, path = "/api/v1/routes", tag = "feeds", operation_id = "listRoutes",
     responses((status = 200, description = "All routes of the tenant with their progress", body = RouteList)))]
@@ -327,12 +259,13 @@ fn view(
     parts
         .iter()
         .for_each(|(_, cursor)| stats.add(&RouteOffsetMetadata::read(&cursor.metadata).told));
+    let state = if stats.error.is_some() { "down" } else { "ok" };
     Some(RouteView {
         name: name.to_owned(),
         feed: route.feed,
         condition: route.condition,
         to: route.to,
-        from: route.from.name(),
+        from: route.from.name().to_owned(),
         body: route.body,
         updated_at: rfc3339::text(definition.changed),
         by: definition.changed_by.clone(),
@@ -340,10 +273,10 @@ fn view(
         sent: stats.sent,
         missed: stats.missed,
         refused: stats.refused,
-        unevaluated: stats.unevaluated,
+        unevaluated: Some(stats.unevaluated),
         dead_letters,
         dead_letters_dropped,
-        state: if stats.error.is_some() { "down" } else { "ok" },
+        state: Some(state.to_owned()),
         last_success_at: stats.taken_at.map(|at| rfc3339::text(Timestamp(at))),
         last_error: stats.error,
     })

@@ -15,12 +15,12 @@ use cluster::api::{
 };
 use cluster::catalog::DefinitionKind;
 use futures::future::try_join_all;
+use node_api::consumer_groups::{ConsumerGroupListView, CursorView, GroupView, OffsetResetBody};
+use node_api::feeds::{FeedParams, FeedPartView, FeedRecord, FeedRecords, FeedView};
 use node_base::access::internal_group;
 use node_base::consumer_auth::ConsumerRejection;
 use node_base::rfc3339;
-use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use utoipa::{IntoParams, ToSchema};
 
 use super::auth;
 use super::body::{HttpRequestBody, JSON};
@@ -32,59 +32,6 @@ use super::respond::{bad_param, number};
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum stored size of the records in one response.
 const PAGE_BYTES: u64 = 1 << 20;
-
-/// One shard's partition of a feed.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct FeedPartView {
-    pub shard: u16,
-    /// Offset of the oldest retained record.
-    pub oldest: u64,
-    /// The offset after the newest record.
-    pub end: u64,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct FeedView {
-    pub topic: &'static str,
-    pub parts: Vec<FeedPartView>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct FeedRecord {
-    /// The record's offset in this feed and shard. Offsets have a gap after a restore from backup.
-    pub number: u64,
-    /// The record, in the format of a live event.
-    #[schema(value_type = Object)]
-    pub event: Box<RawValue>,
-}
-
-/// A page of records from one shard's feed.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct FeedRecords {
-    pub items: Vec<FeedRecord>,
-    /// The `after` value for the next request; null if the feed has had no records yet.
-    pub next: Option<u64>,
-    /// Offset of the oldest retained record. Earlier records have been deleted.
-    pub oldest: u64,
-    pub end: u64,
-    /// Whether the requested offset was before `oldest`, so that records were missed.
-    pub missed: bool,
-}
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct FeedParams {
-    /// Offset of the last record already read.
-    after: Option<String>,
-    /// Where to start if `after` is not given: `oldest` (the default), `end`, or a timestamp.
-    from: Option<String>,
-    /// How long to wait for new records, such as `20s`. Default: do not wait.
-    wait: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
 
 #[utoipa::path(get, path = "/api/v1/feeds/{topic}", tag = "feeds", operation_id = "getFeed",
     params(("topic" = String, Path, description = "`telemetry` or `changes`")),
@@ -100,7 +47,7 @@ pub async fn get(context: HttpRequestContext, topic: web::Path<String>) -> Resul
         end: page.end,
     });
     Ok(HttpResponse::Ok().json(FeedView {
-        topic: topic.name(),
+        topic: topic.name().to_owned(),
         parts: parts.collect(),
     }))
 }
@@ -231,31 +178,6 @@ fn shard_of(context: &HttpRequestContext, text: &str) -> Result<ShardId, HttpPro
     })
 }
 
-/// A consumer group's offset in one partition.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct CursorView {
-    pub topic: &'static str,
-    pub shard: u16,
-    /// Offset of the next record to read.
-    pub next: u64,
-    /// Consumer lag in records; null if the shard did not respond.
-    pub behind: Option<u64>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct GroupView {
-    pub name: String,
-    /// Time of the last offset commit.
-    pub at: String,
-    pub cursors: Vec<CursorView>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = GroupList)]
-pub struct ConsumerGroupListView {
-    pub items: Vec<GroupView>,
-}
-
 #[utoipa::path(get, path = "/api/v1/groups", tag = "feeds", operation_id = "listConsumerGroups",
     responses((status = 200, description = "All consumer groups of the tenant, by name", body = ConsumerGroupListView)))]
 pub async fn list_groups(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
@@ -281,20 +203,6 @@ pub async fn get_group(context: HttpRequestContext, name: web::Path<String>) -> 
     let (key, group) = find(&context, name.into_inner()).await?;
     let ends = ends(&context, group.cursors.iter()).await;
     Ok(HttpResponse::Ok().json(view(key.name, &group, &ends)))
-}
-
-/// New offsets for a consumer group.
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = CursorsGiven)]
-pub struct OffsetResetBody {
-    /// Position for all partitions: `oldest`, `end`, or a timestamp.
-    to: Option<String>,
-    /// The topics that `to` applies to. Default: those that the group has read.
-    topics: Option<Vec<String>>,
-    /// Offset of the next record, by topic and shard.
-    #[serde(default)]
-    cursors: BTreeMap<String, BTreeMap<String, u64>>,
 }
 
 #[utoipa::path(post, path = "/api/v1/groups/{name}/cursors", tag = "feeds", operation_id = "moveConsumerGroup",
@@ -484,7 +392,7 @@ pub(super) async fn ends<'a>(
 
 fn view(name: String, group: &FeedGroup, ends: &EffectiveEndOffsets) -> GroupView {
     let cursor = |(part, cursor): (&FeedPartition, &FeedCursor)| CursorView {
-        topic: part.0.name(),
+        topic: part.0.name().to_owned(),
         shard: part.1 .0,
         next: cursor.next,
         behind: ends

@@ -11,64 +11,16 @@ use base64::Engine as _;
 use cluster::admin::{AdminRequest, ReadPolicy, StoredPolicy};
 use cluster::catalog::policy::WhichKey;
 use cluster::catalog::{AccessPolicy, PolicyChange};
+use node_api::policies::{NewPolicy, PolicyList, PolicySecrets, PolicyView};
 use node_base::access::permission::{Permission, Permissions};
 use node_base::access::right::{permitted, Right};
 use node_base::rfc3339;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
 use super::credentials::{key, new_key, RotateBody, RotatedKey};
 use super::membership::admin;
 use super::problem::{HttpProblem, ProblemKind};
-
-/// A new policy. Omitted keys are generated.
-#[derive(Debug, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct NewPolicy {
-    /// `RegistryRead`, `RegistryReadWrite`, `ServiceConnect`, `DeviceConnect`. Required, except for the names of
-    /// Azure's default policies: `iothubowner`, `service`, `device`, `registryRead`, `registryReadWrite`.
-    #[serde(default)]
-    rights: Vec<String>,
-    /// 16 to 64 bytes in base64, such as the key of a hub that is being migrated.
-    #[serde(default)]
-    primary_key: Option<String>,
-    #[serde(default)]
-    secondary_key: Option<String>,
-}
-
-/// A shared access policy.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct PolicyView {
-    pub name: String,
-    pub rights: Vec<String>,
-    /// The permissions that the rights grant.
-    pub permissions: Vec<String>,
-    pub created_at: String,
-    pub created_by: String,
-    /// When one of its keys last changed.
-    pub updated_at: String,
-    #[serde(flatten)]
-    pub secrets: Option<PolicySecrets>,
-}
-
-/// Returned when the policy is created or a key is rotated, and by `…/keys`.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct PolicySecrets {
-    pub primary_key: String,
-    pub secondary_key: String,
-    /// For applications that use an Azure service SDK; null if the hub has no host name.
-    pub connection_string: Option<String>,
-    pub secondary_connection_string: Option<String>,
-    /// For applications that read the hub's event hub, which is named `telemetry`.
-    pub event_hub_connection_string: Option<String>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct PolicyList {
-    pub items: Vec<PolicyView>,
-}
 
 #[utoipa::path(put, path = "/api/v1/policies/{name}", tag = "access", operation_id = "createPolicy",
     params(("name" = String, Path, description = "1 to 64 letters, digits and -._")),

@@ -6,6 +6,7 @@ use actors::rules::{LookupTable, NotificationAction, NotificationTarget, Rule, R
 use actors::time::Timestamp;
 use cluster::catalog::{Definition, DefinitionChange, DefinitionKey, DefinitionKind};
 use cluster::requests::alarms::{AwaitRules, GetRuleStatus};
+use node_api::unevaluated::UnevaluatedView;
 use node_base::access::permission::Permission;
 use node_base::clock::now;
 use node_base::rfc3339;
@@ -22,7 +23,7 @@ use super::destinations;
 use super::etag::{self, IfMatchHeader};
 use super::membership::admin;
 use super::problem::{HttpProblem, ProblemKind};
-use super::unevaluated::{self, UnevaluatedView};
+use super::unevaluated;
 
 /// A rule as it was submitted, with its author.
 #[derive(Debug, Serialize, ToSchema)]

@@ -15,12 +15,11 @@ use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use actors::id::TenantId;
 use actors::time::Timestamp;
 use cluster::audit::AuditRecordKind as AuditKind;
+use node_api::session::{SessionView, SignInLink};
 use node_base::access::permission::AccessRole;
 use node_base::audit::AuditDetails;
 use node_base::clock::now;
 use node_base::{random, rfc3339};
-use serde::Serialize;
-use utoipa::ToSchema;
 
 use super::artifacts::base_url;
 use super::auth::Caller;
@@ -107,23 +106,6 @@ pub fn presented_token(
     Ok(Some(token.into_bytes()))
 }
 
-/// The authenticated caller and its permissions.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct SessionView {
-    /// The caller's identity, as recorded in the audit log.
-    pub who: String,
-    /// Token name; empty for the token from the node configuration.
-    pub name: String,
-    pub role: Option<String>,
-    pub permissions: Vec<&'static str>,
-    /// The tenant that the token is restricted to; null if it is valid for all tenants.
-    pub tenant: Option<String>,
-    /// Version of the responding node.
-    pub version: &'static str,
-    /// Session expiry time; null without a session.
-    pub until: Option<String>,
-}
-
 fn view(context: &HttpRequestContext, until: Option<Timestamp>) -> SessionView {
     let (principal, backend) = (&context.principal, &context.app.backend);
     let by = context.actor();
@@ -142,9 +124,9 @@ fn view(context: &HttpRequestContext, until: Option<Timestamp>) -> SessionView {
         who: by.who,
         name: by.name,
         role,
-        permissions: principal.permissions.names(),
+        permissions: principal.permissions.names().into_iter().map(str::to_owned).collect(),
         tenant,
-        version: node_base::version::VERSION,
+        version: node_base::version::VERSION.to_owned(),
         until: until.map(rfc3339::text),
     }
 }
@@ -206,14 +188,6 @@ pub async fn end(context: HttpRequestContext) -> HttpResponse {
     HttpResponse::NoContent()
         .cookie(cookie(&context, String::new(), Duration::ZERO))
         .finish()
-}
-
-/// A single-use link that signs in with the token that created it.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct SignInLink {
-    pub url: String,
-    /// Expiry time of the link.
-    pub until: String,
 }
 
 #[utoipa::path(post, path = "/api/v1/session/link", tag = "access", operation_id = "makeSignInLink",

@@ -8,9 +8,8 @@ use actors::id::TenantId;
 use actors::time::Timestamp;
 use cluster::catalog::{QuotaSettings, TenantChange, TenantRecord, TenantSettings};
 use cluster::quota::TenantUsage;
+use node_api::tenants::{NewTenant, QuotaPatch, QuotaView, TenantList, TenantPatch, TenantView, UseView};
 use node_base::rfc3339;
-use serde::{Deserialize, Deserializer, Serialize};
-use utoipa::ToSchema;
 
 use super::body::{HttpRequestBody, JSON, MERGE_PATCH};
 use super::context::HttpRequestContext;
@@ -18,145 +17,12 @@ use super::etag::{self, IfMatchHeader};
 use super::membership::admin;
 use super::problem::{HttpProblem, ProblemKind};
 
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct NewTenant {
-    /// 1 to 32 of the characters `a-z`, `0-9` and `-`, starting with a letter. Immutable.
-    name: String,
-    /// Host names that the tenant's devices connect to. At most 16; each must be unique across tenants.
-    #[serde(default)]
-    hosts: Vec<String>,
-    /// ID scope for device self-registration: 1 to 64 letters, digits and `-`. Requires a host.
-    #[serde(default)]
-    id_scope: Option<String>,
-    #[serde(default)]
-    quota: QuotaPatch,
-}
-
-/// Cluster-wide quotas. Each is 1 to 1,000,000,000, or null for unlimited.
-#[derive(Debug, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct QuotaPatch {
-    /// Registered devices.
-    #[serde(default, deserialize_with = "given")]
-    #[schema(value_type = Option<u64>)]
-    devices: Option<Option<u64>>,
-    /// MQTT connections of the tenant's devices.
-    #[serde(default, deserialize_with = "given")]
-    #[schema(value_type = Option<u64>)]
-    connections: Option<Option<u64>>,
-    /// Device messages per second: MQTT publishes and HTTP telemetry messages.
-    #[serde(default, deserialize_with = "given")]
-    #[schema(value_type = Option<u64>)]
-    messages_per_sec: Option<Option<u64>>,
-}
-
-impl From<QuotaPatch> for QuotaSettings {
-    fn from(patch: QuotaPatch) -> Self {
-        Self {
-            devices: patch.devices,
-            connections: patch.connections,
-            messages_per_sec: patch.messages_per_sec,
-        }
-    }
-}
-
-/// Changes to a tenant. Omitted fields are unchanged.
-#[derive(Debug, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct TenantPatch {
-    #[serde(default)]
-    hosts: Option<Vec<String>>,
-    /// Null removes the ID scope.
-    #[serde(default, deserialize_with = "given")]
-    #[schema(value_type = Option<String>)]
-    id_scope: Option<Option<String>>,
-    /// `false` disconnects the tenant's devices and rejects its devices and tokens.
-    #[serde(default)]
-    enabled: Option<bool>,
-    /// Omitted quotas are unchanged.
-    #[serde(default)]
-    quota: QuotaPatch,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct QuotaView {
-    pub devices: Option<u64>,
-    pub connections: Option<u64>,
-    pub messages_per_sec: Option<u64>,
-}
-
-/// Current cluster-wide usage of a tenant.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct UseView {
-    pub devices: u64,
-    pub connections: u64,
-    /// Averaged over about one second.
-    pub messages_per_sec: f64,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct TenantView {
-    pub name: String,
-    /// Numeric id; never reused.
-    pub id: u32,
-    pub enabled: bool,
-    pub hosts: Vec<String>,
-    pub id_scope: Option<String>,
-    pub quota: QuotaView,
-    #[serde(rename = "use")]
-    pub used: UseView,
-    /// Use in `If-Match`, enclosed in quotes.
-    pub etag: String,
-    /// Null for the built-in tenant `default`.
-    pub created_at: Option<String>,
-    pub updated_at: Option<String>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct TenantList {
-    /// Sorted by name.
-    pub items: Vec<TenantView>,
-}
-
-/// Distinguishes an explicit `null` from an omitted field.
-fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<Option<T>>, D::Error> {
-    Option::deserialize(from).map(Some)
-}
-
-impl TenantView {
-    fn new(tenant: &TenantRecord, uses: &BTreeMap<TenantId, TenantUsage>) -> Self {
-        let used = uses.get(&tenant.id).copied().unwrap_or_default();
-        let at = |time: Timestamp| (time.0 > 0).then(|| rfc3339::text(time));
-        Self {
-            name: tenant.name.clone(),
-            id: tenant.id.0,
-            enabled: tenant.enabled,
-            hosts: tenant.hosts.clone(),
-            id_scope: tenant.id_scope.clone(),
-            quota: QuotaView {
-                devices: tenant.quota.devices,
-                connections: tenant.quota.connections,
-                messages_per_sec: tenant.quota.messages_per_sec,
-            },
-            used: UseView {
-                devices: used.devices,
-                connections: used.connections,
-                messages_per_sec: (used.messages_per_sec * 10.0).round() / 10.0,
-            },
-            etag: tenant.version.to_string(),
-            created_at: at(tenant.created),
-            updated_at: at(tenant.updated),
-        }
-    }
-}
-
 #[utoipa::path(get, path = "/api/v1/tenants", tag = "tenants", operation_id = "listTenants",
     responses((status = 200, description = "All tenants known to this node", body = TenantList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let tenants = context.app.backend.tenants().borrow().clone();
     let uses = context.app.backend.tenant_usage().await;
-    let items = tenants.all().map(|tenant| TenantView::new(tenant, &uses)).collect();
+    let items = tenants.all().map(|tenant| view(tenant, &uses)).collect();
     Ok(HttpResponse::Ok().json(TenantList { items }))
 }
 
@@ -171,7 +37,7 @@ pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Resul
             hosts: Some(to_lowercase(new.hosts)),
             id_scope: Some(new.id_scope),
             enabled: None,
-            quota: new.quota.into(),
+            quota: quota_settings(&new.quota),
         },
         // Set by the catalog leader.
         at: Timestamp(0),
@@ -215,7 +81,7 @@ pub async fn patch(
             hosts: patch.hosts.map(to_lowercase),
             id_scope: patch.id_scope,
             enabled: patch.enabled,
-            quota: patch.quota.into(),
+            quota: quota_settings(&patch.quota),
         },
         if_version: match etag::if_match(context.headers())? {
             IfMatchHeader::Version(version) => Some(version),
@@ -235,9 +101,42 @@ async fn tenant_response(
     let uses = context.app.backend.tenant_usage().await;
     response
         .insert_header((ETAG, etag::text(tenant.version)))
-        .json(TenantView::new(tenant, &uses))
+        .json(view(tenant, &uses))
 }
 
 fn to_lowercase(hosts: Vec<String>) -> Vec<String> {
     hosts.iter().map(|host| host.to_ascii_lowercase()).collect()
+}
+
+fn view(tenant: &TenantRecord, uses: &BTreeMap<TenantId, TenantUsage>) -> TenantView {
+    let used = uses.get(&tenant.id).copied().unwrap_or_default();
+    let at = |time: Timestamp| (time.0 > 0).then(|| rfc3339::text(time));
+    TenantView {
+        name: tenant.name.clone(),
+        id: tenant.id.0,
+        enabled: tenant.enabled,
+        hosts: tenant.hosts.clone(),
+        id_scope: tenant.id_scope.clone(),
+        quota: QuotaView {
+            devices: tenant.quota.devices,
+            connections: tenant.quota.connections,
+            messages_per_sec: tenant.quota.messages_per_sec,
+        },
+        used: UseView {
+            devices: used.devices,
+            connections: used.connections,
+            messages_per_sec: (used.messages_per_sec * 10.0).round() / 10.0,
+        },
+        etag: tenant.version.to_string(),
+        created_at: at(tenant.created),
+        updated_at: at(tenant.updated),
+    }
+}
+
+fn quota_settings(patch: &QuotaPatch) -> QuotaSettings {
+    QuotaSettings {
+        devices: patch.devices,
+        connections: patch.connections,
+        messages_per_sec: patch.messages_per_sec,
+    }
 }

@@ -9,12 +9,11 @@ use actors::time::Timestamp;
 use cluster::admin::{AddApiToken, ApiTokenAdded, RevokeApiToken};
 use cluster::catalog::access::{self, ApiToken};
 use cluster::catalog::Tenants;
+use node_api::tokens::{ApiTokenList, ApiTokenView, NewApiToken};
 use node_base::access::permission::{AccessRole, Permission, Permissions};
 use node_base::clock::now;
 use node_base::random;
 use node_base::rfc3339;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::auth::Caller;
 use super::body::{HttpRequestBody, JSON};
@@ -25,54 +24,12 @@ use super::problem::{HttpProblem, ProblemKind};
 /// Default token lifetime.
 const DEFAULT_TTL_SECS: u64 = 90 * 24 * 3_600;
 
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct NewApiToken {
-    /// Display name: 1 to 64 printable ASCII characters.
-    name: String,
-    /// `owner`, `operator`, `developer` or `viewer`. `auditor` is the same as `viewer`, and is the name in responses.
-    #[serde(deserialize_with = "stored_role_name")]
-    role: String,
-    /// Restricts the token to these permissions, such as `devices:read`. Default: all permissions of the role.
-    #[serde(default)]
-    scopes: Vec<String>,
-    /// Lifetime, 60 to 31622400 seconds. Default 7776000 (90 days).
-    #[serde(default)]
-    ttl_secs: Option<u64>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ApiTokenView {
-    pub id: String,
-    pub name: String,
-    /// The tenant that the token is restricted to; null for a cluster-wide token.
-    pub tenant: Option<String>,
-    pub role: String,
-    /// Scopes given at creation; empty if unrestricted.
-    pub scopes: Vec<String>,
-    /// Effective permissions.
-    pub permissions: Vec<String>,
-    /// `valid` or `expired`.
-    pub state: &'static str,
-    pub created_at: String,
-    /// Id of the token that created this one; `config` for the token from the node configuration.
-    pub created_by: String,
-    pub expires_at: String,
-    /// The token itself. Returned only on creation.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub token: Option<String>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ApiTokenList {
-    pub items: Vec<ApiTokenView>,
-}
-
 #[utoipa::path(post, path = "/api/v1/tokens", tag = "access", operation_id = "createToken", request_body = NewApiToken,
     responses((status = 201, description = "The new token, for the selected tenant or cluster-wide; it cannot be shown again", body = ApiTokenView),
         (status = 409, description = "The maximum number of valid tokens is reached")))]
 pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
-    let new: NewApiToken = body.object(&[JSON])?;
+    let mut new: NewApiToken = body.object(&[JSON])?;
+    new.role = AccessRole::stored_name(&new.role).to_owned();
     check(&new, context.principal.selected_tenant)?;
     check_no_escalation(&context, &new)?;
     let (id, secret) = (random::hex(access::ID_BYTES)?, random::hex(access::SECRET_BYTES)?);
@@ -129,6 +86,7 @@ pub async fn revoke(context: HttpRequestContext, id: web::Path<String>) -> Resul
 fn view(id: &str, token: &ApiToken, context: &HttpRequestContext) -> ApiTokenView {
     let permissions = Permissions::granted_for_tenant(token.tenant, &token.role, &token.scopes);
     let tenants = context.app.backend.tenants().borrow().clone();
+    let state = if token.expires > now() { "valid" } else { "expired" };
     ApiTokenView {
         id: id.to_owned(),
         name: token.name.clone(),
@@ -136,7 +94,7 @@ fn view(id: &str, token: &ApiToken, context: &HttpRequestContext) -> ApiTokenVie
         role: token.role.clone(),
         scopes: token.scopes.clone(),
         permissions: permissions.names().into_iter().map(str::to_owned).collect(),
-        state: if token.expires > now() { "valid" } else { "expired" },
+        state: state.to_owned(),
         created_at: rfc3339::text(token.created),
         created_by: token.created_by.clone(),
         expires_at: rfc3339::text(token.expires),
@@ -149,11 +107,6 @@ fn tenant_name(tenant: TenantId, tenants: &Tenants) -> String {
     tenants
         .get(tenant)
         .map_or_else(|| tenant.0.to_string(), |tenant| tenant.name.clone())
-}
-
-fn stored_role_name<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    let name = String::deserialize(deserializer)?;
-    Ok(AccessRole::stored_name(&name).to_owned())
 }
 
 fn check(new: &NewApiToken, tenant: Option<TenantId>) -> Result<(), HttpProblem> {

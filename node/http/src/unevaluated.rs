@@ -6,26 +6,12 @@ use std::time::Duration;
 use actors::level::Level;
 use actors::rules::{SkipCount, SkipReason};
 use cluster::requests::unevaluated::CountUnevaluated;
-use serde::Serialize;
-use utoipa::ToSchema;
+use node_api::unevaluated::UnevaluatedView;
 
 use super::context::HttpRequestContext;
 
 /// Nodes that do not respond within this time are skipped.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Readings that a rule could not evaluate for one reason.
-#[derive(Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub struct UnevaluatedView {
-    /// `late`, `unreadable_time`, `wrong_type`, `missing_value`, `missing_table`, `missing_row`, `arithmetic` or
-    /// `too_many_rules`.
-    pub reason: String,
-    pub count: u64,
-    /// The device, or the group, of a recent example; empty if none is known.
-    pub device: String,
-    /// Why that example could not be evaluated.
-    pub detail: String,
-}
 
 /// Adds up counts of the same reason.
 pub fn views(counts: impl IntoIterator<Item = SkipCount>) -> Vec<UnevaluatedView> {

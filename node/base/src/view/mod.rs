@@ -1,7 +1,6 @@
 //! HTTP API types shared by the server and its clients.
 
 pub mod alarm;
-pub mod audit;
 pub mod drill;
 pub mod telemetry;
 

@@ -7,7 +7,7 @@ use std::io::{BufRead as _, BufReader, BufWriter, Read as _, Seek as _, SeekFrom
 use std::path::{Path, PathBuf};
 
 use actors::wire::text;
-use node_base::view::audit::{ChainItem, ChainView};
+use node_api::audit::{ChainItem, ChainView};
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 

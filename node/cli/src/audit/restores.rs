@@ -3,7 +3,7 @@
 
 use actors::restore::RestoreState;
 use actors::time::Timestamp;
-use node_base::view::audit::ChainItem;
+use node_api::audit::ChainItem;
 
 /// The restores recorded in the audit log.
 #[derive(Default)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use node_base::view::audit::{ChainItem, ChainView};
+use node_api::audit::{ChainItem, ChainView};
 use serde::de::DeserializeOwned;
 use serde::Deserialize;
 use serde_json::Value;

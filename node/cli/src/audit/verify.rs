@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cluster::audit::verify::{AuditChainVerifier, ChainViolation, ChainViolationKind, HashedAuditRecord};
 use cluster::audit::{AuditChainHead, AuditHash, AuditRecord, AuditRecordKind, ChainId, GENESIS};
-use node_base::view::audit::{ChainItem, ChainView};
+use node_api::audit::{ChainItem, ChainView};
 
 use actors::time::Timestamp;
 
