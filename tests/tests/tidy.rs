@@ -60,6 +60,7 @@ fn crate_dependencies_follow_the_layering() {
         ("cluster", &["actors"]),
         ("simulator", &["actors"]),
         ("chaos", &["actors", "simulator"]),
+        ("node/api", &["actors"]),
         ("node/base", &["actors", "cluster"]),
         ("node/backup", &["actors", "cluster", "node-base", "node-objectstore"]),
         ("node/objectstore", &["actors", "node-base"]),
@@ -79,6 +80,7 @@ fn crate_dependencies_follow_the_layering() {
         (
             "node/http",
             &[
+                "node-api",
                 "actors",
                 "cluster",
                 "node-base",
@@ -94,6 +96,7 @@ fn crate_dependencies_follow_the_layering() {
         (
             "node/cli",
             &[
+                "node-api",
                 "actors",
                 "cluster",
                 "node-base",

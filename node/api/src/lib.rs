@@ -2,13 +2,19 @@
 //! types, and the OpenAPI document is derived from them.
 
 pub mod audit;
+pub mod client;
 pub mod consumer_groups;
 pub mod dead_letters;
 pub mod enrollments;
 pub mod feeds;
+pub mod json_numbers;
 pub mod policies;
+pub mod problem;
 pub mod routes;
 pub mod session;
 pub mod tenants;
 pub mod tokens;
 pub mod unevaluated;
+
+/// Header that selects the tenant for a cluster-wide token.
+pub const TENANT_HEADER: &str = "Holdfast-Tenant";

@@ -1,8 +1,5 @@
-//! HTTPS client helpers for the CLI and for joining nodes: loads trusted CA certificates and detects TLS handshake
-//! failures.
+//! HTTPS client helpers for the CLI and for joining nodes: loads trusted CA certificates.
 
-use std::error::Error;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use reqwest::ClientBuilder;
@@ -72,21 +69,4 @@ pub fn client(roots: Vec<CertificateDer<'static>>) -> Result<ClientConfig, Strin
         .with_root_certificates(store)
         .with_no_client_auth();
     Ok(config)
-}
-
-/// Whether the TCP connection succeeded but the TLS handshake failed.
-pub fn is_tls_failure(error: &reqwest::Error) -> bool {
-    let mut next = error.source().filter(|_| error.is_connect());
-    while let Some(found) = next {
-        let io = found.downcast_ref::<io::Error>();
-        if found.is::<rustls::Error>() || io.is_some_and(|io| io.kind() == io::ErrorKind::UnexpectedEof) {
-            return true;
-        }
-        // `io::Error::source` skips the wrapped error.
-        let wrapped = io
-            .and_then(io::Error::get_ref)
-            .map(|wrapped| wrapped as &(dyn Error + 'static));
-        next = wrapped.or_else(|| found.source());
-    }
-    false
 }

@@ -17,7 +17,6 @@ pub mod diagnostics;
 pub mod health;
 pub mod https;
 pub mod identity;
-pub mod json_numbers;
 pub mod keys;
 pub mod limiter;
 pub mod lock;

@@ -13,11 +13,11 @@ use actors::id::ImageId;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use http_body::{Frame, SizeHint};
+use node_api::client::{ApiClient, ApiRequest, ApiResponse};
 use reqwest::Method;
 use serde_json::{json, Value};
 use sha2::{Digest as _, Sha256};
 
-use super::api::{ApiClient, ApiRequest, ApiResponse};
 use super::device::{call, client, escape, query, ClusterTarget, JSON};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode, ProgressLine};
@@ -252,7 +252,9 @@ async fn fetch_artifact(client: &ApiClient, id: ImageId) -> Result<Option<Value>
     if response.is("artifact-not-found") {
         return Ok(None);
     }
-    super::api::check_status(response, &Method::GET, &path).map(|response| Some(response.body))
+    Ok(Some(
+        node_api::client::check_status(response, &Method::GET, &path)?.body,
+    ))
 }
 
 /// Awaits an upload while reporting its progress.

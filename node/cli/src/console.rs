@@ -1,10 +1,10 @@
 //! `holdfast console`: prints a single-use sign-in link for the web console.
 
 use clap::Args;
+use node_api::client::{ApiClient, ApiRequest};
 use reqwest::Method;
 use serde_json::Value;
 
-use super::api::{ApiClient, ApiRequest};
 use super::cluster::{view, ClusterDirectory};
 use super::device::{client, ClusterTarget};
 use super::failure::CliError;

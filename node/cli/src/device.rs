@@ -15,13 +15,13 @@ pub use target::{client, ClusterTarget};
 pub use watch::format_event;
 
 use clap::{Args, Subcommand, ValueEnum};
+use node_api::client::{ApiRequest, ApiResponse};
+use node_api::json_numbers;
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::api::{ApiRequest, ApiResponse};
 use super::failure::CliError;
 use super::messages;
-use super::numbers;
 use super::output::{self, Format, OutputMode};
 
 pub(super) const JSON: &str = "application/json";
@@ -313,7 +313,7 @@ pub(super) async fn call(
     headers: Vec<(&'static str, String)>,
     body: Option<(&'static str, Value)>,
 ) -> Result<ApiResponse, CliError> {
-    client(target)?.send(method, ApiRequest { path, headers, body }).await
+    Ok(client(target)?.send(method, ApiRequest { path, headers, body }).await?)
 }
 
 pub(super) fn device_path(id: &str, suffix: &str) -> String {
@@ -356,7 +356,7 @@ fn if_match(etag: Option<String>) -> Vec<(&'static str, String)> {
 
 pub(super) fn json_object(text: &str) -> Result<Value, String> {
     match serde_json::from_str(text) {
-        Ok(Value::Object(_)) if numbers::quote_inexact(text) != text => {
+        Ok(Value::Object(_)) if json_numbers::quote_inexact(text) != text => {
             Err("contains a number with too many digits to send exactly; pass it as a quoted string".to_owned())
         }
         Ok(value @ Value::Object(_)) => Ok(value),

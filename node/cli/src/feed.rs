@@ -4,10 +4,10 @@ use actors::id::ShardMap;
 use clap::{Args, Subcommand, ValueEnum};
 use futures::stream::FuturesUnordered;
 use futures::StreamExt as _;
+use node_api::client::{ApiClient, ApiRequest};
 use reqwest::Method;
 use serde_json::Value;
 
-use super::api::{ApiClient, ApiRequest};
 use super::device::{client, format_event, query, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};

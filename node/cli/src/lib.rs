@@ -6,13 +6,13 @@
 
 mod alarm;
 mod aliases;
-pub mod api;
 mod artifact;
 mod audit;
 mod backup;
 mod cert;
 mod chaos;
 mod check;
+mod client_error;
 pub mod cluster;
 mod configuration;
 pub mod console;
@@ -29,13 +29,13 @@ mod feed;
 mod free_ports;
 mod group;
 mod help_topics;
+mod http_client;
 mod job;
 mod launcher;
 mod log;
 mod manual;
 mod messages;
 mod nodes;
-mod numbers;
 pub mod output;
 mod pages;
 #[cfg(feature = "planted")]

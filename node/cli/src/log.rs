@@ -1,10 +1,10 @@
 //! `holdfast log …`: reads the logs of running nodes and changes their log filter.
 
 use clap::{Args, Subcommand};
+use node_api::client::ApiRequest;
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::api::ApiRequest;
 use super::failure::{CliError, Exit};
 use super::nodes::{self, NodeSelection};
 use super::output::{self, OutputMode};

@@ -1,10 +1,10 @@
 //! Sends a request to individual nodes: all or one of a local cluster, or the node at a URL.
 
 use clap::Args;
+use node_api::client::{ApiClient, ApiRequest};
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::api::{ApiClient, ApiRequest};
 use super::cluster::ClusterDirectory;
 use super::device::ClusterTarget;
 use super::failure::{CliError, Exit};
@@ -35,7 +35,7 @@ pub async fn request_each<'a>(
         let request = request();
         async move {
             let response = client.send(method.clone(), request).await;
-            (name, response.map(|response| response.body))
+            (name, response.map(|response| response.body).map_err(CliError::from))
         }
     });
     Ok(futures::future::join_all(requests).await)

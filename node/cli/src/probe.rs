@@ -79,13 +79,16 @@ async fn probe(args: &ProbeArgs, path: &str) -> Result<String, String> {
     let builder = reqwest::Client::builder()
         .no_proxy()
         .timeout(Duration::from_millis(args.timeout_ms));
-    let client = super::api::build(builder, std::slice::from_ref(&args.url), args.ca.as_deref());
+    let client = super::http_client::build(builder, std::slice::from_ref(&args.url), args.ca.as_deref());
     let client = client.map_err(|failure| format!("{}; {}", failure.cause, failure.advice))?;
     let mut request = client.get(format!("{}{path}", args.url.trim_end_matches('/')));
     if let Some(token) = &args.token {
         request = request.bearer_auth(token);
     }
-    let response = request.send().await.map_err(|error| super::api::root_cause(&error))?;
+    let response = request
+        .send()
+        .await
+        .map_err(|error| node_api::client::root_cause(&error))?;
     let (status, text) = (response.status(), response.text().await.unwrap_or_default());
     match status.is_success() {
         true => Ok(text),

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use clap::CommandFactory;
+use node_api::client::{ApiClient, ApiRequest};
 use node_base::observe::metrics::MetricsExporter;
 use node_http::{serve, HttpConfig, OperatorToken};
 use serde_json::json;
 
-use super::api::{ApiClient, ApiRequest};
 use super::*;
 use fake::{FakeBackend, InjectedCallFault};
 
@@ -162,6 +162,7 @@ async fn unreachable_node_is_skipped() {
     client.get("/api/v1/cluster").await.expect("the second node responds");
     let wrong = ApiClient::new(vec![format!("http://{addr}")], "another-token").expect("a client");
     let refused = wrong.get("/api/v1/cluster").await.map(|_| ()).expect_err("refused");
+    let refused = crate::failure::CliError::from(refused);
     assert!(refused.advice.contains("--token"), "{refused}");
 }
 

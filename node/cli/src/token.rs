@@ -2,11 +2,11 @@
 
 use actors::wire::duration;
 use clap::{Args, Subcommand, ValueEnum};
+use node_api::client::ApiRequest;
 use node_base::access::permission::AccessRole;
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::api::ApiRequest;
 use super::device::{client, ClusterTarget, JSON};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};

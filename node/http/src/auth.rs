@@ -23,12 +23,12 @@ use actors::id::{DeviceId, TenantId};
 use actors::time::Timestamp;
 use cluster::catalog::access::{self, AccessControl};
 use cluster::catalog::Tenants;
+use node_api::TENANT_HEADER;
 use node_base::access::permission::{AccessRole, Permission, Permissions};
 use node_base::access::{verify_token, InvalidApiToken};
 use node_base::clock::now;
 use node_base::identity::policy::VerifiedPolicyKey;
 use node_base::identity::sas;
-use node_base::view::TENANT_HEADER;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -145,7 +145,7 @@ impl HttpRequestBody {
     /// As [`Self::json`], or 400 that names a number which would be rounded.
     pub fn exact_object<T: DeserializeOwned>(&self, types: &[&str]) -> Result<T, HttpProblem> {
         let object = self.object(types)?;
-        let checked = node_base::json_numbers::check(&String::from_utf8_lossy(&self.without_bom()));
+        let checked = node_api::json_numbers::check(&String::from_utf8_lossy(&self.without_bom()));
         checked.map_err(|detail| HttpProblem::new(ProblemKind::InvalidBody, detail))?;
         Ok(object)
     }

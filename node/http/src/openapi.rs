@@ -2,8 +2,9 @@
 
 use std::sync::OnceLock;
 
+use node_api::problem::ProblemBody;
+use node_api::TENANT_HEADER;
 use node_base::access::permission::Permission;
-use node_base::view::TENANT_HEADER;
 use utoipa::openapi::extensions::Extensions;
 use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
 use utoipa::openapi::schema::{ObjectBuilder, Type};
@@ -11,7 +12,7 @@ use utoipa::openapi::security::{
     ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme,
 };
 use utoipa::openapi::{ContentBuilder, OpenApi as Document, Ref, RefOr, Required, ResponseBuilder};
-use utoipa::{Modify, OpenApi, ToSchema};
+use utoipa::{Modify, OpenApi};
 
 use super::auth::AuthRequirement;
 use super::context::TIMEOUT_HEADER;
@@ -32,28 +33,13 @@ pub fn document() -> Document {
     document
 }
 
-/// A problem document (RFC 9457). Additional members depend on `type`.
-#[derive(ToSchema)]
-#[schema(as = Problem)]
-#[allow(dead_code)] // mirrors `problem::HttpProblem::to_json`; used only for the OpenAPI schema
-struct ProblemSchema {
-    /// `urn:holdfast:problem:<name>`. After 429 and 503, nothing was committed; after `…:unknown`, the write may have
-    /// been.
-    #[schema(rename = "type")]
-    r#type: String,
-    title: String,
-    status: u16,
-    /// The cause of the error and how to resolve it.
-    detail: String,
-}
-
 #[derive(OpenApi)]
 #[openapi(
     info(
         title = "Holdfast",
         description = "Manage devices, twins, telemetry and the cluster that stores them"
     ),
-    components(schemas(ProblemSchema))
+    components(schemas(ProblemBody))
 )]
 struct OpenApiRoot;
 

@@ -9,9 +9,9 @@ mod verify;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use node_api::client::ApiClient;
 use serde_json::{json, Value};
 
-use super::api::ApiClient;
 use super::device::{client, ClusterTarget};
 use super::failure::CliError;
 use super::output::{self, OutputMode, ProgressLine};

@@ -3,12 +3,12 @@
 
 use actors::wire::duration;
 use clap::ValueEnum as _;
+use node_api::client::ApiClient;
 use node_base::clock::now;
 use node_base::rfc3339;
 use serde_json::Value;
 
 use super::{AuditListArgs, PATH};
-use crate::api::ApiClient;
 use crate::device::query;
 use crate::failure::{CliError, Exit};
 use actors::time::Timestamp;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use node_api::audit::{ChainItem, ChainView};
+use node_api::client::ApiClient;
 use serde::de::DeserializeOwned;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::PATH;
-use crate::api::ApiClient;
 use crate::failure::{CliError, Exit};
 
 /// Attempts to read a chain whose oldest records expire during the read.

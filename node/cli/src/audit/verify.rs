@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use cluster::audit::verify::{AuditChainVerifier, ChainViolation, ChainViolationKind, HashedAuditRecord};
 use cluster::audit::{AuditChainHead, AuditHash, AuditRecord, AuditRecordKind, ChainId, GENESIS};
 use node_api::audit::{ChainItem, ChainView};
+use node_api::client::ApiClient;
 
 use actors::time::Timestamp;
 
 use super::file::violation;
 use super::restores::RestoreHistory;
 use super::source::{self, ChainConsumer};
-use crate::api::ApiClient;
 use crate::failure::{CliError, Exit};
 use crate::output::ProgressLine;
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use actors::time::Timestamp;
 use clap::Args;
+use node_api::client::{ApiClient, ApiRequest};
 use node_base::backup_location::BackupLocation;
 use node_base::rfc3339;
 use node_objectstore::{BlobStore, BlobStoreSettings};
@@ -14,7 +15,6 @@ use serde_json::json;
 
 use super::remote;
 use super::store::BackupStoreArgs;
-use crate::api::{ApiClient, ApiRequest};
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};

@@ -9,11 +9,11 @@ use actors::device::jobs::ManagedPath;
 use actors::device::{DeviceCredentials, DeviceRegistration, DeviceState, KeyOwner, KeyProtection, TwinSection};
 use actors::id::DeviceKey;
 use base64::Engine as _;
+use node_api::client::{check_status, ApiClient, ApiRequest, ApiResponse};
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{json, Value};
 
-use crate::api::{check_status, ApiClient, ApiRequest, ApiResponse};
 use crate::device::{device_path, JSON};
 use crate::failure::{CliError, Exit};
 
@@ -145,11 +145,8 @@ impl DeviceApi<'_> {
     }
 
     async fn send(&self, method: Method, suffix: &str, body: Option<Value>) -> Result<ApiResponse, CliError> {
-        check_status(
-            self.send_with_retry(&method, suffix, body).await?,
-            &method,
-            &device_path(self.id, suffix),
-        )
+        let response = self.send_with_retry(&method, suffix, body).await?;
+        Ok(check_status(response, &method, &device_path(self.id, suffix))?)
     }
 
     async fn send_with_retry(
@@ -170,7 +167,7 @@ impl DeviceApi<'_> {
                 _ => tokio::time::sleep(pause).await,
             }
         }
-        self.cluster.send_unchecked(method, request).await
+        Ok(self.cluster.send_unchecked(method, request).await?)
     }
 }
 

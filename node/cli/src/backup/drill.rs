@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
+use node_api::client::ApiClient;
 use node_backup::drills::{self, DrillReport};
 use node_backup::pending_drill::{self, PendingDrill};
 use node_backup::restore::{AcknowledgedMessage, BackupRestoreRequest, DigestComparison};
@@ -16,7 +17,6 @@ use super::ownership::FileOwner;
 use super::restore_target::{root_key, root_key_file, RestoreTarget};
 use super::scratch::{ScratchDir, ScratchNode};
 use super::source::{with_progress, RestoreSourceArgs};
-use crate::api::ApiClient;
 use crate::device::ClusterTarget;
 use crate::failure::{CliError, Exit};
 use crate::free_ports::scratch_base_port;
@@ -190,7 +190,10 @@ async fn run_drill(
 
 async fn check_receipts(client: &ApiClient, receipts: &[AcknowledgedMessage], report: &mut DrillReport) {
     for AcknowledgedMessage { device, receipt } in receipts.iter().take(RECEIPTS_MAX) {
-        let response = client.get(&format!("/api/v1/receipts/{receipt}")).await;
+        let response = client
+            .get(&format!("/api/v1/receipts/{receipt}"))
+            .await
+            .map_err(CliError::from);
         report.receipts += 1;
         match response.map(|response| response.body["state"].clone()) {
             Ok(state) if state == "committed" => {}

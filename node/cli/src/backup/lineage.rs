@@ -1,12 +1,12 @@
 //! Checks that a backup belongs to the running cluster before devices are restored from it.
 
+use node_api::client::ApiClient;
 use node_backup::lineage::{are_related, Lineage};
 use node_backup::restore::BackupRestoreRequest;
 use node_backup::BackupHistory;
 use serde::Deserialize;
 
 use super::store::store_failure;
-use crate::api::ApiClient;
 use crate::failure::{CliError, Exit};
 
 const OVERRIDE_ADVICE: &str = "to copy devices from another cluster on purpose, add --allow-unrelated-backup";
@@ -68,7 +68,7 @@ async fn cluster_lineage(cluster: &ApiClient) -> Result<ClusterLineage, CliError
             .because(reason)
             .advise(format!("try again, or upgrade the nodes; {OVERRIDE_ADVICE}"))
     };
-    let response = match cluster.get("/api/v1/backups/lineage").await {
+    let response = match cluster.get("/api/v1/backups/lineage").await.map_err(CliError::from) {
         Ok(response) => response,
         // Nodes of earlier versions report only the name of their current backup.
         Err(failure) => {

@@ -11,6 +11,7 @@ use actors::id::{NodeId, ShardId};
 use actors::time::Timestamp;
 use cluster::services::backup::{PlainLogEntry, RaftPosition};
 use futures::future::BoxFuture;
+use node_api::client::ApiClient;
 use node_backup::export::{self, BackupExportInfo, DownloadedFullBackup};
 use node_backup::writer::{BackupShardSource, BackupWriter, ShardRowSnapshot};
 use node_backup::{progress_file, roots, BackupHistory, BackupWriterSettings};
@@ -21,7 +22,6 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::runtime::Handle;
 
 use super::store::store_failure;
-use crate::api::ApiClient;
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::ProgressLine;
@@ -68,7 +68,7 @@ pub async fn nodes(target: &ClusterTarget) -> Result<ApiClient, CliError> {
     };
     let others = view["nodes"].as_array().into_iter().flatten().filter_map(other);
     let all: Vec<String> = std::iter::once(url.clone()).chain(others).collect();
-    ApiClient::with_ca(all, token, target.ca.as_deref())
+    crate::http_client::api_client(all, token, target.ca.as_deref())
 }
 
 /// Writes a backup and returns its name and latest restore point, which is not before this call.
@@ -154,7 +154,7 @@ impl RemoteGroups {
         let first = last.load(Ordering::Relaxed);
         let mut reason = "no nodes are configured".to_owned();
         for node in (0..nodes).map(|step| (first + step) % nodes) {
-            match client.open(node, &path, None).await {
+            match client.open(node, &path, None).await.map_err(CliError::from) {
                 Ok(response) => {
                     last.store(node, Ordering::Relaxed);
                     return Ok(response);

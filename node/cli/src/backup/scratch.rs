@@ -9,11 +9,11 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use node_api::client::ApiClient;
 use node_base::config::NodeConfig;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use crate::api::ApiClient;
 use crate::cluster::{log_tail, NodeEntry};
 use crate::environment;
 use crate::failure::{CliError, Exit};

@@ -18,9 +18,9 @@ use chaos::run::{observe, DrillEnvironment};
 use chaos::site::{HttpError, NodeHttpClient, TargetCluster, TargetClusterError, TargetNode};
 
 use super::DrillTargetArgs;
-use crate::api::is_https;
 use crate::failure::{CliError, Exit};
 use crate::free_ports::free_base_ports;
+use crate::http_client::is_https;
 use crate::output;
 
 /// TTL of resources that last for the entire drill; they are cleaned up when it ends.

@@ -4,13 +4,13 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use node_api::client::ApiClient;
 use serde_json::json;
 
 use super::directory::{ClusterDirectory, NodeEntry, NODES_MAX};
 use super::rebalance::{self, RebalanceOutcome, CONTINUES_HINT};
 use super::up::{fail_if_exited, StartedNode};
 use super::{listener_check, process, DirArg};
-use crate::api::ApiClient;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 

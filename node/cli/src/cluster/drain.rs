@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use node_api::client::{ApiClient, ApiRequest};
 use reqwest::Method;
 use serde_json::json;
 
 use super::directory::ClusterDirectory;
 use super::survey::ClusterSurvey;
 use super::view;
-use crate::api::{ApiClient, ApiRequest};
 use crate::device::{self, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
@@ -163,7 +163,8 @@ async fn send_request(args: &DrainArgs, verb: &str) -> Result<(), CliError> {
         ..ApiRequest::default()
     };
     let client = device::client(&args.target)?;
-    client.send(Method::POST, request).await.map(|_| ())
+    client.send(Method::POST, request).await?;
+    Ok(())
 }
 
 /// Number of Raft groups that the node leads, including the catalog; `None` if no node responds. Takes the maximum over

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
+use node_api::client::ApiClient;
 use node_base::config::{self, SeedNode};
 use serde_json::json;
 use toml_edit::{value, DocumentMut, Item};
@@ -16,7 +17,6 @@ use super::directory::{
     INVITED_PREFIX,
 };
 use super::{invite_production, rebalance, rejoin, token, DirArg};
-use crate::api::ApiClient;
 use crate::check::bad_config;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};

@@ -16,7 +16,6 @@ use toml_edit::{value, DocumentMut, Item};
 use super::directory::{create_private_dir, write_private};
 use super::invite::TOKEN_TTL;
 use super::{production, rebalance, rejoin, token};
-use crate::api::ApiClient;
 use crate::cert::CaDirectory;
 use crate::check::bad_config;
 use crate::environment;
@@ -40,7 +39,7 @@ pub async fn invite(dir: &Path, host: &str, api_token: Option<&str>, output: Out
         Some(token) => token.to_owned(),
         None => production::read_text(&dir.join("token"))?,
     };
-    let client = ApiClient::with_ca(
+    let client = crate::http_client::api_client(
         seeds.iter().map(SeedNode::url).collect(),
         &api_token,
         Some(&authority.bundle()),

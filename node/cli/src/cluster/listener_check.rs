@@ -8,11 +8,11 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use node_api::client::{ApiClient, NodeEndpoint};
 use node_base::lock;
 
 use super::directory::{ClusterDirectory, NodeEntry};
 use super::process;
-use crate::api::{ApiClient, NodeEndpoint};
 use crate::failure::{CliError, Exit};
 
 /// Creates a client that contacts each of these nodes only while it runs from this directory.

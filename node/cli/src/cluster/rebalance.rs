@@ -4,11 +4,11 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use node_api::client::{ApiClient, ApiRequest};
 use reqwest::Method;
 use serde_json::{json, Value};
 
 use super::view::{ClusterResponse, ReplicaMoveResponse};
-use crate::api::{ApiClient, ApiRequest};
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use node_api::client::ApiRequest;
 use reqwest::Method;
 use serde_json::Value;
 
 use super::{view, ClusterDirectory};
-use crate::api::ApiRequest;
 use crate::failure::CliError;
 use crate::nodes::{self, NodeSelection};
 use crate::output::OutputMode;

@@ -2,13 +2,13 @@
 //! its process.
 
 use clap::Args;
+use node_api::client::{check_status, ApiClient, ApiRequest};
 use reqwest::Method;
 use serde_json::json;
 
 use super::directory::ClusterDirectory;
 use super::rebalance::{self, RebalanceOutcome, CONTINUES_HINT};
 use super::{listener_check, process, stop};
-use crate::api::{check_status, ApiClient, ApiRequest};
 use crate::device::{client, ClusterTarget};
 use crate::failure::CliError;
 use crate::output::{self, OutputMode, ProgressLine};

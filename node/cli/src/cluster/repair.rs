@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use cluster::storage::identity::DirIdentity;
+use node_api::client::{check_status, ApiClient, ApiRequest};
 use reqwest::Method;
 use serde_json::json;
 
@@ -14,7 +15,6 @@ use super::directory::{ClusterDirectory, NodeEntry};
 use super::rebalance::{self, RebalanceOutcome, CONTINUES_HINT};
 use super::view::{self, ClusterNodeResponse};
 use super::{process, repair_remote, stop, up};
-use crate::api::{check_status, ApiClient, ApiRequest};
 use crate::device::ClusterTarget;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
@@ -269,7 +269,7 @@ pub(super) async fn remove_dead(client: &ApiClient, id: u64) -> Result<(), CliEr
             Ok(_) => return Ok(()),
             // The new node may not be a member yet, or the old one may still be considered up.
             Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
-            Err(failure) => return Err(failure),
+            Err(failure) => return Err(failure.into()),
         }
     }
 }

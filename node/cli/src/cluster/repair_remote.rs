@@ -5,13 +5,13 @@
 
 use std::time::{Duration, Instant};
 
+use node_api::client::ApiClient;
 use serde_json::{json, Value};
 
 use super::rebalance::{self, fetch_view, RebalanceOutcome, CONTINUES_HINT};
 use super::repair::{remove_dead, RepairArgs};
 use super::token;
 use super::view::{ClusterNodeResponse, ClusterResponse};
-use crate::api::ApiClient;
 use crate::device::client;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};

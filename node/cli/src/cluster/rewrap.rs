@@ -1,11 +1,11 @@
 //! `cluster rewrap`: rewraps all keys of all tenants with the new root key after a rotation.
 
 use clap::Args;
+use node_api::client::{ApiClient, ApiRequest};
 use node_base::{clock, rfc3339};
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use crate::api::{ApiClient, ApiRequest};
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};

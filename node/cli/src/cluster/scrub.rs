@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use node_api::client::ApiRequest;
 use node_base::observe::logs::FATAL_MARK;
 use reqwest::Method;
 use serde_json::json;
 
 use super::directory::ClusterDirectory;
 use super::{process, view, DirArg};
-use crate::api::ApiRequest;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 

@@ -10,9 +10,9 @@ use node_base::health::{HealthInput, HealthIssue, NodeRow, ShardRow};
 use super::directory::{ClusterDirectory, NodeEntry};
 use super::view::{self, ClusterNodeResponse, ClusterResponse, ClusterShardResponse, FeatureLevelResponse};
 use super::{process, rebalance};
-use crate::api::is_https;
 use crate::device::{client, ClusterTarget};
 use crate::failure::CliError;
+use crate::http_client::is_https;
 
 pub struct ClusterSurvey {
     /// Nodes in `cluster.json`; empty for a cluster addressed by URL.

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use actors::wire::duration;
 use clap::{Args, Subcommand};
+use node_api::client::{ApiClient, ApiRequest};
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use crate::api::{ApiClient, ApiRequest};
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
@@ -83,7 +83,8 @@ pub(super) async fn revoke(client: &ApiClient, id: &str) -> Result<(), CliError>
         path: &path,
         ..ApiRequest::default()
     };
-    client.send(Method::DELETE, request).await.map(|_| ())
+    client.send(Method::DELETE, request).await?;
+    Ok(())
 }
 
 async fn create(args: &CreateJoinTokenArgs, output: OutputMode) -> Result<(), CliError> {

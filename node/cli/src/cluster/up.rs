@@ -229,7 +229,7 @@ async fn startup_state(directory: &ClusterDirectory, node: &NodeEntry) -> Startu
             _ => {}
         }
     }
-    match client.get("/readyz").await {
+    match client.get("/readyz").await.map_err(CliError::from) {
         Ok(_) => StartupState::Ready,
         Err(failure) => StartupState::NotReady(if failure.cause.is_empty() {
             failure.message

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use node_api::client::ApiRequest;
 use reqwest::Method;
 use serde_json::json;
 
 use super::directory::{ClusterDirectory, NodeEntry};
 use super::survey::ClusterSurvey;
 use super::{drain, process, stop, up};
-use crate::api::ApiRequest;
 use crate::device::{self, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};

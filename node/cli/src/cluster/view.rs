@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use cluster::fitness::NodeHealthIssue;
+use node_api::client::ApiClient;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::directory::{ClusterDirectory, NodeEntry};
 use super::listener_check;
-use crate::api::ApiClient;
 use crate::failure::CliError;
 
 /// Timeout per node when all are queried: a paused node accepts the connection but never responds.

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
+use node_api::client::ApiRequest;
 use reqwest::Method;
 use serde_json::{json, Value};
 
 use super::{client, device_path, display_value, escape, DeviceArgs, JSON};
-use crate::api::ApiRequest;
 use crate::failure::CliError;
 use crate::output::{self, OutputMode};
 

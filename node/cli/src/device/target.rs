@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
+use node_api::client::ApiClient;
 
-use crate::api::ApiClient;
 use crate::cluster::ClusterDirectory;
 use crate::failure::{CliError, Exit};
 use crate::value_parsers;
@@ -116,7 +116,7 @@ pub fn client(target: &ClusterTarget) -> Result<ApiClient, CliError> {
             return Err(CliError::new(Exit::Usage, format!("no token was provided for {url}"))
                 .advise("pass --token, or set HOLDFAST_TOKEN"));
         };
-        let client = ApiClient::with_ca(vec![url.clone()], token, target.ca.as_deref())?;
+        let client = crate::http_client::api_client(vec![url.clone()], token, target.ca.as_deref())?;
         return Ok(client.for_tenant(target.tenant.clone()));
     }
     let directory = ClusterDirectory::open(&target.dir)?;

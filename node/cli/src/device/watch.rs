@@ -71,7 +71,11 @@ impl DeviceWatchArgs {
         };
         let (mut attempt, mut failures) = (0, 0);
         loop {
-            match client.open(attempt % bases, &path, feed.cursor.as_deref()).await {
+            match client
+                .open(attempt % bases, &path, feed.cursor.as_deref())
+                .await
+                .map_err(CliError::from)
+            {
                 Ok(response) => {
                     failures = 0;
                     if feed.read(response).await {

@@ -4,12 +4,12 @@
 
 use std::path::Path;
 
+use node_api::json_numbers;
 use serde_json::{json, Map, Value};
 use simulator::scenario::locate::{line_of, TomlLocator};
 use simulator::scenario::{shape, text, FileValidationError};
 
 use crate::failure::{CliError, Exit};
-use crate::numbers;
 
 /// Maximum file size: 100,000 of the longest device ids, plus a margin.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -105,7 +105,7 @@ fn parse_json(text: &str, schema: &Value) -> Result<Map<String, Value>, Vec<File
     };
     let object: Map<String, Value> =
         serde_json::from_str(text).map_err(|error| one(error.line(), format!("is not valid JSON: {error}")))?;
-    if numbers::quote_inexact(text) != text {
+    if json_numbers::quote_inexact(text) != text {
         return Err(one(
             1,
             "contains a number with too many digits to send exactly; write it as a quoted string".into(),

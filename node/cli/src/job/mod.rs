@@ -8,10 +8,10 @@ mod run;
 mod watch;
 
 use clap::{Args, Subcommand, ValueEnum};
+use node_api::client::{ApiClient, ApiRequest};
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::api::{ApiClient, ApiRequest};
 use super::device::{client, escape, list, ClusterTarget, PageRange, JSON};
 use super::failure::{CliError, Exit};
 use super::output::{self, Format, OutputMode};

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use node_base::json_numbers;
+use node_api::json_numbers;
 use reqwest::Method;
 use serde_json::{json, Map, Value};
 

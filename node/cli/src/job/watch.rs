@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use node_api::client::ApiClient;
 use serde_json::Value;
 
 use super::{display, escape, PATH};
-use crate::api::ApiClient;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
@@ -20,7 +20,7 @@ pub async fn watch(client: &ApiClient, id: &str, output: OutputMode) -> Result<u
     let path = format!("{PATH}/{}?partial=true", escape(id));
     let mut progress = ProgressLine::new();
     loop {
-        match client.get(&path).await {
+        match client.get(&path).await.map_err(CliError::from) {
             Ok(response) if is_finished(&response.body) => {
                 drop(progress);
                 display::job(output, &response.body);

@@ -12,9 +12,9 @@ use serde_json::{json, Value};
 
 use super::archive::Archive;
 use super::BundleSources;
-use crate::api;
 use crate::cluster::{running, ClusterDirectory, NodeEntry};
 use crate::failure::CliError;
+use crate::http_client;
 use crate::output::ProgressLine;
 
 /// Maximum size of one document from a node.
@@ -100,7 +100,7 @@ fn status(directory: &ClusterDirectory, format: &str) -> Result<Vec<u8>, std::io
 
 type NodeDocuments = Vec<(&'static str, Result<Vec<u8>, String>)>;
 
-/// Builds an HTTP client for these URLs with [`api::build`].
+/// Builds an HTTP client for these URLs with [`http_client::build`].
 ///
 /// # Errors
 /// Same as that function.
@@ -109,7 +109,7 @@ pub fn client(urls: &[String], ca: Option<&Path>) -> Result<reqwest::Client, Cli
         .no_proxy()
         .connect_timeout(CONNECT_DEADLINE)
         .timeout(FETCH_DEADLINE);
-    api::build(builder, urls, ca)
+    http_client::build(builder, urls, ca)
 }
 
 /// Fetches the documents sequentially to avoid adding load to an unhealthy node.

@@ -13,10 +13,10 @@ use std::time::SystemTime;
 use clap::Args;
 use serde_json::{json, Value};
 
-use super::api;
 use super::cluster::ClusterDirectory;
 use super::device::ClusterTarget;
 use super::failure::{CliError, Exit};
+use super::http_client;
 use super::output::{self, OutputMode, ProgressLine};
 use archive::Archive;
 use redact::Redactor;
@@ -147,7 +147,7 @@ fn nodes(view: &Value, url: &str) -> Vec<(String, Option<String>)> {
         let id = node["id"].as_u64()?;
         let address = match answered_by == Some(id) {
             true => Some(url.trim_end_matches('/').to_owned()),
-            false if api::is_https(url) => None,
+            false if http_client::is_https(url) => None,
             false => Some(format!("http://{}", node["http"].as_str()?)),
         };
         Some((id.to_string(), address))

@@ -6,8 +6,8 @@ use std::time::Duration;
 use actors::device::{Command, Refusal};
 use actors::id::ShardId;
 use actors::ports::CallError;
+use node_api::TENANT_HEADER;
 use node_base::limiter::ShardLimiters;
-use node_base::view::TENANT_HEADER;
 use serde_json::json;
 
 use super::fake::{InjectedCallFault, SHARDS};

@@ -1,11 +1,15 @@
 //! Finds the numbers of a JSON text that parsing into [`serde_json::Value`] would round.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use actors::device::is_exact;
 
+/// Shorter numbers are never rounded.
+const INEXACT_CHARS_MIN: usize = 16;
+
 /// The byte ranges of all numbers outside strings.
-pub fn ranges(json: &str) -> impl Iterator<Item = Range<usize>> + '_ {
+fn ranges(json: &str) -> impl Iterator<Item = Range<usize>> + '_ {
     let (bytes, mut at, mut in_string) = (json.as_bytes(), 0usize, false);
     std::iter::from_fn(move || {
         while let Some(&byte) = bytes.get(at) {
@@ -55,9 +59,46 @@ pub fn check(json: &str) -> Result<(), String> {
     }
 }
 
+/// Returns the JSON text with every number that would lose digits quoted.
+pub fn quote_inexact(json: &str) -> Cow<'_, str> {
+    let mut quoted = String::new();
+    let mut copied = 0;
+    for Range { start, end } in ranges(json) {
+        let number = &json[start..end];
+        if number.len() >= INEXACT_CHARS_MIN && !is_exact(number) {
+            quoted.push_str(&json[copied..start]);
+            quoted.extend(["\"", number, "\""]);
+            copied = end;
+        }
+    }
+    match copied {
+        0 => Cow::Borrowed(json),
+        _ => Cow::Owned(quoted + &json[copied..]),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_numbers_that_would_lose_digits_are_quoted() {
+        for (input, expected) in [
+            (
+                r#"{"sim":89490200001234567890,"n":[1,-2.5e3]}"#,
+                r#"{"sim":"89490200001234567890","n":[1,-2.5e3]}"#,
+            ),
+            (r#"[3.14159265358979323846]"#, r#"["3.14159265358979323846"]"#),
+            (r#"{"n":18446744073709551615}"#, r#"{"n":18446744073709551615}"#),
+            (
+                r#"{"a\"1":"89490200001234567890"}"#,
+                r#"{"a\"1":"89490200001234567890"}"#,
+            ),
+            ("", ""),
+        ] {
+            assert_eq!(quote_inexact(input), expected);
+        }
+    }
 
     #[test]
     fn numbers_beyond_64_bits_are_refused_by_name() {

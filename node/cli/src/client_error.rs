@@ -1,0 +1,145 @@
+//! Maps the errors of the API client to exit codes and advice.
+
+use node_api::client::{ClientError, ErrorResponse, TransportFailure};
+use reqwest::Method;
+
+use super::failure::{CliError, Exit};
+
+const UNREACHABLE_ADVICE: &str = "check the nodes with `holdfast status`, start them with `holdfast cluster up` (or \
+     see `systemctl status holdfast`), and check the address given with --url";
+const TLS_ADVICE: &str = "pass the trusted root certificates with --ca or HOLDFAST_CA (DIR/ca/ca.pem for a local \
+     cluster), and use a host name or address that the node's certificate contains";
+const NOT_HTTP_ADVICE: &str =
+    "use the address of a node's HTTP API: listen.http, or base port + 1 on a local cluster (MQTT is base port + 0)";
+
+impl From<ClientError> for CliError {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::MalformedToken { reason } => Self::new(Exit::BadInput, "the token is malformed")
+                .because(format!("it {reason}"))
+                .advise(
+                    "copy the complete token again, with no other characters; it comes from --token, HOLDFAST_TOKEN \
+                     or cluster.json",
+                ),
+            ClientError::NoTrustedRoots { reason } => {
+                Self::new(Exit::BadInput, "no trusted root certificates for HTTPS")
+                    .because(reason)
+                    .advise("pass the root certificate file with --ca or HOLDFAST_CA")
+            }
+            ClientError::Setup { reason } => {
+                Self::new(Exit::Internal, "failed to create the HTTP client").because(reason)
+            }
+            ClientError::InvalidRequest { reason } => {
+                Self::new(Exit::Internal, "failed to serialize the request").because(reason)
+            }
+            ClientError::NodeUnreachable { url, reason } => {
+                Self::new(Exit::Unavailable, format!("{url} is unreachable")).because(reason)
+            }
+            ClientError::Unreachable { attempts, cause } => Self::new(Exit::Unavailable, "no node is reachable")
+                .because(attempts.join("\n"))
+                .advise(match cause {
+                    TransportFailure::NoResponse => UNREACHABLE_ADVICE,
+                    TransportFailure::Tls => TLS_ADVICE,
+                    TransportFailure::NotHttp => NOT_HTTP_ADVICE,
+                }),
+            ClientError::UnknownOutcome { method, path, reason } => unknown_outcome(&method, &path, &reason),
+            ClientError::Status(response) => from_response(&response),
+            ClientError::NotAStream { .. } => Self::new(Exit::Internal, error.to_string()),
+            ClientError::UnexpectedBody { reason } => {
+                Self::new(Exit::Internal, "failed to parse the response of the node")
+                    .because(reason)
+                    .advise("check that the address is that of a Holdfast node, and use the CLI of the node's version")
+            }
+        }
+    }
+}
+
+fn from_response(response: &ErrorResponse) -> CliError {
+    let (method, path, reason) = (&response.method, response.path.as_str(), response.reason());
+    let (exit, advice) = match response.status {
+        404 if response.is("not-connected") || response.is("not-subscribed") => (
+            Exit::Unavailable,
+            "nothing was sent; retry when the device is connected and subscribed",
+        ),
+        504 if response.is("not-delivered") => (Exit::Unavailable, "nothing was sent; it is safe to retry"),
+        502 => (Exit::BadInput, "fix the response that the device sends"),
+        403 if response.is("forbidden") => (
+            Exit::BadInput,
+            "use a token with this permission; an owner can create one with `holdfast token create`",
+        ),
+        401 | 403 => (
+            Exit::BadInput,
+            "pass a token of this cluster with --token, HOLDFAST_TOKEN or --dir",
+        ),
+        404 if response.is("tenant-not-found") => (
+            Exit::BadInput,
+            "check the name, --tenant and HOLDFAST_TENANT; `holdfast tenant list`, without them, shows the tenants",
+        ),
+        404 if path.starts_with("/api/v1/tokens") => {
+            (Exit::BadInput, "check the id; `holdfast token list` shows the tokens")
+        }
+        404 if path.starts_with("/api/v1/enrollments") => (
+            Exit::BadInput,
+            "check the id; `holdfast enrollment list` shows the groups",
+        ),
+        412 if path.starts_with("/api/v1/enrollments") => (
+            Exit::BadInput,
+            "a group with this id already exists; see `holdfast enrollment show`",
+        ),
+        404 if path.starts_with("/api/v1/routes") => (Exit::BadInput, "check the route name and the id"),
+        404 if path.starts_with("/api/v1/groups") => {
+            (Exit::BadInput, "check the name; `holdfast group list` shows the groups")
+        }
+        404 if path.starts_with("/api/v1/jobs") && response.is("artifact-not-found") => {
+            (Exit::BadInput, "upload the image with `holdfast artifact create`")
+        }
+        404 if path.starts_with("/api/v1/jobs") => (Exit::BadInput, "check the id; `holdfast job list` shows the jobs"),
+        404 if path.starts_with("/api/v1/configurations") => (
+            Exit::BadInput,
+            "check the id; `holdfast configuration list` shows the configurations",
+        ),
+        404 if path.starts_with("/api/v1/cluster/") => (
+            Exit::BadInput,
+            "check the id; `holdfast status` shows the nodes, `holdfast cluster token list` the tokens",
+        ),
+        404 => (
+            Exit::BadInput,
+            "check the name; `holdfast device list` shows the devices",
+        ),
+        409 if response.is("cluster-conflict") => (Exit::BadInput, "nothing was changed"),
+        409 if response.is("managed") => (
+            Exit::BadInput,
+            "`holdfast configuration explain DEVICE` shows which configuration manages it; change that configuration",
+        ),
+        409 if path.starts_with("/api/v1/jobs") => (Exit::BadInput, "`holdfast job show` shows the state of the job"),
+        409 | 412 => (
+            Exit::BadInput,
+            "it was modified concurrently; read it again before retrying",
+        ),
+        429 if response.is("quota-exceeded") => (
+            Exit::Unavailable,
+            "reduce usage, or ask the cluster operator to raise the quota; `holdfast tenant show` shows it",
+        ),
+        503 if response.is("depot-unavailable") => (Exit::Unavailable, "retry when the backup store is reachable"),
+        429 | 503 => (Exit::Unavailable, "nothing was changed; retry shortly"),
+        504 => return unknown_outcome(method, path, &reason),
+        400..=499 => (Exit::BadInput, "fix the problem described above"),
+        _ => (Exit::Internal, "check the log of the node"),
+    };
+    let summary = format!("{method} {path} failed with status {}", response.status);
+    let error = CliError::new(exit, summary);
+    match response.is_token_quoted {
+        true => error
+            .because(format!(
+                "{reason}\nthe token that was sent starts and ends with a quotation mark"
+            ))
+            .advise("remove the quotation marks from --token or HOLDFAST_TOKEN"),
+        false => error.because(reason).advise(advice),
+    }
+}
+
+fn unknown_outcome(method: &Method, path: &str, reason: &str) -> CliError {
+    CliError::new(Exit::Unavailable, format!("the outcome of {method} {path} is unknown"))
+        .because(reason)
+        .advise("the request may have been applied; check the current state before retrying")
+}
