@@ -81,7 +81,7 @@ chaos: build ## run a brief version of every built-in drill; write the results t
 	done; test -z "$$failed" || { echo "failed:$$failed"; exit 1; }
 
 fuzz: setup-build ## fuzz the parsers of untrusted input, about a minute each
-	HOLDFAST_FUZZ_SECONDS=60 $(CARGO) test $(FLAGS) -p node-base --test fuzz_parsers -- --nocapture
+	HOLDFAST_FUZZ_SECONDS=60 $(CARGO) test $(FLAGS) -p node-config --test fuzz_parsers -- --nocapture
 	PROPTEST_CASES=200000 $(CARGO) test $(FLAGS) -p node-mqtt --lib proto
 	PROPTEST_CASES=500000 $(CARGO) test $(FLAGS) -p node-amqp -p node-kafka --lib wire::tests
 	PROPTEST_CASES=20000 $(CARGO) test $(FLAGS) -p cluster --lib transport::tests::bad_input

@@ -1,4 +1,4 @@
-//! Configuration of a node's cluster layer. `node_base::config` parses and validates the file.
+//! Configuration of a node's cluster layer. `node_config` parses and validates the file.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -2,7 +2,6 @@
 
 use cluster::api::ClusterStartError;
 use cluster::fatal::{is_resource_exhaustion, FatalKind};
-use node_base::config;
 use node_cli::failure::{CliError, Exit};
 use node_cli::{bad_config, NodeArgs};
 
@@ -11,7 +10,7 @@ use crate::serve::{self, ServeError};
 pub fn run(args: &NodeArgs) -> Result<(), CliError> {
     #[cfg(feature = "planted")]
     node_cli::planted::choose()?;
-    let config = config::load(&args.config).map_err(bad_config)?;
+    let config = node_config::load(&args.config).map_err(bad_config)?;
     if args.exit_with_stdin {
         std::thread::spawn(exit_with_stdin);
     }

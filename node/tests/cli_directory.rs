@@ -82,7 +82,7 @@ fn the_nodes_accept_their_files_and_agree() {
         assert_eq!(directory.file.replication, replication, "{nodes} nodes");
         for node in &directory.file.nodes {
             let file = fs::read_to_string(&node.config).expect("read");
-            let (config, _) = node_base::config::parse(&node.config, &file, BTreeMap::new()).expect("accepted");
+            let (config, _) = node_config::parse(&node.config, &file, BTreeMap::new()).expect("accepted");
             assert_eq!(config.node.id, Some(node.id));
             assert_eq!(config.cluster.id, directory.file.cluster_id);
             assert_eq!(config.cluster.members.len(), usize::from(nodes));
@@ -107,7 +107,7 @@ fn init_creates_the_bootstrap_file() {
         .config
         .clone();
     let file = fs::read_to_string(&config).expect("read");
-    let (config, _) = node_base::config::parse(&config, &file, BTreeMap::new()).expect("accepted");
+    let (config, _) = node_config::parse(&config, &file, BTreeMap::new()).expect("accepted");
     assert!(config.cluster.bootstrap_file.expect("named").exists());
 }
 

@@ -62,20 +62,81 @@ fn crate_dependencies_follow_the_layering() {
         ("chaos", &["actors", "simulator"]),
         ("node/api", &["actors"]),
         ("node/base", &["actors", "cluster"]),
-        ("node/backup", &["actors", "cluster", "node-base", "node-objectstore"]),
-        ("node/objectstore", &["actors", "node-base"]),
-        ("node/jobs", &["actors", "cluster", "node-base"]),
+        ("node/backend", &["actors", "cluster"]),
+        ("node/auth", &["actors", "cluster", "node-base", "node-backend"]),
+        ("node/config", &["actors", "cluster", "node-base", "node-auth"]),
+        (
+            "node/backup",
+            &[
+                "actors",
+                "cluster",
+                "node-base",
+                "node-auth",
+                "node-config",
+                "node-objectstore",
+            ],
+        ),
+        ("node/objectstore", &["actors", "node-auth"]),
+        ("node/jobs", &["actors", "cluster", "node-base", "node-auth"]),
         ("node/live", &["actors", "cluster", "node-base"]),
-        ("node/images", &["actors", "cluster", "node-base", "node-jobs"]),
-        ("node/kafka", &["actors", "cluster", "node-base", "node-live"]),
-        ("node/amqp", &["actors", "cluster", "node-base", "node-live"]),
+        (
+            "node/images",
+            &[
+                "actors",
+                "cluster",
+                "node-base",
+                "node-auth",
+                "node-config",
+                "node-jobs",
+            ],
+        ),
+        (
+            "node/kafka",
+            &[
+                "actors",
+                "cluster",
+                "node-base",
+                "node-backend",
+                "node-auth",
+                "node-live",
+            ],
+        ),
+        (
+            "node/amqp",
+            &[
+                "actors",
+                "cluster",
+                "node-base",
+                "node-backend",
+                "node-auth",
+                "node-live",
+            ],
+        ),
         (
             "node/routes",
-            &["actors", "cluster", "node-base", "node-jobs", "node-live", "node-kafka"],
+            &[
+                "actors",
+                "cluster",
+                "node-base",
+                "node-backend",
+                "node-auth",
+                "node-config",
+                "node-jobs",
+                "node-live",
+                "node-kafka",
+            ],
         ),
         (
             "node/mqtt",
-            &["actors", "cluster", "node-base", "node-images", "node-live"],
+            &[
+                "actors",
+                "cluster",
+                "node-base",
+                "node-backend",
+                "node-auth",
+                "node-images",
+                "node-live",
+            ],
         ),
         (
             "node/http",
@@ -84,6 +145,9 @@ fn crate_dependencies_follow_the_layering() {
                 "actors",
                 "cluster",
                 "node-base",
+                "node-backend",
+                "node-auth",
+                "node-config",
                 "node-routes",
                 "node-jobs",
                 "node-objectstore",
@@ -100,6 +164,8 @@ fn crate_dependencies_follow_the_layering() {
                 "actors",
                 "cluster",
                 "node-base",
+                "node-auth",
+                "node-config",
                 "node-objectstore",
                 "node-backup",
                 "node-bench",
@@ -113,6 +179,9 @@ fn crate_dependencies_follow_the_layering() {
                 "actors",
                 "cluster",
                 "node-base",
+                "node-backend",
+                "node-auth",
+                "node-config",
                 "node-objectstore",
                 "node-images",
                 "node-kafka",
@@ -203,7 +272,7 @@ fn has_cycle(
 fn assert_no_module_cycles(name: &str) {
     let modules = module_graph(name);
     assert!(
-        modules.len() > 10,
+        modules.len() > 5,
         "too few modules found in {name}; was the source moved?"
     );
     for module in modules.keys() {
@@ -221,6 +290,11 @@ fn cluster_modules_have_no_cycles() {
 #[test]
 fn node_base_modules_have_no_cycles() {
     assert_no_module_cycles("node/base");
+}
+
+#[test]
+fn node_auth_modules_have_no_cycles() {
+    assert_no_module_cycles("node/auth");
 }
 
 #[test]

@@ -2,9 +2,9 @@
 
 use actors::id::TenantId;
 use actors::time::Timestamp;
-use node_base::access::operation::Operation;
+use node_auth::access::operation::Operation;
+use node_auth::consumer_auth::{ConsumerRejection, FeedPrincipal};
 use node_base::clock::now;
-use node_base::consumer_auth::{ConsumerRejection, FeedPrincipal};
 
 use super::client::{AmqpClient, AmqpLinkId, LinkPurpose};
 use super::wire::performative::Error;

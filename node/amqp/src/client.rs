@@ -7,8 +7,8 @@ use std::rc::Rc;
 use actors::id::{DeviceId, TenantId};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
-use node_base::access::operation::Operation;
-use node_base::consumer_auth::{ConsumerConnectionPermit, ConsumerRejection, FeedPrincipal};
+use node_auth::access::operation::Operation;
+use node_auth::consumer_auth::{ConsumerConnectionPermit, ConsumerRejection, FeedPrincipal};
 use tokio::sync::mpsc;
 
 use super::access::TokenGrant;

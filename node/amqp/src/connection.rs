@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use cluster::quota::SlotPool;
 use futures::StreamExt as _;
+use node_auth::consumer_auth::{ConsumerAuthenticator, ConsumerRejection, FeedPrincipal};
+use node_backend::Backend;
 use node_base::audit::AuditBuffer;
-use node_base::backend::Backend;
-use node_base::consumer_auth::{ConsumerAuthenticator, ConsumerRejection, FeedPrincipal};
 use node_base::pipe::PipeAcceptor;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;

@@ -10,8 +10,8 @@ use actors::id::{DeviceKey, ShardId, ShardMap, TenantId};
 use actors::ports::CallError;
 use cluster::api::{FeedCursor, FeedGroupKey, FeedQuery, FeedStart, FeedbackRow};
 use futures::future::{join_all, select_all};
-use node_base::access::internal_group::FEEDBACK;
-use node_base::backend::{Backend, FeedApi};
+use node_auth::access::internal_group::FEEDBACK;
+use node_backend::{Backend, FeedApi};
 use node_base::rfc3339;
 use serde_json::json;
 

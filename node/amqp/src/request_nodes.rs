@@ -2,11 +2,11 @@
 
 use actors::time::Timestamp;
 use cluster::audit::{AuditRecordKind, CLUSTER};
-use node_base::access::operation::Operation;
+use node_auth::access::operation::Operation;
+use node_auth::consumer_auth::{ConsumerAuthenticator, ConsumerRejection, FeedPrincipal};
+use node_auth::identity::sas;
 use node_base::audit::AuditDetails;
 use node_base::clock::now;
-use node_base::consumer_auth::{ConsumerAuthenticator, ConsumerRejection, FeedPrincipal};
-use node_base::identity::sas;
 
 use super::access::{self, TokenGrant};
 use super::client::{status, AmqpClient, AmqpCompletion, RequestNode};

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use actix_rt::Arbiter;
 use cluster::quota::{Resource, SlotPool};
+use node_auth::consumer_auth::ConsumerAuthenticator;
+use node_auth::tls::{ServerTls, TlsHandshakeLimiter, TlsListenerKind};
 use node_base::audit::AuditBuffer;
-use node_base::consumer_auth::ConsumerAuthenticator;
 use node_base::observe::metrics::names;
 use node_base::pipe::{Pipe, PipeAcceptor};
-use node_base::tls::{ServerTls, TlsHandshakeLimiter, TlsListenerKind};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, Semaphore};

@@ -6,7 +6,7 @@ use actors::audit::AuditOrigin;
 use actors::device::{CloudToDeviceMessage as ToDevice, Command, CommandResponse};
 use actors::id::DeviceKey;
 use actors::ports::CallError;
-use node_base::access::operation::Operation;
+use node_auth::access::operation::Operation;
 use node_base::clock::now;
 
 use super::address::{self, AmqpAddress, AmqpDeviceEndpoint};

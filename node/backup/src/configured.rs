@@ -1,7 +1,7 @@
 //! Converts the `[backup]` configuration section to backup store and backup writer settings.
 
-use node_base::config::NodeConfig;
-use node_base::identity::SecurityMode;
+use node_auth::identity::SecurityMode;
+use node_config::NodeConfig;
 use node_objectstore::{BlobStoreSettings, RedactedString, S3Settings};
 
 use crate::settings::BackupWriterSettings;

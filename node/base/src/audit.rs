@@ -12,6 +12,7 @@ use actors::id::TenantId;
 use actors::ports::CallError;
 use actors::time::Timestamp;
 use cluster::audit::{AuditEvent, AuditRecordKind, CLUSTER};
+use cluster::Cluster;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -31,9 +32,15 @@ const AGGREGATION_WINDOW: Duration = Duration::from_secs(60);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const OBJECT_BYTES_MAX: usize = 192;
 
-/// Appends records to the audit log; see [`cluster::Cluster::note`].
+/// Appends records to the audit log; see [`Cluster::write_audit_notes`].
 pub trait AuditSink: Send + Sync {
     fn note(&self, notes: Vec<AuditEvent>, deadline: Duration) -> BoxFuture<'_, Result<(), CallError>>;
+}
+
+impl AuditSink for Cluster {
+    fn note(&self, notes: Vec<AuditEvent>, deadline: Duration) -> BoxFuture<'_, Result<(), CallError>> {
+        Box::pin(Cluster::write_audit_notes(self, notes, deadline))
+    }
 }
 
 /// Aggregates audit records until they are flushed.

@@ -1,57 +1,14 @@
-//! Collects node and host diagnostics for the support bundle.
+//! Collects host and disk diagnostics for the support bundle.
 
 use std::path::Path;
 use std::time::SystemTime;
 
-use serde_json::{json, Map, Value};
+use serde_json::{json, Value};
 use time::format_description::well_known::Rfc3339;
 use time::OffsetDateTime;
 
-use crate::control::Control;
-use crate::observe::process;
-
 /// Maximum number of files counted in a data directory. Above it, the total is a lower bound.
 const FILES_MAX: usize = 100_000;
-
-/// Collects all diagnostics. Blocks on the file system and RocksDB.
-pub fn gather(control: &Control) -> Value {
-    let config = control.start();
-    let stats = process::read();
-    let data_dir = &config.node.data_dir;
-    let (log, state) = match control.cluster.get().map(cluster::Cluster::store_properties) {
-        Some([log, state]) => (object(log), object(state)),
-        None => (Value::Null, Value::Null),
-    };
-    json!({
-        "id": control.cluster.get().map(|cluster| cluster.gateway().node).or(config.node.id),
-        "zone": config.node.zone,
-        "cluster_id": config.cluster.id,
-        "version": crate::version::VERSION,
-        "commit": crate::version::commit(),
-        "pid": std::process::id(),
-        "started_at": format_rfc3339(control.started),
-        "uptime_secs": control.since.elapsed().as_secs(),
-        "config_file": config.file,
-        "process": {
-            "resident_bytes": stats.resident_bytes,
-            "cpu_seconds": stats.cpu_seconds,
-            "open_fds": stats.open_fds,
-            "open_fds_max": open_files(),
-            "threads": stats.threads,
-        },
-        "machine": machine(),
-        "disk": disk(data_dir),
-        "storage": { "log": log, "state": state },
-    })
-}
-
-fn object(properties: Vec<(&'static str, String)>) -> Value {
-    let number = |text: String| text.parse::<u64>().map_or(Value::String(text), Value::from);
-    let members = properties
-        .into_iter()
-        .map(|(name, text)| (name.to_owned(), number(text)));
-    Value::Object(members.collect::<Map<_, _>>())
-}
 
 /// Host information. Unreadable values are null.
 pub fn machine() -> Value {
@@ -129,7 +86,8 @@ fn directory_size(dir: &Path, remaining: &mut usize) -> u64 {
     bytes
 }
 
-fn open_files() -> Option<u64> {
+/// The soft limit on the open files of this process.
+pub fn open_files_max() -> Option<u64> {
     nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE)
         .ok()
         .map(|(soft, _)| soft)

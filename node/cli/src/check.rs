@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use node_base::config::settings::{is_reloadable, problem_json};
-use node_base::config::{self, ConfigError, ConfigSetting, NodeConfig};
+use node_config::settings::{is_reloadable, problem_json};
+use node_config::{ConfigError, ConfigSetting, NodeConfig};
 use serde_json::{json, Value};
 
 use super::failure::{CliError, Exit};
@@ -42,7 +42,7 @@ pub enum ConfigCommand {
 /// 65 if the file is invalid or unreadable.
 pub fn run(command: ConfigCommand, output: OutputMode) -> Result<(), CliError> {
     let ConfigCommand::Check { file, show_effective } = command;
-    let checked = config::load(&file);
+    let checked = node_config::load(&file);
     match (output, checked) {
         (OutputMode::Json, checked) => {
             output::json(&document(&file, &checked, show_effective));
@@ -84,7 +84,7 @@ fn document(file: &std::path::Path, checked: &Result<NodeConfig, ConfigError>, s
         "file": file, "accepted": checked.is_ok(), "problems": problems, "more_problems": more, "warnings": warnings,
     });
     if let (true, Ok(config)) = (show_effective, checked) {
-        document["effective"] = config::settings::to_json(&config.settings).into();
+        document["effective"] = node_config::settings::to_json(&config.settings).into();
     }
     document
 }

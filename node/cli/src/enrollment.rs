@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use node_base::tls;
+use node_auth::tls;
 use reqwest::Method;
 use serde_json::{json, Value};
 

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use cluster::storage::identity::DirIdentity;
-use node_base::config::{self, ConfigError, NodeConfig};
+use node_config::{ConfigError, NodeConfig};
 
 pub const DATA_DIR: &str = "HOLDFAST_NODE_DATA_DIR";
 const PREFIX: &str = "HOLDFAST_";
@@ -30,7 +30,7 @@ const DEPLOYMENT_SECTIONS: [&str; 6] = ["BACKUP_", "CLUSTER_", "DESTINATIONS_", 
 /// Reads a configuration that this binary generated, ignoring the environment.
 ///
 /// # Errors
-/// Same as [`config::load`].
+/// Same as [`node_config::load`].
 pub fn load_generated(file: &Path) -> Result<NodeConfig, ConfigError> {
     load(file, BTreeMap::new())
 }
@@ -38,7 +38,7 @@ pub fn load_generated(file: &Path) -> Result<NodeConfig, ConfigError> {
 /// Reads the configuration of a local cluster's node as that node does when it is started, with `overrides` on top.
 ///
 /// # Errors
-/// As [`config::load`].
+/// As [`node_config::load`].
 pub fn load_local(file: &Path, overrides: &[(&str, &str)]) -> Result<NodeConfig, ConfigError> {
     let mut variables = process_variables();
     for name in ignored_by_local_node(file) {
@@ -52,7 +52,7 @@ pub fn load_local(file: &Path, overrides: &[(&str, &str)]) -> Result<NodeConfig,
 /// Reads a configuration with this process's variables, except the one that overrides the data directory.
 ///
 /// # Errors
-/// As [`config::load`].
+/// As [`node_config::load`].
 pub fn load_without_data_dir_override(file: &Path) -> Result<NodeConfig, ConfigError> {
     let mut variables = process_variables();
     variables.remove(DATA_DIR);
@@ -86,7 +86,7 @@ pub fn ignored_by_scratch_node() -> Vec<OsString> {
 }
 
 fn load(file: &Path, variables: BTreeMap<String, String>) -> Result<NodeConfig, ConfigError> {
-    config::parse(file, &config::read_text(file)?, variables).map(|(config, _)| config)
+    node_config::parse(file, &node_config::read_text(file)?, variables).map(|(config, _)| config)
 }
 
 pub(crate) fn is_holdfast_variable(name: &str) -> bool {
@@ -107,7 +107,7 @@ fn describes_deployment(name: &str) -> bool {
 }
 
 fn owns_overridden_data(file: &Path) -> bool {
-    let (Ok(own), Ok(overridden)) = (load_generated(file), config::load(file)) else {
+    let (Ok(own), Ok(overridden)) = (load_generated(file), node_config::load(file)) else {
         return false;
     };
     let identity = DirIdentity::read(&overridden.node.data_dir).ok().flatten();

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use node_api::client::{ApiClient, ClientError};
-use node_base::https;
+use node_auth::https;
 use reqwest::ClientBuilder;
 
 use super::failure::CliError;

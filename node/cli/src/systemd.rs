@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use cluster::storage::identity::DirIdentity;
-use node_base::config::{self, ConfigError, NodeConfig};
+use node_config::{ConfigError, NodeConfig};
 
 use crate::environment::is_holdfast_variable;
 
@@ -25,18 +25,18 @@ const UNIT_DIRS: [&str; 5] = [
 /// Reads `file` with the variables of the unit that starts a node with it. This process's variables take precedence.
 ///
 /// # Errors
-/// As [`config::load`].
+/// As [`node_config::load`].
 pub fn load_config(file: &Path) -> Result<NodeConfig, ConfigError> {
     let mut variables = unit_variables(&UNIT_DIRS.map(PathBuf::from), file);
     variables.retain(|name, _| std::env::var_os(name).is_none());
     let variables: Vec<(&str, &str)> = variables.iter().map(|(name, value)| (&**name, &**value)).collect();
-    let service_config = config::load_with(file, &variables)?;
+    let service_config = node_config::load_with(file, &variables)?;
     let has_data = |config: &NodeConfig| !matches!(DirIdentity::read(&config.node.data_dir), Ok(None));
     if variables.is_empty() || has_data(&service_config) {
         return Ok(service_config);
     }
     // The package is installed, but the node is started without systemd.
-    Ok(config::load(file).ok().filter(has_data).unwrap_or(service_config))
+    Ok(node_config::load(file).ok().filter(has_data).unwrap_or(service_config))
 }
 
 /// Empty unless the unit is installed and refers to `config`.

@@ -182,7 +182,7 @@ fn a_node_knows_every_variable_of_the_command_line() {
     fn visit(command: &clap::Command) {
         for argument in command.get_arguments() {
             if let Some(name) = argument.get_env().and_then(|name| name.to_str()) {
-                assert!(node_base::config::OTHER_VARIABLES.contains(&name), "{name}");
+                assert!(node_config::OTHER_VARIABLES.contains(&name), "{name}");
             }
         }
         command.get_subcommands().for_each(visit);

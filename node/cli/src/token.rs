@@ -3,7 +3,7 @@
 use actors::wire::duration;
 use clap::{Args, Subcommand, ValueEnum};
 use node_api::client::ApiRequest;
-use node_base::access::permission::AccessRole;
+use node_auth::access::permission::AccessRole;
 use reqwest::Method;
 use serde_json::{json, Value};
 

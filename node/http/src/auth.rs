@@ -24,11 +24,11 @@ use actors::time::Timestamp;
 use cluster::catalog::access::{self, AccessControl};
 use cluster::catalog::Tenants;
 use node_api::TENANT_HEADER;
-use node_base::access::permission::{AccessRole, Permission, Permissions};
-use node_base::access::{verify_token, InvalidApiToken};
+use node_auth::access::permission::{AccessRole, Permission, Permissions};
+use node_auth::access::{verify_token, InvalidApiToken};
+use node_auth::identity::policy::VerifiedPolicyKey;
+use node_auth::identity::sas;
 use node_base::clock::now;
-use node_base::identity::policy::VerifiedPolicyKey;
-use node_base::identity::sas;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -12,7 +12,7 @@ use cluster::requests::delivery_errors::ListDeliveryErrors;
 use futures::{stream, StreamExt as _};
 use node_base::audit::AuditDetails;
 use node_base::clock::now;
-use node_base::destinations::{Destination, DestinationTarget, Destinations, WebhookFormat};
+use node_config::destinations::{Destination, DestinationTarget, Destinations, WebhookFormat};
 use node_routes::definition::{self, RouteDefinition, RouteOffsetMetadata};
 use node_routes::{email_template, json_template};
 use serde::Serialize;

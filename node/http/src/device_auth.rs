@@ -11,10 +11,10 @@ use actors::device::{AuthProof, Command, CommandResponse, DeviceCredentials, Pol
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::ports::{CallError, CallReply};
 use actors::time::Timestamp;
-use node_base::access::permission::{Permission, Permissions};
+use node_auth::access::permission::{Permission, Permissions};
+use node_auth::identity::tenant::{self, ClaimedTenant};
+use node_auth::identity::{sas, AuthFailure, RequestedHosts};
 use node_base::clock::now;
-use node_base::identity::tenant::{self, ClaimedTenant};
-use node_base::identity::{sas, AuthFailure, RequestedHosts};
 use tokio::time::Instant;
 
 use super::auth::{named, Caller};

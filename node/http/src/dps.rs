@@ -4,7 +4,7 @@
 use actix_web::http::header::{HeaderValue, AUTHORIZATION, RETRY_AFTER};
 use actix_web::http::StatusCode;
 use actix_web::{web, HttpRequest, HttpResponse, ResponseError as _};
-use node_base::provisioning::{DeviceAssignment, Registrant, RegistrationError, RegistrationOperation};
+use node_auth::provisioning::{DeviceAssignment, Registrant, RegistrationError, RegistrationOperation};
 use serde_json::json;
 
 use super::body::HttpRequestBody;

@@ -3,7 +3,7 @@
 mod runner;
 
 use actix_web::{web, HttpResponse};
-use node_base::access::permission::Permission;
+use node_auth::access::permission::Permission;
 use node_base::view::drill::ShippedDrill;
 use serde::Serialize;
 use serde_json::{json, Value};

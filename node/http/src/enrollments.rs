@@ -13,8 +13,8 @@ use node_api::enrollments::{
     EnrollmentGroupBody, EnrollmentGroupList, EnrollmentGroupView, RegistrationList, RegistrationParams,
     RegistrationRecord, ReprovisionMode,
 };
+use node_auth::tls;
 use node_base::rfc3339;
-use node_base::tls;
 use serde_json::value::RawValue;
 
 use super::body::{HttpRequestBody, JSON};

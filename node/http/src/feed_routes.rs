@@ -12,7 +12,7 @@ use cluster::catalog::{Definition, DefinitionChange, DefinitionKey, DefinitionKi
 use cluster::quota::{Resource, ShareExceeded, SharedLimit};
 use futures::future::try_join_all;
 use node_api::routes::{RouteList, RouteSpecBody, RouteStartPosition, RouteView};
-use node_base::access::permission::Permission;
+use node_auth::access::permission::Permission;
 use node_base::rfc3339;
 use node_routes::definition::{
     self, RouteDefinition, RouteDeliveryStats, RouteOffsetMetadata, RouteStartOffset, NAME_CHARS_MAX, ROUTES_MAX,

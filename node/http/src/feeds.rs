@@ -17,8 +17,8 @@ use cluster::catalog::DefinitionKind;
 use futures::future::try_join_all;
 use node_api::consumer_groups::{ConsumerGroupListView, CursorView, GroupView, OffsetResetBody};
 use node_api::feeds::{FeedParams, FeedPartView, FeedRecord, FeedRecords, FeedView};
-use node_base::access::internal_group;
-use node_base::consumer_auth::ConsumerRejection;
+use node_auth::access::internal_group;
+use node_auth::consumer_auth::ConsumerRejection;
 use node_base::rfc3339;
 use serde_json::value::RawValue;
 

@@ -1,6 +1,6 @@
 //! The HTTP/JSON API for operators: devices, twins, telemetry and cluster administration.
 //!
-//! [`serve`] starts it on its own worker threads. All cluster access goes through [`node_base::backend::Backend`].
+//! [`serve`] starts it on its own worker threads. All cluster access goes through [`node_backend::Backend`].
 //! Errors are converted to problem documents in [`problem`], and only there.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // sockets need real time
 
@@ -46,6 +46,7 @@ mod messages;
 mod methods;
 mod middleware;
 mod node;
+mod node_diagnostics;
 pub mod openapi;
 mod parse_errors;
 mod policies;
@@ -79,6 +80,6 @@ mod worker;
 mod tests;
 
 pub use config::{BadHttpConfig, HttpConfig, HttpTls, OperatorToken};
-pub use node_base::access::permission::AccessRole;
+pub use node_auth::access::permission::AccessRole;
 pub use seal::SessionCookieCipher;
 pub use server::{serve, HttpServer};

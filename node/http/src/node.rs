@@ -5,11 +5,11 @@ use std::time::{Duration, SystemTime};
 
 use actix_web::{web, HttpResponse};
 use actors::wire::duration;
-use node_base::config::{settings, ConfigChange, ConfigError};
-use node_base::control::Control;
 use node_base::diagnostics;
 use node_base::observe::level::{LogView, OVERRIDE_DURATION_MAX};
 use node_base::observe::recent::RECENT_BYTES_MAX;
+use node_config::control::Control;
+use node_config::{settings, ConfigChange, ConfigError};
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 use utoipa::{IntoParams, ToSchema};
@@ -30,7 +30,7 @@ pub(super) fn control(context: &HttpRequestContext) -> Result<Arc<Control>, Http
     responses((status = 200, description = "Version, process, machine, disk and storage information of the responding node", body = Object)))]
 pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let control = control(&context)?;
-    let mut facts = blocking(move || diagnostics::gather(&control)).await?;
+    let mut facts = blocking(move || crate::node_diagnostics::gather(&control)).await?;
     facts["draining"] = context.app.backend.draining().into();
     facts["ready"] = context.app.backend.unready_reasons().is_empty().into();
     Ok(HttpResponse::Ok().json(facts))

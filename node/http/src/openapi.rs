@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use node_api::problem::ProblemBody;
 use node_api::TENANT_HEADER;
-use node_base::access::permission::Permission;
+use node_auth::access::permission::Permission;
 use utoipa::openapi::extensions::Extensions;
 use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
 use utoipa::openapi::schema::{ObjectBuilder, Type};

@@ -12,8 +12,8 @@ use cluster::admin::{AdminRequest, ReadPolicy, StoredPolicy};
 use cluster::catalog::policy::WhichKey;
 use cluster::catalog::{AccessPolicy, PolicyChange};
 use node_api::policies::{NewPolicy, PolicyList, PolicySecrets, PolicyView};
-use node_base::access::permission::{Permission, Permissions};
-use node_base::access::right::{permitted, Right};
+use node_auth::access::permission::{Permission, Permissions};
+use node_auth::access::right::{permitted, Right};
 use node_base::rfc3339;
 
 use super::body::{HttpRequestBody, JSON};

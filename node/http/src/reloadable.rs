@@ -4,7 +4,7 @@
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
-use node_base::destinations::Destinations;
+use node_config::destinations::Destinations;
 use subtle::ConstantTimeEq as _;
 
 use super::config::{HttpConfig, OperatorToken};

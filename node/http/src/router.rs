@@ -6,8 +6,8 @@ use actix_web::dev::ServiceRequest;
 use actix_web::http::Method;
 use actix_web::middleware::{from_fn, Next};
 use actix_web::{web, HttpRequest, HttpResponse};
-use node_base::access::operation::Operation;
-use node_base::access::permission::Permission::*;
+use node_auth::access::operation::Operation;
+use node_auth::access::permission::Permission::*;
 use utoipa::OpenApi;
 
 use super::auth::{authenticate, guard, AuthRequirement};

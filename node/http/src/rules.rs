@@ -7,7 +7,7 @@ use actors::time::Timestamp;
 use cluster::catalog::{Definition, DefinitionChange, DefinitionKey, DefinitionKind};
 use cluster::requests::alarms::{AwaitRules, GetRuleStatus};
 use node_api::unevaluated::UnevaluatedView;
-use node_base::access::permission::Permission;
+use node_auth::access::permission::Permission;
 use node_base::clock::now;
 use node_base::rfc3339;
 use node_jobs::InvalidJob;

@@ -7,9 +7,9 @@
 use actix_web::dev::ServiceRequest;
 use actors::device::{AuthProof, Policy, Refusal};
 use actors::time::Timestamp;
-use node_base::access::permission::Permissions;
-use node_base::access::right;
-use node_base::identity::{has_expired, policy, sas};
+use node_auth::access::permission::Permissions;
+use node_auth::access::right;
+use node_auth::identity::{has_expired, policy, sas};
 use node_base::rfc3339;
 use percent_encoding::percent_decode_str;
 

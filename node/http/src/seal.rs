@@ -12,7 +12,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine as _;
 use cluster::catalog::token::hex;
 use cluster::config::ClusterSecret;
-use node_base::keys::derive_key;
+use node_auth::keys::derive_key;
 use node_base::random;
 use ring::aead::{Aad, LessSafeKey, Nonce, UnboundKey, CHACHA20_POLY1305, NONCE_LEN};
 

@@ -9,10 +9,10 @@ use std::time::Duration;
 use actix_web::dev::ServerHandle;
 use actix_web::web;
 use cluster::api::ClusterStatus;
-use node_base::backend::Backend;
+use node_backend::Backend;
 use node_base::clock::now;
-use node_base::control::Control;
 use node_base::observe::metrics::MetricsExporter;
+use node_config::control::Control;
 use node_live::source::LiveSource;
 
 use super::cluster::health_issues;

@@ -16,7 +16,7 @@ use actors::id::TenantId;
 use actors::time::Timestamp;
 use cluster::audit::AuditRecordKind as AuditKind;
 use node_api::session::{SessionView, SignInLink};
-use node_base::access::permission::AccessRole;
+use node_auth::access::permission::AccessRole;
 use node_base::audit::AuditDetails;
 use node_base::clock::now;
 use node_base::{random, rfc3339};

@@ -9,8 +9,8 @@ use actix_web::dev::ServiceRequest;
 use actix_web::http::header::AUTHORIZATION;
 use actix_web::http::Method;
 use cluster::catalog::access;
-use node_base::backend::NodeStatus;
-use node_base::identity::sas;
+use node_auth::identity::sas;
+use node_backend::NodeStatus;
 
 use super::auth::Caller;
 use super::problem::{HttpProblem, ProblemKind};

@@ -10,7 +10,7 @@ use cluster::admin::{AddApiToken, ApiTokenAdded, RevokeApiToken};
 use cluster::catalog::access::{self, ApiToken};
 use cluster::catalog::Tenants;
 use node_api::tokens::{ApiTokenList, ApiTokenView, NewApiToken};
-use node_base::access::permission::{AccessRole, Permission, Permissions};
+use node_auth::access::permission::{AccessRole, Permission, Permissions};
 use node_base::clock::now;
 use node_base::random;
 use node_base::rfc3339;

@@ -14,8 +14,8 @@ use actix_service::{fn_service, map_config, IntoServiceFactory as _, ServiceFact
 use actix_web::dev::{AppConfig, Server};
 use actix_web::middleware::from_fn;
 use actix_web::{web, App as WebApp, Error};
-use node_base::tls::{TlsHandshakeLimiter, TlsListenerKind, TlsStream};
-use node_base::websockets::is_websocket_request;
+use node_auth::tls::{TlsHandshakeLimiter, TlsListenerKind, TlsStream};
+use node_auth::websockets::is_websocket_request;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::TcpStream;

@@ -8,7 +8,7 @@ use actors::time::Timestamp;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine as _;
 use cluster::config::ClusterSecret;
-use node_base::keys::derive_key;
+use node_auth::keys::derive_key;
 use ring::hmac;
 
 /// Path prefix of image downloads; the digits of the image ID follow.

@@ -12,9 +12,9 @@ use cluster::catalog::{ImageRegistry, JobRegistry, Tenants};
 use cluster::images::{ImageStore, UPLOADS_MAX};
 use cluster::quota::{Resource, TenantPermit, TenantPool};
 use cluster::Cluster;
-use node_base::config::Artifacts;
 use node_base::observe::metrics::names;
 use node_base::rfc3339;
+use node_config::Artifacts;
 use node_jobs::{ImageLinkInfo, InvalidJob};
 use tokio::sync::{watch, OwnedSemaphorePermit, Semaphore};
 

@@ -14,7 +14,7 @@ use cluster::catalog::jobs::{LISTED_BYTES_MAX, LISTED_MAX};
 use cluster::catalog::plan::{
     FailureThreshold, JobPlan, JobTarget, Wave, WaveAdvancePolicy, WindowPlan, PPM_SCALE, SEEN,
 };
-use node_base::access::permission::Permission;
+use node_auth::access::permission::Permission;
 use serde::Deserialize;
 use serde_json::{json, Map, Value};
 use utoipa::ToSchema;

@@ -3,8 +3,8 @@
 use actors::audit::AuditOrigin;
 use cluster::api::FeedGroupKey;
 use cluster::audit::AuditRecordKind;
-use node_base::access::internal_group;
-use node_base::access::operation::Operation;
+use node_auth::access::internal_group;
+use node_auth::access::operation::Operation;
 use node_base::audit::AuditDetails;
 use node_base::clock::now;
 

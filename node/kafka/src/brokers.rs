@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use actors::id::{NodeId, ShardId};
 use cluster::api::ListenerAddresses;
-use node_base::backend::Backend;
+use node_backend::Backend;
 
 /// How long listener addresses are cached.
 const CACHE_TTL: Duration = Duration::from_secs(2);

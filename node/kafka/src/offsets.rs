@@ -9,7 +9,7 @@ use cluster::api::{
     FeedCursor, FeedGroup, FeedGroupKey, FeedPartition, FeedQuery, FeedStart, CURSOR_METADATA_BYTES_MAX,
 };
 use futures::future::join_all;
-use node_base::access::operation::Operation;
+use node_auth::access::operation::Operation;
 
 use super::connection::KafkaClient;
 use super::error::KafkaErrorCode;

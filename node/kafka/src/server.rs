@@ -10,11 +10,11 @@ use std::time::Duration;
 use actix_rt::Arbiter;
 use cluster::config::FeedLimits;
 use cluster::quota::{Resource, SlotPool};
+use node_auth::consumer_auth::ConsumerAuthenticator;
+use node_auth::tls::{ServerTls, TlsHandshakeLimiter, TlsListenerKind};
+use node_backend::Backend;
 use node_base::audit::AuditBuffer;
-use node_base::backend::Backend;
-use node_base::consumer_auth::ConsumerAuthenticator;
 use node_base::observe::metrics::names;
-use node_base::tls::{ServerTls, TlsHandshakeLimiter, TlsListenerKind};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 

@@ -12,7 +12,7 @@ use actors::device::{CloseCause, Command, CommandResponse, SessionSubscription};
 use actors::id::DeviceKey;
 use actors::ports::{CallError, CallResult, Downlink, DownlinkBody, ReplyTo};
 use cluster::quota::ConnectionSlot;
-use node_base::identity::Dialect;
+use node_auth::identity::Dialect;
 use rand::Rng;
 use rmqtt_codec::v5::PublishProperties;
 use serde_json::json;

@@ -13,7 +13,7 @@ use actors::device::{
 };
 use actors::ports::{CallReply, ReplyTo};
 use actors::wire::topic;
-use node_base::identity::Dialect;
+use node_auth::identity::Dialect;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::connection::MqttConnection;

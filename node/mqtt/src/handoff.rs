@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
 use cluster::api::ArbiterHandle;
+use node_auth::tls::TlsStream;
+use node_auth::websockets::WebSocketAcceptor;
 use node_base::pipe::{Pipe, PipeAcceptor};
-use node_base::tls::TlsStream;
-use node_base::websockets::WebSocketAcceptor;
 use tokio::net::TcpStream;
 
 use super::listener::{serve_mqtt, ConnectionGuard, SOCKET_BUFFER_BYTES};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use actors::wire::azure::{self, RegistrationRequestKind};
 use bytes::Buf as _;
-use node_base::provisioning::{Registrant, Registrar, RegistrationError, RegistrationOperation};
+use node_auth::provisioning::{Registrant, Registrar, RegistrationError, RegistrationOperation};
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::{PublishAckReason, SubscribeAckReason, UnsubscribeAckReason};
 use rustls::pki_types::CertificateDer;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use actors::id::{DeviceKey, NodeId, TenantId};
 use actors::ports::Downlink;
 use cluster::api::{DownlinkSink, MethodCall, MethodReply};
-use node_base::identity::policy::VerifiedPolicyKey;
+use node_auth::identity::policy::VerifiedPolicyKey;
 use tokio::sync::watch;
 
 use super::mailbox::{ConnectionMailbox, ConnectionStop, SessionChannel};

@@ -4,7 +4,7 @@
 use actors::id::DeviceId;
 use actors::wire::topic::{self, TopicError};
 use bytes::Bytes;
-use node_base::identity::dialect::ResponseTarget;
+use node_auth::identity::dialect::ResponseTarget;
 use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::{PublishAckReason, PublishProperties};
 

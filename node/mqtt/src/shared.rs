@@ -8,12 +8,12 @@ use actors::budget::{SharedBudget, TenantBudget};
 use actors::id::TenantId;
 use actors::shell::LivePolicy;
 use cluster::quota::{Resource, SlotPool, TenantPool};
+use node_auth::consumer_auth::ConsumerAuthenticator;
+use node_auth::identity::Authenticator;
+use node_auth::provisioning::Registrar;
 use node_base::audit::AuditBuffer;
-use node_base::consumer_auth::ConsumerAuthenticator;
-use node_base::identity::Authenticator;
 use node_base::limiter::ShardLimiters;
 use node_base::pipe::PipeAcceptor;
-use node_base::provisioning::Registrar;
 use node_images::ImageServer;
 
 use super::limits::MqttLimits;

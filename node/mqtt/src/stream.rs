@@ -4,9 +4,9 @@ use std::io;
 use std::pin::Pin;
 use std::task::{ready, Context, Poll};
 
-use node_base::identity::RequestedHosts;
+use node_auth::identity::RequestedHosts;
+use node_auth::tls::TlsStream;
 use node_base::pipe::Pipe;
-use node_base::tls::TlsStream;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;

@@ -8,7 +8,7 @@ use actors::device::{
 };
 use actors::ports::CallReply;
 use cluster::quota::billable_messages;
-use node_base::identity::dialect::TwinOutcome;
+use node_auth::identity::dialect::TwinOutcome;
 use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::PublishAckReason;
 use tokio::io::{AsyncRead, AsyncWrite};

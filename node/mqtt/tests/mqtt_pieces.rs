@@ -9,7 +9,7 @@ use actors::time::Timestamp;
 use cluster::catalog::{Image, ImageRegistry, Tenants};
 use cluster::config::ClusterSecret;
 use cluster::images::ImageStore;
-use node_base::config::Artifacts;
+use node_config::Artifacts;
 use node_images::{ImageServer, ImageServerDeps, LinkKey};
 use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;

@@ -36,7 +36,7 @@ impl S3HttpConnector {
                 .redirect(reqwest::redirect::Policy::none())
                 .connect_timeout(CONNECT_TIMEOUT);
             if encrypted {
-                builder = node_base::https::with_trusted_roots(builder, node_base::https::roots(roots)?)?;
+                builder = node_auth::https::with_trusted_roots(builder, node_auth::https::roots(roots)?)?;
             }
             builder.build().map_err(|error| error.to_string())
         };

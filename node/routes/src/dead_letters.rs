@@ -18,7 +18,7 @@ use cluster::catalog::DefinitionKind;
 use cluster::requests::dead_letters::{ChangeDeadLetters, CountDeadLetters, ListDeadLetters};
 use cluster::requests::NodeRequest;
 use metrics::Gauge;
-use node_base::backend::{Backend, CatalogReader};
+use node_backend::{Backend, CatalogReader};
 use node_base::clock::now;
 use node_base::observe::metrics::names;
 use node_kafka::records::RecordOrigin;

@@ -265,6 +265,6 @@ mod tests {
     #[test]
     fn route_groups_are_reserved() {
         let name = group(TenantId::DEFAULT, "all").name;
-        assert!(node_base::access::internal_group::is_reserved(&name));
+        assert!(node_auth::access::internal_group::is_reserved(&name));
     }
 }

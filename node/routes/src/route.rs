@@ -10,7 +10,7 @@ use actors::feed::{FeedId, FeedTopic};
 use actors::id::{ShardId, TenantId};
 use cluster::api::{FeedGroupKey, FeedStart, RouteKey};
 use metrics::{Counter, Gauge};
-use node_base::backend::Backend;
+use node_backend::Backend;
 use node_base::clock;
 use node_base::observe::metrics::names;
 use tokio::time::Instant;

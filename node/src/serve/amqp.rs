@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use node_amqp::{AmqpConfig, AmqpServer};
+use node_auth::consumer_auth::ConsumerAuthenticator;
+use node_auth::tls::ServerTls;
 use node_base::audit::AuditBuffer;
-use node_base::consumer_auth::ConsumerAuthenticator;
-use node_base::control::Control;
 use node_base::pipe::PipeAcceptor;
-use node_base::tls::ServerTls;
+use node_config::control::Control;
 
 use super::ServeError;
 

@@ -6,7 +6,7 @@ use cluster::Cluster;
 use node_backup::export::BackupExporter;
 use node_backup::writer::{BackupShardSource, NodeBackupSource};
 use node_backup::{configured, BackupService};
-use node_base::config::NodeConfig;
+use node_config::NodeConfig;
 
 use super::{restore_drill, root_key};
 

@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use cluster::storage::identity::is_volume_metadata;
-use node_base::config::NodeConfig;
+use node_config::NodeConfig;
 use tracing::warn;
 
 use super::ServeError;
@@ -105,7 +105,7 @@ operator_token = "0123456789abcdef"
     #[actix_rt::test]
     async fn initial_member_bootstraps_only_once() {
         let dir = tempfile::tempdir().expect("temp dir");
-        let read = node_base::config::parse(&dir.path().join("node.toml"), INITIAL_MEMBER_CONFIG, BTreeMap::new());
+        let read = node_config::parse(&dir.path().join("node.toml"), INITIAL_MEMBER_CONFIG, BTreeMap::new());
         let config = read.expect("accepted").0;
         fs::write(dir.path().join("begin"), "").expect("written");
         assert_eq!(

@@ -2,7 +2,7 @@
 //! rest. This prevents clients from exhausting the descriptors that the node needs for its own files.
 
 use nix::sys::resource::{getrlimit, Resource};
-use node_base::config::NodeConfig;
+use node_config::NodeConfig;
 
 use super::ServeError;
 

@@ -11,10 +11,10 @@ use actors::time::Timestamp;
 use cluster::admin::{AddFirstApiToken, AnyAdminResponse};
 use cluster::catalog::access::{self, ApiToken};
 use cluster::Cluster;
-use node_base::config::NodeConfig;
-use node_base::identity::SecurityMode;
+use node_auth::identity::SecurityMode;
 use node_base::random;
 use node_base::rfc3339;
+use node_config::NodeConfig;
 use node_http::AccessRole;
 use tracing::{debug, error, info, warn};
 

@@ -6,11 +6,11 @@ use std::time::{Duration, SystemTime};
 
 use cluster::fitness::{NodeHealth, UnhealthyReason};
 use cluster::Cluster;
-use node_base::control::Control;
+use node_auth::tls::CertificateInfo;
 use node_base::diagnostics;
 use node_base::observe::metrics::names;
 use node_base::observe::process;
-use node_base::tls::CertificateInfo;
+use node_config::control::Control;
 use node_mqtt::MqttGateway;
 
 use super::files;

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use cluster::storage::identity::DirIdentity;
 use cluster::storage::known_peers::KnownPeers;
 use cluster::NodeAddress;
-use node_base::config::{NodeBootstrapInfo, NodeConfig};
-use node_base::https;
+use node_auth::https;
+use node_config::{NodeBootstrapInfo, NodeConfig};
 use serde_json::{json, Value};
 use tracing::{info, warn};
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use cluster::api::ListenerAddresses;
 use cluster::{Cluster, NodeAddress};
+use node_auth::consumer_auth::ConsumerAuthenticator;
+use node_auth::tls::ServerTls;
 use node_base::audit::AuditBuffer;
-use node_base::config::NodeConfig;
-use node_base::consumer_auth::ConsumerAuthenticator;
-use node_base::control::Control;
-use node_base::tls::ServerTls;
+use node_config::control::Control;
+use node_config::NodeConfig;
 use node_kafka::{KafkaConfig, KafkaServer};
 use tracing::warn;
 

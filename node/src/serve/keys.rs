@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use actors::device::RootId;
 use cluster::Cluster;
-use node_base::config::NodeConfig;
-use node_base::identity::SecurityMode;
-use node_base::keys::Keyring;
+use node_auth::identity::SecurityMode;
+use node_auth::keys::Keyring;
+use node_config::NodeConfig;
 use tracing::{debug, error, info, warn};
 
 use super::ServeError;

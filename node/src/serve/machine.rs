@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nix::sys::resource::{getrlimit, setrlimit, Resource};
-use node_base::config::Listen;
 use node_base::lock::{self, DataLock, LockError};
+use node_config::Listen;
 
 use super::ServeError;
 

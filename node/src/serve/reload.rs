@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use node_base::control::Control;
+use node_config::control::Control;
 use tokio::signal::unix::{signal, SignalKind};
 use tracing::warn;
 

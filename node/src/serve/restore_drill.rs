@@ -9,8 +9,8 @@ use actors::id::ShardId;
 use node_backup::drills::DrillReport;
 use node_backup::writer::BackupShardSource;
 use node_backup::{drill_monitor, BackupService};
-use node_base::config::NodeConfig;
 use node_base::{clock, program};
+use node_config::NodeConfig;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 

@@ -7,7 +7,7 @@ use actors::id::NodeId;
 use cluster::Cluster;
 use node_backup::roots::{self, RootKeyFileInfo};
 use node_backup::{configured, BackupHistory};
-use node_base::config::NodeConfig;
+use node_config::NodeConfig;
 use node_objectstore::{BlobStore, BlobStoreError};
 use tracing::debug;
 

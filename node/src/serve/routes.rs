@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use cluster::Cluster;
-use node_base::backend::KeyWrapping;
-use node_base::control::Control;
+use node_backend::KeyWrapping;
+use node_config::control::Control;
 use node_images::ImageServer;
 use node_routes::{Routes, RoutesConfig};
 

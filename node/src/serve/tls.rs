@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime};
 
 use actors::id::NodeId;
 use cluster::transport::tls::{PeerMode, PeerTls};
-use node_base::control::Control;
+use node_auth::tls::{CertificateInfo, DeviceTrustStore, ServerTls};
 use node_base::observe::metrics::names;
-use node_base::tls::{CertificateInfo, DeviceTrustStore, ServerTls};
+use node_config::control::Control;
 use tracing::{info, warn};
 
 use super::ServeError;

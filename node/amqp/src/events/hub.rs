@@ -4,7 +4,7 @@ use actors::feed::{FeedId, FeedTopic};
 use actors::id::{ShardId, ShardMap, TenantId};
 use actors::time::Timestamp;
 use cluster::api::{FeedQuery, FeedStart};
-use node_base::backend::FeedApi;
+use node_backend::FeedApi;
 
 use super::encode::timestamp;
 use crate::wire::AmqpValue;

@@ -138,20 +138,23 @@ pub fn parse(filter: &str) -> Result<EnvFilter, LogError> {
     Ok(parsed)
 }
 
-/// Maps the log targets of version 0.1 to their current names, so that old filters keep working.
-const LEGACY_TARGETS: [(&str, &str); 12] = [
+/// Maps the log targets of earlier versions to their current names, so that old filters keep working.
+const LEGACY_TARGETS: [(&str, &str); 15] = [
     ("node::gateway", "node_mqtt"),
     ("node::http", "node_http"),
     ("node::live", "node_live"),
     ("node::cli", "node_cli"),
     ("node::audit", "node_base::audit"),
     ("node::clock", "node_base::clock"),
-    ("node::config", "node_base::config"),
-    ("node::identity", "node_base::identity"),
-    ("node::keys", "node_base::keys"),
+    ("node::config", "node_config"),
+    ("node::identity", "node_auth::identity"),
+    ("node::keys", "node_auth::keys"),
     ("node::observe", "node_base::observe"),
-    ("node::provisioning", "node_base::provisioning"),
-    ("node::tls", "node_base::tls"),
+    ("node::provisioning", "node_auth::provisioning"),
+    ("node::tls", "node_auth::tls"),
+    ("node_base::control", "node_config::control"),
+    ("node_base::provisioning", "node_auth::provisioning"),
+    ("node_base::tls", "node_auth::tls"),
 ];
 
 /// Libraries that log every malformed input, which would let a remote client flood the log. They are muted unless the
@@ -193,6 +196,7 @@ mod tests {
         for (legacy, current) in [
             ("info,node::gateway=debug", "info,node_mqtt=debug"),
             ("node::gateway::connection=trace", "node_mqtt::connection=trace"),
+            ("node_base::tls=debug", "node_auth::tls=debug"),
             ("node=debug", "node=debug"),
         ] {
             assert_eq!(parse(legacy).unwrap().to_string(), parse(current).unwrap().to_string());

@@ -13,8 +13,8 @@ use clap::Args;
 use cluster::services::backup::GroupReplay;
 use futures::{stream, StreamExt as _};
 use node_api::client::ApiClient;
+use node_auth::keys::Keyring;
 use node_backup::restore::{BackupRestoreRequest, ShardReader};
-use node_base::keys::Keyring;
 use node_base::rfc3339;
 use serde_json::json;
 

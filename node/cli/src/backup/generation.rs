@@ -13,7 +13,7 @@ use node_backup::inventory::histories;
 use node_backup::restore::BackupRestoreRequest;
 use node_backup::{progress_file, BackupHistory};
 use node_base::clock;
-use node_base::config::NodeConfig;
+use node_config::NodeConfig;
 use tokio::net::TcpStream;
 
 use super::selection::written_at;

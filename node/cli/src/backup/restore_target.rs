@@ -11,10 +11,10 @@ use actors::time::Timestamp;
 use actors::wire::cluster::FILE;
 use cluster::services::backup::{RestoredCluster, RestoredNode};
 use cluster::storage::identity::{is_volume_metadata, DirIdentity, RESTORE_IN_PROGRESS};
+use node_auth::keys::Keyring;
 use node_backup::restore::{BackupRestoreRequest, RestoredBackupState};
 use node_backup::roots::{self, RootKeyFileInfo};
-use node_base::config::NodeConfig;
-use node_base::keys::Keyring;
+use node_config::NodeConfig;
 
 use super::store::store_failure;
 use crate::check::bad_config;

@@ -10,7 +10,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use node_api::client::ApiClient;
-use node_base::config::NodeConfig;
+use node_config::NodeConfig;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 

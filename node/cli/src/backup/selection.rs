@@ -6,7 +6,7 @@ use actors::time::Timestamp;
 use node_backup::inventory::{histories, survey, BackupScanScope};
 use node_backup::lineage::{are_related, Lineage};
 use node_backup::{current_name, progress_file, BackupHistory};
-use node_base::config::NodeConfig;
+use node_config::NodeConfig;
 use node_objectstore::BlobStore;
 
 use super::store::store_failure;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use node_auth::keys::Keyring;
 use node_backup::current_name;
 use node_backup::restore::{BackupRestoreProgress as Read, BackupRestoreRequest, RestoreError};
 use node_base::clock;
-use node_base::config::NodeConfig;
-use node_base::keys::Keyring;
+use node_config::NodeConfig;
 
 use super::mib;
 use super::point_in_time::PointInTime;

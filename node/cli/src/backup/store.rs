@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use node_auth::keys::Keyring;
 use node_backup::configured;
-use node_base::backup_location::{endpoint, BackupLocation};
-use node_base::config;
-use node_base::keys::Keyring;
+use node_config::backup_location::{endpoint, BackupLocation};
 use node_objectstore::{BlobStore, BlobStoreError, BlobStoreSettings, RedactedString, S3Settings};
 
 use crate::check::bad_config;
@@ -39,7 +38,7 @@ pub struct OpenedBackupStore {
     /// The root keys of the configuration, if there is one.
     pub keyring: Option<Arc<Keyring>>,
     /// The configuration, if there is one.
-    pub node: Option<config::NodeConfig>,
+    pub node: Option<node_config::NodeConfig>,
 }
 
 impl BackupStoreArgs {
@@ -72,14 +71,14 @@ impl BackupStoreArgs {
     }
 
     /// The node's configuration, if the command uses the backup location and the store that it names.
-    pub fn unchanged_config(&self, location: Option<&str>, dir: &Path) -> Option<config::NodeConfig> {
+    pub fn unchanged_config(&self, location: Option<&str>, dir: &Path) -> Option<node_config::NodeConfig> {
         let config = self.configured(location.is_none().then_some(dir)).ok()??;
         let own = configured::store_settings(&config)?.location;
         let is_overridden = self.endpoint.is_some() || self.region.is_some() || self.store_ca.is_some();
         (!is_overridden && location.is_none_or(|location| location == own)).then_some(config)
     }
 
-    fn configured(&self, dir: Option<&Path>) -> Result<Option<config::NodeConfig>, CliError> {
+    fn configured(&self, dir: Option<&Path>) -> Result<Option<node_config::NodeConfig>, CliError> {
         let cluster_config = || {
             let directory = ClusterDirectory::open(dir?).ok()?;
             directory.file.nodes.first().map(|node| node.config.clone())

@@ -14,8 +14,8 @@ use cluster::storage::identity::{is_volume_metadata, RESTORE_IN_PROGRESS};
 use cluster::storage::restore_marker::RestoreMarker;
 use node_backup::current_name;
 use node_backup::restore::{BackupRestoreRequest, RestoredBackupState};
-use node_base::config::NodeConfig;
 use node_base::lock::{self, DataLock, LockError};
+use node_config::NodeConfig;
 
 use super::generation::RestoreGeneration;
 use super::ownership::FileOwner;

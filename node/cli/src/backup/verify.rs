@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
+use node_auth::keys::Keyring;
 use node_backup::inventory::{histories, verify, BackupVerification};
 use node_backup::BackupHistory;
-use node_base::keys::Keyring;
 use node_base::rfc3339;
 use serde_json::{json, Value};
 

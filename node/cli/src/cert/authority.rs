@@ -8,8 +8,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use node_base::tls::ca::{CaError, CertificateSubject, IssuedCertificate, RootCa, Validity};
-use node_base::tls::{certificates, check_private, CertificateInfo};
+use node_auth::tls::ca::{CaError, CertificateSubject, IssuedCertificate, RootCa, Validity};
+use node_auth::tls::{certificates, check_private, CertificateInfo};
 use rustls::pki_types::CertificateDer;
 
 use crate::failure::{CliError, Exit};

@@ -15,8 +15,8 @@ pub use authority::CaDirectory;
 
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
-use node_base::tls::ca::CertificateSubject;
-use node_base::tls::{certificates, CertificateInfo};
+use node_auth::tls::ca::CertificateSubject;
+use node_auth::tls::{certificates, CertificateInfo};
 
 const DAY: Duration = Duration::from_secs(86_400);
 pub const ROOT_DAYS: u32 = 3_650;

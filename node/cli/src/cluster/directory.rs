@@ -15,9 +15,9 @@ pub(super) use actors::wire::cluster::FILE;
 pub use actors::wire::cluster::{LocalClusterFile, NodeEntry, TlsEntry};
 use base64::Engine as _;
 use cluster::storage::identity::{is_volume_metadata, RESTORE_IN_PROGRESS};
+use node_auth::tls::ca::CertificateSubject;
+use node_auth::tls::{certificates, CertificateInfo};
 use node_base::random;
-use node_base::tls::ca::CertificateSubject;
-use node_base::tls::{certificates, CertificateInfo};
 
 use super::location::{self, NodeFileSettings, PreviousLocation};
 use crate::cert::{CaDirectory, NODE_DAYS, ROOT_DAYS};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use node_api::client::ApiClient;
-use node_base::config::{self, SeedNode};
+use node_config::SeedNode;
 use serde_json::json;
 use toml_edit::{value, DocumentMut, Item};
 
@@ -148,7 +148,7 @@ fn print_result(directory: &ClusterDirectory, node: &NodeEntry, until: &str, out
 /// # Errors
 /// The template's file or a file that it references cannot be read, or the result is invalid.
 fn configure(template: &NodeEntry, node: &NodeEntry, join: &[SeedNode]) -> Result<(), CliError> {
-    let text = config::read_text(&template.config).map_err(bad_config)?;
+    let text = node_config::read_text(&template.config).map_err(bad_config)?;
     let mut document = rejoin::to_join_config(&text, join, true)?;
     for (section, key) in NODE_SPECIFIC_KEYS {
         if let Some(section) = document.get_mut(section).and_then(Item::as_table_like_mut) {
@@ -235,7 +235,7 @@ mod tests {
             text = text.replace(from, to);
         }
         fs::write(file, text).expect("written");
-        config::load(file).expect("a file that a node accepts");
+        node_config::load(file).expect("a file that a node accepts");
     }
 
     fn invited(directory: &ClusterDirectory) -> NodeEntry {
@@ -253,7 +253,7 @@ mod tests {
         let elsewhere = temp.path().join("elsewhere");
         fs::rename(&node.dir, &elsewhere).expect("moved");
         fs::remove_dir_all(&directory.path).expect("removed");
-        let config = config::load(&elsewhere.join("node.toml")).expect("a file that a node accepts");
+        let config = node_config::load(&elsewhere.join("node.toml")).expect("a file that a node accepts");
         assert_eq!((config.node.id, config.node.zone.as_str()), (Some(2), "zone-2"));
         assert_eq!((config.listen.mqtt, config.listen.peer), (node.mqtt, node.peer));
         assert_eq!(config.node.data_dir, elsewhere.join("data"));

@@ -8,8 +8,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use cluster::NodeAddress;
-use node_base::config::{self, NodeConfig, SeedNode};
-use node_base::tls::{certificates, CertificateInfo};
+use node_auth::tls::{certificates, CertificateInfo};
+use node_config::{NodeConfig, SeedNode};
 use serde_json::json;
 use toml_edit::{value, DocumentMut, Item};
 
@@ -143,7 +143,7 @@ impl NodeFilesTemplate {
         }
         write_private(&dir.join(rejoin::TOKEN_FILE), join_token.as_bytes())?;
         production::issue_node_certificate(authority, (id, host), &self.shared_names(), dir)?;
-        let text = config::read_text(&self.config.file).map_err(bad_config)?;
+        let text = node_config::read_text(&self.config.file).map_err(bad_config)?;
         let mut document = rejoin::to_join_config(&text, seeds, true)?;
         document["node"]["id"] = value(i64::try_from(id).unwrap_or(i64::MAX));
         document["node"]["zone"] = value(format!("zone-{id}"));

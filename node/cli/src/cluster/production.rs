@@ -9,8 +9,8 @@ use std::time::Duration;
 use actors::wire::text::quoted;
 use cluster::address::is_host;
 use cluster::NodeAddress;
-use node_base::keys::Keyring;
-use node_base::tls::ca::CertificateSubject;
+use node_auth::keys::Keyring;
+use node_auth::tls::ca::CertificateSubject;
 use serde_json::json;
 
 use super::directory::{create_private_dir, random_base64, random_hex, replication, write_private};
@@ -178,7 +178,7 @@ fn generate(plan: &ProductionPlan<'_>) -> Result<GeneratedCluster, CliError> {
 }
 
 pub(super) fn read_text(file: &Path) -> Result<String, CliError> {
-    let contents = node_base::config::read_text(file).map_err(bad_config)?;
+    let contents = node_config::read_text(file).map_err(bad_config)?;
     Ok(contents.trim().to_owned())
 }
 
@@ -284,8 +284,8 @@ fn render_config(plan: &ProductionPlan<'_>, (id, host): (u64, &str), cluster: &s
 #[cfg(test)]
 mod tests {
     use super::*;
-    use node_base::config::{self, ConfigProblem, ValueSource};
-    use node_base::identity::SecurityMode;
+    use node_auth::identity::SecurityMode;
+    use node_config::{ConfigProblem, ValueSource};
 
     fn plan<'a>(dir: &'a Path, hosts: &'a [String]) -> ProductionPlan<'a> {
         ProductionPlan {
@@ -349,7 +349,7 @@ mod tests {
             let there = temp_dir.path().join(format!("{name}-there"));
             fs::rename(dir.join("node-2"), &there).expect("moved");
             fs::remove_dir_all(&dir).expect("removed");
-            let config = config::load(&there.join("node.toml")).expect("a valid configuration");
+            let config = node_config::load(&there.join("node.toml")).expect("a valid configuration");
             assert_eq!(
                 (config.node.id, config.security.mode),
                 (Some(2), SecurityMode::Production)

@@ -7,8 +7,8 @@ use std::os::unix::fs::{chown, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use node_base::config::{self, SeedNode};
 use node_base::lock;
+use node_config::SeedNode;
 use serde_json::json;
 use toml_edit::{value, Array, DocumentMut};
 
@@ -54,7 +54,7 @@ pub fn rejoin(args: &RejoinArgs, output: OutputMode) -> Result<(), CliError> {
     }
     let join = addresses(args, &before)?;
     let ownership = FileOwnership::read(&args.config)?;
-    let text = config::read_text(&args.config).map_err(bad_config)?;
+    let text = node_config::read_text(&args.config).map_err(bad_config)?;
     let text = to_join_config(&text, &join, args.join_token.is_some())?.to_string();
     if let Some(token) = &args.join_token {
         let file = sibling_path(&args.config, TOKEN_FILE);
@@ -96,7 +96,7 @@ fn print_result(args: &RejoinArgs, aside: Option<&Path>, copy: &Path, output: Ou
     ));
 }
 
-fn addresses(args: &RejoinArgs, config: &config::NodeConfig) -> Result<Vec<SeedNode>, CliError> {
+fn addresses(args: &RejoinArgs, config: &node_config::NodeConfig) -> Result<Vec<SeedNode>, CliError> {
     let mut join = args.join.clone();
     if join.is_empty() {
         join.clone_from(&config.cluster.join);
@@ -232,7 +232,7 @@ fn unused_path(path: &Path, suffix: &str) -> Result<PathBuf, CliError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use node_base::tls::check_private;
+    use node_auth::tls::check_private;
 
     const INITIAL_MEMBER_CONFIG: &str = r#"# our node
 [node]
@@ -278,7 +278,7 @@ operator_token = "a-token-of-some-length"
         // The configuration is world-readable, but production mode rejects a world-readable token.
         let is_secret = || check_private(&dir.path().join(TOKEN_FILE), 0o037);
         is_secret().expect("readable only by its owner");
-        let config = config::load(&file).expect("a valid configuration");
+        let config = node_config::load(&file).expect("a valid configuration");
         assert_eq!(config.node.id, None);
         assert_eq!(config.cluster.join, ["127.0.0.1:8080".parse().expect("an address")]);
         assert_eq!(

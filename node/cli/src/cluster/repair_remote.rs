@@ -316,7 +316,7 @@ mod tests {
         ] {
             let found = https_join_address(url);
             assert_eq!(found.as_deref(), address);
-            assert!(found.is_none_or(|found| found.parse::<node_base::config::SeedNode>().is_ok_and(|seed| seed.tls)));
+            assert!(found.is_none_or(|found| found.parse::<node_config::SeedNode>().is_ok_and(|seed| seed.tls)));
         }
         let view = view(&[(1, "up"), (2, "up"), (3, "damaged"), (4, "draining")], 3);
         assert_eq!(plaintext_join_addresses(2, &view), ["127.0.0.1:1", "127.0.0.1:4"]);

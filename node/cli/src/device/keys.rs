@@ -171,7 +171,7 @@ fn ttl(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use node_base::identity::sas;
+    use node_auth::identity::sas;
 
     #[test]
     fn signed_token_round_trips() {

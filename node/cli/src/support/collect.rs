@@ -6,7 +6,6 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use node_base::config;
 use node_base::diagnostics;
 use serde_json::{json, Value};
 
@@ -188,8 +187,8 @@ fn local(node: &NodeEntry, log_bytes: u64, archive: &mut Archive) -> Result<(), 
         None => {
             archive.record_missing(&at("process/"), "the node is not running");
             // A stopped node cannot report its configuration, so read the file.
-            let read = match config::load(&node.config) {
-                Ok(config) => json!({ "settings": config::settings::to_json(&config.settings) }),
+            let read = match node_config::load(&node.config) {
+                Ok(config) => json!({ "settings": node_config::settings::to_json(&config.settings) }),
                 Err(error) => json!({ "refused": error.to_string() }),
             };
             archive.json(&at("config-file.json"), &read)?;

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use node_base::config::settings::is_secret;
+use node_config::settings::is_secret;
 
 const REDACTED: &[u8] = b"[redacted]";
 /// Shorter values are not Holdfast secrets and would match too much log text.

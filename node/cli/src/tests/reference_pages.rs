@@ -7,8 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, Args as _, Command};
-use node_base::config::{self, settings};
 use node_base::observe::metrics;
+use node_config::settings;
 
 use crate::device::ClusterTarget;
 use crate::help_topics::TOPICS;
@@ -161,7 +161,7 @@ fn argument_row(arg: &Arg) -> String {
 fn configuration_keys() -> String {
     let file = repository().join("deploy/config/node.toml");
     let example = fs::read_to_string(&file).unwrap();
-    let (_, known) = config::parse(&file, &example, BTreeMap::new()).unwrap();
+    let (_, known) = node_config::parse(&file, &example, BTreeMap::new()).unwrap();
     let mut defaults: BTreeMap<String, Option<String>> = BTreeMap::new();
     for key in known {
         let default = defaults.entry(format!("{}.{}", key.section, key.name)).or_default();

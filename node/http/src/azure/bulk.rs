@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use actix_web::HttpResponse;
 use actors::device::WriteMode;
-use node_base::access::permission::Permission;
+use node_auth::access::permission::Permission;
 use serde::Deserialize;
 use serde_json::{json, Value};
 

@@ -10,7 +10,7 @@ use actors::id::DeviceKey;
 use base64::Engine as _;
 use cluster::catalog::token::hex;
 use futures::{StreamExt as _, TryStreamExt as _};
-use node_base::access::permission::Permission;
+use node_auth::access::permission::Permission;
 use node_base::rfc3339;
 use serde::Deserialize;
 use serde_json::{json, Value};

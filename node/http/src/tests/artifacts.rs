@@ -9,7 +9,7 @@ use cluster::config::ClusterSecret;
 use cluster::images::ImageStore;
 use node_api::TENANT_HEADER;
 use node_base::clock::now;
-use node_base::config::Artifacts;
+use node_config::Artifacts;
 use node_images::{ImageServer, ImageServerDeps, LinkKey};
 use reqwest::Response;
 use serde_json::json;

@@ -6,7 +6,7 @@
 use actix_web::http::Method;
 use actors::id::TenantId;
 use node_api::TENANT_HEADER;
-use node_base::access::permission::{Permission, Permissions};
+use node_auth::access::permission::{Permission, Permissions};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};

@@ -1,8 +1,8 @@
 //! Tests of shared access policies: creation, key access, rotation, deletion and signed requests.
 
 use base64::Engine as _;
+use node_auth::identity::HubHosts;
 use node_base::clock::now;
-use node_base::identity::HubHosts;
 use serde_json::{json, Value};
 
 use super::{json, send, test_server, test_server_with, TestResponse, TestServer};

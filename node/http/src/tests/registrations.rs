@@ -11,10 +11,10 @@ use actors::ports::CallError;
 use actors::time::Timestamp;
 use base64::Engine as _;
 use cluster::catalog::{Catalog, EnrollmentGroup, Reprovision};
+use node_auth::provisioning::{ProvisioningScope, Registrant, Registrar, RegistrationError, RegistrationOperation};
+use node_auth::tls;
+use node_auth::tls::ca::{CertificateSubject, RootCa, Validity};
 use node_base::clock::SystemClock;
-use node_base::provisioning::{ProvisioningScope, Registrant, Registrar, RegistrationError, RegistrationOperation};
-use node_base::tls;
-use node_base::tls::ca::{CertificateSubject, RootCa, Validity};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::CertificateDer;
 use serde_json::{json, Value};
@@ -347,7 +347,7 @@ async fn a_certificate_outside_its_validity_period_does_not_register() {
         );
         let chain = [der(&issued.unwrap().certificate_pem)];
         let certificate =
-            node_base::identity::Certificate::from_chain(&chain, &tls::DeviceTrustStore::default()).unwrap();
+            node_auth::identity::Certificate::from_chain(&chain, &tls::DeviceTrustStore::default()).unwrap();
         let put = Command::PutDevice {
             status: RegistrationStatus::Enabled,
             condition: Precondition::Absent,

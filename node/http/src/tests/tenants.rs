@@ -1,7 +1,7 @@
 //! Tests of tenant administration and of isolation between tenant tokens.
 
 use node_api::TENANT_HEADER;
-use node_base::access::permission::AccessRole;
+use node_auth::access::permission::AccessRole;
 use serde_json::json;
 
 use super::{json, read, send, test_server, TestServer};

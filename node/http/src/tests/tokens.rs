@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use node_base::access::permission::{AccessRole, Permission, Permissions};
+use node_auth::access::permission::{AccessRole, Permission, Permissions};
 use serde_json::json;
 
 use super::{json, read, send, test_server, TestServer};

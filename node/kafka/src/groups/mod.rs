@@ -17,7 +17,7 @@ use actors::id::TenantId;
 use cluster::active_consumers::ConsumerPosition;
 use cluster::api::{FeedGroupKey, GROUP_NAME_BYTES_MAX};
 use cluster::quota::{Resource, SharedLimit};
-use node_base::backend::Backend;
+use node_backend::Backend;
 use tokio::sync::{oneshot, Notify};
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster::api::FeedGroupKey;
-use node_base::access::operation::Operation;
+use node_auth::access::operation::Operation;
 
 use super::group::{JoinGroupRequest, JoinGroupResponse, KafkaGroupDescription, MemberIdentity};
 use crate::brokers::broker_id;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use actors::device::{Command, CommandResponse, Fence, Refusal};
 use actors::id::ShardId;
 use actors::ports::{CallError, CallReply, CallResult};
-use node_base::identity::dialect::ResponseTarget;
+use node_auth::identity::dialect::ResponseTarget;
 use proptest::prelude::*;
 
 use super::*;

@@ -7,7 +7,7 @@ use actors::feed::FeedTopic;
 use actors::id::{DeviceId, ShardId, ShardMap};
 use actors::wire::topic::{filter_matches, TOPIC_LEN_MAX};
 use cluster::api::{FeedPartition, GROUP_NAME_BYTES_MAX};
-use node_base::access::internal_group::MQTT_SHARE;
+use node_auth::access::internal_group::MQTT_SHARE;
 use rmqtt_codec::v5::SubscribeAckReason;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use cluster::audit::CLUSTER;
-use node_base::access::operation::Operation;
-use node_base::consumer_auth::{ConsumerAuthenticator, ConsumerConnectionPermit, ConsumerRejection, FeedPrincipal};
+use node_auth::access::operation::Operation;
+use node_auth::consumer_auth::{ConsumerAuthenticator, ConsumerConnectionPermit, ConsumerRejection, FeedPrincipal};
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::{v3, v5};
 use serde_json::json;

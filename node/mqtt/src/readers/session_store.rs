@@ -13,12 +13,12 @@ use actors::level::Level;
 use actors::ports::CallError;
 use cluster::api::{FeedCursor, FeedGroupKey, FeedPartition, SessionAction, SessionCommit};
 use cluster::audit::AuditRecordKind;
-use node_base::access::internal_group::MQTT_SESSION;
-use node_base::access::operation::Operation;
+use node_auth::access::internal_group::MQTT_SESSION;
+use node_auth::access::operation::Operation;
+use node_auth::consumer_auth::{ConsumerAuthenticator, ConsumerRejection, FeedPrincipal};
+use node_backend::Backend;
 use node_base::audit::AuditDetails;
-use node_base::backend::Backend;
 use node_base::clock::now;
-use node_base::consumer_auth::{ConsumerAuthenticator, ConsumerRejection, FeedPrincipal};
 
 use super::MqttFeedReader;
 use crate::shared::GatewayContext;

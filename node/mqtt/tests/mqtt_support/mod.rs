@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use actors::shell::LivePolicy;
 use bytes::BytesMut;
-use node_base::identity::{Authenticator, HubHosts, SecurityMode};
+use node_auth::identity::{Authenticator, HubHosts, SecurityMode};
 use node_base::limiter::ShardLimiters;
 use node_images::ImageServer;
 use node_mqtt::{GatewayConfig, MqttGateway, MqttLimits, Registry};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::rules::{AlarmTransition, PendingNotification, Rule};
 use cluster::api::AlarmQuery;
-use node_base::backend::RuleApi;
+use node_backend::RuleApi;
 use node_base::clock::now;
 use tokio::time::Instant;
 

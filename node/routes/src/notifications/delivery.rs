@@ -12,9 +12,9 @@ use actors::rules::{NotificationOutcome, NotificationTarget, PendingNotification
 use cluster::requests::delivery_errors::{SetDeliveryError, RETENTION};
 use futures::{stream, StreamExt as _};
 use metrics::Gauge;
-use node_base::backend::{Backend, CatalogReader, DeviceApi};
-use node_base::destinations::Destination;
+use node_backend::{Backend, CatalogReader, DeviceApi};
 use node_base::observe::metrics::names;
+use node_config::destinations::Destination;
 use tokio::time::Instant;
 use tracing::{info, warn};
 

@@ -9,8 +9,8 @@ use lettre::message::Mailbox;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Certificate, CertificateStore, Tls, TlsParameters};
 use lettre::{Address, AsyncSmtpTransport, AsyncTransport as _, Message, Tokio1Executor};
-use node_base::destinations::{is_loopback_host, Destination, DestinationTarget};
-use node_base::https;
+use node_auth::https;
+use node_config::destinations::{is_loopback_host, Destination, DestinationTarget};
 use rustls::RootCertStore;
 use tokio::time::{sleep, timeout};
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use actors::id::DeviceKey;
 use actors::rules::NotificationOutcome;
-use node_base::backend::DeviceApi;
+use node_backend::DeviceApi;
 use tokio::sync::Semaphore;
 use tracing::warn;
 

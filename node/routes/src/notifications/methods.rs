@@ -13,7 +13,7 @@ use actors::ports::CallReply;
 use actors::rules::{NotificationOutcome, NotificationTarget, RuleRequest};
 use cluster::api::MethodError;
 use cluster::quota::{Resource, TenantPool};
-use node_base::backend::{Backend, DeviceApi};
+use node_backend::{Backend, DeviceApi};
 use node_base::observe::metrics::names;
 use tokio::sync::Semaphore;
 

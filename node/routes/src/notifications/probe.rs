@@ -6,10 +6,10 @@ use std::sync::Arc;
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::rules::{Alarm, AlarmTransition, PendingNotification, Severity};
 use futures::future::LocalBoxFuture;
-use node_base::backend::Backend;
+use node_backend::Backend;
 use node_base::clock::now;
-use node_base::destinations::{Destination, DestinationTarget, WebhookFormat};
 use node_base::rfc3339;
+use node_config::destinations::{Destination, DestinationTarget, WebhookFormat};
 use serde_json::json;
 
 use super::delivery::{DueNotification, NotificationBatch};

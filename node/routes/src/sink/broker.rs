@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use node_base::destinations::SaslMechanism;
+use node_config::destinations::SaslMechanism;
 use node_kafka::wire::{KafkaReader, KafkaWriter, MalformedKafkaRequest};
 use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use node_base::destinations::Destination;
-use node_base::https;
+use node_auth::https;
+use node_config::destinations::Destination;
 use rustls::pki_types::ServerName;
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite};

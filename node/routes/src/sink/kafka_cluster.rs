@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use node_base::destinations::{Destination, DestinationTarget, SaslMechanism};
+use node_config::destinations::{Destination, DestinationTarget, SaslMechanism};
 use rustls::ClientConfig;
 use tokio::sync::Mutex;
 use tokio::time::Instant;

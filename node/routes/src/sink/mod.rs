@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use node_base::destinations::{Destination, DestinationTarget};
+use node_config::destinations::{Destination, DestinationTarget};
 use rustls::ClientConfig;
 
 use super::batch::RouteBatch;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use actors::feed::DecodedFeedRecord;
 use bytes::{Bytes, BytesMut};
-use node_base::destinations::{Destination, DestinationTarget, TopicTemplate};
 use node_base::rfc3339;
+use node_config::destinations::{Destination, DestinationTarget, TopicTemplate};
 use node_live::mqtt_text::escape;
 use node_live::record;
 use rmqtt_codec::types::{Publish, QoS};

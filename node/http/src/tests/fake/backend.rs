@@ -26,7 +26,7 @@ use cluster::requests::images::ListStoredImages;
 use cluster::requests::protocol::{AnyRequest, AnyResponse, RequestRejection, RpcResult};
 use futures::future::{BoxFuture, LocalBoxFuture};
 use futures::FutureExt as _;
-use node_base::backend::{
+use node_backend::{
     AdminApi, AuditApi, CatalogReader, ClusterTopology, DeviceApi, FeedApi, JobApi, NodeStatus, QuotaApi, RuleApi,
 };
 use tokio::sync::watch;

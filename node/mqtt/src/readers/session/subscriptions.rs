@@ -8,9 +8,9 @@ use actors::id::DeviceKey;
 use actors::ports::CallError;
 use cluster::api::{FeedCursor, FeedGroupKey, FeedPartition, FeedStart};
 use futures::future::try_join_all;
-use node_base::access::operation::Operation;
+use node_auth::access::operation::Operation;
+use node_auth::consumer_auth::ConsumerRejection;
 use node_base::clock::now;
-use node_base::consumer_auth::ConsumerRejection;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::v5::{SubscribeAckReason, UnsubscribeAckReason};
 

@@ -1,0 +1,215 @@
+//! The cluster's root keys, which wrap device and enrollment group keys.
+//!
+//! Uses AES-256-GCM with a random nonce per wrapped key. The first root key wraps and all of them unwrap, which allows
+//! rotation. Key material is never printed.
+
+use std::fmt;
+
+use actors::device::{KeyOwner, KeyWrapper, RandomUnavailableError, RootId, SecretKey, WrappedKey, NONCE_BYTES};
+use base64::Engine as _;
+use node_base::random;
+use ring::aead::{Aad, LessSafeKey, Nonce, UnboundKey, AES_256_GCM};
+use ring::hmac;
+
+/// Length of a root key.
+const ROOT_BYTES: usize = 32;
+/// Maximum number of root keys: the active one plus those retained for unwrapping.
+const ROOTS_MAX: usize = 8;
+
+/// A non-empty list of root keys.
+pub struct Keyring(Vec<RootKey>);
+
+struct RootKey {
+    id: RootId,
+    key: LessSafeKey,
+}
+
+impl fmt::Debug for Keyring {
+    /// Shows only the key IDs.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Keyring").field(&self.ids()).finish()
+    }
+}
+
+impl Keyring {
+    /// Parses base64-encoded 32-byte keys, separated by newlines, commas or spaces. The first key is used for wrapping.
+    /// Lines that start with `#` are ignored.
+    ///
+    /// # Errors
+    /// Describes the problem without quoting the input.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+        let words = lines.flat_map(|line| line.split([',', ' ', '\t']));
+        let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+        if words.is_empty() || words.len() > ROOTS_MAX {
+            return Err(format!(
+                "contains {} root keys; 1 to {ROOTS_MAX} are allowed",
+                words.len()
+            ));
+        }
+        let mut roots: Vec<RootKey> = Vec::new();
+        for (number, word) in (1..).zip(words) {
+            let bytes = base64::engine::general_purpose::STANDARD
+                .decode(word)
+                .unwrap_or_default();
+            let root = <[u8; ROOT_BYTES]>::try_from(bytes)
+                .ok()
+                .and_then(|bytes| RootKey::new(&bytes))
+                .ok_or_else(|| {
+                    format!(
+                        "root key {number} is not base64 of {ROOT_BYTES} bytes, or all its bytes are identical; \
+                         generate one with `openssl rand -base64 32`"
+                    )
+                })?;
+            if roots.iter().any(|known| known.id == root.id) {
+                return Err(format!("root key {number} is listed twice"));
+            }
+            roots.push(root);
+        }
+        Ok(Self(roots))
+    }
+
+    pub fn ids(&self) -> Vec<RootId> {
+        self.0.iter().map(|root| root.id).collect()
+    }
+
+    pub fn has(&self, id: RootId) -> bool {
+        self.0.iter().any(|root| root.id == id)
+    }
+
+    fn first(&self) -> &RootKey {
+        &self.0[0]
+    }
+}
+
+impl RootKey {
+    fn new(bytes: &[u8; ROOT_BYTES]) -> Option<Self> {
+        // Rejects degenerate keys, such as the zeros of an uninitialized file.
+        if bytes.iter().all(|byte| *byte == bytes[0]) {
+            return None;
+        }
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, bytes), b"holdfast root key id");
+        let (id, _) = tag.as_ref().split_first_chunk::<8>()?;
+        Some(Self {
+            id: RootId(*id),
+            key: LessSafeKey::new(UnboundKey::new(&AES_256_GCM, bytes).ok()?),
+        })
+    }
+}
+
+impl KeyWrapper for Keyring {
+    fn wrap(&self, key: &SecretKey, owner: &KeyOwner<'_>) -> Result<SecretKey, RandomUnavailableError> {
+        let root = self.first();
+        let mut nonce = [0; NONCE_BYTES];
+        random::fill(&mut nonce)?;
+        let mut wrapped = WrappedKey {
+            root: root.id,
+            digest: key.digest(),
+            nonce,
+            sealed: &[],
+        };
+        let context = wrapped.context(owner);
+        let mut sealed = key.0.clone();
+        let nonce = Nonce::assume_unique_for_key(nonce);
+        root.key
+            .seal_in_place_append_tag(nonce, Aad::from(context), &mut sealed)
+            .map_err(|_| RandomUnavailableError)?;
+        wrapped.sealed = &sealed;
+        Ok(wrapped.key())
+    }
+
+    fn unwrap(&self, wrapped: &WrappedKey<'_>, owner: &KeyOwner<'_>) -> Option<SecretKey> {
+        let root = self.0.iter().find(|root| root.id == wrapped.root)?;
+        let mut bytes = wrapped.sealed.to_vec();
+        let nonce = Nonce::assume_unique_for_key(wrapped.nonce);
+        let context = Aad::from(wrapped.context(owner));
+        let length = root.key.open_in_place(nonce, context, &mut bytes).ok()?.len();
+        bytes.truncate(length);
+        Some(SecretKey(bytes))
+    }
+
+    fn root(&self) -> RootId {
+        self.first().id
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use actors::device::KeyProtection;
+    use actors::id::TenantId;
+
+    use super::*;
+
+    fn text(byte: u8) -> String {
+        let bytes: Vec<u8> = (byte..).take(ROOT_BYTES).collect();
+        base64::engine::general_purpose::STANDARD.encode(bytes)
+    }
+
+    fn protection(text: &str) -> KeyProtection {
+        KeyProtection::with_wrapper(Box::leak(Box::new(Keyring::parse(text).expect("valid keyring"))))
+    }
+
+    const GROUP: KeyOwner<'_> = KeyOwner::EnrollmentGroup {
+        tenant: TenantId::DEFAULT,
+        id: "meters",
+    };
+
+    #[test]
+    fn invalid_keyring_is_rejected_without_leaking_keys() {
+        for (bad, expected) in [
+            (String::new(), "contains 0"),
+            ("# none\n".into(), "contains 0"),
+            ("c2hvcnQ=".into(), "root key 1 is not base64"),
+            (format!("{}\nnot-base-64-at-all", text(1)), "root key 2"),
+            (format!("{}\n{}", text(1), text(1)), "twice"),
+            (base64::engine::general_purpose::STANDARD.encode([0; 32]), "root key 1"),
+            ((1..=9).map(text).collect::<Vec<_>>().join("\n"), "contains 9"),
+        ] {
+            let reason = Keyring::parse(&bad).expect_err("must be rejected");
+            assert!(reason.contains(expected) && !reason.contains("at-all"), "{reason}");
+        }
+        let two = Keyring::parse(&format!("# in use\n{}\n\n# former\n{}\n", text(1), text(2))).expect("two");
+        let one = Keyring::parse(&text(1)).expect("one");
+        assert_eq!((two.ids().len(), two.root()), (2, one.root()));
+        let shown = format!("{two:?}");
+        assert!(shown.contains(&one.root().to_string()) && !shown.contains(&text(1)));
+        assert_eq!(
+            Keyring::parse(&format!("{},{}", text(1), text(2))).expect("two").ids(),
+            two.ids()
+        );
+    }
+
+    #[test]
+    fn wrapping_uses_fresh_nonce_and_detects_tampering() {
+        let care = protection(&text(1));
+        let key = SecretKey(vec![7; 32]);
+        let stored = care.for_storage(&key, &GROUP).expect("wrapped");
+        assert_ne!(
+            stored,
+            care.for_storage(&key, &GROUP).expect("wrapped"),
+            "nonces must differ"
+        );
+        assert_eq!(care.to_plaintext(&stored, &GROUP).expect("unwrapped"), key);
+        assert!(!stored.0.windows(8).any(|bytes| bytes == [7; 8]));
+        for at in 0..stored.0.len() {
+            let mut changed = stored.clone();
+            changed.0[at] ^= 1;
+            let opened = care.to_plaintext(&changed, &GROUP);
+            // A corrupt prefix makes the value look unwrapped, but no valid plaintext key is that long.
+            assert!(opened.is_err() || (at < 4 && opened == Ok(changed)), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn the_first_root_wraps_and_every_root_unwraps() {
+        let old = protection(&text(1));
+        let both = protection(&format!("{}\n{}", text(2), text(1)));
+        let key = SecretKey(vec![7; 16]);
+        let stored = old.for_storage(&key, &GROUP).expect("wrapped");
+        assert_eq!(both.to_plaintext(&stored, &GROUP).expect("unwrapped"), key);
+        let rewrapped = both.for_storage(&stored, &GROUP).expect("rewrapped");
+        assert!(old.to_plaintext(&rewrapped, &GROUP).is_err());
+        assert_eq!(both.to_plaintext(&rewrapped, &GROUP).expect("unwrapped"), key);
+        assert!(protection(&text(3)).to_plaintext(&stored, &GROUP).is_err());
+    }
+}

@@ -1,0 +1,7 @@
+//! Key material of the cluster: the root keys for encryption at rest, and keys derived from the cluster secret.
+
+mod derived;
+mod keyring;
+
+pub use derived::derive_key;
+pub use keyring::Keyring;

@@ -1,0 +1,662 @@
+//! Device provisioning. A device registers itself by proving possession of a key derived from an enrollment group, or
+//! of a certificate issued by one of the group's CAs. It is created with that credential and assigned a hub.
+//!
+//! The MQTT (`gateway::registrant`) and HTTP (`http::dps`) endpoints implement Azure's Device Provisioning Service
+//! protocol and share this logic. Every step is idempotent, so a device's next attempt completes an interrupted
+//! registration.
+
+mod attempts;
+mod outcome;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::audit::{bounded_text, AuditOrigin};
+use actors::device::{
+    AuthProof, Command, CommandResponse, DeviceCredentials, Precondition, Refusal, RegistrationStatus, SectionWrite,
+    Thumbprint, TwinMatch, TwinSection, WriteMode, WriteOrigin,
+};
+use actors::id::{DeviceId, DeviceKey, TenantId};
+use actors::ports::CallError;
+use actors::time::{Clock, Timestamp};
+use cluster::audit::AuditRecordKind;
+use cluster::catalog::{EnrollmentGroup, Reprovision, TenantRecord, Tenants};
+use node_backend::Backend;
+use node_base::audit::{AuditBuffer, AuditDetails};
+use rustls::pki_types::CertificateDer;
+use serde_json::{json, Value};
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
+
+use crate::identity::{sas, AuthFailure, Certificate};
+use crate::tls::{verify_with_ca, DeviceTrustStore};
+
+pub use attempts::RegistrationRateLimiter;
+pub use outcome::{DeviceAssignment, RegistrationError, Substatus};
+
+/// Maximum length of a registration ID.
+const ID_LEN_MAX: usize = 128;
+/// Timeout of one registration attempt.
+const DEADLINE: Duration = Duration::from_secs(10);
+
+/// An ID scope and the tenant that its devices are created in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProvisioningScope {
+    pub tenant: TenantId,
+    pub id: String,
+    /// The host name assigned to registered devices.
+    pub hub: String,
+}
+
+/// Registers devices.
+pub struct Registrar {
+    /// The scope from this node's configuration, in addition to the tenants' scopes.
+    own: Option<ProvisioningScope>,
+    backend: Arc<dyn Backend>,
+    attempts: RegistrationRateLimiter,
+    clock: Arc<dyn Clock>,
+    tolerance_secs: u32,
+    /// Receives the audit records of rejected certificates.
+    audit: Arc<AuditBuffer>,
+}
+
+impl std::fmt::Debug for Registrar {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Registrar").field(&self.own).finish()
+    }
+}
+
+/// A device that requests registration, with its credentials.
+#[derive(Clone, Debug)]
+pub struct Registrant {
+    scope: ProvisioningScope,
+    /// The registration ID exactly as sent, because the device's key is derived from it.
+    pub id: String,
+    pub proof: AuthProof,
+    /// The client certificate chain; empty for token authentication.
+    pub chain: Vec<CertificateDer<'static>>,
+    /// Remote address and protocol, for the audit log.
+    origin: (String, &'static str),
+    /// The request's `payload` as JSON, for the audit log; empty if there is none.
+    request_payload: String,
+}
+
+/// The enrollment group that authenticated a registrant.
+struct EnrollmentMatch {
+    id: String,
+    group: EnrollmentGroup,
+    /// The credentials to assign to the device.
+    credentials: DeviceCredentials,
+    /// The actor recorded in the audit log.
+    by: AuditOrigin,
+    /// The payload of the registration request.
+    request_payload: String,
+}
+
+impl Registrant {
+    /// Sets the remote address and protocol.
+    #[must_use]
+    pub fn origin(mut self, from: Option<SocketAddr>, protocol: &'static str) -> Self {
+        let from = from.map(|from| from.ip().to_canonical().to_string());
+        self.origin = (from.unwrap_or_default(), protocol);
+        self
+    }
+
+    /// Extracts the payload from the request body.
+    #[must_use]
+    pub fn with_payload(mut self, body: &[u8]) -> Self {
+        let body: Value = serde_json::from_slice(body).unwrap_or_default();
+        self.request_payload = match body.get("payload") {
+            None | Some(Value::Null) => String::new(),
+            Some(payload) => bounded_text(&json!({ "payload": payload })),
+        };
+        self
+    }
+
+    /// Uses the token if there is one, otherwise the certificate. `None` if the registration ID is invalid or there are
+    /// no usable credentials.
+    pub fn new(scope: ProvisioningScope, id: &str, token: &str, chain: &[CertificateDer<'static>]) -> Option<Self> {
+        if !token.is_empty() {
+            return Self::read(scope, id, token);
+        }
+        let certificate = Certificate::from_chain(chain, &DeviceTrustStore::default())?;
+        is_registration_id(id).then(|| Self {
+            scope,
+            id: id.to_owned(),
+            proof: AuthProof::Certificate {
+                sha1: certificate.sha1,
+                sha256: certificate.sha256,
+                authorised: false,
+            },
+            chain: chain.to_vec(),
+            origin: Default::default(),
+            request_payload: String::new(),
+        })
+    }
+
+    /// `None` if the registration ID is invalid, or the token is malformed or for another resource.
+    fn read(scope: ProvisioningScope, id: &str, token: &str) -> Option<Self> {
+        let token = sas::parse(token)?;
+        let named = token.policy.as_deref().is_none_or(|policy| policy == "registration");
+        let covers = token.covers(&format!("{}/registrations/{id}", scope.id));
+        let is_valid = is_registration_id(id) && named && covers;
+        is_valid.then(|| Self {
+            scope,
+            id: id.to_owned(),
+            proof: AuthProof::Signature {
+                signed: token.signed,
+                signature: token.signature,
+                expires_at: token.expires_at,
+            },
+            chain: Vec::new(),
+            origin: Default::default(),
+            request_payload: String::new(),
+        })
+    }
+
+    /// Registration IDs are case-insensitive and device IDs are not, so the ID is lowercased.
+    fn device(&self) -> Result<DeviceKey, RegistrationError> {
+        let id = DeviceId::parse(&self.id.to_ascii_lowercase()).map_err(|_| RegistrationError::BadId)?;
+        Ok(DeviceKey::new(self.scope.tenant, id))
+    }
+}
+
+/// The operation requested for an already registered device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RegistrationOperation {
+    /// Register again, following the group's reprovisioning policy.
+    Register,
+    /// Query the registration status.
+    QueryStatus,
+}
+
+/// Allows letters, digits and `-._:`. The last character must be a letter, a digit or `-`.
+fn is_registration_id(id: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b':');
+    let last = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'-';
+    id.len() <= ID_LEN_MAX && id.bytes().all(is_allowed) && id.as_bytes().last().is_some_and(last)
+}
+
+impl Registrar {
+    pub fn new(
+        own: Option<ProvisioningScope>,
+        backend: Arc<dyn Backend>,
+        clock: Arc<dyn Clock>,
+        tolerance_secs: u32,
+    ) -> Self {
+        Self {
+            own,
+            backend,
+            attempts: RegistrationRateLimiter::default(),
+            clock,
+            tolerance_secs,
+            audit: AuditBuffer::new(),
+        }
+    }
+
+    /// Writes rejected certificates to this audit buffer.
+    #[must_use]
+    pub fn with_audit(self, audit: Arc<AuditBuffer>) -> Self {
+        Self { audit, ..self }
+    }
+
+    /// Resolves an ID scope from the tenants or the configuration. `None` if it is unknown or its tenant is disabled.
+    pub fn scope(&self, id: &str) -> Option<ProvisioningScope> {
+        let tenants = self.backend.tenants().borrow().clone();
+        let of_tenant = |tenant: &TenantRecord| {
+            Some(ProvisioningScope {
+                tenant: tenant.id,
+                id: id.to_owned(),
+                hub: tenant.hosts.first()?.clone(),
+            })
+        };
+        let scope = match tenants.by_id_scope(id) {
+            Some(tenant) => of_tenant(tenant)?,
+            None => self.own.clone().filter(|own| own.id == id)?,
+        };
+        tenants.is_enabled(scope.tenant).then_some(scope)
+    }
+
+    /// Whether scopes and enrollment groups are current here. If not, registrations are answered with "try again".
+    pub fn is_available(&self) -> bool {
+        self.backend.caught_up()
+    }
+
+    /// Registers the device if it is new, and returns its assignment.
+    ///
+    /// # Errors
+    /// See [`RegistrationError`].
+    pub async fn register(
+        &self,
+        registrant: &Registrant,
+        attempt: RegistrationOperation,
+    ) -> Result<DeviceAssignment, RegistrationError> {
+        let result = self.try_register(registrant, attempt).await;
+        if result == Err(RegistrationError::Unauthenticated) && !self.backend.is_catalog_lease_healthy() {
+            return Err(RegistrationError::Unavailable);
+        }
+        if result == Err(RegistrationError::Unauthenticated) {
+            let reason = AuthFailure::classify(&registrant.proof, self.clock.now(), self.tolerance_secs);
+            tracing::debug!(registration = registrant.id, why = %reason, "registration rejected");
+        }
+        result
+    }
+
+    async fn try_register(
+        &self,
+        registrant: &Registrant,
+        attempt: RegistrationOperation,
+    ) -> Result<DeviceAssignment, RegistrationError> {
+        if !self.is_available() {
+            return Err(RegistrationError::Unavailable);
+        }
+        // The scope may have been removed since the connection was opened.
+        if self.scope(&registrant.scope.id).as_ref() != Some(&registrant.scope) {
+            return Err(RegistrationError::Unauthenticated);
+        }
+        if !self.attempts.try_acquire(registrant.scope.tenant) {
+            return Err(RegistrationError::RateLimited);
+        }
+        let device = registrant.device()?;
+        let now = self.clock.now();
+        self.check_certificate(registrant, &device, now)?;
+        let deadline = Instant::now() + DEADLINE;
+        match self.stored_credentials(&device, deadline).await? {
+            Some(credentials) => {
+                self.authenticated(registrant, &device, &credentials, (now, deadline))
+                    .await?;
+                match attempt {
+                    RegistrationOperation::Register => self.reprovision(registrant, &device, (now, deadline)).await,
+                    RegistrationOperation::QueryStatus => {
+                        Ok(self.assignment(registrant, &device, Substatus::InitialAssignment, now))
+                    }
+                }
+            }
+            None => self.register_new(registrant, &device, (now, deadline)).await,
+        }
+    }
+
+    /// Checked for each request, because a connection can outlive its certificate.
+    fn check_certificate(
+        &self,
+        registrant: &Registrant,
+        device: &DeviceKey,
+        now: Timestamp,
+    ) -> Result<(), RegistrationError> {
+        let certificate = Certificate::from_chain(&registrant.chain, &DeviceTrustStore::default());
+        let Some(Err(reason)) = certificate.map(|certificate| certificate.check_validity(now)) else {
+            return Ok(());
+        };
+        tracing::debug!(registration = registrant.id, why = %reason, "registration rejected");
+        let (from, protocol) = &registrant.origin;
+        let by = AuditOrigin {
+            who: "nobody".into(),
+            from: from.clone(),
+            node: self.backend.node(),
+            what: (*protocol).to_owned(),
+            ..AuditOrigin::default()
+        };
+        let record = AuditDetails {
+            object: format!("device {}", device.device),
+            after: bounded_text(&json!({ "refused": "not-authorised", "why": reason.name() })),
+            ..AuditDetails::default()
+        };
+        self.audit
+            .note((device.tenant, AuditRecordKind::Refused), by, record, now);
+        Err(RegistrationError::CertificateNotValid)
+    }
+
+    /// The device's current credentials. `None` if the device does not exist or has none, as after an interrupted
+    /// registration.
+    async fn stored_credentials(
+        &self,
+        device: &DeviceKey,
+        deadline: Instant,
+    ) -> Result<Option<DeviceCredentials>, RegistrationError> {
+        match self.call(device, Command::ReadCredentials, deadline).await {
+            Ok(CommandResponse::Credentials { credentials, .. }) => Ok(credentials.map(|credentials| *credentials)),
+            Err(CallError::Refused(Refusal::NotRegistered)) => Ok(None),
+            Ok(_) | Err(_) => Err(RegistrationError::Unavailable),
+        }
+    }
+
+    async fn register_new(
+        &self,
+        registrant: &Registrant,
+        device: &DeviceKey,
+        (now, deadline): (Timestamp, Instant),
+    ) -> Result<DeviceAssignment, RegistrationError> {
+        let enrollment = self
+            .enrollment(registrant, now)
+            .ok_or(RegistrationError::Unauthenticated)?;
+        let status = match enrollment.group.quarantine {
+            true => RegistrationStatus::Disabled,
+            false => RegistrationStatus::Enabled,
+        };
+        let put = Command::PutDevice {
+            status,
+            condition: Precondition::Absent,
+            gateway: None,
+            credentials: None,
+        };
+        match self.call(device, enrollment.audited(put), deadline).await {
+            Ok(_) => {}
+            // An operator or an interrupted attempt created the device. In quarantine it is disabled, but registration
+            // is still completed.
+            Err(CallError::Refused(Refusal::AlreadyRegistered)) if enrollment.group.quarantine => {}
+            Err(CallError::Refused(Refusal::AlreadyRegistered)) => self.check_enabled(device, deadline).await?,
+            Err(CallError::Refused(Refusal::TenantFull { .. })) => return Err(RegistrationError::QuotaExceeded),
+            Err(CallError::Refused(Refusal::IdReserved { .. })) => return Err(RegistrationError::BadId),
+            Err(_) => return Err(RegistrationError::Unavailable),
+        }
+        self.init_twin(device, &enrollment, deadline).await?;
+        self.record_enrollment(device, &enrollment, deadline).await?;
+        // Set credentials last: until then the device cannot connect, and its next attempt repeats all steps.
+        self.set_credentials(device, &enrollment, deadline).await?;
+        if enrollment.group.quarantine {
+            self.check_enabled(device, deadline).await?;
+        }
+        Ok(self.assignment(registrant, device, Substatus::InitialAssignment, now))
+    }
+
+    /// Authenticates an existing device with its stored credentials, so that a group cannot take over a device that has
+    /// different ones. A renewed certificate is accepted if the same CA issued it.
+    async fn authenticated(
+        &self,
+        registrant: &Registrant,
+        device: &DeviceKey,
+        credentials: &DeviceCredentials,
+        (now, deadline): (Timestamp, Instant),
+    ) -> Result<(), RegistrationError> {
+        let authenticated = credentials.verify(&registrant.proof, now, self.tolerance_secs);
+        let renewed = || {
+            self.enrollment(registrant, now)
+                .is_some_and(|enrollment| is_renewal(&enrollment.credentials, credentials))
+        };
+        if authenticated.is_err() && !renewed() {
+            return Err(RegistrationError::Unauthenticated);
+        }
+        self.check_enabled(device, deadline).await
+    }
+
+    async fn check_enabled(&self, device: &DeviceKey, deadline: Instant) -> Result<(), RegistrationError> {
+        match self.call(device, Command::ReadDevice, deadline).await {
+            Ok(CommandResponse::Device(view)) if view.status == RegistrationStatus::Disabled => {
+                Err(RegistrationError::Disabled)
+            }
+            Ok(_) => Ok(()),
+            Err(_) => Err(RegistrationError::Unavailable),
+        }
+    }
+
+    /// Applies the group's reprovisioning policy to a device that registers again.
+    async fn reprovision(
+        &self,
+        registrant: &Registrant,
+        device: &DeviceKey,
+        (now, deadline): (Timestamp, Instant),
+    ) -> Result<DeviceAssignment, RegistrationError> {
+        let mut substatus = Substatus::InitialAssignment;
+        if let Some(enrollment) = self.enrollment(registrant, now) {
+            self.record_enrollment(device, &enrollment, deadline).await?;
+            match enrollment.group.reprovision {
+                Reprovision::Never => {}
+                Reprovision::Keep => self.set_credentials(device, &enrollment, deadline).await?,
+                Reprovision::Reset => {
+                    self.write_twin(device, &enrollment, (enrollment.twin(), None), deadline)
+                        .await?;
+                    self.set_credentials(device, &enrollment, deadline).await?;
+                    substatus = Substatus::DeviceDataReset;
+                }
+            }
+        }
+        Ok(self.assignment(registrant, device, substatus, now))
+    }
+
+    /// Finds the tenant's enrollment group that authenticates the registrant, and the credentials to assign. Either a
+    /// key derived from the group's key for this ID signed the token, or one of the group's CAs issued the certificate
+    /// for this ID.
+    fn enrollment(&self, registrant: &Registrant, now: Timestamp) -> Option<EnrollmentMatch> {
+        let (catalog, protection) = (self.backend.catalog(), self.backend.key_protection());
+        let tenant = registrant.scope.tenant;
+        let mut groups = catalog.groups_of(tenant).filter(|(_, group)| group.enabled);
+        groups.find_map(|(id, group)| {
+            let group = group
+                .with_plaintext_keys((tenant, id), protection)
+                .map_err(|error| tracing::warn!(group = id, %error, "failed to unwrap the enrollment group's keys; skipping the group"))
+                .ok()?;
+            let credentials = match group.derive(&registrant.id) {
+                Some(keys) => {
+                    let authenticated = keys.verify(&registrant.proof, now, self.tolerance_secs);
+                    authenticated.is_ok().then_some(keys)
+                }
+                None => certificate_credentials(&group, registrant, &self.backend.tenants().borrow()),
+            };
+            let (from, protocol) = &registrant.origin;
+            let by = AuditOrigin {
+                who: format!("enrollment:{id}"),
+                name: registrant.id.clone(),
+                from: from.clone(),
+                node: self.backend.node(),
+                what: (*protocol).to_owned(),
+                detail: String::new(),
+            };
+            credentials.map(|credentials| EnrollmentMatch {
+                id: id.to_owned(),
+                group,
+                credentials,
+                by,
+                request_payload: registrant.request_payload.clone(),
+            })
+        })
+    }
+
+    /// Writes the group's initial twin. Non-empty sections, written by an operator or an interrupted attempt, are
+    /// preserved. After a concurrent write, the next attempt fills in what is still missing.
+    async fn init_twin(
+        &self,
+        device: &DeviceKey,
+        enrollment: &EnrollmentMatch,
+        deadline: Instant,
+    ) -> Result<(), RegistrationError> {
+        let Ok(CommandResponse::Twin(twin)) = self.call(device, Command::ReadTwin, deadline).await else {
+            return Err(RegistrationError::Unavailable);
+        };
+        let preserved = twin.sections.iter().filter(|view| view.json != "{}");
+        let preserved: Vec<TwinSection> = preserved.map(|view| view.section).collect();
+        let mut writes = enrollment.twin();
+        writes.retain(|write| !preserved.contains(&write.section));
+        if writes.is_empty() {
+            return Ok(());
+        }
+        let [tags, desired, _] = &twin.sections;
+        let unchanged = TwinMatch::Operators {
+            tags: tags.version,
+            desired: desired.version,
+        };
+        self.write_twin(device, enrollment, (writes, Some(unchanged)), deadline)
+            .await
+    }
+
+    async fn write_twin(
+        &self,
+        device: &DeviceKey,
+        enrollment: &EnrollmentMatch,
+        (writes, condition): (Vec<SectionWrite>, Option<TwinMatch>),
+        deadline: Instant,
+    ) -> Result<(), RegistrationError> {
+        let command = Command::UpdateTwin {
+            origin: WriteOrigin::Operator,
+            writes,
+            condition,
+        };
+        self.execute(device, enrollment.audited(command), deadline).await
+    }
+
+    async fn record_enrollment(
+        &self,
+        device: &DeviceKey,
+        enrollment: &EnrollmentMatch,
+        deadline: Instant,
+    ) -> Result<(), RegistrationError> {
+        let group = enrollment.id.clone();
+        let by = AuditOrigin {
+            detail: enrollment.request_payload.clone(),
+            ..enrollment.by.clone()
+        };
+        let command = Command::Audited {
+            by: Box::new(by),
+            command: Box::new(Command::RecordEnrollment { group }),
+        };
+        self.execute(device, command, deadline).await
+    }
+
+    async fn set_credentials(
+        &self,
+        device: &DeviceKey,
+        enrollment: &EnrollmentMatch,
+        deadline: Instant,
+    ) -> Result<(), RegistrationError> {
+        let command = Command::SetCredentials {
+            credentials: Some(Box::new(enrollment.credentials.clone())),
+            condition: Precondition::None,
+        };
+        self.execute(device, enrollment.audited(command), deadline).await
+    }
+
+    async fn execute(&self, device: &DeviceKey, command: Command, deadline: Instant) -> Result<(), RegistrationError> {
+        match self.call(device, command, deadline).await {
+            Ok(_) => Ok(()),
+            // A configuration that manages the twin takes precedence over its initial values.
+            Err(CallError::Refused(Refusal::Managed { .. })) => Ok(()),
+            Err(error) => {
+                tracing::warn!(%device, %error, "failed to complete a registration; the device's next attempt resumes it");
+                Err(RegistrationError::Unavailable)
+            }
+        }
+    }
+
+    async fn call(
+        &self,
+        device: &DeviceKey,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<CommandResponse, CallError> {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let reply = self.backend.call(device, command, left).await?;
+        Ok(reply.answer)
+    }
+
+    fn assignment(
+        &self,
+        registrant: &Registrant,
+        device: &DeviceKey,
+        substatus: Substatus,
+        now: Timestamp,
+    ) -> DeviceAssignment {
+        DeviceAssignment {
+            registration: registrant.id.clone(),
+            device: device.device.clone(),
+            hub: registrant.scope.hub.clone(),
+            substatus,
+            at: now,
+        }
+    }
+}
+
+impl EnrollmentMatch {
+    /// The writes that set the initial twin.
+    fn twin(&self) -> Vec<SectionWrite> {
+        let sections = [
+            (TwinSection::Desired, &self.group.desired),
+            (TwinSection::Tags, &self.group.tags),
+        ];
+        let write = |(section, json): (TwinSection, &String)| SectionWrite {
+            section,
+            mode: WriteMode::Replace,
+            json: json.clone(),
+        };
+        sections.into_iter().map(write).collect()
+    }
+
+    /// Attributes the command to the group in the audit log.
+    fn audited(&self, command: Command) -> Command {
+        Command::Audited {
+            by: Box::new(self.by.clone()),
+            command: Box::new(command),
+        }
+    }
+}
+
+/// Returns thumbprints of the certificate and of its CA; the latter identifies renewals. A certificate that names
+/// another tenant is rejected even if both tenants trust its issuer.
+fn certificate_credentials(
+    group: &EnrollmentGroup,
+    registrant: &Registrant,
+    tenants: &Tenants,
+) -> Option<DeviceCredentials> {
+    let own = registrant.chain.first()?;
+    let is_ours = |name: &str| {
+        tenants
+            .by_name(name)
+            .is_some_and(|named| named.id == registrant.scope.tenant)
+    };
+    let issued = |authority: &CertificateDer<'static>| {
+        let subject = verify_with_ca(authority, &registrant.chain)?;
+        let fits = subject.device.eq_ignore_ascii_case(&registrant.id) && subject.tenant.as_deref().is_none_or(is_ours);
+        fits.then(|| DeviceCredentials::Thumbprints {
+            primary: Some(Thumbprint(Sha256::digest(own).to_vec())),
+            secondary: Some(Thumbprint(Sha256::digest(authority).to_vec())),
+        })
+    };
+    let authorities = group.authorities.iter().map(|der| CertificateDer::from(der.clone()));
+    authorities.into_iter().find_map(|authority| issued(&authority))
+}
+
+fn is_renewal(presented: &DeviceCredentials, stored: &DeviceCredentials) -> bool {
+    let authority = |credentials: &DeviceCredentials| match credentials {
+        DeviceCredentials::Thumbprints { secondary, .. } => secondary.clone(),
+        DeviceCredentials::Keys { .. } | DeviceCredentials::Authority => None,
+    };
+    authority(presented).is_some() && authority(presented) == authority(stored)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn validates_registration_ids() {
+        for valid in ["reg1", "a-b.c_d:e", "Sn-007", "x-"] {
+            assert!(is_registration_id(valid), "{valid}");
+        }
+        let long = "x".repeat(ID_LEN_MAX + 1);
+        for invalid in ["", "a b", "a/b", "a.", "a_", "a#", "ä", &long] {
+            assert!(!is_registration_id(invalid), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn token_is_scoped_to_one_registration() {
+        let scope = ProvisioningScope {
+            tenant: TenantId::DEFAULT,
+            id: "0ne00TEST01".into(),
+            hub: "hub.test".into(),
+        };
+        let token = |resource: &str, policy: &str| {
+            format!("SharedAccessSignature sr={resource}&sig=aGk%3D&se=4102444800{policy}")
+        };
+        let reads = |id: &str, token: &str| Registrant::read(scope.clone(), id, token).is_some();
+        let raw = token("0ne00TEST01/registrations/reg1", "&skn=registration");
+        assert!(reads("reg1", &raw));
+        assert!(reads("reg1", &token("0ne00TEST01%2Fregistrations%2Freg1", "")));
+        assert!(!reads("reg2", &raw));
+        assert!(!reads("reg1", &token("0ne00OTHER/registrations/reg1", "")));
+        assert!(!reads(
+            "reg1",
+            &token("0ne00TEST01/registrations/reg1", "&skn=iothubowner")
+        ));
+        assert!(!reads("reg1", "password"));
+    }
+}

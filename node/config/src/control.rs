@@ -1,0 +1,187 @@
+//! Runtime control of a node: configuration reload and log level.
+//!
+//! A reload is atomic: if the file has any error, nothing changes. Components register callbacks for the keys that they
+//! can reload. Changes to other keys are reported as pending until the next restart.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Instant, SystemTime};
+
+use cluster::Cluster;
+use node_base::observe::level::LogLevel;
+use node_base::observe::logs::LogHandle;
+use node_base::observe::metrics::names;
+use tracing::{info, warn};
+
+use crate::settings::{self, is_reloadable, is_user_named};
+use crate::{ConfigChange, ConfigError, ConfigProblem, ConfigSetting, NodeConfig, ValueSource};
+
+/// Applies a component's reloadable keys from a new configuration.
+type ReloadCallback = Box<dyn Fn(&NodeConfig) + Send + Sync>;
+
+pub struct Control {
+    pub log: LogLevel,
+    pub started: SystemTime,
+    pub since: Instant,
+    /// Set once the cluster has started.
+    pub cluster: OnceLock<Cluster>,
+    file: PathBuf,
+    /// The startup configuration, which stays in effect for keys that cannot be reloaded.
+    start: NodeConfig,
+    reloadable: Mutex<ActiveConfig>,
+}
+
+struct ActiveConfig {
+    config: NodeConfig,
+    callbacks: Vec<ReloadCallback>,
+}
+
+/// The result of a configuration reload.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReloadResult {
+    /// Changes that were applied.
+    pub changed: Vec<ConfigChange>,
+    /// Changes that require a restart.
+    pub restart: Vec<ConfigChange>,
+}
+
+impl Control {
+    pub fn new(config: &NodeConfig, log: LogHandle) -> Arc<Self> {
+        metrics::gauge!(names::CONFIG_RESTART_KEYS).set(0.0);
+        metrics::counter!(names::CONFIG_RELOADS, "result" => "taken").increment(0);
+        metrics::counter!(names::CONFIG_RELOADS, "result" => "refused").increment(0);
+        Arc::new(Self {
+            log: LogLevel::new(log, &config.log.filter),
+            started: SystemTime::now(),
+            since: Instant::now(),
+            cluster: OnceLock::new(),
+            file: config.file.clone(),
+            start: config.clone(),
+            reloadable: Mutex::new(ActiveConfig {
+                config: config.clone(),
+                callbacks: Vec::new(),
+            }),
+        })
+    }
+
+    /// The configuration that the process started with.
+    pub fn start(&self) -> &NodeConfig {
+        &self.start
+    }
+
+    /// Registers a reload callback. It is also called immediately, so that it cannot miss a reload during startup.
+    pub fn on_reload(&self, callback: impl Fn(&NodeConfig) + Send + Sync + 'static) {
+        let mut active = self.active();
+        callback(&active.config);
+        active.callbacks.push(Box::new(callback));
+    }
+
+    /// Rereads the file and the environment and applies the reloadable keys. Logs the result and updates metrics.
+    ///
+    /// # Errors
+    /// Returns all problems in the configuration. Nothing is changed in that case.
+    pub fn reload(&self) -> Result<ReloadResult, ConfigError> {
+        let result = crate::load(&self.file)
+            .and_then(|config| self.reject_expired_certificates(config))
+            .inspect(|config| {
+                for warning in &config.warnings {
+                    warn!(%warning, "configuration warning");
+                }
+            })
+            .and_then(|config| self.apply(config));
+        match &result {
+            Ok(reloaded) => {
+                metrics::counter!(names::CONFIG_RELOADS, "result" => "taken").increment(1);
+                metrics::gauge!(names::CONFIG_RESTART_KEYS).set(reloaded.restart.len() as f64);
+                log_reload(reloaded);
+            }
+            Err(error) => {
+                metrics::counter!(names::CONFIG_RELOADS, "result" => "refused").increment(1);
+                for line in error.to_string().lines() {
+                    warn!(problem = line, "invalid configuration");
+                }
+                warn!(file = %self.file.display(), "failed to reload the configuration; nothing changed; fix the file and reload again");
+            }
+        }
+        result
+    }
+
+    /// Rejects a reload that would replace a valid certificate with an expired one. Expired certificates are only
+    /// accepted at startup.
+    fn reject_expired_certificates(&self, new: NodeConfig) -> Result<NodeConfig, ConfigError> {
+        let now = SystemTime::now();
+        let active = self.active();
+        let expired = settings::CERTIFICATES.iter().find_map(|(key, read)| {
+            let (before, after) = (read(&active.config)?, read(&new)?);
+            (after.is_expired(now) && !before.is_expired(now)).then(|| ConfigProblem {
+                file: self.file.clone(),
+                source: ValueSource::Unset,
+                key: (*key).to_owned(),
+                reason: format!(
+                    "the certificate expired at {}; the current one is valid until {}",
+                    after.not_after_text(),
+                    before.not_after_text()
+                ),
+            })
+        });
+        match expired {
+            Some(problem) => Err(ConfigError::invalid(problem)),
+            None => Ok(new),
+        }
+    }
+
+    fn apply(&self, new: NodeConfig) -> Result<ReloadResult, ConfigError> {
+        let mut active = self.active();
+        let changed = settings::changes(&active.config, &new);
+        let restart = settings::changes(&self.start, &new);
+        // The filter was validated when it was read.
+        let _ = self.log.configure(&new.log.filter);
+        active.callbacks.iter().for_each(|callback| callback(&new));
+        active.config = new;
+        Ok(ReloadResult {
+            changed: changed.into_iter().filter(|change| change.reloadable).collect(),
+            restart: restart.into_iter().filter(|change| !change.reloadable).collect(),
+        })
+    }
+
+    /// Every key with its effective value.
+    pub fn settings(&self) -> Vec<ConfigSetting> {
+        let active = self.active();
+        let pick = |setting: &ConfigSetting| {
+            let newer = active.config.settings.iter().find(|newer| newer.key == setting.key);
+            newer.filter(|_| is_reloadable(&setting.key)).unwrap_or(setting).clone()
+        };
+        let fixed = self
+            .start
+            .settings
+            .iter()
+            .filter(|setting| !is_user_named(&setting.key));
+        let named = active
+            .config
+            .settings
+            .iter()
+            .filter(|setting| is_user_named(&setting.key));
+        fixed.map(pick).chain(named.cloned()).collect()
+    }
+
+    fn active(&self) -> std::sync::MutexGuard<'_, ActiveConfig> {
+        self.reloadable.lock().expect("configuration lock is not poisoned")
+    }
+}
+
+fn log_reload(reloaded: &ReloadResult) {
+    for ConfigChange { key, from, to, .. } in &reloaded.changed {
+        info!(key, from, to, "configuration changed");
+    }
+    for ConfigChange { key, from, to, .. } in &reloaded.restart {
+        warn!(
+            key,
+            from, to, "this change needs a restart; the previous value stays in effect"
+        );
+    }
+    info!(
+        changed = reloaded.changed.len(),
+        restart = reloaded.restart.len(),
+        "configuration reloaded"
+    );
+}
