@@ -54,7 +54,7 @@ package: build ## write a tarball, a .deb package and checksums to dist/
 	deploy/package.sh bin/holdfast dist
 
 names: setup ## add the current public names to the compatibility lists in tests/names/
-	HOLDFAST_BLESS=1 $(TESTS) --only tests::lasting_names
+	HOLDFAST_BLESS=1 $(TESTS) --only tests::public_names
 
 docs: setup ## regenerate the CLI, configuration and metrics references in docs/reference/
 	HOLDFAST_BLESS=1 $(TESTS) --only node/cli
@@ -69,7 +69,7 @@ test: setup ## run the test suite, without the long test matrices
 	$(TESTS)
 
 soak: build setup ## run all tests and the long matrices (crashes, power failures, catch-up) on the release build
-	HOLDFAST_SOAK=1 $(RUNNER) --shipped --program $(CURDIR)/bin/holdfast --ignored --lanes 1 --patience 14400
+	HOLDFAST_SOAK=1 $(RUNNER) --shipped --program $(CURDIR)/bin/holdfast --ignored --lanes 1 --timeout 14400
 
 DRILLS := $(notdir $(basename $(wildcard chaos/drills/*.toml)))
 

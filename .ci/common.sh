@@ -3,8 +3,8 @@
 
 cache=${HOLDFAST_CACHE:-$HOME/.cache/holdfast}
 
-say() { printf 'setup: %s\n' "$*" >&2; }
-fail() { say "$@"; exit 1; }
+log() { printf 'setup: %s\n' "$*" >&2; }
+fail() { log "$@"; exit 1; }
 
 # The locked version of librocksdb-sys, such as 0.19.0+11.8.1: RocksDB's own version follows the plus sign.
 rocksdb_version() {
@@ -21,11 +21,11 @@ install_packages() {
   missing=${missing%% }
   [ -n "${missing// /}" ] || return 0
   if [ "$(id -u)" -ne 0 ] || ! command -v apt-get >/dev/null; then
-    say "system packages are missing. Install them, then run this again:"
-    say "  sudo apt-get update && sudo apt-get install -y --no-install-recommends $missing"
+    log "system packages are missing. Install them, then run this again:"
+    log "  sudo apt-get update && sudo apt-get install -y --no-install-recommends $missing"
     exit 1
   fi
-  say "installing $missing"
+  log "installing $missing"
   apt-get update -q
   missing=$(missing_packages | tr '\n' ' ') # the updated package lists may change the names
   # shellcheck disable=SC2086 # one word per package

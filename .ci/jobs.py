@@ -60,8 +60,8 @@ class Job:
 class Running:
     """The process and results of a running job."""
 
-    def __init__(self, job: Job, environment: dict[str, str], patience: float, with_ignored: bool) -> None:
-        self.job, self.patience = job, patience
+    def __init__(self, job: Job, environment: dict[str, str], timeout: float, with_ignored: bool) -> None:
+        self.job, self.timeout = job, timeout
         self.outcomes: dict[str, str] = {}
         self.remarks: list[str] = []
         self.hung: list[str] = []
@@ -92,8 +92,8 @@ class Running:
         has_ended = self.process.poll() is not None
         self.read()
         now = time.monotonic()
-        self.hung = [test for test, since in self.slow.items() if now - since > self.patience - SLOW_SECONDS]
-        if now - self.last_output > 2 * self.patience and not self.hung:
+        self.hung = [test for test, since in self.slow.items() if now - since > self.timeout - SLOW_SECONDS]
+        if now - self.last_output > 2 * self.timeout and not self.hung:
             self.hung = self.missing()  # no output at all
         if has_ended or self.hung:
             self.end()
@@ -122,8 +122,8 @@ class Running:
     def end(self) -> None:
         """Kills leftover processes, unmounts leftover mounts, and deletes the files unless HOLDFAST_KEEP is set."""
         self.seconds = time.monotonic() - self.began
-        left, patience = 0, time.monotonic() + GRACE_SECONDS
-        while self.process.poll() is not None and list(marked(self.mark)) and time.monotonic() < patience:
+        left, deadline = 0, time.monotonic() + GRACE_SECONDS
+        while self.process.poll() is not None and list(marked(self.mark)) and time.monotonic() < deadline:
             time.sleep(0.02)
         while pids := list(marked(self.mark)):
             left = max(left, len(pids))

@@ -21,7 +21,7 @@ class Jobs(unittest.TestCase):
             path.write_text(f"#!/bin/sh\n{script}\n")
             path.chmod(0o755)
             job = Job("package::module", Program("package", path, path.parent), tests)
-            running = Running(job, {}, patience=60.2, with_ignored=False)
+            running = Running(job, {}, timeout=60.2, with_ignored=False)
             self.addCleanup(running.output.close)
             end = time.monotonic() + 30
             while not running.has_ended():

@@ -56,7 +56,7 @@ build_rocksdb() {
   version=$(rocksdb_version)
   library=$(compiled_rocksdb_directory)
   [ ! -s "$library/librocksdb.a" ] || return 0
-  say "building RocksDB $version once, into $library (about 15 minutes on two cores)"
+  log "building RocksDB $version once, into $library (about 15 minutes on two cores)"
   mkdir -p "$library"
   # A concurrent setup waits here and then finds the archive.
   exec 9>"$library/.lock"
@@ -87,7 +87,7 @@ claim_build_directories() {
     [ "$(cat "$owner" 2>/dev/null)" != "$PWD" ] || continue
     for profile in release quick; do
       [ -d "$build/$profile" ] || continue
-      say "removing another checkout's artifacts from $build/$profile"
+      log "removing another checkout's artifacts from $build/$profile"
       CARGO_TARGET_DIR=$build cargo clean --quiet --profile "$profile" --workspace
     done
     mkdir -p "$build"

@@ -39,10 +39,10 @@ work=$(mktemp -d "$directory.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 rm -rf "$directory"
 if can_use_prebuilt && assemble_prebuilt "$work"; then
-  say "installed conda-forge's RocksDB for the tests into $directory"
+  log "installed conda-forge's RocksDB for the tests into $directory"
   mv "$work/lib" "$directory"
 else
-  say 'no prebuilt RocksDB (it needs micromamba and apt-get on x86-64): the tests link the compiled one'
+  log 'no prebuilt RocksDB (it needs micromamba and apt-get on x86-64): the tests link the compiled one'
   .ci/setup-build.sh
   ln -s "$(compiled_rocksdb_directory)" "$directory"
 fi

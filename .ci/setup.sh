@@ -34,7 +34,7 @@ deny='cargo-deny=0.19.0'
 # unavailable COMPONENT REASON: tests/src/clients/lab.rs reads this list.
 unavailable() {
   [ "$mode" != --complete ] || fail "cannot test $2"
-  say "cannot test $2"
+  log "cannot test $2"
   printf '%s %s\n' "$1" "$2" >>"$cache/unavailable"
 }
 
@@ -66,7 +66,7 @@ install_paho() {
   if [ -x "$venv/bin/python" ] && "$venv/bin/python" -c 'import paho.mqtt.client' 2>/dev/null; then
     return 0
   fi
-  say "installing $paho into $venv"
+  log "installing $paho into $venv"
   rm -rf "$venv"
   python3 -m venv "$venv"
   "$venv/bin/python" -m pip install --quiet --disable-pip-version-check "$paho"
@@ -77,7 +77,7 @@ install_pinned() {
   local venv=$cache/venv name=$1
   shift
   if [ "$(cat "$venv/$name" 2>/dev/null)" = "$*" ]; then return 0; fi
-  say "installing $* into $venv"
+  log "installing $* into $venv"
   "$venv/bin/python" -m pip install --quiet --disable-pip-version-check "$@"
   printf '%s\n' "$*" >"$venv/$name"
 }
@@ -88,7 +88,7 @@ install_azure() {
   if [ -x "$venv/bin/python" ] && "$venv/bin/python" -c 'import azure.iot.device' 2>/dev/null; then
     return 0
   fi
-  say "installing $azure into $venv"
+  log "installing $azure into $venv"
   rm -rf "$venv"
   python3 -m venv "$venv"
   "$venv/bin/python" -m pip install --quiet --disable-pip-version-check "$azure"
@@ -99,7 +99,7 @@ install_azure() {
 install_azure_hub() {
   local python=$cache/venv-azure/bin/python
   if "$python" -c 'import azure.iot.hub, azure.eventhub' 2>/dev/null; then return 0; fi
-  say "installing ${azure_hub[*]} into $cache/venv-azure"
+  log "installing ${azure_hub[*]} into $cache/venv-azure"
   "$python" -m pip install --quiet --disable-pip-version-check --only-binary uamqp "${azure_hub[@]}" ||
     unavailable azure-service "Azure's Python service SDKs: uamqp has no wheel for $(python3 --version)"
 }
@@ -111,7 +111,7 @@ install_node_modules() {
     return 0
   fi
   if [ "$(cat "$home/installed" 2>/dev/null)" = "${node_modules[*]}" ]; then return 0; fi
-  say "installing ${node_modules[*]} into $home"
+  log "installing ${node_modules[*]} into $home"
   rm -rf "$home"
   mkdir -p "$home"
   (cd "$home" && npm install --silent --no-audit --no-fund --no-package-lock "${node_modules[@]}")
@@ -122,7 +122,7 @@ install_node_modules() {
 # service.
 unpack() {
   local package=$1 home=$2 work
-  say "unpacking Debian's $package into $home"
+  log "unpacking Debian's $package into $home"
   work=$(mktemp -d)
   if ! (cd "$work" && apt-get download -q "$package" >/dev/null 2>&1); then
     [ "$(id -u)" -eq 0 ] || fail 'package lists are missing. Run this, then try again: sudo apt-get update'
@@ -169,7 +169,7 @@ install_store() {
     unavailable seaweedfs "backups to a real S3-compatible store: they need SeaweedFS (weed) or micromamba in PATH"
     return 0
   fi
-  say "installing $store into $home"
+  log "installing $store into $home"
   rm -rf "$home.new"
   micromamba create --yes --quiet --prefix "$home.new" --channel conda-forge "$store" >/dev/null
   printf '%s\n' "$store" >"$home.new/wanted"
@@ -185,7 +185,7 @@ install_cargo_deny() {
     unavailable cargo-deny "the licences of dependencies: the check needs cargo-deny or micromamba in PATH"
     return 0
   fi
-  say "installing $deny into $home"
+  log "installing $deny into $home"
   rm -rf "$home.new"
   micromamba create --yes --quiet --prefix "$home.new" --channel conda-forge "$deny" >/dev/null
   printf '%s\n' "$deny" >"$home.new/wanted"

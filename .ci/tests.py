@@ -78,7 +78,7 @@ def jobs_of(program: Program) -> Iterator[Job]:
         yield Job(name, program, tuple(tests))
 
 
-class Course:
+class Scheduler:
     """Runs jobs in parallel and reports their results."""
 
     def __init__(self, options: argparse.Namespace, memory: Memory, environment: dict[str, str]) -> None:
@@ -99,19 +99,19 @@ class Course:
                 for lane in sorted(set(range(lanes)) - running.keys())[: len(waiting)]:
                     first = PORTS.start + lane * size
                     environment = {**self.environment, "TESTS_PORTS": f"{first}-{first + size}"}
-                    running[lane] = Running(waiting.pop(), environment, options.patience, options.ignored)
+                    running[lane] = Running(waiting.pop(), environment, options.timeout, options.ignored)
                 time.sleep(0.05)
                 for lane, job in list(running.items()):
                     if job.has_ended():
                         del running[lane]
-                        self.tell(job)
+                        self.report(job)
                         if rest := job.rest():
                             waiting.append(rest)
         finally:
             for job in running.values():
                 job.end()
 
-    def tell(self, done: Running) -> None:
+    def report(self, done: Running) -> None:
         problems = done.problems()
         program, name = done.job.program, done.job.name
         for outcome in done.outcomes.values():
@@ -138,7 +138,7 @@ class Course:
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--lanes", type=int, default=2 * (os.cpu_count() or 1), help="number of parallel jobs")
-    parser.add_argument("--patience", type=float, default=600, help="timeout per test, in seconds")
+    parser.add_argument("--timeout", type=float, default=600, help="timeout per test, in seconds")
     parser.add_argument("--changed", action="store_true", help="skip unchanged binaries that have passed")
     parser.add_argument("--ignored", action="store_true", help="also run ignored tests")
     parser.add_argument("--only", default="*", help="job name pattern, such as 'tests::client_*'")
@@ -172,12 +172,12 @@ def main() -> int:
     alone = [job for job in jobs if is_one_of(ALONE, job.name)]
     tried = options.program or product
     environment = {"HOLDFAST_BIN": str(tried)} if tried else {}
-    course = Course(options, memory, environment)
-    course.run([job for job in jobs if job not in alone], options.lanes)
-    course.run(alone, 1)
-    course.conclude()
+    scheduler = Scheduler(options, memory, environment)
+    scheduler.run([job for job in jobs if job not in alone], options.lanes)
+    scheduler.run(alone, 1)
+    scheduler.conclude()
     print(f"in {time.monotonic() - built:.0f} s, after {built - began:.0f} s of building")
-    return 1 if course.failed else 0
+    return 1 if scheduler.failed else 0
 
 
 if __name__ == "__main__":

@@ -486,7 +486,7 @@ macro_rules! kinds {
                 $(Event::$kind { .. } => stringify!($kind),)*
                 // These need the actor, and are tested in `shell/tests/tombstones.rs`.
                 Event::TombstonePurged | Event::VersionsInherited(_) => unreachable!("no sequence purges a tombstone"),
-                // Tested in `shares/control.rs`.
+                // Tested in `executions/control.rs`.
                 Event::RolloutsStopped(_) => unreachable!("no sequence rolls out a configuration"),
             }
         }

@@ -253,21 +253,21 @@ fn gauge(reason: UnhealthyReason) -> metrics::Gauge {
 }
 
 /// Filters a node's issues to those that make it unready for devices. `elsewhere` is whether another node is healthy.
-pub fn unready(unfit: Vec<NodeHealthIssue>, elsewhere: bool) -> Vec<NodeHealthIssue> {
-    let blocks_devices = |unfit: &NodeHealthIssue| match unfit.devices {
+pub fn unready(issues: Vec<NodeHealthIssue>, elsewhere: bool) -> Vec<NodeHealthIssue> {
+    let blocks_devices = |issue: &NodeHealthIssue| match issue.devices {
         DeviceAdmission::Welcome => false,
         DeviceAdmission::Elsewhere => elsewhere,
         DeviceAdmission::No => true,
     };
-    unfit.into_iter().filter(blocks_devices).collect()
+    issues.into_iter().filter(blocks_devices).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn names(unfit: &[NodeHealthIssue]) -> Vec<&str> {
-        unfit.iter().map(|unfit| unfit.reason.as_str()).collect()
+    fn names(issues: &[NodeHealthIssue]) -> Vec<&str> {
+        issues.iter().map(|issue| issue.reason.as_str()).collect()
     }
 
     #[test]

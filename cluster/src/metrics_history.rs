@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn history_survives_a_restart_and_a_damaged_file_is_ignored() {
+    fn history_survives_a_restart_and_a_corrupt_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let history = MetricsHistory::load(dir.path());
         history.merge(1, &samples([10]));

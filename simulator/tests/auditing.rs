@@ -251,7 +251,7 @@ fn restored_fixture() -> AuditFixture {
     let twins = fixture.cluster.twins.get_mut("d-1").unwrap();
     twins.desired.version += 1 << 20;
     fixture.cluster.restored = vec![RestoreEvent {
-        moment_us: 30_950,
+        restore_point_us: 30_950,
         died_us: 41_000,
         began_us: 41_500,
     }];

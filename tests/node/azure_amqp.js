@@ -1,6 +1,6 @@
-// Devices and programs with Azure's SDKs for Node, unchanged, which speak AMQP.
+// Tests AMQP with Azure's unmodified device and service SDKs for Node.js.
 //
-// Usage: node azure_amqp.js SCENARIO CLUSTER_JSON. Ends with 0 when every assertion held.
+// Usage: node azure_amqp.js SCENARIO CLUSTER_JSON. Exits with code 0 if all assertions pass.
 'use strict';
 
 const assert = require('node:assert/strict');
@@ -10,9 +10,9 @@ const tls = require('node:tls');
 const [, , scenario, file] = process.argv;
 const cluster = JSON.parse(fs.readFileSync(file, 'utf8'));
 const ca = fs.readFileSync(cluster.ca, 'utf8');
-const PATIENCE = 90_000;
+const TIMEOUT = 90_000;
 
-// The SDKs know one port for TCP and one for WebSocket. A balancer in front of a cluster would have them.
+// The SDKs use fixed ports for TCP and WebSocket. Redirect them to the nodes, as a load balancer would.
 let turn = 0;
 const connect = tls.connect;
 tls.connect = (...args) => {
@@ -33,34 +33,34 @@ const { Amqp, AmqpWs } = require('azure-iot-device-amqp');
 const { Client: Hub } = require('azure-iothub');
 
 async function http(method, path, body) {
-  for (const until = Date.now() + PATIENCE; ; ) {
+  for (const until = Date.now() + TIMEOUT; ; ) {
     const node = cluster.nodes[turn++ % cluster.nodes.length];
-    const answer = await fetch(`http://${node.http}/api/v1/${path}`, {
+    const response = await fetch(`http://${node.http}/api/v1/${path}`, {
       method,
       headers: { Authorization: `Bearer ${cluster.token}`, 'Content-Type': 'application/json' },
       body: body === undefined ? undefined : JSON.stringify(body),
     }).catch(() => ({ status: 503 }));
-    if (answer.status < 500 && answer.status !== 429) {
-      const text = await answer.text();
-      return { status: answer.status, ...(text ? { told: JSON.parse(text) } : {}) };
+    if (response.status < 500 && response.status !== 429) {
+      const text = await response.text();
+      return { status: response.status, ...(text ? { json: JSON.parse(text) } : {}) };
     }
-    assert(Date.now() < until, `${method} ${path}: ${answer.status}`);
+    assert(Date.now() < until, `${method} ${path}: ${response.status}`);
   }
 }
 
 async function eventually(what, probe) {
-  for (const until = Date.now() + PATIENCE; Date.now() < until; ) {
+  for (const until = Date.now() + TIMEOUT; Date.now() < until; ) {
     const found = await probe();
     if (found) return found;
     await new Promise((resolve) => setTimeout(resolve, 50));
   }
-  throw new Error(`${what}: not within ${PATIENCE} ms`);
+  throw new Error(`${what}: not within ${TIMEOUT} ms`);
 }
 
 async function register(device) {
   assert([200, 201].includes((await http('PUT', `devices/${device}`, {})).status));
-  const { told } = await http('PUT', `devices/${device}/credentials`, { type: 'keys' });
-  return told.primary_key;
+  const { json } = await http('PUT', `devices/${device}/credentials`, { type: 'keys' });
+  return json.primary_key;
 }
 
 async function device(id, key, transport = Amqp) {
@@ -82,8 +82,8 @@ async function telemetry() {
   const other = await device(id, key, AmqpWs);
   await other.sendEvent(new Message('plain'));
   await other.close();
-  const { told } = await http('GET', `devices/${id}/telemetry`);
-  const [first, second] = told.items;
+  const { json } = await http('GET', `devices/${id}/telemetry`);
+  const [first, second] = json.items;
   assert.deepEqual(first.body, { t: 21 });
   assert.equal(first.message_id, 'm/1 ä');
   assert.equal(first.properties.room, 'a & b = c');
@@ -103,10 +103,10 @@ async function twin() {
   await new Promise((resolve, reject) => {
     known.properties.reported.update({ fw: '1.2' }, (error) => (error ? reject(error) : resolve()));
   });
-  assert.equal((await http('GET', `devices/${id}/twin`)).told.reported.fw, '1.2');
-  // The SDK asks to be told of changes without saying when that is done.
+  assert.equal((await http('GET', `devices/${id}/twin`)).json.reported.fw, '1.2');
+  // The SDK subscribes to changes without signalling completion, so repeat the update until one arrives.
   let interval = 10;
-  await eventually('a change is told', async () => {
+  await eventually('a change is delivered', async () => {
     await http('PATCH', `devices/${id}/twin`, { desired: { interval: interval++ % 2 ? 6 : 7 } });
     return Promise.race([changed.then(() => true), new Promise((resolve) => setTimeout(resolve, 500))]);
   });
@@ -119,9 +119,9 @@ async function methods() {
   client.onDeviceMethod('blink', (request, response) => {
     response.send(201, { got: request.payload }, (error) => assert(!error, error));
   });
-  const answer = await eventually('the method is heard', async () => {
-    const { status, told } = await http('POST', `devices/${id}/methods/blink`, { payload: { n: 3 } });
-    return status === 200 && told;
+  const answer = await eventually('the method call succeeds', async () => {
+    const { status, json } = await http('POST', `devices/${id}/methods/blink`, { payload: { n: 3 } });
+    return status === 200 && json;
   });
   assert.deepEqual(answer, { status: 201, payload: { got: { n: 3 } } });
   await client.close();
@@ -131,15 +131,15 @@ async function messages() {
   const id = `amqp-messages-${Date.now()}`;
   const key = await register(id);
   await http('PUT', 'policies/service', {});
-  const { told } = await http('GET', 'policies/service/keys');
-  const hub = Hub.fromConnectionString(told.connection_string.replace(/HostName=[^;]*/, 'HostName=localhost'));
+  const { json } = await http('GET', 'policies/service/keys');
+  const hub = Hub.fromConnectionString(json.connection_string.replace(/HostName=[^;]*/, 'HostName=localhost'));
   await hub.open();
   const feedback = await new Promise((resolve, reject) => {
     hub.getFeedbackReceiver((error, receiver) => (error ? reject(error) : resolve(receiver)));
   });
-  const ends = new Map();
+  const outcomes = new Map();
   feedback.on('message', (message) => {
-    for (const end of JSON.parse(message.data.toString())) ends.set(end.originalMessageId, end);
+    for (const end of JSON.parse(message.data.toString())) outcomes.set(end.originalMessageId, end);
     feedback.complete(message, () => {});
   });
   for (const name of ['kept', 'refused', 'again']) {
@@ -149,36 +149,36 @@ async function messages() {
     message.properties.add('who', 'op & co');
     await hub.send(id, message);
   }
-  await assert.rejects(hub.send('nobody-of-that-name', new Message('x')), { name: 'DeviceNotFoundError' });
+  await assert.rejects(hub.send('unknown-device', new Message('x')), { name: 'DeviceNotFoundError' });
   const client = await device(id, key);
   const got = [];
   client.on('message', (message) => {
     const name = message.data.toString();
     got.push(name);
     assert.equal(message.properties.getValue('who'), 'op & co');
-    const isTried = name === 'again' && got.filter((known) => known === name).length < 3;
-    const answer = name === 'refused' ? 'reject' : isTried ? 'abandon' : 'complete';
-    // The SDK's AMQP tells of two answers of one turn as if both were the first.
+    const shouldAbandon = name === 'again' && got.filter((known) => known === name).length < 3;
+    const answer = name === 'refused' ? 'reject' : shouldAbandon ? 'abandon' : 'complete';
+    // If two messages are settled in one tick, the SDK sends the first outcome for both.
     setTimeout(() => client[answer](message, () => {}), 50 * got.length);
   });
-  await eventually('feedback', () => ends.size >= 3);
+  await eventually('feedback', () => outcomes.size >= 3);
   assert.deepEqual(got, ['kept', 'refused', 'again', 'again', 'again']);
-  assert.equal(ends.get(`kept${id}`).statusCode, 'Success');
-  assert.equal(ends.get(`refused${id}`).statusCode, 'Rejected');
-  assert.equal(ends.get(`again${id}`).deviceId, id);
+  assert.equal(outcomes.get(`kept${id}`).statusCode, 'Success');
+  assert.equal(outcomes.get(`refused${id}`).statusCode, 'Rejected');
+  assert.equal(outcomes.get(`again${id}`).deviceId, id);
   await client.close();
   await hub.close();
 }
 
-async function strangers() {
-  const id = `amqp-stranger-${Date.now()}`;
+async function unauthorized() {
+  const id = `amqp-unauthorized-${Date.now()}`;
   const key = await register(id);
   await assert.rejects(device(id, Buffer.from('wrong').toString('base64')), { name: 'UnauthorizedError' });
   await http('PATCH', `devices/${id}`, { status: 'disabled' });
   await assert.rejects(device(id, key), { name: 'UnauthorizedError' });
 }
 
-// What shows a new token before the old one ends goes on in the same session.
+// A device that renews its token before it expires keeps its session.
 async function renewal() {
   const id = `amqp-renewal-${Date.now()}`;
   const key = await register(id);
@@ -194,23 +194,23 @@ async function renewal() {
   });
   const send = (name) => http('POST', `devices/${id}/messages`, { payload: name, message_id: name });
   await send('before');
-  await eventually('the first one comes', () => got.length === 1);
+  await eventually('the first message arrives', () => got.length === 1);
   await client.updateSharedAccessSignature(token());
   await client.sendEvent(new Message('still here'));
   await send('after');
-  await eventually('the second one comes', () => got.length === 2);
+  await eventually('the second message arrives', () => got.length === 2);
   assert.deepEqual(got, ['"before"', '"after"']);
   await client.close();
 }
 
-// What Azure's own reader for Node makes of it.
+// Reads telemetry with Azure's Event Hubs SDK.
 async function hub() {
   const { EventHubConsumerClient, earliestEventPosition } = require('@azure/event-hubs');
   const id = `amqp-hub-${Date.now()}`;
   const client = await device(id, await register(id));
   await http('PUT', 'policies/service', {});
-  const { told } = await http('GET', 'policies/service/keys');
-  const key = /SharedAccessKey=([^;]+)/.exec(told.connection_string)[1];
+  const { json } = await http('GET', 'policies/service/keys');
+  const key = /SharedAccessKey=([^;]+)/.exec(json.connection_string)[1];
   const string = `Endpoint=sb://localhost/;SharedAccessKeyName=service;SharedAccessKey=${key};EntityPath=telemetry`;
   const reader = new EventHubConsumerClient('$Default', string);
   const got = [];
@@ -236,7 +236,7 @@ async function hub() {
   await client.close();
 }
 
-// Programs that know the IoT hub only are sent on to its event hub; whoever has a token of the cluster signs in with it.
+// A client that connects to the IoT Hub endpoint is redirected to the event hub. An API token works as the password.
 async function redirect() {
   const [host, port] = cluster.nodes[0].amqp.split(':');
   const open = (password) => {
@@ -247,17 +247,17 @@ async function redirect() {
   const { container, connection } = open(cluster.token);
   const error = await new Promise((resolve, reject) => {
     container.on('receiver_error', ({ receiver }) => resolve(receiver.error));
-    container.on('disconnected', () => reject(new Error('the node hung up')));
+    container.on('disconnected', () => reject(new Error('the node closed the connection')));
     connection.open_receiver('messages/events/$management');
   });
   assert.equal(error.condition, 'amqp:link:redirect');
   assert.match(error.info.address, /\/telemetry\/$/);
   connection.close();
-  const stranger = open('hft-wrong');
-  await new Promise((resolve) => stranger.container.on('connection_error', resolve).on('disconnected', resolve));
+  const rejected = open('hft-wrong');
+  await new Promise((resolve) => rejected.container.on('connection_error', resolve).on('disconnected', resolve));
 }
 
-const scenarios = { redirect, hub, telemetry, twin, methods, messages, strangers, renewal };
+const scenarios = { redirect, hub, telemetry, twin, methods, messages, unauthorized, renewal };
 scenarios[scenario]().then(
   () => process.exit(0),
   (error) => {

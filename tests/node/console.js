@@ -125,7 +125,7 @@ const scenarios = {
   },
 
   // No view has serious accessibility violations, at narrow and wide widths, in light and dark mode.
-  async everybody() {
+  async accessibility() {
     await register(['eve-1', 'eve-2']);
     const views = [
       ['', 'Home'],

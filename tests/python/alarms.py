@@ -18,7 +18,7 @@ from typing import Any
 
 import paho.mqtt.client as mqtt
 from aiosmtpd.controller import Controller
-from back_end import CLUSTER, eventually, http, register, request_action, send
+from application import CLUSTER, eventually, http, register, request_action, send
 from paho.mqtt.enums import CallbackAPIVersion
 from routes import NAME, Hook, destination, free_port, pager
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from azure.eventhub import EventData, EventHubConsumerClient, EventHubProducerClient, TransportType
 from azure.eventhub.exceptions import AuthenticationError, EventHubError
-from back_end import CLUSTER, eventually, http, register, request_action, send
+from application import CLUSTER, eventually, http, register, request_action, send
 
 
 def connection_string(policy: str = "service", key: str | None = None) -> str:
@@ -112,7 +112,7 @@ def read() -> None:
     client.close()
 
 
-def strangers() -> None:
+def unauthorized() -> None:
     """Wrong keys, missing permissions and invalid requests are rejected with an error."""
     wrong = consumer(string=connection_string(key="d3Jvbmc="))
     try:
@@ -178,4 +178,4 @@ def faults() -> None:
     reading.close()
 
 
-{"read": read, "strangers": strangers, "epochs": epochs, "faults": faults}[sys.argv[1]]()
+{"read": read, "unauthorized": unauthorized, "epochs": epochs, "faults": faults}[sys.argv[1]]()

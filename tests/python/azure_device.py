@@ -441,8 +441,8 @@ def issued_by(ca, device):
 def certified():
     """A device with a certificate from its enrollment group's CA registers over MQTT and HTTP, and connects."""
     with tempfile.TemporaryDirectory() as directory:
-        ca, strangers = os.path.join(directory, "ca"), os.path.join(directory, "strangers")
-        for name in (ca, strangers):
+        ca, untrusted = os.path.join(directory, "ca"), os.path.join(directory, "untrusted")
+        for name in (ca, untrusted):
             command = [os.environ["HOLDFAST_BIN"], "cert", "init", "--cluster", "factory", "--dir", name]
             subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
         authority = Path(ca, "ca.pem").read_text()
@@ -488,7 +488,7 @@ def certified():
         assert register("pump-1", files).status == "assigned"
         works("pump-1", files)
         # A certificate for another device, and one from another CA.
-        for registration, wrong in (("pump-2", files), ("pump-3", issued_by(strangers, "pump-3"))):
+        for registration, wrong in (("pump-2", files), ("pump-3", issued_by(untrusted, "pump-3"))):
             try:
                 register(registration, wrong)
                 raise AssertionError("registered with a wrong certificate")

@@ -51,7 +51,7 @@ from azure.iot.hub.sastoken import SasToken
 from msrest.exceptions import HttpOperationError
 
 
-def back_end(policy, node=0, manager=IoTHubRegistryManager):
+def service_client(policy, node=0, manager=IoTHubRegistryManager):
     """Creates a client from the policy's connection string, with the node's port instead of 443."""
     http("PUT", "policies/" + policy, {}, expect=(201, 409))
     string = http("GET", f"policies/{policy}/keys")["connection_string"]
@@ -83,7 +83,7 @@ def refused(status, code, call):
 
 def fleet():
     """Runs the operations that an application performs during a device's lifecycle."""
-    hub, other = back_end("iothubowner"), back_end("iothubowner", node=1)
+    hub, other = service_client("iothubowner"), service_client("iothubowner", node=1)
     created = hub.create_device_with_sas("service-pump", "", "", "enabled")
     assert created.connection_state == "Disconnected" and created.status == "enabled", created
     refused(409, "DeviceAlreadyExists", lambda: other.create_device_with_sas("service-pump", "", "", "enabled"))
@@ -101,8 +101,8 @@ def fleet():
     device.on_method_request_received = on_method
     assert other.get_device("service-pump").connection_state == "Connected"
 
-    wish = Twin(tags={"site": "north"}, properties=TwinProperties(desired={"rate": 5}))
-    twin = hub.update_twin("service-pump", wish)
+    patch = Twin(tags={"site": "north"}, properties=TwinProperties(desired={"rate": 5}))
+    twin = hub.update_twin("service-pump", patch)
     assert twin.tags == {"site": "north"} and twin.properties.desired["rate"] == 5, twin
     patch = patches.get(timeout=DEADLINE)
     assert patch == {"rate": 5, "$version": 2}, patch
@@ -155,7 +155,7 @@ def fleet():
 
 def rights():
     """Each policy grants only its own permissions, and a deleted policy grants none."""
-    service, reader = back_end("service"), back_end("registryRead")
+    service, reader = service_client("service"), service_client("registryRead")
     http("PUT", "devices/rights-pump", {})
     assert reader.get_device("rights-pump").authentication.symmetric_key.primary_key is None
     service.update_twin("rights-pump", Twin(tags={"a": 1}))
@@ -177,10 +177,10 @@ def rights():
     assert seen and seen[0]["what"] == "GET /api/v1/policies/{name}/keys", seen
 
 
-def vouching():
+def policy_tokens():
     """A device authenticates with a token signed with a policy key instead of its own key."""
-    http("PUT", "devices/vouched", {})
-    http("PUT", "devices/vouched/credentials", {"type": "keys"})
+    http("PUT", "devices/policy-signed", {})
+    http("PUT", "devices/policy-signed/credentials", {"type": "keys"})
     policy = http("PUT", "policies/device", {})
 
     def token(device, key):
@@ -193,7 +193,7 @@ def vouching():
     def connected():
         """Connects, and retries until the policy has been replicated to the node."""
         device = IoTHubDeviceClient.create_from_sastoken(
-            token("vouched", policy["secondary_key"]),
+            token("policy-signed", policy["secondary_key"]),
             server_verification_cert=CA,
             proxy_options=ProxyOptions("HTTP", "127.0.0.1", PROXY.port),
             connection_retry=False,
@@ -212,14 +212,14 @@ def vouching():
     http("POST", "policies/device/rotate", {"key": "secondary"})
     eventually("the session closes when its policy key is no longer valid", lambda: not device.connected)
     device.shutdown()
-    assert [item["body"]["t"] for item in stored("vouched")] == [1, 2]
+    assert [item["body"]["t"] for item in stored("policy-signed")] == [1, 2]
 
 
 def jobs():
     """Scheduled jobs and automatic configurations, for a few devices of one site."""
-    hub = back_end("iothubowner")
-    schedule = back_end("iothubowner", manager=IoTHubJobManager)
-    configure = back_end("iothubowner", manager=IoTHubConfigurationManager)
+    hub = service_client("iothubowner")
+    schedule = service_client("iothubowner", manager=IoTHubJobManager)
+    configure = service_client("iothubowner", manager=IoTHubConfigurationManager)
     for number in range(3):
         http("PUT", f"devices/job-{number}", {})
         hub.update_twin(f"job-{number}", Twin(tags={"site": "jobs"}))
@@ -284,7 +284,7 @@ def messages():
     threading.Thread(target=serve, daemon=True).start()
     # The SDK trusts only the certifi bundle.
     certifi.where = lambda: CLUSTER["ca"]
-    back_end("iothubowner")
+    service_client("iothubowner")
     string = http("GET", "policies/iothubowner/keys")["connection_string"]
     hub = IoTHubRegistryManager.from_connection_string(string)
     hub.send_c2d_message("bell", "ring", properties={"messageId": "m-1", "room": "4"})
@@ -292,7 +292,7 @@ def messages():
     assert (message["id"], message["properties"]) == ("m-1", {"room": "4"}), message
 
 
-SCENARIOS = {"messages": messages, "jobs": jobs, "fleet": fleet, "rights": rights, "vouching": vouching}
+SCENARIOS = {"messages": messages, "jobs": jobs, "fleet": fleet, "rights": rights, "policy_tokens": policy_tokens}
 
 if __name__ == "__main__":
     SCENARIOS[sys.argv[1]]()

@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from back_end import CLUSTER, PATIENCE, eventually, http, register, request_action, send
+from application import CLUSTER, TIMEOUT, eventually, http, register, request_action, send
 
 SCENARIO, _, LIBRARY = sys.argv[1].partition(":")
 SERVERS = ",".join(node["kafka"] for node in CLUSTER["nodes"])
@@ -168,7 +168,7 @@ def read() -> None:
             send(device, reading(number).encode(), properties)
     reader = LIBRARIES[LIBRARY](**{"group.id": prefix})
     seen = defaultdict(list)
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     for record in reader.records():
         if record and record["key"] in devices:
             seen[record["key"]].append(record)
@@ -287,7 +287,7 @@ def kcat() -> None:
         }
         options = [word for pair in settings.items() for word in ("-X", "=".join(pair))]
         command = ["kcat", "-b", SERVERS, *options, *arguments]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
         return done.stdout + done.stderr
 
     result = run("-L")
@@ -297,7 +297,7 @@ def kcat() -> None:
     assert "authentication" in run("-L", "-m", "5", password="hft-0123456789ab-wrong").lower()
 
 
-def strangers() -> None:
+def unauthorized() -> None:
     """A tenant reads only its own records, a policy key is accepted, and a revoked token is rejected."""
     unique = uuid.uuid4().hex[:8]
     tenant = {"Holdfast-Tenant": f"t{unique}"}
@@ -336,4 +336,4 @@ def strangers() -> None:
 
 
 if __name__ == "__main__":
-    {"read": read, "member": member, "group": group, "kcat": kcat, "strangers": strangers}[SCENARIO]()
+    {"read": read, "member": member, "group": group, "kcat": kcat, "unauthorized": unauthorized}[SCENARIO]()

@@ -13,7 +13,7 @@ from collections import defaultdict
 from typing import Any
 
 import paho.mqtt.client as mqtt
-from back_end import CLUSTER, PATIENCE, eventually, http, register, request_action, send
+from application import CLUSTER, TIMEOUT, eventually, http, register, request_action, send
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
@@ -65,13 +65,13 @@ class Reader:
 
     def ready(self) -> "Reader":
         """Waits until all subscriptions are granted."""
-        granted = self.granted.get(timeout=PATIENCE)
+        granted = self.granted.get(timeout=TIMEOUT)
         assert all(code <= 1 for code in granted), granted
         return self
 
     def next(self, device: str) -> mqtt.MQTTMessage:
         """Returns the next message from this device and skips the others."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while True:
             message = self.messages.get(timeout=max(deadline - time.monotonic(), 0.01))
             if message.topic.startswith(f"devices/{device}/"):
@@ -104,7 +104,7 @@ def read() -> None:
         assert json.loads(change.payload)["device"] == device
         # Birth messages, such as those of Home Assistant, do not close the connection.
         qos = 1 if version == mqtt.MQTTv5 else 0
-        everything.client.publish("homeassistant/status", "online", qos=qos, retain=True).wait_for_publish(PATIENCE)
+        everything.client.publish("homeassistant/status", "online", qos=qos, retain=True).wait_for_publish(TIMEOUT)
         send(device, b"2")
         assert everything.next(device).payload == b"2"
         everything.close()
@@ -193,7 +193,7 @@ def shared() -> None:
             member.close()
     total = sum(acknowledged.values())
     repeated = sum(len(values) for seen in received for values in seen.values()) - total
-    print(f"{total} messages, {repeated} of them heard again")
+    print(f"{total} messages, {repeated} of them redelivered")
     assert repeated < total / 2
     for seen in received:
         for device, values in seen.items():
@@ -201,7 +201,7 @@ def shared() -> None:
             assert first == sorted(first), f"{device}: out of order"
 
 
-def strangers() -> None:
+def unauthorized() -> None:
     """A tenant receives only its own messages, and an invalid token is rejected."""
     unique = uuid.uuid4().hex[:8]
     tenant = {"Holdfast-Tenant": f"t{unique}"}
@@ -223,14 +223,14 @@ def strangers() -> None:
     ours.next(f"mine-{unique}")
     ours.close()
     wrong = Reader("devices/#", password="hft-0123456789ab-wrong")
-    assert "uthor" in wrong.refused.get(timeout=PATIENCE)
+    assert "uthor" in wrong.refused.get(timeout=TIMEOUT)
     wrong.close()
     # Revoking a token closes its connections.
     revoked = Reader("devices/#", password=token["token"]).ready()
     assert http("DELETE", f"/api/v1/tokens/{token['id']}", headers=tenant)[0] in (200, 204)
-    revoked.refused.get(timeout=PATIENCE)
+    revoked.refused.get(timeout=TIMEOUT)
     revoked.close()
 
 
 if __name__ == "__main__":
-    {"read": read, "session": session, "shared": shared, "strangers": strangers}[sys.argv[1]]()
+    {"read": read, "session": session, "shared": shared, "unauthorized": unauthorized}[sys.argv[1]]()

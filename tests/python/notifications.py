@@ -22,7 +22,7 @@ from typing import Any
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import AuthResult
 from alarms import rule, tag
-from back_end import CLUSTER, eventually, http, register, request_action, send
+from application import CLUSTER, eventually, http, register, request_action, send
 from routes import CERTIFICATE, DIRECTORY, PRIVATE_KEY, destination, free_port, put
 
 # Every secret contains this; the caller searches the log for it.

@@ -17,7 +17,7 @@ from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
-PATIENCE = 60
+TIMEOUT = 60
 with open(sys.argv[2], encoding="utf-8") as file:
     CLUSTER = json.load(file)
 
@@ -37,7 +37,7 @@ def http(method, path, body=None, node=1, headers=None):
         headers={"Authorization": "Bearer " + CLUSTER["token"], "Content-Type": "application/json", **(headers or {})},
     )
     try:
-        with urllib.request.urlopen(request, timeout=PATIENCE) as answer:
+        with urllib.request.urlopen(request, timeout=TIMEOUT) as answer:
             return answer.status, json.loads(answer.read() or b"null")
     except urllib.error.HTTPError as error:
         return error.code, json.loads(error.read() or b"null")
@@ -56,13 +56,13 @@ def telemetry(device, node=1):
 
 def eventually(what, probe):
     """Polls until probe() returns a result."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while time.monotonic() < deadline:
         found = probe()
         if found:
             return found
         time.sleep(0.01)
-    raise AssertionError(f"not within {PATIENCE} s: {what}")
+    raise AssertionError(f"not within {TIMEOUT} s: {what}")
 
 
 class Device:
@@ -103,7 +103,7 @@ class Device:
             more = {"clean_start": self.clean, "properties": properties}
         self.client.connect(host, int(port), keepalive=30, **more)
         self.client.loop_start()
-        self.flags, reason, self.granted = self.connacks.get(timeout=PATIENCE)
+        self.flags, reason, self.granted = self.connacks.get(timeout=TIMEOUT)
         return reason
 
     def connected(self, node=1):
@@ -118,18 +118,18 @@ class Device:
             more["properties"] = Properties(PacketTypes.PUBLISH)
             more["properties"].UserProperty = properties
         info = self.client.publish(topic or self.topic(), payload, qos=1, **more)
-        mid, reason, props = self.pubacks.get(timeout=PATIENCE)
+        mid, reason, props = self.pubacks.get(timeout=TIMEOUT)
         assert mid == info.mid, "PUBACKs leave in the order of the PUBLISHes"
         return reason, dict(getattr(props, "UserProperty", []))
 
     def subscribe(self, topic, qos=1):
         self.client.subscribe(topic, qos)
-        (reason,) = self.subacks.get(timeout=PATIENCE)
+        (reason,) = self.subacks.get(timeout=TIMEOUT)
         return reason
 
     def message(self, topic):
         while True:
-            message = self.messages.get(timeout=PATIENCE)
+            message = self.messages.get(timeout=TIMEOUT)
             if message.topic == topic:
                 return json.loads(message.payload)
 
@@ -169,7 +169,7 @@ def window(version):
     device.client.max_inflight_messages_set(20)
     device.connected(2)
     sent = [device.client.publish(device.topic(), str(n), qos=1).mid for n in range(2000)]
-    acknowledged = [device.pubacks.get(timeout=PATIENCE)[0] for _ in sent]
+    acknowledged = [device.pubacks.get(timeout=TIMEOUT)[0] for _ in sent]
     assert acknowledged == sent, "PUBACKs leave in the order of the PUBLISHes"
     assert [row["body"] for row in telemetry(name)] == list(range(2000))
     device.close()
@@ -284,7 +284,7 @@ def reasons():
     assert status == 200, answer
     device.client.publish(device.topic(), "2", qos=1)
     # paho ignores the reason code of a DISCONNECT without properties; the raw protocol tests check it.
-    device.ends.get(timeout=PATIENCE)
+    device.ends.get(timeout=TIMEOUT)
     device.client.loop_stop()
     assert Device("reasons", mqtt.MQTTv5).connect().value == 0x87
     assert len(telemetry("reasons")) == 1
@@ -347,7 +347,7 @@ def websocket(version):
     assert sorted(twin["desired"]) == ["text0", "text1", "text2"], twin
     assert telemetry(name)[0]["body"] == large
     elsewhere = Device(name, VERSIONS[version]).connected()
-    device.ends.get(timeout=PATIENCE)
+    device.ends.get(timeout=TIMEOUT)
     device.client.loop_stop()
     elsewhere.close()
 
@@ -362,7 +362,7 @@ def mqtt5():
     for topic in (device.topic(), ""):
         # paho rejects an empty topic unless there is an alias.
         device.client.publish(topic, "{}", qos=1, properties=properties)
-        assert device.pubacks.get(timeout=PATIENCE)[1] == "Success"
+        assert device.pubacks.get(timeout=TIMEOUT)[1] == "Success"
     assert len(telemetry("five")) == 2
 
     options = SubscribeOptions(qos=1, noLocal=True, retainAsPublished=True, retainHandling=2)
@@ -370,17 +370,17 @@ def mqtt5():
         properties = Properties(PacketTypes.SUBSCRIBE)
         properties.SubscriptionIdentifier = identifier
         device.client.subscribe(topic, options=options, properties=properties)
-        assert device.subacks.get(timeout=PATIENCE)[0] == 1
+        assert device.subacks.get(timeout=TIMEOUT)[0] == 1
 
     def request(what, payload, to, data=b"17"):
         properties = Properties(PacketTypes.PUBLISH)
         properties.ResponseTopic, properties.CorrelationData = to, data
         device.client.publish(device.topic(what), payload, qos=1, properties=properties)
-        return device.pubacks.get(timeout=PATIENCE)[1]
+        return device.pubacks.get(timeout=TIMEOUT)[1]
 
     for what in ("twin/reported", "twin/get", "twin/get/9"):
         assert request(what, '{"a":1}' if what == "twin/reported" else "", "devices/five/answers/1") == "Success"
-        answer = device.messages.get(timeout=PATIENCE)
+        answer = device.messages.get(timeout=TIMEOUT)
         assert answer.topic == "devices/five/answers/1" and answer.properties.CorrelationData == b"17", answer.topic
         assert sorted(answer.properties.SubscriptionIdentifier) == [7, 268_435_455]
         assert json.loads(answer.payload)["status"] in (200, 204)
@@ -389,7 +389,7 @@ def mqtt5():
     assert request("twin/get", "", "devices/five/answers", b"x" * 5000).value == 0x97
     assert device.publish("", device.topic("twin/get"))[0].value == 0x90, "no response topic"
     device.client.subscribe("$share/group/devices/five/#", 1)
-    assert device.subacks.get(timeout=PATIENCE)[0].value == 0x9E
+    assert device.subacks.get(timeout=TIMEOUT)[0].value == 0x9E
     device.close()
 
     small = Device("small", mqtt.MQTTv5)

@@ -20,7 +20,7 @@ import time
 
 import yaml
 
-PATIENCE = 120
+TIMEOUT = 120
 BRIDGE = "pods"
 
 
@@ -114,7 +114,7 @@ class Pod:
 
     def wait_ready(self):
         probe = self.world.container["readinessProbe"]["exec"]["command"]
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         printed = ""
         while time.monotonic() < end:
             assert self.process.poll() is None, f"{self.name} ended with {self.process.returncode}"
@@ -212,7 +212,7 @@ def send(pod, device, count):
     """Queues messages through a pod until each is acknowledged."""
     for number in range(count):
         message = ["holdfast", "device", "send", device, "--payload", str(number), "--message-id", f"m-{number}"]
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while True:
             code, printed = pod.inside(message)
             if code == 0:
@@ -240,36 +240,36 @@ def main(manifest, program):
 def drive(world):
     began = time.monotonic()
 
-    def say(what):
+    def progress(what):
         print(f"{time.monotonic() - began:5.1f} s  {what}", flush=True)
 
     first, second, third = world.pods
     world.start(world.pods)
-    say("three pods are ready")
+    progress("three pods are ready")
     code, printed = first.inside(["holdfast", "device", "create", "lamp"])
     assert code == 0, printed
     send(second, "lamp", 5)
 
     third.kill()
     world.start([third])
-    say("one came back at another address")
+    progress("one restarted at another address")
     send(third, "lamp", 6)
 
     for pod in world.pods:
         pod.kill()
     world.start(world.pods)
-    say("all came back at other addresses")
+    progress("all restarted at other addresses")
     code, printed = second.inside(["holdfast", "device", "messages", "lamp", "list", "--output", "json"])
     assert code == 0 and all(f'"m-{n}"' in printed for n in range(6)), printed
 
     fourth = Pod(world, 3)
     world.pods.append(fourth)
     world.start([fourth])
-    say("a fourth joined")
+    progress("a fourth joined")
     code, printed = fourth.inside(["holdfast", "cluster", "rebalance"])
     assert code == 0, printed
     first.hook("preStop")
-    say("replicas moved to it, and a node was drained")
+    progress("replicas moved to it, and a node was drained")
 
 
 if __name__ == "__main__":

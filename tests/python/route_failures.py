@@ -9,7 +9,7 @@ import sys
 import urllib.request
 from typing import Any
 
-from back_end import CLUSTER, eventually, http, register, request_action, send
+from application import CLUSTER, eventually, http, register, request_action, send
 from mock_kafka import PASSWORD, USER, MockKafka
 from routes import DIRECTORY, Hook, destination, pager, put, show
 

@@ -25,7 +25,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from back_end import CLUSTER, eventually, http, register, request_action, send
+from application import CLUSTER, eventually, http, register, request_action, send
 
 KEY = b"a key that only the two of them know"
 NAME = f"r{uuid.uuid4().hex[:8]}"

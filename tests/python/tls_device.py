@@ -13,7 +13,7 @@ from pathlib import Path
 
 import paho.mqtt.client as mqtt
 
-PATIENCE = 60
+TIMEOUT = 60
 DEVICES = 200
 CLUSTER = json.loads(Path(sys.argv[2]).read_text())
 
@@ -45,7 +45,7 @@ class RawClient:
 
     def __init__(self, name, tls=None, host="127.0.0.1", kind="mqtts", session=None):
         self.name = name
-        plain = socket.create_connection(address(kind), timeout=PATIENCE)
+        plain = socket.create_connection(address(kind), timeout=TIMEOUT)
         tls = tls or context()
         self.sock = tls.wrap_socket(plain, server_hostname=host, session=session, suppress_ragged_eofs=False)
 
@@ -84,11 +84,11 @@ def paho(kind, version):
     client.loop_start()
     for number in range(50):
         info = client.publish(f"devices/{name}/telemetry", json.dumps({"n": number}), qos=1)
-        info.wait_for_publish(PATIENCE)
+        info.wait_for_publish(TIMEOUT)
         assert info.is_published()
     # Larger than one TLS record and one server frame.
     info = client.publish(f"devices/{name}/telemetry", b"x" * 100_000, qos=1)
-    info.wait_for_publish(PATIENCE)
+    info.wait_for_publish(TIMEOUT)
     assert info.is_published()
     client.disconnect()
     client.loop_stop()
@@ -200,7 +200,7 @@ def rotation():
         for device in devices:
             device.ping()
         ended, _, _ = select.select([device.sock for device in devices], [], [], 0)
-        assert not ended, f"{len(ended)} devices heard something {when}"
+        assert not ended, f"{len(ended)} devices received unexpected data {when}"
 
     old_root = Path(CLUSTER["ca"]).read_text(encoding="ascii")
     request_action("bad")
@@ -213,7 +213,7 @@ def rotation():
     # The node's certificate has not been reissued yet, so clients with either CA bundle trust it.
     assert RawClient("tls-new", context()).connected().thumbprint() == before
     request_action("issue")
-    all_live("when certificates were issued anew")
+    all_live("when certificates were reissued")
     after = RawClient("tls-new", context()).connected()
     assert after.thumbprint() != before
     request_action("finish")

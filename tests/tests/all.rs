@@ -1,6 +1,6 @@
 //! Single binary for all process tests, so they are linked only once. `make test` runs its modules in parallel.
 
-mod chances;
+mod retries;
 
 mod chaos_disaster;
 mod chaos_drills;
@@ -37,7 +37,7 @@ mod deploy_files;
 mod deploy_prometheus;
 mod deploy_restore;
 mod fault_catchup;
-mod fault_damage;
+mod fault_corruption;
 mod fault_disk_full;
 mod fault_drain;
 mod fault_events;
@@ -48,12 +48,11 @@ mod fault_majority;
 mod fault_overload;
 mod fault_pause;
 mod fault_power;
+mod fault_quiescence;
 mod fault_readers;
-mod fault_rest;
 mod fault_stale_catalog;
-mod fault_unfit;
-mod fault_vanish;
-mod lasting_names;
+mod fault_unhealthy;
+mod fault_unreachable;
 mod operator_artifacts;
 mod operator_audit;
 mod operator_backup;
@@ -69,6 +68,7 @@ mod operator_shared_limits;
 mod operator_tenants;
 mod operator_tokens;
 mod operator_tools;
+mod public_names;
 mod sim_cli;
 mod sim_cluster;
 mod sim_kinds;
@@ -76,4 +76,4 @@ mod sim_tls;
 mod stored_data;
 mod tidy;
 mod witness_broker;
-mod witness_cheats;
+mod witness_faulty_broker;

@@ -79,7 +79,7 @@ fn lost_cluster_is_restored_and_fleet_continues() {
     let output = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
     assert_eq!(ran.status.code(), Some(0), "{output}");
     let result: Value = serde_json::from_slice(&fs::read(fixture.out().join("result.json")).unwrap()).unwrap();
-    let rulings = result["rulings"].as_array().unwrap();
+    let invariants = result["rulings"].as_array().unwrap();
     for invariant in [
         "acked_survive",
         "stored_once",
@@ -89,8 +89,8 @@ fn lost_cluster_is_restored_and_fleet_continues() {
         "replicas_agree",
         "serves_again",
     ] {
-        let ruling = rulings.iter().find(|ruling| ruling["invariant"] == invariant);
-        assert_eq!(ruling.unwrap()["holds"], "yes", "{ruling:#?}");
+        let entry = invariants.iter().find(|entry| entry["invariant"] == invariant);
+        assert_eq!(entry.unwrap()["holds"], "yes", "{entry:#?}");
     }
     let findings = &result["findings"];
     let [lost, acked, stored] = ["/lost/messages", "/acked", "/stored"].map(|at| findings.pointer(at));

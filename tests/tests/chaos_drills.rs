@@ -143,8 +143,8 @@ impl DrillFixture {
 
 #[track_caller]
 fn invariant_result<'a>(result: &'a Value, name: &str) -> &'a Value {
-    let rulings = result["rulings"].as_array().unwrap();
-    let found = rulings
+    let invariants = result["rulings"].as_array().unwrap();
+    let found = invariants
         .iter()
         .find(|invariant_result| invariant_result["invariant"] == name);
     found.unwrap_or_else(|| panic!("{name} was not checked: {result:#}"))

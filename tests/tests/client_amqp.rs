@@ -36,14 +36,14 @@ fn messages_are_delivered_with_feedback() {
 #[test]
 fn device_renews_its_token() {
     run_node_scenario("renewal");
-    run_node_scenario("strangers");
+    run_node_scenario("unauthorized");
 }
 
 #[test]
 fn event_hub_serves_device_telemetry() {
     let cluster = DevCluster::shared(3);
     run_reader_scenario(&cluster, "read");
-    run_reader_scenario(&cluster, "strangers");
+    run_reader_scenario(&cluster, "unauthorized");
     run_node_scenario("hub");
     run_node_scenario("redirect");
 }

@@ -635,7 +635,7 @@ fn will_is_stored_at_most_once() {
     let will = [
         &[10, 0x18, 0xff, 0xff, 0xff, 0xff, 0x02, 0, 0, 0, 0][..],
         &text("devices/will/telemetry"),
-        &text("last words"),
+        &text("last will"),
     ]
     .concat();
     let mut raw = fixture.open();

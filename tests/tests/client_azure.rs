@@ -121,7 +121,7 @@ fn policy_rights_are_enforced() {
 /// A policy's signature is valid only while the policy still has the signing key.
 #[test]
 fn policy_key_authenticates_devices() {
-    service_scenario("vouching");
+    service_scenario("policy_tokens");
 }
 
 /// When its node is killed, no message that the SDK reported as sent is lost or duplicated, and the device need not

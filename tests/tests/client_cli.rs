@@ -258,7 +258,7 @@ fn swap(a: &Path, b: &Path) {
 }
 
 /// A data directory of another node or cluster is rejected with the reason, and the other nodes keep serving.
-/// `fault_damage.rs` covers corrupt and wiped directories.
+/// `fault_corruption.rs` covers corrupt and wiped directories.
 #[test]
 fn foreign_directories_are_refused() {
     let cluster = DevCluster::up(3);

@@ -17,7 +17,7 @@ fn users_find_and_edit_devices_and_handle_alarms() {
 
 #[test]
 fn every_view_is_accessible() {
-    run_scenario(&DevCluster::shared(3), "everybody");
+    run_scenario(&DevCluster::shared(3), "accessibility");
 }
 
 #[test]

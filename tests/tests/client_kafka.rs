@@ -29,7 +29,7 @@ fn records_are_read_unchanged() {
 
 #[test]
 fn consumers_read_only_authorized_records() {
-    scenario("strangers");
+    scenario("unauthorized");
 }
 
 /// One of three consumers is killed, then a node; no acknowledged record is missed.

@@ -38,5 +38,5 @@ fn shared_subscription_misses_nothing_on_failures() {
 
 #[test]
 fn consumers_receive_only_authorized_messages() {
-    scenario("strangers");
+    scenario("unauthorized");
 }

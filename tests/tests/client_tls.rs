@@ -611,7 +611,7 @@ fn expired_certificate_is_reported_and_rejected() {
     let (code, printed) = cluster.run(&["reload"]);
     assert_eq!(code, 0, "{printed}");
     assert_eq!(
-        publish("127.0.0.1", node.mqtts.port(), &ca, "tls-mended", "mqttv5").0,
+        publish("127.0.0.1", node.mqtts.port(), &ca, "tls-repaired", "mqttv5").0,
         0
     );
     assert!(cluster.http(1).metric(DAYS_LEFT) > 300.0);

@@ -207,7 +207,7 @@ fn packages_are_reproducible_and_complete() {
 /// with new addresses. Needs root and a mostly idle machine.
 #[test]
 #[ignore = "part of make soak"]
-fn pods_come_back_at_other_addresses() {
+fn pods_rejoin_at_other_addresses() {
     let (permitted, output) = deploy::run(Command::new("unshare").args(["--net", "--mount", "true"]));
     if !permitted {
         eprintln!("not tested: pods need namespaces of their own: {output}");

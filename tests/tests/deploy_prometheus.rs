@@ -16,7 +16,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 const TOOLS: &str = "prometheus/usr/bin";
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Panels that show only errors, and are empty on a healthy cluster.
 const ERROR_PANELS: [&str; 2] = ["Rejected publishes", "Contained faults"];
@@ -98,18 +98,18 @@ fn prometheus_scrapes_the_cluster_and_fires_alerts() {
     let _load = BackgroundPublishers::start(&cluster);
     let prometheus = Prometheus::start(write_test_config(&targets, &cluster.file.token));
 
-    eventually("all targets are scraped", PATIENCE, || {
+    eventually("all targets are scraped", TIMEOUT, || {
         let up = prometheus.query("up{job=\"holdfast\"} == 1")?;
         (up.len() == 3).then_some(()).ok_or_else(|| format!("{up:?}"))
     });
-    eventually("all rules are evaluated", PATIENCE, || prometheus.check_rule_health());
+    eventually("all rules are evaluated", TIMEOUT, || prometheus.check_rule_health());
     for (name, expression) in expressions_of_rules(&deploy::text("deploy/prometheus/alerts.yml")) {
         prometheus
             .query(&expression)
             .unwrap_or_else(|error| panic!("{name}: {error}"));
     }
     for panel in panels() {
-        eventually(&format!("the panel {:?} has data", panel.title), PATIENCE, || {
+        eventually(&format!("the panel {:?} has data", panel.title), TIMEOUT, || {
             let found = prometheus.query(&panel.query)?;
             let may_be_empty = ERROR_PANELS.contains(&panel.title.as_str());
             (may_be_empty || !found.is_empty())
@@ -133,7 +133,7 @@ fn prometheus_scrapes_the_cluster_and_fires_alerts() {
         ("HoldfastNodeDown", &targets[2]),
         ("HoldfastConfigRefused", &targets[0]),
     ] {
-        eventually(alert, PATIENCE, || {
+        eventually(alert, TIMEOUT, || {
             let firing = prometheus.firing(alert)?;
             (firing == [target.clone()])
                 .then_some(())
@@ -320,7 +320,7 @@ impl Prometheus {
             log,
             _dir: dir,
         };
-        eventually("prometheus responds", PATIENCE, || {
+        eventually("prometheus responds", TIMEOUT, || {
             started.get("/api/v1/status/buildinfo", &[]).map(drop)
         });
         started

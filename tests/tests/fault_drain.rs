@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::chances::assert_with_retries;
+use crate::retries::assert_with_retries;
 use holdfast_tests::harness::{count, eventually, TestCluster};
 use holdfast_tests::register::RegisterWorkload;
 use holdfast_tests::workload::{Workload, WorkloadPlan};

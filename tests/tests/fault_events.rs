@@ -15,7 +15,7 @@ use serde_json::Value;
 
 /// Number of events to receive before and after the kill.
 const EVENTS_PER_STEP: u64 = 1_000;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Events received from a stream. Tracks each device's last seq, which must increase by one.
 #[derive(Default)]
@@ -119,7 +119,7 @@ fn node_without_replica_streams_across_failover() {
     let mut packet_id = 0;
     let mut publish_and_receive = |received: &mut ReceivedEvents, feed: &mut EventStreamClient| {
         // Connection failures are retried; only acknowledged messages matter here.
-        let mut raw = eventually("the device connects", PATIENCE, || {
+        let mut raw = eventually("the device connects", TIMEOUT, || {
             let mut raw = RawMqttClient::open(cluster.node(publishing).mqtt);
             raw.send(&connect(4, "afar", 60));
             match raw.next_packet() {

@@ -10,7 +10,7 @@ use holdfast_tests::workload::{Workload, WorkloadPlan as Load};
 use reqwest::Method;
 use serde_json::{json, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const LEASES: &str = "/api/v1/chaos/leases";
 
 /// Sends one request to a node and returns the status and body.
@@ -58,7 +58,7 @@ fn leases_are_rejected_unless_drills_are_allowed() {
         204,
         "healing is always allowed"
     );
-    let anonymous = client(PATIENCE).put(format!("http://{}{LEASES}/x", cluster.node(1).http));
+    let anonymous = client(TIMEOUT).put(format!("http://{}{LEASES}/x", cluster.node(1).http));
     let refused = cluster
         .runtime()
         .block_on(async { anonymous.json(&drop_all(1_000)).send().await });
@@ -101,7 +101,7 @@ fn invalid_lease_names_its_key_and_valid_lease_can_be_healed() {
         (status, &lease["kind"], &lease["node"]),
         (200, &json!("disk.full"), &json!(1))
     );
-    eventually("a write is rejected", PATIENCE, || {
+    eventually("a write is rejected", TIMEOUT, || {
         match send_request(&cluster, 1, Method::PUT, "/api/v1/devices/lamp", Some(json!({}))).0 {
             429 => Ok(()),
             other => Err(format!("status {other}")),
@@ -111,7 +111,7 @@ fn invalid_lease_names_its_key_and_valid_lease_can_be_healed() {
         send_request(&cluster, 1, Method::DELETE, &format!("{LEASES}/full"), None).0,
         204
     );
-    eventually("a write is accepted", PATIENCE, || {
+    eventually("a write is accepted", TIMEOUT, || {
         match send_request(&cluster, 1, Method::PUT, "/api/v1/devices/lamp", Some(json!({}))).0 {
             200 | 201 => Ok(()),
             other => Err(format!("status {other}")),
@@ -136,7 +136,7 @@ fn partitioned_leader_is_replaced_and_rejoins() {
     let other = cluster.ids().into_iter().find(|id| *id != victim).unwrap();
     let (status, lease) = install(&cluster, victim, "hole", drop_all(15_000));
     assert_eq!(status, 200, "{lease}");
-    eventually("the other nodes lead every shard", PATIENCE, || {
+    eventually("the other nodes lead every shard", TIMEOUT, || {
         let status = cluster.status_of(other)?;
         let led: Vec<_> = status.shards.iter().map(|shard| shard.leader).collect();
         match led.iter().all(|leader| leader.is_some_and(|leader| leader != victim)) {
@@ -145,7 +145,7 @@ fn partitioned_leader_is_replaced_and_rejoins() {
         }
     });
     work.wait_for_acks(500);
-    let past = eventually("the lease expires", PATIENCE, || {
+    let past = eventually("the lease expires", TIMEOUT, || {
         let (_, leases) = send_request(&cluster, victim, Method::GET, LEASES, None);
         match leases["leases"].as_array().is_some_and(Vec::is_empty) {
             true => Ok(leases["past"][0].clone()),
@@ -155,7 +155,7 @@ fn partitioned_leader_is_replaced_and_rejoins() {
     assert_eq!(past["reason"], "expired");
     assert!(past["hits"].as_u64() > Some(0), "{past}");
     work.wait_for_acks_on_all_shards();
-    cluster.assert_digests_agree(PATIENCE);
+    cluster.assert_digests_agree(TIMEOUT);
     work.finish_and_verify(&cluster);
 }
 
@@ -193,7 +193,7 @@ fn lost_desired_notification_is_detected() {
     let cut = json!({ "fault": { "kind": "link.cut", "peer": here }, "ttl_ms": 60_000 });
     assert_eq!(install(&cluster, leader, "cut", cut).0, 200);
     let patch = json!({ "desired": { "lit": true } });
-    eventually("the change is acknowledged", PATIENCE, || {
+    eventually("the change is acknowledged", TIMEOUT, || {
         let path = format!("/api/v1/devices/{id}/twin");
         match send_request(&cluster, leader, Method::PATCH, &path, Some(patch.clone())).0 {
             200 => Ok(()),
@@ -206,7 +206,7 @@ fn lost_desired_notification_is_detected() {
     );
 
     // The device receives the change, or is disconnected so that it reconnects and reads the twin.
-    eventually("the device learns of the change", PATIENCE, || {
+    eventually("the device learns of the change", TIMEOUT, || {
         match device.poll_packet() {
             None | Some(Some((0xe0, _))) => Ok(()),
             Some(Some((first, _))) if first & 0xf0 == 0x30 => Ok(()),
@@ -225,7 +225,7 @@ fn device_marked_disconnected_recovers_after_partition() {
     ];
     let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
     let cluster = TestCluster::start_with(TestClusterOptions { nodes: 3, env });
-    eventually("every shard has its preferred leader", PATIENCE, || {
+    eventually("every shard has its preferred leader", TIMEOUT, || {
         let shards = cluster.status()?.shards;
         let moves =
             |shard: &&HarnessShardStatus| shard.target.first().is_some_and(|first| shard.leader != Some(*first));
@@ -246,7 +246,7 @@ fn device_marked_disconnected_recovers_after_partition() {
 
     let silence = json!({ "fault": { "kind": "link.drop", "peer": "*" }, "ttl_ms": 120_000 });
     assert_eq!(install(&cluster, here, "silence", silence).0, 200);
-    eventually("the device is marked disconnected", PATIENCE, || {
+    eventually("the device is marked disconnected", TIMEOUT, || {
         let (_, found) = send_request(&cluster, leader, Method::GET, &path, None);
         match found["connection"]["state"] == "disconnected" {
             true => Ok(()),
@@ -262,7 +262,7 @@ fn device_marked_disconnected_recovers_after_partition() {
     let (status, queued) = send_request(&cluster, leader, Method::POST, &format!("{path}/messages"), message);
     assert_eq!(status, 201, "{queued}");
     // The device receives the message, or is disconnected so that it reconnects for it.
-    eventually("the device receives the message or is disconnected", PATIENCE, || {
+    eventually("the device receives the message or is disconnected", TIMEOUT, || {
         device.send(&[0xc0, 0]);
         match device.poll_packet() {
             None => Ok(()),

@@ -8,7 +8,7 @@ use holdfast_tests::harness::{client, eventually, TestCluster, TestClusterOption
 use reqwest::Method;
 use serde_json::{json, Value};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const LEASE: &str = "/api/v1/chaos/leases/fault";
 
 fn start() -> TestCluster {
@@ -42,7 +42,7 @@ fn inject(cluster: &TestCluster, node: u64, fault: &Value) {
 
 fn heal(cluster: &TestCluster, node: u64) {
     call(cluster, node, Method::DELETE, LEASE, &Value::Null).unwrap();
-    eventually("the node is ready", PATIENCE, || get(cluster, node, "/readyz"));
+    eventually("the node is ready", TIMEOUT, || get(cluster, node, "/readyz"));
 }
 
 fn write(cluster: &TestCluster, node: u64, number: u32) -> Result<Value, String> {
@@ -54,7 +54,7 @@ fn write(cluster: &TestCluster, node: u64, number: u32) -> Result<Value, String>
 
 /// Waits until the node can write `devices` devices in a row and serve a read across all shards.
 fn wait_serving(cluster: &TestCluster, node: u64, devices: u32) {
-    eventually("the node serves", PATIENCE, || {
+    eventually("the node serves", TIMEOUT, || {
         (0..devices).try_for_each(|number| write(cluster, node, number).map(drop))?;
         get(cluster, node, "/api/v1/devices")?;
         get(cluster, node, "/readyz")
@@ -62,7 +62,7 @@ fn wait_serving(cluster: &TestCluster, node: u64, devices: u32) {
 }
 
 fn wait_for_health_issue(cluster: &TestCluster, node: u64, text: &str) {
-    eventually("the status names the fault", PATIENCE, || {
+    eventually("the status names the fault", TIMEOUT, || {
         let warnings = get(cluster, node, "/api/v1/cluster")?["worries"].to_string();
         warnings.contains(text).then_some(()).ok_or(warnings)
     });
@@ -80,7 +80,7 @@ fn every_node_serves_every_shard_with_a_broken_link() {
     for node in cluster.ids() {
         wait_serving(&cluster, node, 16);
     }
-    eventually("the metrics name the link", PATIENCE, || {
+    eventually("the metrics name the link", TIMEOUT, || {
         let gauges = ["connected", "relayed"].map(|name| cluster.counter(1, &format!("holdfast_peer_{name}")));
         (gauges == [1.0, 1.0]).then_some(()).ok_or(format!("{gauges:?}"))
     });
@@ -97,7 +97,7 @@ fn a_node_that_is_three_hops_from_a_leader_is_not_ready() {
     }
     let is_cut_off = |node| cluster.counter(node, "holdfast_node_unfit{reason=\"shard_unreachable\"}") == 1.0;
     // One end may lose the catalog's leader and hand its shards over; the other end then reaches all leaders.
-    let end = eventually("one end reports unreachable shards", PATIENCE, || {
+    let end = eventually("one end reports unreachable shards", TIMEOUT, || {
         let end = [1, 4].into_iter().find(|node| is_cut_off(*node));
         let end = end.ok_or(String::new())?;
         match get(&cluster, end, "/readyz") {
@@ -119,14 +119,14 @@ fn a_node_with_a_hung_disk_is_not_ready_and_leads_nothing() {
     for operation in ["sync", "write"] {
         wait_serving(&cluster, 1, 8);
         inject(&cluster, 1, &json!({ "kind": "disk.stall", "on": operation }));
-        eventually("node 1 is not ready", PATIENCE, || {
+        eventually("node 1 is not ready", TIMEOUT, || {
             (0..8).for_each(|number| drop(write(&cluster, 2, number)));
             match get(&cluster, 1, "/readyz") {
                 Err(problem) if problem.contains("disk") => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         });
-        eventually("the other nodes lead every group", PATIENCE, || {
+        eventually("the other nodes lead every group", TIMEOUT, || {
             let status = get(&cluster, 2, "/api/v1/cluster")?;
             let mut groups = status["shards"].as_array().unwrap().iter().chain([&status["catalog"]]);
             let moved = groups.all(|group| group["leader"] == 2 || group["leader"] == 3);
@@ -150,7 +150,7 @@ fn round_trips_of_300_ms_serve_and_fail_over_with_default_settings() {
             &json!({ "kind": "link.latency", "peer": "*", "ms": 150 }),
         );
     }
-    eventually("the round trips are measured", PATIENCE, || {
+    eventually("the round trips are measured", TIMEOUT, || {
         let sum = cluster.counter(1, "holdfast_peer_round_trip_seconds");
         (sum >= 0.59).then_some(()).ok_or(sum.to_string())
     });

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use crate::chances::assert_with_retries;
+use crate::retries::assert_with_retries;
 use holdfast_tests::clients::raw::{self, RawMqttClient};
 use holdfast_tests::harness::{eventually, HarnessShardStatus, TestCluster, TestClusterOptions};
 use holdfast_tests::witness::{FleetConfig, FleetReport, WitnessFleet, WitnessLoad, WitnessProgress, WitnessTiming};

@@ -8,7 +8,7 @@ use holdfast_tests::harness::{client, eventually, eventually_true, TestCluster, 
 use reqwest::Method;
 use serde_json::{json, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn start(nodes: u16) -> TestCluster {
     let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
@@ -55,7 +55,7 @@ impl<'a> NodeApiClient<'a> {
     }
 
     fn call_until_ok(&self, method: Method, path: &str, body: &Value) -> Value {
-        eventually(path, PATIENCE, || match self.call(method.clone(), path, body) {
+        eventually(path, TIMEOUT, || match self.call(method.clone(), path, body) {
             (200..=299, response) => Ok(response),
             other => Err(format!("{other:?}")),
         })
@@ -85,7 +85,7 @@ impl<'a> NodeApiClient<'a> {
     }
 
     fn catalog_leader(&self) -> u64 {
-        eventually("the catalog has a leader", PATIENCE, || {
+        eventually("the catalog has a leader", TIMEOUT, || {
             self.get("cluster")["catalog"]["leader"].as_u64().ok_or(String::new())
         })
     }
@@ -98,7 +98,7 @@ fn is_unhealthy(cluster: &TestCluster, node: u64, reason: &str) -> bool {
 /// Asserts that `count` does not change for several dispatch rounds of a running job.
 fn assert_unchanged(count: impl Fn() -> usize) {
     let (before, since) = (count(), Instant::now());
-    eventually_true("some rounds pass", PATIENCE, || {
+    eventually_true("some rounds pass", TIMEOUT, || {
         assert_eq!(count(), before);
         since.elapsed() > Duration::from_secs(3)
     });
@@ -140,14 +140,14 @@ fn a_revocation_and_a_stop_take_effect_across_a_broken_link() {
         ..NodeApiClient::of(&cluster, partitioned)
     };
     leaked.get("session");
-    let events = client(PATIENCE).get(leaked.url("events")).bearer_auth(&token);
+    let events = client(TIMEOUT).get(leaked.url("events")).bearer_auth(&token);
     let events = cluster.runtime().block_on(async { events.send().await }).unwrap();
     assert_eq!(events.status(), 200);
     let job = middle.call_until_ok(Method::POST, "jobs", &tagging_job())["id"]
         .as_str()
         .unwrap()
         .to_owned();
-    eventually_true("the job starts", PATIENCE, || middle.count(TAGGED) > 0);
+    eventually_true("the job starts", TIMEOUT, || middle.count(TAGGED) > 0);
 
     let fault = json!({ "fault": { "kind": "link.drop", "peer": partitioned }, "ttl_ms": 600_000 });
     NodeApiClient::of(&cluster, leader).call_until_ok(Method::PUT, "chaos/leases/link", &fault);
@@ -158,7 +158,7 @@ fn a_revocation_and_a_stop_take_effect_across_a_broken_link() {
         ..NodeApiClient::of(&cluster, partitioned)
     };
     middle.call_until_ok(Method::POST, &format!("jobs/{job}/stop"), &Value::Null);
-    eventually_true("the revoked token is refused", PATIENCE, || {
+    eventually_true("the revoked token is refused", TIMEOUT, || {
         assert_ne!(
             new.status("session"),
             401,
@@ -173,7 +173,7 @@ fn a_revocation_and_a_stop_take_effect_across_a_broken_link() {
     );
     eventually_true(
         "the partitioned node applies the stop or reports that it lags",
-        PATIENCE,
+        TIMEOUT,
         || is_unhealthy(&cluster, partitioned, "catalog_behind") || leaked.status("session") == 401,
     );
     assert_unchanged(|| middle.count(TAGGED));
@@ -201,7 +201,7 @@ fn without_a_catalog_leader_devices_and_diagnosis_work_and_tokens_wait() {
     others.for_each(|node| cluster.kill(node));
 
     let node = survivors[0];
-    eventually_true("the node reports an unconfirmed catalog", PATIENCE, || {
+    eventually_true("the node reports an unconfirmed catalog", TIMEOUT, || {
         is_unhealthy(&cluster, node, "catalog_unconfirmed")
     });
     assert_eq!(operator(node).status("devices/pump-0"), 503);
@@ -227,7 +227,7 @@ fn a_disabled_tenants_job_and_rules_wait_until_it_is_enabled() {
         &json!({ "on": "twin", "raise": "tags.hot = true" }),
     );
     acme.call_until_ok(Method::POST, "jobs", &tagging_job());
-    eventually_true("the job starts", PATIENCE, || acme.count(TAGGED) > 0);
+    eventually_true("the job starts", TIMEOUT, || acme.count(TAGGED) > 0);
 
     admin.call_until_ok(Method::PATCH, "tenants/acme", &json!({ "enabled": false }));
     // This returns once the node's devices have applied all earlier catalog changes.
@@ -238,7 +238,7 @@ fn a_disabled_tenants_job_and_rules_wait_until_it_is_enabled() {
 
     let before = acme.count(TAGGED);
     admin.call_until_ok(Method::PATCH, "tenants/acme", &json!({ "enabled": true }));
-    eventually_true("the job resumes", PATIENCE, || acme.count(TAGGED) > before);
+    eventually_true("the job resumes", TIMEOUT, || acme.count(TAGGED) > before);
     acme.call_until_ok(Method::PATCH, "devices/pump-1/twin/tags", &json!({ "hot": true }));
     assert!(acme.count("alarms") > 0);
 }
@@ -253,14 +253,14 @@ fn a_group_window_that_ends_during_an_outage_is_evaluated() {
     let applied = || api.get("cluster")["catalog"]["applied"].as_u64().unwrap();
     let before = applied();
     api.call_until_ok(Method::PUT, "rules/hot", &rule);
-    eventually_true("the rule's progress is recorded", PATIENCE, || applied() > before + 1);
+    eventually_true("the rule's progress is recorded", TIMEOUT, || applied() > before + 1);
     api.call_until_ok(Method::POST, "devices/pump/telemetry", &json!({ "t": 95 }));
     cluster.kill(1);
     let killed = Instant::now();
-    eventually_true("two windows end", PATIENCE, || {
+    eventually_true("two windows end", TIMEOUT, || {
         killed.elapsed() > Duration::from_secs(23)
     });
     cluster.start(1);
     let api = NodeApiClient::of(&cluster, 1);
-    eventually_true("the alarm is raised", PATIENCE, || api.count("alarms") == 1);
+    eventually_true("the alarm is raised", TIMEOUT, || api.count("alarms") == 1);
 }

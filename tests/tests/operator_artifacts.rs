@@ -11,7 +11,7 @@ use std::time::Duration;
 use holdfast_tests::harness::{eventually, eventually_true, TestCluster};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn run_json(cluster: &TestCluster, arguments: &[&str]) -> Value {
     let output = cluster.command_output(&[arguments, &["--output", "json"]].concat());
@@ -22,7 +22,7 @@ fn run_json(cluster: &TestCluster, arguments: &[&str]) -> Value {
 fn fetch(cluster: &TestCluster, node: u64, url: &str, range: Option<&str>) -> (u16, Vec<u8>) {
     let (_, path) = url.split_once("/artifacts/").expect("a link");
     let url = format!("http://{}/artifacts/{path}", cluster.node(node).http);
-    let mut request = holdfast_tests::harness::client(PATIENCE).get(url);
+    let mut request = holdfast_tests::harness::client(TIMEOUT).get(url);
     if let Some(range) = range {
         request = request.header("range", range);
     }
@@ -58,7 +58,7 @@ fn images_are_replicated_and_served_by_every_node() {
         (&"pump-2.4.1.bin".into(), &2.into(), &3.into())
     );
     cluster.start(3);
-    eventually("the restarted node has the image", PATIENCE, || {
+    eventually("the restarted node has the image", TIMEOUT, || {
         let shown = run_json(&cluster, &["artifact", "show", "pump-2.4.1.bin"]);
         (shown["copies"] == 3).then_some(()).ok_or_else(|| shown.to_string())
     });
@@ -79,7 +79,7 @@ fn images_are_replicated_and_served_by_every_node() {
     );
     upload.write_all(head.as_bytes()).unwrap();
     upload.write_all(&bytes).unwrap();
-    eventually_true("the partial upload is on disk", PATIENCE, || {
+    eventually_true("the partial upload is on disk", TIMEOUT, || {
         images_of(&cluster, 1).len() == 2
     });
     cluster.kill(1);
@@ -87,7 +87,7 @@ fn images_are_replicated_and_served_by_every_node() {
     assert_eq!(images_of(&cluster, 1), [link["sha256"].as_str().unwrap()]);
 
     cluster.command_output(&["artifact", "remove", "pump-2.4.1.bin"]);
-    eventually_true("no node serves the deleted image", PATIENCE, || {
+    eventually_true("no node serves the deleted image", TIMEOUT, || {
         cluster
             .ids()
             .into_iter()

@@ -11,7 +11,7 @@ use holdfast_tests::clients::raw::{self, RawMqttClient};
 use holdfast_tests::harness::{eventually, eventually_true, ChildGuard, TestCluster};
 use serde_json::{json, Value};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const IMAGE: &str = "the image of version 2.0";
 
 fn api(cluster: &TestCluster, node: u64) -> TestHttpClient {
@@ -33,7 +33,7 @@ fn control_job(http: &TestHttpClient, job: &str, action: &str) -> u16 {
 }
 
 fn await_job(http: &TestHttpClient, id: &str, condition: impl Fn(&Value) -> bool) -> Value {
-    eventually("the job reaches the expected state", PATIENCE, || {
+    eventually("the job reaches the expected state", TIMEOUT, || {
         let job = http.get(&format!("/api/v1/jobs/{id}")).json();
         condition(&job).then(|| job.clone()).ok_or_else(|| job.to_string())
     })
@@ -80,7 +80,7 @@ fn the_reference_device_updates_sleeps_and_rolls_back() {
     ];
     let _devices = kinds.map(|(id, options)| reference_device(&cluster, id, options));
     for (id, _) in kinds {
-        eventually_true("the device reports its version", PATIENCE, || {
+        eventually_true("the device reports its version", TIMEOUT, || {
             twin(&http, id)["reported"]["firmware"]["version"].is_string()
         });
     }
@@ -128,7 +128,7 @@ fn a_stop_withdraws_orders_and_revokes_the_link() {
     cluster.start(1);
     let http = api(&cluster, 1);
     for id in &jobs {
-        eventually_true("the stop is accepted", PATIENCE, || {
+        eventually_true("the stop is accepted", TIMEOUT, || {
             control_job(&http, id, "stop") == 200
         });
         await_job(&http, id, |job| job["counts"]["cancelled"] == 1);
@@ -294,10 +294,10 @@ fn waves_and_the_failure_threshold_work_while_a_shard_is_unavailable() {
 
     dead.iter().for_each(|node| cluster.kill(*node));
     let _device = reference_device(&cluster, &failing, &["--self-test", "false"]);
-    eventually_true("the offline device's order is withdrawn", PATIENCE, || {
+    eventually_true("the offline device's order is withdrawn", TIMEOUT, || {
         twin(&http, &offline)["desired"] == json!({ "firmware": {} })
     });
-    eventually("the job explains its missing counts", PATIENCE, || {
+    eventually("the job explains its missing counts", TIMEOUT, || {
         let response = http
             .get(&format!("/api/v1/jobs/{id}?timeout_ms=1000"))
             .json()

@@ -8,7 +8,7 @@ use holdfast_tests::clients::http::{TestHttpClient, TestHttpResponse};
 use holdfast_tests::harness::{eventually, program, TestCluster};
 use serde_json::{json, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn http_with_token(cluster: &TestCluster, node: u64, token: &str) -> TestHttpClient {
     TestHttpClient::new(cluster.node(node).http, token)
@@ -39,7 +39,7 @@ fn create(cluster: &TestCluster, arguments: &[&str]) -> (String, String) {
 #[track_caller]
 fn wait_on_every_node(cluster: &TestCluster, token: &str, path: &str, is_expected: impl Fn(&TestHttpResponse) -> bool) {
     for node in cluster.ids() {
-        eventually("every node returns the expected response", PATIENCE, || {
+        eventually("every node returns the expected response", TIMEOUT, || {
             let response = http_with_token(cluster, node, token).get(path);
             let text = || {
                 format!(

@@ -13,7 +13,7 @@ use holdfast_tests::harness::{eventually_true, program, TestCluster};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn holdfast(arguments: &[&str]) -> Output {
     Command::new(program())
@@ -120,7 +120,7 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
         "operator_token = \"another-token-of-the-test\"",
     );
     send_sighup(&cluster, 1);
-    eventually_true("the change is logged", PATIENCE, || {
+    eventually_true("the change is logged", TIMEOUT, || {
         cluster.log_contains(1, "configuration reloaded")
     });
     assert!(cluster.log_contains(1, "this change needs a restart"));
@@ -164,7 +164,7 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
         "tags_bytes_max = 8192\nhartbeat = 1",
     );
     send_sighup(&cluster, 1);
-    eventually_true("the rejection is logged", PATIENCE, || {
+    eventually_true("the rejection is logged", TIMEOUT, || {
         reloads(&cluster, 1, "refused") == 1.0
     });
     let log = fs::read_to_string(&cluster.node(1).log).expect("a log");
@@ -237,14 +237,14 @@ fn log_filter_changes_immediately_and_expires() {
     let filter = |view: Value| view["nodes"][0]["filter"].as_str().expect("a filter").to_owned();
     let configured = filter(json(&cluster, &["log", "level"]));
     json(&cluster, &["log", "level", "--filter", "trace"]);
-    eventually_true("trace lines appear", PATIENCE, || cluster.log_contains(1, "TRACE"));
+    eventually_true("trace lines appear", TIMEOUT, || cluster.log_contains(1, "TRACE"));
     assert_eq!(filter(json(&cluster, &["log", "level", "--reset"])), configured);
     let temporary = json(
         &cluster,
         &["log", "level", "--filter", "info,cluster=debug", "--for", "1s"],
     );
     assert!(temporary["nodes"][0]["until"].is_string(), "{temporary}");
-    eventually_true("the configured filter is back", PATIENCE, || {
+    eventually_true("the configured filter is back", TIMEOUT, || {
         filter(json(&cluster, &["log", "level"])) == configured
     });
     assert!(cluster.log_contains(1, "restored the configured log filter"));
@@ -402,7 +402,7 @@ fn a_node_is_drained_by_address() {
     assert!(expect_exit(&holdfast(&["probe", "ready", "--url", &ready]), 69).contains("draining"));
     expect_exit(&holdfast(&["probe", "live", "--url", &ready]), 0);
     drain("undrain", &["--wait", "30s"]);
-    eventually_true("the node is ready again", PATIENCE, || {
+    eventually_true("the node is ready again", TIMEOUT, || {
         holdfast(&["probe", "ready", "--url", &ready]).status.success()
     });
 }

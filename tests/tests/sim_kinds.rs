@@ -12,7 +12,7 @@ use serde_json::Value;
 use simulator::history::{HistoryOp, SimOpKind, SimOpOutcome};
 use simulator::report::{SimulatorReport, SimulatorVerdict};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A scenario of `fleets` on `cluster`, `secs` long.
 fn scenario(cluster: &TestCluster, head: &str, fleets: &str, secs: u32) -> String {
@@ -193,10 +193,10 @@ fn built_in_profiles_apply_settings_and_handle_calls() {
             let device = format!("{name}-1");
             cluster.command(&["device", "twin", &device, "--desired", r#"{"interval_secs":3}"#]);
             // Retry, because some calls fail by design and a vehicle may be offline.
-            eventually("the method call succeeds", PATIENCE, || {
+            eventually("the method call succeeds", TIMEOUT, || {
                 cluster.try_command(&["device", "invoke", &device, "blink", "--timeout", "5s"])
             });
-            eventually("the device reports the desired interval", PATIENCE, || {
+            eventually("the device reports the desired interval", TIMEOUT, || {
                 let twin: Value = cluster.get(1, &format!("/api/v1/devices/{device}/twin"))?;
                 let is_applied = twin["reported"]["interval_secs"].as_f64() == Some(3.0);
                 is_applied.then_some(()).ok_or_else(|| twin.to_string())

@@ -12,7 +12,7 @@ use simulator::drive::tls::{TlsClientFactory, TlsSpec};
 use simulator::history::{SimOpKind, SimOpOutcome};
 use simulator::report::SimulatorVerdict;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Base64 of 32 bytes.
 const GROUP_KEY: &str = "YWJjZGVmZ2hpamtsbW5vcHFyc3R1dnd4eXowMTIzNDU=";
@@ -243,7 +243,7 @@ fn root_rotation_keeps_1000_devices_connected() {
         let nodes = cluster.file().nodes;
         let handshakes = nodes
             .iter()
-            .map(|node| trust.try_handshake(&node.mqtts, "127.0.0.1", PATIENCE));
+            .map(|node| trust.try_handshake(&node.mqtts, "127.0.0.1", TIMEOUT));
         handshakes
             .collect::<Result<Vec<()>, _>>()
             .map_err(|error| error.to_string())

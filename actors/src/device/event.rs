@@ -153,7 +153,7 @@ pub enum Event {
     /// All undo records of the device's job executions. Requires [`crate::level::Level::JOB_CONTROL`], as does the next
     /// variant.
     JobUndoChanged(Vec<super::jobs::PatchUndo>),
-    /// The new value of [`super::Shares::stopped_rollouts`].
+    /// The new value of the device's `stopped_rollouts`.
     RolloutsStopped(Vec<super::JobId>),
 }
 

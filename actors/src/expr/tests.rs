@@ -83,15 +83,15 @@ fn evaluate(expr: &Expr) -> (Option<bool>, usize) {
 fn assert_optimizations_agree(expr: &Expr, is_true: bool) {
     let documents = TwinSection::ALL.map(|section| document(section).to_string());
     let texts = documents.each_ref().map(|text| Some(text.as_str()));
-    let fits = expr.prefilter().is_none_or(|clue| clue.may_match(&texts));
+    let fits = expr.prefilter().is_none_or(|prefilter| prefilter.may_match(&texts));
     assert!(fits || !is_true, "{expr}: {:?}", expr.prefilter());
     let mut prints = Fingerprint::of_view(&pump()).to_vec();
     for (section, text) in TwinSection::ALL.into_iter().zip(&documents) {
         Fingerprint::of_document(section, text, &mut prints).unwrap();
     }
-    let may_fit = |clue: &Prefilter| clue.may_match_fingerprints(&|print| prints.contains(&print));
+    let may_fit = |prefilter: &Prefilter| prefilter.may_match_fingerprints(&|print| prints.contains(&print));
     assert!(
-        expr.prefilter().is_none_or(|clue| may_fit(&clue)) || !is_true,
+        expr.prefilter().is_none_or(|prefilter| may_fit(&prefilter)) || !is_true,
         "{expr}: {:?}",
         expr.prefilter()
     );
@@ -410,10 +410,11 @@ fn prefilter_excludes_most_devices() {
         ("desired.interval = 3", false, false),
         ("id = 'south'", true, true),
     ] {
-        let clue = Expr::parse(text, ExprDialect::Device).unwrap().prefilter();
+        let prefilter = Expr::parse(text, ExprDialect::Device).unwrap().prefilter();
         let may_be = |tags| {
-            clue.as_ref()
-                .is_none_or(|clue| clue.may_match(&[Some(tags), None, None]))
+            prefilter
+                .as_ref()
+                .is_none_or(|prefilter| prefilter.may_match(&[Some(tags), None, None]))
         };
         assert_eq!((may_be(plain), may_be(escaped)), (fits, fits_escaped), "{text}");
     }

@@ -231,7 +231,7 @@ impl Rule {
         let none = BTreeMap::new();
         if spec.lets.len() > LETS_MAX {
             return Err(format!(
-                "let defines {} values, at most {LETS_MAX} are allowed",
+                "the let field defines {} values, at most {LETS_MAX} are allowed",
                 spec.lets.len()
             ));
         }
@@ -272,7 +272,9 @@ impl Rule {
                 )
             }
             (None, Some(_)) if spec.hold.is_some() => {
-                return Err("silent already sets the duration; remove hold".to_owned())
+                return Err(
+                    "hold cannot be combined with silent, which already sets the duration; remove hold".to_owned(),
+                )
             }
             _ => {}
         }

@@ -489,7 +489,7 @@ impl<'a> RuleEvaluator<'a> {
         });
         let rules = self.rules;
         let definition = rules.get(rule);
-        let notifications = self.owed(rule, &alarm, change);
+        let notifications = self.notifications_for(rule, &alarm, change);
         if change == AlarmTransition::Raised {
             let notified = notifications.iter().filter(|notifications| {
                 !notifications.to.is_empty() && !notifications.is_job() && !notifications.is_deferred()
@@ -513,7 +513,7 @@ impl<'a> RuleEvaluator<'a> {
 
     /// The notifications for a transition. Every destination that was notified of the raise is also notified of the
     /// clear.
-    fn owed(&self, rule: &str, alarm: &Alarm, change: AlarmTransition) -> Vec<PendingNotification> {
+    fn notifications_for(&self, rule: &str, alarm: &Alarm, change: AlarmTransition) -> Vec<PendingNotification> {
         if alarm.shadow {
             return Vec::new();
         }
@@ -547,7 +547,7 @@ impl<'a> RuleEvaluator<'a> {
             recipients.retain(|(_, to)| {
                 !pending
                     .iter()
-                    .any(|owed| &*owed.rule == rule && &*owed.to == to.as_str())
+                    .any(|queued| &*queued.rule == rule && &*queued.to == to.as_str())
             });
         }
         let last = self
@@ -555,7 +555,7 @@ impl<'a> RuleEvaluator<'a> {
             .rules
             .as_deref()
             .map_or(0, |tracks: &DeviceRuleState| tracks.last_notification_number);
-        let owed = (last + 1..)
+        let notifications = (last + 1..)
             .zip(recipients)
             .map(|(number, (index, to))| PendingNotification {
                 number,
@@ -579,7 +579,7 @@ impl<'a> RuleEvaluator<'a> {
                 }),
                 merged: 0,
             });
-        owed.collect()
+        notifications.collect()
     }
 
     /// Emits the rule's new state and next due time, unless nothing changed.

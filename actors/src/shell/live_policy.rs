@@ -43,8 +43,8 @@ impl LivePolicy {
     }
 
     /// Replaces the jobs and configurations that devices follow.
-    pub fn set_jobs(&self, standing: Arc<ActiveJobSet>) {
-        self.policy.write().expect("no holder of this lock panics").active_jobs = standing;
+    pub fn set_jobs(&self, jobs: Arc<ActiveJobSet>) {
+        self.policy.write().expect("no holder of this lock panics").active_jobs = jobs;
     }
 
     /// Replaces the rules that devices evaluate.

@@ -2,7 +2,7 @@
 //! long-lived tasks (`supervisor`).
 //!
 //! Callers use a [`ShardHost`] or a [`SupervisorHandle`] and never see a mailbox. This module has no access to Raft,
-//! disks or sockets: events go to a `EventJournal`, and state is loaded from a `DeviceStateSource`.
+//! disks or sockets: events go to an `EventJournal`, and state is loaded from a `DeviceStateSource`.
 
 mod admission;
 mod device_actor;

@@ -113,7 +113,7 @@ fn block(text: &str, line: usize) -> Result<(PemBlock, usize), InvalidPem> {
     let der = match BASE64.decode(text) {
         Ok(der) if !der.is_empty() => der,
         _ if is_encrypted => Vec::new(),
-        Ok(_) => return Err(bad("the block that starts here is empty")),
+        Ok(_) => return Err(bad("the PEM block that starts here is empty")),
         Err(_) => return Err(bad("the block that starts here is corrupt: invalid base64")),
     };
     let block = PemBlock {

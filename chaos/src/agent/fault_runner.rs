@@ -141,7 +141,7 @@ fn hold(steps: &mut [ActiveStep], until: Instant, heal: &Receiver<HealTrigger>) 
         let next = due.iter().flatten().min().map_or(until, |at| (*at).min(until));
         match heal.recv_timeout(next.saturating_duration_since(now).min(WAIT_SLICE)) {
             Ok(by) => return by,
-            Err(RecvTimeoutError::Disconnected) => return HealTrigger::Warden,
+            Err(RecvTimeoutError::Disconnected) => return HealTrigger::Agent,
             Err(RecvTimeoutError::Timeout) => {}
         }
         let now = Instant::now();

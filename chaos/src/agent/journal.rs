@@ -25,7 +25,8 @@ pub(super) const EXTENSION: &str = "journal";
 pub(super) enum JournalLine {
     Begin {
         site: Box<TargetCluster>,
-        warden: (u32, u64),
+        #[serde(rename = "warden")]
+        agent: (u32, u64),
         #[serde(default)]
         boot: String,
         #[serde(default)]
@@ -143,7 +144,7 @@ impl FaultJournal {
         self.site = site.clone();
         let line = JournalLine::Begin {
             site: Box::new(site.clone()),
-            warden: (me.pid, me.started_ticks()),
+            agent: (me.pid, me.started_ticks()),
             boot: boot_id(),
             who: self.owner.clone(),
         };

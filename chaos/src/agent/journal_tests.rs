@@ -86,9 +86,9 @@ fn recording_a_heal_does_not_grow_the_journal() {
 #[test]
 fn reads_older_journal_format() {
     let dir = tempfile::tempdir().unwrap();
-    let begun = "{\"begin\":{\"site\":{\"program\":\"/bin/true\",\"dir\":null,\"env\":[],\"token\":\"t\",\"nodes\":[],\"mirror\":null,\"disk\":null},\"warden\":[1,1]}}";
+    let started = "{\"begin\":{\"site\":{\"program\":\"/bin/true\",\"dir\":null,\"env\":[],\"token\":\"t\",\"nodes\":[],\"mirror\":null,\"disk\":null},\"warden\":[1,1]}}";
     let planned = "{\"planned\":{\"fault\":\"a\",\"undo\":[{\"undo\":\"continue\",\"pid\":1,\"started\":1}]}}";
-    fs::write(dir.path().join("warden-1-1.journal"), format!("{begun}\n{planned}\n")).unwrap();
+    fs::write(dir.path().join("warden-1-1.journal"), format!("{started}\n{planned}\n")).unwrap();
     let found = pending_cleanups(dir.path()).unwrap();
     assert_eq!(found[0].open["a"].cleanup.len(), 1);
     assert!(found[0].agent.is_none() && !found[0].is_from_earlier_boot);
@@ -155,9 +155,9 @@ fn drill_has_exclusive_use_of_cluster() {
             cluster: other.into(),
             ..site()
         };
-        let begun = FaultJournal::create(dir.path(), &site, &owner(second));
-        assert_eq!(begun.is_ok(), is_free, "{first} {second} {other}");
-        if let Err(error) = begun {
+        let started = FaultJournal::create(dir.path(), &site, &owner(second));
+        assert_eq!(started.is_ok(), is_free, "{first} {second} {other}");
+        if let Err(error) = started {
             assert!(error.to_string().contains("drill t (pid "), "{error}");
         }
     }

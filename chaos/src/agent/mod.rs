@@ -155,7 +155,8 @@ pub enum HealTrigger {
     /// The fault's TTL expired.
     Lease,
     /// The injector exited, or the agent was asked to exit.
-    Warden,
+    #[serde(rename = "warden")]
+    Agent,
     /// The agent was killed, and another process ran the cleanup from its journal.
     Journal,
 }

@@ -58,7 +58,7 @@ pub(super) fn read(path: &Path) -> Option<PendingCleanup> {
         match serde_json::from_slice(line) {
             Ok(JournalLine::Begin {
                 site,
-                warden: agent,
+                agent,
                 boot,
                 who: owner,
             }) => header = Some((*site, agent, boot, owner)),

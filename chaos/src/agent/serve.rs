@@ -72,12 +72,12 @@ pub fn serve(input: impl BufRead + Send + 'static, should_stop: &AtomicBool) -> 
         match requests.recv_timeout(POLL_INTERVAL) {
             Ok(AgentRequest::End) => break agent.shutdown(HealTrigger::Asked),
             Ok(request) => agent.handle(request),
-            Err(RecvTimeoutError::Disconnected) => break agent.shutdown(HealTrigger::Warden),
+            Err(RecvTimeoutError::Disconnected) => break agent.shutdown(HealTrigger::Agent),
             Err(RecvTimeoutError::Timeout) => agent.standby.ensure_running(),
         }
         // Another process may have inherited the pipe and keep it open, so also check the injector's process.
         if !injector.is_alive() || should_stop.load(Ordering::Relaxed) {
-            break agent.shutdown(HealTrigger::Warden);
+            break agent.shutdown(HealTrigger::Agent);
         }
     }
 }
@@ -190,7 +190,7 @@ impl FaultAgent {
         let on_message = move |message: AgentMessage, context: &StepContext, journal: &Mutex<FaultJournal>| {
             // The injector has exited, so write the result to the heal log.
             if let AgentMessage::Healed(healed) = &message {
-                if healed.by == HealTrigger::Warden {
+                if healed.by == HealTrigger::Agent {
                     heal_log::append(lock(journal).path(), &context.site, &owner, healed);
                 }
             }

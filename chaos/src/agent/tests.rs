@@ -139,7 +139,7 @@ fn all_faults_are_healed_when_injector_exits() {
     let messages = records(&state);
     assert_eq!(
         (messages.len(), messages[0].healed.by),
-        (1, HealTrigger::Warden),
+        (1, HealTrigger::Agent),
         "{messages:?}"
     );
 }

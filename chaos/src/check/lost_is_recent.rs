@@ -18,7 +18,7 @@ pub fn check_lost_is_recent(evidence: &DrillEvidence) -> InvariantResult {
     let restore_gaps = evidence
         .restored
         .iter()
-        .map(|restore| restore.died_us.saturating_sub(restore.moment_us));
+        .map(|restore| restore.died_us.saturating_sub(restore.restore_point_us));
     let text = format!(
         "{} messages and {} twin updates were acknowledged but lost, the oldest from {:.1} s before the disaster \
          (limit {:.0} s); the restore point is {:.1} s before the disaster",

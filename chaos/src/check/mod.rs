@@ -10,7 +10,7 @@ mod at_most_once;
 mod counts_add_up;
 mod desired_arrives;
 mod device_order;
-mod every_share_ends;
+mod executions_finish;
 mod facts;
 mod lost_is_recent;
 mod memory_bounded;
@@ -184,7 +184,7 @@ const ALL: [(&str, InvariantChecker); 19] = [
     ),
     (counts_add_up::NAME, counts_add_up::check_counts_add_up),
     (at_most_once::NAME, at_most_once::check_at_most_once),
-    (every_share_ends::NAME, every_share_ends::check_executions_finish),
+    (executions_finish::NAME, executions_finish::check_executions_finish),
     (one_alarm::NAME, one_alarm::check_one_alarm),
 ];
 

@@ -59,7 +59,7 @@ fn check_receipts(evidence: &DrillEvidence) -> (usize, Vec<InvariantViolation>) 
         // A restored log continues from the restore point in later terms, so it reuses the indexes of lost writes.
         let is_lost = |position: &AckedPosition| {
             let mut restores = evidence.restored.iter();
-            restores.any(|restore| (restore.moment_us..restore.began_us).contains(&position.at_us))
+            restores.any(|restore| (restore.restore_point_us..restore.began_us).contains(&position.at_us))
         };
         sorted.retain(|position| !is_lost(position));
         sorted.sort_unstable_by_key(|position| (position.index, position.term));

@@ -163,7 +163,7 @@ fn evidence(records: &[HistoryRecord]) -> DrillEvidence {
         alarms: Some(Ok(alarms(&[3, 9], &[3, 9]))),
         memory: vec![(1, 100 << 20)],
         restored: vec![RestoreEvent {
-            moment_us: 30_000_000,
+            restore_point_us: 30_000_000,
             died_us: 34_000_000,
             began_us: 40_000_000,
         }],
@@ -225,7 +225,7 @@ fn audit_findings_are_reported_with_active_fault() {
         (AuditInvariant::TwinReadsFresh, "no_stale_read"),
         (AuditInvariant::CountsAddUp, "counts_add_up"),
         (AuditInvariant::AtMostOnce, "at_most_once"),
-        (AuditInvariant::EveryShareEnds, "every_share_ends"),
+        (AuditInvariant::ExecutionsFinish, "every_share_ends"),
     ];
     for (fact, invariant) in rows {
         let mut evidence = valid_evidence();
@@ -349,7 +349,7 @@ fn restore_may_reuse_lost_log_indexes() {
     all.extend([acked(0, 201, 20_500, 2, 5_000), acked(0, 202, 26_000, 1_048_578, 5_000)]);
     let mut evidence = evidence(&all);
     assert_violates(&evidence, "one_owner_per_term");
-    (evidence.restored[0].moment_us, evidence.restored[0].began_us) = (20_400_000, 25_000_000);
+    (evidence.restored[0].restore_point_us, evidence.restored[0].began_us) = (20_400_000, 25_000_000);
     assert_eq!(violated(&evidence), BTreeMap::new());
 }
 

@@ -283,7 +283,7 @@ fn hypotheses(drill: &Drill, errors: &mut DrillProblems) {
 }
 
 fn checks(drill: &Drill, errors: &mut DrillProblems) {
-    // The simulated operator times out at `PATIENCE`, so a higher limit could never be exceeded.
+    // The simulated operator times out at `REQUEST_TIMEOUT`, so a higher limit could never be exceeded.
     let max_timeout = simulator::run::api::REQUEST_TIMEOUT - Duration::from_secs(1);
     check_range(
         "checks.request_max",

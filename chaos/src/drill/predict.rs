@@ -64,7 +64,7 @@ fn node_effect(step: &FaultStep) -> Option<(u64, NodeEffect)> {
         | FaultStep::Damage { node, .. }
         | FaultStep::OldCopy { node }
         | FaultStep::Foreign { node }
-        | FaultStep::SyncLies { node }
+        | FaultStep::IgnoreSyncs { node }
         | FaultStep::ClockAtStart { node, .. }
         | FaultStep::RemoveReadd { node } => (*node, all),
         FaultStep::Pause { node } => (
@@ -83,7 +83,7 @@ fn node_effect(step: &FaultStep) -> Option<(u64, NodeEffect)> {
         FaultStep::Packets {
             node,
             between,
-            fate: PacketEffect::Lost { percent: 100 } | PacketEffect::Refused { percent: 50.. },
+            effect: PacketEffect::Lost { percent: 100 } | PacketEffect::Refused { percent: 50.. },
             ..
         } => match between {
             TrafficPeer::Clients => (*node, clients),

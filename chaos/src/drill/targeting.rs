@@ -238,7 +238,7 @@ fn step_for(planned: &PlannedFault, node: u64) -> FaultStep {
             "out" => PacketDirection::Out,
             _ => PacketDirection::Both,
         },
-        fate: effect,
+        effect,
     };
     let damage = |corruption| FaultStep::Damage {
         node,
@@ -300,7 +300,7 @@ fn step_for(planned: &PlannedFault, node: u64) -> FaultStep {
             back: string_param(planned, "to") == "former",
         },
         "operator.snapshot_purge" => FaultStep::Flush { node },
-        "disk.sync_lies" => FaultStep::SyncLies { node },
+        "disk.sync_lies" => FaultStep::IgnoreSyncs { node },
         "clock.at_start" => FaultStep::ClockAtStart {
             node,
             ms: planned.with.get("ms").and_then(toml::Value::as_integer).unwrap_or(0),
@@ -319,7 +319,7 @@ fn step_for(planned: &PlannedFault, node: u64) -> FaultStep {
             percent: percent(),
             ms: number(planned, "ms"),
         }),
-        "packet.corrupt" => packets(PacketEffect::Spoilt { percent: percent() }),
+        "packet.corrupt" => packets(PacketEffect::Corrupted { percent: percent() }),
         kind if kind.starts_with("load.") => FaultStep::Elsewhere,
         kind => FaultStep::Lease {
             node,

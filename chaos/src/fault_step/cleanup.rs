@@ -52,7 +52,8 @@ pub enum CleanupAction {
         rules: super::PacketRules,
     },
     /// Makes syncs persist data again.
-    Honest {
+    #[serde(rename = "honest")]
+    EnableSyncs {
         mirror: PathBuf,
     },
     /// Resets a clock offset to zero.
@@ -128,7 +129,7 @@ impl CleanupAction {
             Self::Certificate { node } => Ok(super::certificates::restore_trusted(site, *node)?),
             Self::Packets { rules } => rules.remove().map_err(CleanupError::Packets),
             // The mirror no longer exists if the power was cut in the meantime.
-            Self::Honest { mirror } => match crate::powercut::set_ignore_syncs(mirror, false) {
+            Self::EnableSyncs { mirror } => match crate::powercut::set_ignore_syncs(mirror, false) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                     Err(TargetClusterError::file(mirror, error).into())
                 }

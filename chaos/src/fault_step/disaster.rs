@@ -32,7 +32,8 @@ const RESTORE_LOG: &str = "restored.jsonl";
 pub struct RestoreRecord {
     pub cluster: String,
     /// The restore point.
-    pub moment_unix_us: u64,
+    #[serde(rename = "moment_unix_us")]
+    pub restore_point_unix_us: u64,
     pub died_unix_us: u64,
     /// When the restored cluster was started.
     pub began_unix_us: u64,
@@ -223,7 +224,7 @@ fn record_restore(dir: &Path, lost: &Path) -> Result<(), TargetClusterError> {
     let restore_point = OffsetDateTime::parse(restore_point, &Rfc3339).map_err(|_| missing("time"))?;
     let record = RestoreRecord {
         cluster: cluster_file(dir)?.cluster_id,
-        moment_unix_us: u64::try_from(restore_point.unix_timestamp_nanos() / 1_000).unwrap_or(0),
+        restore_point_unix_us: u64::try_from(restore_point.unix_timestamp_nanos() / 1_000).unwrap_or(0),
         died_unix_us: read(&lost.join(LOSS_TIME_FILE))?.trim().parse().unwrap_or(0),
         began_unix_us: unix_us(),
     };

@@ -85,7 +85,8 @@ pub enum FaultStep {
         name: String,
         between: TrafficPeer,
         direction: PacketDirection,
-        fate: PacketEffect,
+        #[serde(rename = "fate")]
+        effect: PacketEffect,
     },
     Damage {
         node: u64,
@@ -104,7 +105,8 @@ pub enum FaultStep {
     /// Deletes every full backup in the store.
     DeleteFullBackups,
     /// Turns syncs into no-ops, then cuts the node's power.
-    SyncLies {
+    #[serde(rename = "sync_lies")]
+    IgnoreSyncs {
         node: u64,
     },
     /// Restarts the node with a clock offset.
@@ -157,7 +159,7 @@ impl FaultStep {
     /// The node that permanently loses data in this step and must recover it from other replicas, if any.
     pub fn data_loss_node(&self) -> Option<u64> {
         match self {
-            Self::Damage { node, .. } | Self::OldCopy { node } | Self::SyncLies { node } => Some(*node),
+            Self::Damage { node, .. } | Self::OldCopy { node } | Self::IgnoreSyncs { node } => Some(*node),
             _ => None,
         }
     }
@@ -332,9 +334,9 @@ impl ActiveStep {
                 name,
                 between,
                 direction,
-                fate,
+                effect,
             } => {
-                let rules = PacketRules::plan(site, *node, name, (*between, *direction), *fate)?;
+                let rules = PacketRules::plan(site, *node, name, (*between, *direction), *effect)?;
                 let cleanup = rules.cleanup();
                 self.rules = Some(rules);
                 Ok(vec![cleanup])
@@ -348,10 +350,10 @@ impl ActiveStep {
             FaultStep::PowerCut { .. } => files::mirror(site, 1).and_then(|_| local(vec![CleanupAction::StartAll])),
             FaultStep::DeleteFullBackups => disaster::store_dir(site).map(|_| Vec::new()),
             FaultStep::LoseAll => disaster::store_dir(site).and_then(|_| local(vec![CleanupAction::Restore])),
-            FaultStep::SyncLies { node } => {
+            FaultStep::IgnoreSyncs { node } => {
                 let mirror = files::mirror(site, *node)?;
                 local(vec![
-                    CleanupAction::Honest { mirror },
+                    CleanupAction::EnableSyncs { mirror },
                     CleanupAction::Repair { node: *node },
                 ])
             }
@@ -410,10 +412,10 @@ impl ActiveStep {
                 node,
                 between,
                 direction,
-                fate,
+                effect,
                 ..
             } => match &self.rules {
-                Some(rules) => rules.install(site, node, (between, direction), fate),
+                Some(rules) => rules.install(site, node, (between, direction), effect),
                 None => InjectionOutcome::Skipped("no cleanup was planned for this fault".into()),
             },
             FaultStep::Damage { node, part, how } => files::corrupt_store(site, node, &part, how),
@@ -422,7 +424,7 @@ impl ActiveStep {
             FaultStep::PowerCut { torn_seed } => files::power_cut(site, torn_seed),
             FaultStep::DeleteFullBackups => backup_loss::delete_full_backups(site),
             FaultStep::LoseAll => disaster::lose_cluster(site),
-            FaultStep::SyncLies { node } => files::ignore_syncs(site, node),
+            FaultStep::IgnoreSyncs { node } => files::ignore_syncs(site, node),
             FaultStep::ClockAtStart { node, ms } => files::clock_at_start(site, node, ms),
             FaultStep::Drain { node } => operator::drain(site, node),
             FaultStep::Shuffle => {

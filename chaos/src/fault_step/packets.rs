@@ -24,13 +24,30 @@ const UNLIMITED_RATE: u64 = 4_000_000_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "fate", rename_all = "snake_case")]
 pub enum PacketEffect {
-    Lost { percent: u8 },
-    Refused { percent: u8 },
-    Paced { bytes_per_second: u64 },
-    Late { ms: u64, jitter_ms: u64 },
-    Repeated { percent: u8 },
-    Swapped { percent: u8, ms: u64 },
-    Spoilt { percent: u8 },
+    Lost {
+        percent: u8,
+    },
+    Refused {
+        percent: u8,
+    },
+    Paced {
+        bytes_per_second: u64,
+    },
+    Late {
+        ms: u64,
+        jitter_ms: u64,
+    },
+    Repeated {
+        percent: u8,
+    },
+    Swapped {
+        percent: u8,
+        ms: u64,
+    },
+    #[serde(rename = "spoilt")]
+    Corrupted {
+        percent: u8,
+    },
 }
 
 /// The other end of the affected traffic, relative to the node.
@@ -122,7 +139,7 @@ impl PacketRules {
         node: u64,
         name: &str,
         (between, direction): (TrafficPeer, PacketDirection),
-        fate: PacketEffect,
+        effect: PacketEffect,
     ) -> Result<Self, TargetClusterError> {
         static CLASSES: AtomicU16 = AtomicU16::new(10);
         if !site.has_network {
@@ -131,7 +148,7 @@ impl PacketRules {
                  root";
             return Err(TargetClusterError::Unknown(reason.into()));
         }
-        if matches!(fate, PacketEffect::Lost { .. } | PacketEffect::Refused { .. }) {
+        if matches!(effect, PacketEffect::Lost { .. } | PacketEffect::Refused { .. }) {
             let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
             return Ok(Self::Table(format!(
                 "holdfast_{}",
@@ -153,15 +170,15 @@ impl PacketRules {
         site: &TargetCluster,
         node: u64,
         traffic: (TrafficPeer, PacketDirection),
-        fate: PacketEffect,
+        effect: PacketEffect,
     ) -> InjectionOutcome {
         let result = flows(site, node, traffic.0, traffic.1).map_err(|error| error.to_string());
         let result = result.and_then(|flows| match self {
-            Self::Table(name) => nft(&nft_table(name, &flows, fate)),
+            Self::Table(name) => nft(&nft_table(name, &flows, effect)),
             Self::Classes(numbers) => numbers
                 .iter()
                 .zip(&flows)
-                .try_for_each(|(n, flow)| add_class(*n, flow, fate)),
+                .try_for_each(|(n, flow)| add_class(*n, flow, effect)),
         });
         match result {
             Ok(()) => InjectionOutcome::Installed(format!("packets of node {node}")),
@@ -196,8 +213,8 @@ impl PacketRules {
 }
 
 /// Builds an nftables table that drops or rejects incoming packets.
-fn nft_table(name: &str, flows: &[PacketFlow], fate: PacketEffect) -> String {
-    let (percent, verdict) = match fate {
+fn nft_table(name: &str, flows: &[PacketFlow], effect: PacketEffect) -> String {
+    let (percent, verdict) = match effect {
         PacketEffect::Refused { percent } => (percent, "reject with tcp reset"),
         PacketEffect::Lost { percent } => (percent, "drop"),
         _ => (0, "accept"),
@@ -222,9 +239,9 @@ fn nft_table(name: &str, flows: &[PacketFlow], fate: PacketEffect) -> String {
 }
 
 /// Adds a `tc` class for one flow, with a netem qdisc under it if needed.
-fn add_class(number: u16, flow: &PacketFlow, fate: PacketEffect) -> Result<(), String> {
+fn add_class(number: u16, flow: &PacketFlow, effect: PacketEffect) -> Result<(), String> {
     let id = format!("1:{number:x}");
-    let rate = match fate {
+    let rate = match effect {
         PacketEffect::Paced { bytes_per_second } => bytes_per_second,
         _ => UNLIMITED_RATE,
     };
@@ -237,7 +254,7 @@ fn add_class(number: u16, flow: &PacketFlow, fate: PacketEffect) -> Result<(), S
     tc(&[
         "class", "add", "dev", "lo", "parent", ROOT, "classid", &id, "htb", "rate", &rate, "burst", "128k",
     ])?;
-    let netem_arguments = netem_args(fate);
+    let netem_arguments = netem_args(effect);
     if !netem_arguments.is_empty() {
         let handle = format!("{number:x}:");
         let mut line = vec!["qdisc", "add", "dev", "lo", "parent", &id, "handle", &handle, "netem"];
@@ -264,11 +281,11 @@ fn add_class(number: u16, flow: &PacketFlow, fate: PacketEffect) -> Result<(), S
 }
 
 /// The netem arguments for an effect; empty if it does not need netem.
-fn netem_args(fate: PacketEffect) -> Vec<String> {
-    match fate {
+fn netem_args(effect: PacketEffect) -> Vec<String> {
+    match effect {
         PacketEffect::Late { ms, jitter_ms } => vec!["delay".into(), format!("{ms}ms"), format!("{jitter_ms}ms")],
         PacketEffect::Repeated { percent } => vec!["duplicate".into(), format!("{percent}%")],
-        PacketEffect::Spoilt { percent } => vec!["corrupt".into(), format!("{percent}%")],
+        PacketEffect::Corrupted { percent } => vec!["corrupt".into(), format!("{percent}%")],
         // Packets that are not delayed overtake those that are.
         PacketEffect::Swapped { percent, ms } => vec![
             "delay".into(),

@@ -76,7 +76,7 @@ pub(super) fn conclude(
     runner.reporter.event("comparing replicas");
     let nodes = runner.environment.site.current_nodes();
     // Do not wait for nodes that were stopped externally.
-    let has_external_interference = runner.causes.iter().any(|cause| cause.by == Attribution::SomebodyElse);
+    let has_external_interference = runner.causes.iter().any(|cause| cause.by == Attribution::External);
     let timeout = if has_external_interference {
         DIGEST_TIMEOUT_NODE_DOWN
     } else {
@@ -171,7 +171,7 @@ fn restores(runner: &DrillRunner<'_>, run: &RunFile) -> Vec<RestoreEvent> {
     let since = |unix_us: u64| unix_us.saturating_sub(run.begin_unix_us);
     let all = disaster::restores(&runner.environment.site).into_iter();
     let all = all.map(|restore| RestoreEvent {
-        moment_us: since(restore.moment_unix_us),
+        restore_point_us: since(restore.restore_point_unix_us),
         died_us: since(restore.died_unix_us),
         began_us: since(restore.began_unix_us),
     });
@@ -200,7 +200,7 @@ pub fn fault_intervals(records: &[FaultRecord]) -> Vec<FaultInterval> {
 fn memory(samples: &[NodeSample]) -> Vec<(u64, u64)> {
     let mut peaks: BTreeMap<u64, u64> = BTreeMap::new();
     for sample in samples {
-        if let Some(bytes) = sample.figures.get("memory") {
+        if let Some(bytes) = sample.metrics.get("memory") {
             let entry = peaks.entry(sample.node).or_default();
             *entry = (*entry).max(*bytes as u64);
         }

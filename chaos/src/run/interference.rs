@@ -31,7 +31,8 @@ pub enum Attribution {
     Product,
     /// The test harness: the workload, the fault agent or cleanup.
     Bench,
-    SomebodyElse,
+    #[serde(rename = "somebody_else")]
+    External,
     #[default]
     Unknown,
 }
@@ -41,7 +42,7 @@ impl fmt::Display for Attribution {
         f.write_str(match self {
             Self::Product => "the product",
             Self::Bench => "the test harness",
-            Self::SomebodyElse => "external interference",
+            Self::External => "external interference",
             Self::Unknown => "unknown cause",
         })
     }
@@ -147,7 +148,7 @@ impl InterferenceDetector {
 fn change(before: NodeProcessState, now: NodeProcessState, entry: &NodeEntry) -> Option<(Attribution, String)> {
     match (before, now) {
         (NodeProcessState::Running(_), NodeProcessState::Paused(_)) => {
-            Some((Attribution::SomebodyElse, "was paused".into()))
+            Some((Attribution::External, "was paused".into()))
         }
         (NodeProcessState::Running(_) | NodeProcessState::Paused(_), NodeProcessState::Exited) => {
             Some(exit_reason(entry))
@@ -167,7 +168,7 @@ fn exit_reason(entry: &NodeEntry) -> (Attribution, String) {
     let crashed = CRASHED.iter().filter_map(|marker| log_text.rfind(marker)).max();
     let served = log_text.rfind("serving");
     match (stopped, crashed) {
-        (Some(at), _) if Some(at) > served => (Attribution::SomebodyElse, "was stopped".into()),
+        (Some(at), _) if Some(at) > served => (Attribution::External, "was stopped".into()),
         (_, Some(at)) if Some(at) > served => {
             let line = log_text[..at].rfind('\n').map_or(0, |at| at + 1);
             let line = log_text[line..].lines().next().unwrap_or_default();
@@ -209,12 +210,12 @@ mod tests {
         for (log_text, by) in [
             (
                 "INFO serving\nINFO stopping; a second signal exits immediately\nINFO stopped\n",
-                Attribution::SomebodyElse,
+                Attribution::External,
             ),
             // The wording of older releases.
             (
                 "INFO serving\nINFO stopping; a second signal ends at once\nINFO stopped\n",
-                Attribution::SomebodyElse,
+                Attribution::External,
             ),
             ("INFO serving\nERROR panic place=x\n", Attribution::Product),
             ("INFO serving\n", Attribution::Unknown),
@@ -237,7 +238,7 @@ mod tests {
             change(NodeProcessState::Running(7), NodeProcessState::Paused(7), &entry)
                 .unwrap()
                 .0,
-            Attribution::SomebodyElse
+            Attribution::External
         );
         assert_eq!(
             change(NodeProcessState::Paused(7), NodeProcessState::Running(7), &entry),

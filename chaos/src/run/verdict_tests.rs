@@ -33,7 +33,7 @@ fn node_stopped_by(by: Attribution) -> VerdictCause {
 #[test]
 fn verdict_attributes_its_reasons() {
     let (yes, no, unchecked) = (InvariantStatus::Yes, InvariantStatus::No, InvariantStatus::NotJudged);
-    let killed = cause(Attribution::SomebodyElse, "the fault agent has exited".into());
+    let killed = cause(Attribution::External, "the fault agent has exited".into());
     for (name, holds, causes, verdict, expected) in [
         ("acked_survive", yes, vec![], DrillVerdict::Pass, "every invariant held"),
         (
@@ -75,7 +75,7 @@ fn verdict_attributes_its_reasons() {
         (
             "serves_again",
             no,
-            vec![node_stopped_by(Attribution::SomebodyElse)],
+            vec![node_stopped_by(Attribution::External)],
             DrillVerdict::HarnessFailure,
             "external interference: node 3",
         ),
@@ -97,7 +97,7 @@ fn verdict_attributes_its_reasons() {
         (
             "acked_survive",
             no,
-            vec![node_stopped_by(Attribution::SomebodyElse)],
+            vec![node_stopped_by(Attribution::External)],
             DrillVerdict::Violation,
             "the product: acked_survive",
         ),

@@ -17,15 +17,15 @@ impl Faults {
         }
         for (lease, fault) in self.active_leases(|fault| Some(fault.clone())) {
             match fault {
-                NodeFault::DepotUnreachable => {
+                NodeFault::BackupStoreUnreachable => {
                     lease.hit();
                     return Err(error(libc::EHOSTUNREACH));
                 }
-                NodeFault::DepotFull if is_write => {
+                NodeFault::BackupStoreFull if is_write => {
                     lease.hit();
                     return Err(error(libc::ENOSPC));
                 }
-                NodeFault::DepotSlow { ms } => {
+                NodeFault::BackupStoreSlow { ms } => {
                     lease.hit();
                     let until_ms = self.now_ms() + ms;
                     let mut changes = self.changes();

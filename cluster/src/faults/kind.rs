@@ -97,11 +97,11 @@ pub enum NodeFault {
     #[serde(rename = "disk.sync_fails_once")]
     DiskSyncFailsOnce,
     #[serde(rename = "depot.unreachable")]
-    DepotUnreachable,
+    BackupStoreUnreachable,
     #[serde(rename = "depot.slow")]
-    DepotSlow { ms: u64 },
+    BackupStoreSlow { ms: u64 },
     #[serde(rename = "depot.full")]
-    DepotFull,
+    BackupStoreFull,
     #[serde(rename = "clock.step")]
     ClockStep { ms: i64 },
     #[serde(rename = "clock.drift")]
@@ -179,9 +179,9 @@ impl NodeFault {
             Self::DiskReadOnly => "disk.read_only",
             Self::DiskEio { .. } => "disk.eio",
             Self::DiskSyncFailsOnce => "disk.sync_fails_once",
-            Self::DepotUnreachable => "depot.unreachable",
-            Self::DepotSlow { .. } => "depot.slow",
-            Self::DepotFull => "depot.full",
+            Self::BackupStoreUnreachable => "depot.unreachable",
+            Self::BackupStoreSlow { .. } => "depot.slow",
+            Self::BackupStoreFull => "depot.full",
             Self::ClockStep { .. } => "clock.step",
             Self::ClockDrift { .. } => "clock.drift",
             Self::ClockStrobe { .. } => "clock.strobe",

@@ -105,11 +105,11 @@ fn parse_fault(fields: &mut FaultFieldReader<'_>) -> Result<NodeFault, InvalidFa
         },
         "disk.sync_fails_once" => NodeFault::DiskSyncFailsOnce,
         "disk.sync_lies" => return Err(invalid("fault.kind", SYNC_LIES_UNSUPPORTED)),
-        "depot.unreachable" => NodeFault::DepotUnreachable,
-        "depot.slow" => NodeFault::DepotSlow {
+        "depot.unreachable" => NodeFault::BackupStoreUnreachable,
+        "depot.slow" => NodeFault::BackupStoreSlow {
             ms: fields.number("ms", 1..=MS_MAX)?,
         },
-        "depot.full" => NodeFault::DepotFull,
+        "depot.full" => NodeFault::BackupStoreFull,
         "clock.step" => NodeFault::ClockStep {
             ms: fields.signed("ms", -STEP_MS_MAX..=STEP_MS_MAX)?,
         },

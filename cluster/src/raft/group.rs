@@ -661,14 +661,14 @@ impl RaftGroup {
     pub fn has_contact_with(&self, node: NodeId, age: Duration) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let heard = metrics
+        let last_contact = metrics
             .heartbeat
             .as_ref()
-            .and_then(|heard| heard.get(&node)?.as_ref().map(|at| at.elapsed()));
+            .and_then(|contacts| contacts.get(&node)?.as_ref().map(|at| at.elapsed()));
         let has_node_heartbeat = || {
             metrics.state == ServerState::Leader && self.quiescence.has_contact_with(metrics.current_term, node, age)
         };
-        heard.is_some_and(|silent| silent <= age) || has_node_heartbeat()
+        last_contact.is_some_and(|elapsed| elapsed <= age) || has_node_heartbeat()
     }
 
     /// Decodes a vote request. Returns `None` if the candidate lacks entries that this replica had before it was

@@ -15,7 +15,7 @@ use super::file;
 /// Name of the marker file.
 pub const FILE: &str = "damage";
 /// Number of corruption incidents within [`WINDOW_MS`] after which the disk is considered faulty.
-const SET_ASIDE_MAX: usize = 3;
+const INCIDENTS_MAX: usize = 3;
 const WINDOW_MS: u64 = 60 * 60 * 1000;
 /// A restarting process reads the marker within this time.
 const RECENT_MS: u64 = 60 * 1000;
@@ -45,7 +45,8 @@ pub struct CorruptionMarker {
     /// Only the applied state is corrupt. It is moved aside at the next start and rebuilt from peers.
     pub state: Option<CorruptionFinding>,
     /// When state was moved aside or the log could not be read, oldest first.
-    set_aside: Vec<Timestamp>,
+    #[serde(rename = "set_aside")]
+    incidents: Vec<Timestamp>,
     /// The corruption for which state was last moved aside, and the path of that copy.
     last_aside: Option<(CorruptionFinding, PathBuf)>,
 }
@@ -82,29 +83,29 @@ impl CorruptionMarker {
 
     /// Whether state has been corrupted so often recently that another rebuild is pointless.
     fn is_disk_faulty(&self, now: Timestamp) -> bool {
-        let recent = self.set_aside.iter().filter(|at| at.plus_millis(WINDOW_MS) >= now);
-        recent.count() >= SET_ASIDE_MAX
+        let recent = self.incidents.iter().filter(|at| at.plus_millis(WINDOW_MS) >= now);
+        recent.count() >= INCIDENTS_MAX
     }
 
     /// Records a read error on data that is verified at every start, so the next start determines whether it is lost.
     /// Repeated read errors lead to quarantine.
     pub fn record_read_error(&mut self, finding: &CorruptionFinding, now: Timestamp) {
-        self.set_aside.retain(|at| at.plus_millis(WINDOW_MS) >= now);
+        self.incidents.retain(|at| at.plus_millis(WINDOW_MS) >= now);
         match self.is_disk_faulty(now) {
             true => {
                 let reason = format!(
-                    "disk reads failed more than {SET_ASIDE_MAX} times within an hour; last error: {}",
+                    "disk reads failed more than {INCIDENTS_MAX} times within an hour; last error: {}",
                     finding.reason
                 );
                 self.quarantined = Some(CorruptionFinding::new(reason, now));
             }
-            false => self.set_aside.push(now),
+            false => self.incidents.push(now),
         }
     }
 
     /// Whether corruption was recorded very recently, by the process that this one replaces.
     pub fn is_recent(&self, now: Timestamp) -> bool {
-        let last = self.set_aside.last();
+        let last = self.incidents.last();
         last.is_some_and(|at| at.plus_millis(RECENT_MS) >= now)
     }
 
@@ -121,7 +122,7 @@ impl CorruptionMarker {
     ) -> io::Result<Option<PathBuf>> {
         if self.is_disk_faulty(now) {
             let reason = format!(
-                "state was corrupted {SET_ASIDE_MAX} times within an hour, so the disk is probably faulty; last \
+                "state was corrupted {INCIDENTS_MAX} times within an hour, so the disk is probably faulty; last \
                  error: {}",
                 finding.reason
             );
@@ -130,8 +131,8 @@ impl CorruptionMarker {
             return Ok(None);
         }
         let aside = move_aside(dir, "state")?;
-        self.set_aside.retain(|at| at.plus_millis(WINDOW_MS) >= now);
-        self.set_aside.push(now);
+        self.incidents.retain(|at| at.plus_millis(WINDOW_MS) >= now);
+        self.incidents.push(now);
         if let Some(to) = &aside {
             self.last_aside = Some((finding.clone(), to.clone()));
         }
@@ -219,7 +220,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let finding = CorruptionFinding::new("a block", NOW);
         let mut marker = CorruptionMarker::default();
-        for n in 1..=SET_ASIDE_MAX {
+        for n in 1..=INCIDENTS_MAX {
             fs::create_dir(dir.path().join("state")).unwrap();
             let aside = marker.set_state_aside(dir.path(), &finding, NOW).unwrap().unwrap();
             assert_eq!(aside, dir.path().join(format!("state.damaged-{n}")));
@@ -231,7 +232,7 @@ mod tests {
         assert!(dir.path().join("state").exists());
         assert!(CorruptionMarker::read(dir.path(), NOW).unwrap().quarantined.is_some());
         let mut later = CorruptionMarker {
-            set_aside: vec![NOW; SET_ASIDE_MAX],
+            incidents: vec![NOW; INCIDENTS_MAX],
             ..CorruptionMarker::default()
         };
         let now = NOW.plus_millis(WINDOW_MS + 1);
@@ -244,7 +245,7 @@ mod tests {
         let finding = CorruptionFinding::new("a sector", NOW);
         let mut marker = CorruptionMarker::default();
         assert!(!marker.is_recent(NOW));
-        for _ in 0..SET_ASIDE_MAX {
+        for _ in 0..INCIDENTS_MAX {
             marker.record_read_error(&finding, NOW);
             assert!(marker.is_recent(NOW) && marker.quarantined.is_none());
         }

@@ -58,7 +58,7 @@ pub struct TransportConfig {
     pub node_uuid: u128,
     /// Number of starts from that directory, including this one.
     pub starts: u64,
-    /// This node's data cannot be trusted. It takes part in no Raft group and announces that to peers.
+    /// This node's data cannot be trusted. It participates in no Raft group and announces that to peers.
     pub quarantined: bool,
     pub secret: ClusterSecret,
     pub listen: SocketAddr,

@@ -54,7 +54,7 @@ pub struct PeerHello {
     pub starts: u64,
     /// The node's catalog epoch, or 0 if it has no catalog.
     pub epoch: u64,
-    /// The node takes part in no Raft group; see [`super::TrafficClass::Device`].
+    /// The node participates in no Raft group; see [`super::TrafficClass::Device`].
     pub quarantined: bool,
     pub class: TrafficClass,
     pub nonce: [u8; 16],

@@ -3,12 +3,12 @@
 
 /// Generates one test per contract function, given a way to open a store in a new directory.
 macro_rules! contract {
-    ($contract:ident, $open:expr, [$($promise:ident),* $(,)?]) => {$(
+    ($contract:ident, $open:expr, [$($test:ident),* $(,)?]) => {$(
         #[test]
-        fn $promise() {
+        fn $test() {
             let root = tempfile::tempdir().unwrap();
             let count = std::sync::atomic::AtomicU32::new(0);
-            crate::$contract::$promise(&|| {
+            crate::$contract::$test(&|| {
                 let n = count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
                 Box::new($open(&root.path().join(n.to_string())))
             });
@@ -41,7 +41,7 @@ macro_rules! state_contract_tests {
             state_contract,
             $open,
             [
-                a_write_is_visible_at_once,
+                a_write_is_visible_immediately,
                 operations_of_a_batch_act_in_order,
                 a_scan_holds_its_range_in_key_order,
                 a_view_stays_as_it_was_taken,

@@ -45,7 +45,7 @@ fn scan(view: &dyn StateView, from: &str, to: &str, rows_max: usize) -> String {
     rows.join(" ")
 }
 
-pub fn a_write_is_visible_at_once(open: OpenStateStore<'_>) {
+pub fn a_write_is_visible_immediately(open: OpenStateStore<'_>) {
     let state = open();
     assert_eq!(state.get(b"a").unwrap(), None);
     write(&*state, vec![put("a", "1"), put("b", "")]);

@@ -32,9 +32,11 @@ pub struct ShardBackupCheckpoint {
     /// When this checkpoint was recorded.
     pub at: Timestamp,
     /// All writes acknowledged before this time can be restored.
-    pub vouched: Option<Timestamp>,
+    #[serde(rename = "vouched")]
+    pub watermark: Option<Timestamp>,
     /// Time since which the log is complete after the last full backup. `None` if a new full backup is needed.
-    pub whole: Option<Timestamp>,
+    #[serde(rename = "whole")]
+    pub complete_since: Option<Timestamp>,
     pub base: Option<FullBackupRef>,
     /// Bytes of log objects since the full backup.
     pub log_bytes: u64,
@@ -107,7 +109,7 @@ pub fn restorable(all: &[NodeBackupProgress]) -> Option<Timestamp> {
     let watermark = |shard| {
         let checkpoints = all.iter().flat_map(|reached| &reached.shards);
         let of_shard = checkpoints.filter(|checkpoint| checkpoint.shard == shard);
-        of_shard.filter_map(|checkpoint| checkpoint.vouched).max()
+        of_shard.filter_map(|checkpoint| checkpoint.watermark).max()
     };
     // `None` sorts first, so one shard without a watermark makes the result `None`.
     all_shards(shard_count).map(watermark).min().flatten()
@@ -117,13 +119,13 @@ pub fn restorable(all: &[NodeBackupProgress]) -> Option<Timestamp> {
 mod tests {
     use super::*;
 
-    fn checkpoint(shard: ShardId, at: u64, vouched: Option<u64>) -> ShardBackupCheckpoint {
+    fn checkpoint(shard: ShardId, at: u64, watermark: Option<u64>) -> ShardBackupCheckpoint {
         ShardBackupCheckpoint {
             shard,
             position: RaftPosition { term: 1, index: at },
             at: Timestamp(at),
-            vouched: vouched.map(Timestamp),
-            whole: None,
+            watermark: watermark.map(Timestamp),
+            complete_since: None,
             base: None,
             log_bytes: 0,
         }

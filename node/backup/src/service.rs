@@ -280,7 +280,8 @@ async fn read_store_status(store: &BlobStore, history: &BackupHistory) -> Result
     });
     let (last_drill, last_passed) = drills::last(store, history).await?;
     let oldest = firsts.and_then(|firsts| firsts.into_iter().max());
-    let complete = progress_file::all_shards(shard_count).map(|shard| progress_file::newest(&all, shard)?.whole);
+    let complete =
+        progress_file::all_shards(shard_count).map(|shard| progress_file::newest(&all, shard)?.complete_since);
     let complete: Option<Vec<Timestamp>> = complete.collect();
     Ok(BackupStoreStatus {
         oldest,

@@ -238,7 +238,10 @@ impl CommittedEvent<'_> {
             change: changed.change.name(),
             by: step.map(|step| step.by.clone()).filter(|by| !by.is_empty()),
             note: step.map(|step| step.note.clone()).filter(|note| !note.is_empty()),
-            notice: changed.notifications.first().map(|owed| owed.id(self.key)),
+            notice: changed
+                .notifications
+                .first()
+                .map(|notification| notification.id(self.key)),
             item: AlarmItem::new(&changed.rule, &changed.alarm),
         }
     }

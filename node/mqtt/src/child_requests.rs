@@ -1,5 +1,8 @@
 //! Requests that a gateway device makes for its children: finds the child that a topic belongs to, and merges each
 //! child's outcomes back into the connection's response order.
+//!
+//! A *marker* is a subscription filter that matches no topic. The gateway device's session stores one for each child
+//! that has subscriptions, so that a reconnect can reopen the sessions of those children.
 
 use std::num::NonZeroU16;
 

@@ -167,7 +167,7 @@ pub struct InFlightQueue {
     pause: RetryDelayRange,
     next_pause: Duration,
     overloaded: bool,
-    /// After a go-back, only one command is sent until it succeeds, so that a full window is not resent in vain.
+    /// After a go-back, only one command is sent until it succeeds, so that a full window is not resent needlessly.
     probing: bool,
     stale_check: Option<StaleLeaderCheck>,
     /// Number of the last entry that was ever submitted.

@@ -165,22 +165,22 @@ impl ClientTransport {
 }
 
 impl ClientStream {
-    fn carrier(&self) -> &ClientTransport {
+    fn transport(&self) -> &ClientTransport {
         match self {
-            Self::Bare(carrier) => carrier,
+            Self::Bare(transport) => transport,
             Self::WebSocket(stream) => stream.transport(),
         }
     }
 
     /// See [`ClientTransport::certificates`].
     pub fn certificates(&self) -> &[CertificateDer<'static>] {
-        self.carrier().certificates()
+        self.transport().certificates()
     }
 
     /// Returns the host names that the client connected to.
     pub fn dialled(&self) -> RequestedHosts<'_> {
         RequestedHosts {
-            server_name: self.carrier().server_name(),
+            server_name: self.transport().server_name(),
             web_host: match self {
                 Self::Bare(_) => None,
                 Self::WebSocket(stream) => stream.host(),
@@ -190,12 +190,12 @@ impl ClientStream {
 
     /// Returns the underlying TCP socket, if there is one.
     pub fn tcp(&self) -> Option<&TcpStream> {
-        self.carrier().tcp()
+        self.transport().tcp()
     }
 
     /// See [`ClientTransport::is_private`].
     pub fn is_private(&self) -> bool {
-        self.carrier().is_private()
+        self.transport().is_private()
     }
 }
 

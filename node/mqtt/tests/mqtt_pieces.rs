@@ -103,7 +103,7 @@ fn device_downloads_image_in_chunks() {
             assert!(got == all, "{} bytes", got.len());
 
             assert_eq!(expect_error(&mut lamp, ImageId([7; 32]), "{}").await["status"], 404);
-            let others = fixture.add(TenantId(2), b"somebody else's").await;
+            let others = fixture.add(TenantId(2), b"other tenant #2").await;
             assert_eq!(expect_error(&mut lamp, others, "{}").await["status"], 404);
             assert_eq!(expect_error(&mut lamp, id, r#"{"length":65537}"#).await["status"], 400);
         },

@@ -195,7 +195,7 @@ mod tests {
 
     use super::*;
 
-    fn scene(count: usize) -> AlarmTemplateContext {
+    fn sample_context(count: usize) -> AlarmTemplateContext {
         let alarm = AlarmTemplateData {
             device: "pump-7".into(),
             state: "active",
@@ -216,10 +216,10 @@ mod tests {
 
     #[test]
     fn default_email_shows_alarm_and_count() {
-        let one = AlarmEmail::render_email(&scene(1), None, None);
+        let one = AlarmEmail::render_email(&sample_context(1), None, None);
         assert_eq!(one.subject, "[critical] hot-pump: pump-7");
         assert!(one.text.contains("  t = 83.1\n"), "{}", one.text);
-        let many = AlarmEmail::render_email(&scene(10_212), None, None);
+        let many = AlarmEmail::render_email(&sample_context(10_212), None, None);
         assert_eq!(many.subject, "[critical] hot-pump: 10,212 devices");
         assert!(many.text.contains("10,211 others"), "{}", many.text);
     }
@@ -232,7 +232,10 @@ mod tests {
             ("reminded", "{{ count }} silent", "[reminder] 1 silent"),
             ("cleared", "{{ device }} {{ change }}", "pump-7 cleared"),
         ] {
-            let context = AlarmTemplateContext { change, ..scene(1) };
+            let context = AlarmTemplateContext {
+                change,
+                ..sample_context(1)
+            };
             assert_eq!(
                 AlarmEmail::render_with_prefix(&context, Some(template), None).subject,
                 expected
@@ -242,14 +245,14 @@ mod tests {
 
     #[test]
     fn the_variables_are_the_members_of_the_context() {
-        let context = serde_json::to_value(scene(1)).unwrap();
+        let context = serde_json::to_value(sample_context(1)).unwrap();
         assert_eq!(context.as_object().unwrap().len(), VARIABLES.len());
         assert!(VARIABLES.iter().all(|name| context.get(*name).is_some()));
     }
 
     #[test]
     fn a_text_about_one_alarm_is_followed_by_the_others() {
-        let mut two = scene(2);
+        let mut two = sample_context(2);
         two.alarms.push(AlarmTemplateData {
             device: "pump-8".into(),
             ..two.first.clone()
@@ -262,7 +265,7 @@ mod tests {
     #[test]
     fn a_subject_has_no_control_characters() {
         assert_eq!(
-            AlarmEmail::render_email(&scene(1), Some("a\0b\u{1b}"), None).subject,
+            AlarmEmail::render_email(&sample_context(1), Some("a\0b\u{1b}"), None).subject,
             "a b"
         );
     }
@@ -270,7 +273,7 @@ mod tests {
     #[test]
     fn device_data_is_not_evaluated() {
         let email = AlarmEmail::render_email(
-            &scene(1),
+            &sample_context(1),
             Some("{{ device }} at {{ tags.site }}"),
             Some("{{ values.t }} °C"),
         );
@@ -282,7 +285,7 @@ mod tests {
     fn failed_template_falls_back_to_default() {
         assert!(check("{{ device }").is_err() && check("{{ device }}").is_ok());
         let endless = "{% for a in range(9999) %}{% for b in range(9999) %}x{% endfor %}{% endfor %}";
-        let email = AlarmEmail::render_email(&scene(1), None, Some(endless));
+        let email = AlarmEmail::render_email(&sample_context(1), None, Some(endless));
         assert!(email.text.starts_with("pump-7: active"), "{}", email.text);
         assert!(email.text.contains("template failed"), "{}", email.text);
     }

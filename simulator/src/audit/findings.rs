@@ -45,7 +45,8 @@ pub enum AuditInvariant {
     /// A job takes effect at most once per device.
     AtMostOnce,
     /// When a job has finished, all of its executions are in a terminal state.
-    EveryShareEnds,
+    #[serde(rename = "every_share_ends")]
+    ExecutionsFinish,
 }
 
 impl AuditInvariant {
@@ -65,12 +66,12 @@ impl AuditInvariant {
         Self::DesiredReaches,
         Self::CountsAddUp,
         Self::AtMostOnce,
-        Self::EveryShareEnds,
+        Self::ExecutionsFinish,
     ];
 
     /// Whether the invariant applies only to runs with jobs.
     pub fn is_job_invariant(self) -> bool {
-        matches!(self, Self::CountsAddUp | Self::AtMostOnce | Self::EveryShareEnds)
+        matches!(self, Self::CountsAddUp | Self::AtMostOnce | Self::ExecutionsFinish)
     }
 
     /// Human-readable description for report tables.
@@ -91,7 +92,7 @@ impl AuditInvariant {
             Self::DesiredReaches => "desired property changes reached connected devices",
             Self::CountsAddUp => "job counts add up to the targeted devices",
             Self::AtMostOnce => "a job takes effect at most once per device",
-            Self::EveryShareEnds => "every job execution reaches a terminal state",
+            Self::ExecutionsFinish => "every job execution reaches a terminal state",
         }
     }
 }
@@ -149,8 +150,8 @@ pub struct AuditFindings {
     /// Stored messages from other runs or senders; not checked.
     pub others: u64,
     /// The subset of `others` that was stored during the run.
-    #[serde(default)]
-    pub meanwhile: u64,
+    #[serde(rename = "meanwhile", default)]
+    pub stored_during_run: u64,
     /// Devices that sent messages and were then deleted or recreated. The list is truncated.
     #[serde(default)]
     pub deleted: Vec<String>,
@@ -204,7 +205,7 @@ impl AuditFindings {
         self.unknown_absent += other.unknown_absent;
         self.duplicates_without_ids += other.duplicates_without_ids;
         self.others += other.others;
-        self.meanwhile += other.meanwhile;
+        self.stored_during_run += other.stored_during_run;
         self.deleted.extend(other.deleted);
         self.deleted.truncate(REPORTED_VIOLATIONS_MAX);
         self.unrecorded += other.unrecorded;

@@ -230,7 +230,7 @@ async fn check_completion(
                 "deadline passed at {}, but the job has not finished: {}",
                 job["until"], job["counts"]
             );
-            findings.record_violation(violation(AuditInvariant::EveryShareEnds, "", note, 0, description));
+            findings.record_violation(violation(AuditInvariant::ExecutionsFinish, "", note, 0, description));
             break job;
         }
         if started.elapsed() >= WAIT_MAX {
@@ -292,7 +292,7 @@ impl JobDeviceCounts {
         if !TERMINAL_STATES.contains(&row.state.as_str()) {
             let description = format!("the job has finished, but this device is still {}", row.state);
             findings.record_violation(violation(
-                AuditInvariant::EveryShareEnds,
+                AuditInvariant::ExecutionsFinish,
                 &row.device,
                 note,
                 0,
@@ -301,7 +301,7 @@ impl JobDeviceCounts {
         } else if row.state != "done" && note.required.contains(&row.device) {
             let description = format!("this device must finish it, but is {}", row.state);
             findings.record_violation(violation(
-                AuditInvariant::EveryShareEnds,
+                AuditInvariant::ExecutionsFinish,
                 &row.device,
                 note,
                 0,
@@ -475,7 +475,7 @@ mod tests {
             (&[("a", "done"), ("a", "done")], &[AuditInvariant::CountsAddUp]),
             (
                 &[("a", "done"), ("b", "sent")],
-                &[AuditInvariant::EveryShareEnds, AuditInvariant::CountsAddUp],
+                &[AuditInvariant::ExecutionsFinish, AuditInvariant::CountsAddUp],
             ),
         ] {
             let (mut findings, mut all) = (AuditFindings::default(), JobDeviceCounts::default());

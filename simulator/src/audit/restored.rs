@@ -21,7 +21,8 @@ const CLOCK_SKEW_US: u64 = 10_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreEvent {
     /// The restore point. Everything acknowledged up to this time must be present.
-    pub moment_us: u64,
+    #[serde(rename = "moment_us")]
+    pub restore_point_us: u64,
     /// Time at which the original cluster failed.
     pub died_us: u64,
     /// Time at which the restored cluster started. Earlier acknowledgements came from the original cluster.
@@ -50,7 +51,7 @@ impl RestoreEvent {
     /// Age, at the time of the cluster failure, of a write acknowledged at `acked_us`. `None` if the write must not be
     /// lost.
     pub(super) fn age_of_lost(&self, acked_us: u64) -> Option<u64> {
-        let may_be_lost = acked_us + CLOCK_SKEW_US > self.moment_us && acked_us < self.began_us;
+        let may_be_lost = acked_us + CLOCK_SKEW_US > self.restore_point_us && acked_us < self.began_us;
         may_be_lost.then(|| self.died_us.saturating_sub(acked_us))
     }
 }
@@ -142,7 +143,7 @@ mod tests {
     use crate::history::SimOpKind;
 
     const RESTORED: RestoreEvent = RestoreEvent {
-        moment_us: 5_000_000,
+        restore_point_us: 5_000_000,
         died_us: 9_000_000,
         began_us: 15_000_000,
     };

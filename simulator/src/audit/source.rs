@@ -268,7 +268,7 @@ mod tests {
     /// The run starts at 2026-01-01T00:00:00Z.
     #[test]
     fn classifies_messages_stored_before_and_during_run() {
-        for (enqueued_at, is_earlier, is_meanwhile) in [
+        for (enqueued_at, is_earlier, is_during_run) in [
             ("2025-12-31T23:59:50.000Z", true, false),
             ("2025-12-31T23:59:58.000Z", false, false), // within the allowed clock skew
             ("2026-01-01T00:00:01.000Z", false, false),
@@ -278,7 +278,7 @@ mod tests {
             let stored = read(&format!(r#"{{"seq": 1, "body": 1, "enqueued_at": "{enqueued_at}"}}"#));
             assert_eq!(
                 (stored.is_earlier, stored.is_during_run),
-                (is_earlier, is_meanwhile),
+                (is_earlier, is_during_run),
                 "{enqueued_at}"
             );
         }

@@ -94,7 +94,7 @@ impl<'a> TelemetryChecker<'a> {
 
     fn count_foreign_message(&mut self, is_earlier: bool, stored: &ReadBackMessage) {
         self.findings.others += 1;
-        self.findings.meanwhile += u64::from(stored.is_during_run);
+        self.findings.stored_during_run += u64::from(stored.is_during_run);
         self.retains_earlier_message |= is_earlier;
     }
 

@@ -442,7 +442,7 @@ fn update_state_gauge(states: &mut super::stats::DeviceStateCounts, state: SimDe
         SimDeviceState::Connecting { .. } | SimDeviceState::Opening { .. } => &mut states.connecting,
         SimDeviceState::Live { .. } | SimDeviceState::Idle { .. } => &mut states.connected,
         SimDeviceState::BackingOff { .. } => &mut states.backing_off,
-        SimDeviceState::Offline { .. } => &mut states.away,
+        SimDeviceState::Offline { .. } => &mut states.offline,
         SimDeviceState::Done => &mut states.done,
     };
     *count = if enters { *count + 1 } else { count.saturating_sub(1) };

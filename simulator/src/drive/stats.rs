@@ -113,7 +113,8 @@ pub struct DeviceStateCounts {
     /// Waiting between connection attempts.
     pub backing_off: u32,
     /// Deliberately offline.
-    pub away: u32,
+    #[serde(rename = "away")]
+    pub offline: u32,
     pub done: u32,
     /// Unacknowledged publishes.
     pub outstanding: u64,
@@ -125,7 +126,7 @@ impl DeviceStateCounts {
         self.connecting += other.connecting;
         self.connected += other.connected;
         self.backing_off += other.backing_off;
-        self.away += other.away;
+        self.offline += other.offline;
         self.done += other.done;
         self.outstanding += other.outstanding;
     }

@@ -21,8 +21,8 @@ pub struct NodeSample {
     /// Whether the scrape succeeded.
     pub up: bool,
     /// Metrics by name: `memory`, `descriptors`, `threads`, `cpu`, `disk_free`, `connections`, …
-    #[serde(default)]
-    pub figures: BTreeMap<String, f64>,
+    #[serde(rename = "figures", default)]
+    pub metrics: BTreeMap<String, f64>,
     /// Mean and p99 of each write stage since the previous sample, in seconds.
     #[serde(default)]
     pub stages: BTreeMap<String, (f64, f64)>,
@@ -175,7 +175,7 @@ async fn scrape(
                     Some((name.clone(), delta_mean_and_p99(old, now)?))
                 };
                 sample.stages = stages.iter().filter_map(of).collect();
-                (sample.up, sample.figures) = (true, metrics);
+                (sample.up, sample.metrics) = (true, metrics);
                 before.insert(at, stages);
             }
             if lines.write_line(&sample).is_err() {
@@ -202,9 +202,9 @@ mod tests {
 
     #[test]
     fn parses_metrics_and_stages() {
-        let (figures, stages) = parse(TEXT);
+        let (metrics, stages) = parse(TEXT);
         assert_eq!(
-            figures,
+            metrics,
             BTreeMap::from([("memory".into(), 1000.0), ("fsyncs".into(), 7.0)])
         );
         let (mean, p99) = delta_mean_and_p99(None, &stages["fsync"]).unwrap();

@@ -93,7 +93,7 @@ pub fn findings(samples: &[NodeSample], windows: &[StatsWindow]) -> Vec<GrowthFi
     for (node, samples) in nodes {
         for metric in &METRICS {
             let series = samples.iter().filter_map(|sample| {
-                let value = sample.figures.get(metric.name)?;
+                let value = sample.metrics.get(metric.name)?;
                 Some((sample.at_us, value * metric.scale))
             });
             let series: Vec<(u64, f64)> = since_restart(&samples, series.collect());
@@ -133,7 +133,7 @@ fn bound(metric: &LeakMetric, samples: &[&NodeSample]) -> Option<f64> {
         LeakMetricLimit::None => None,
         LeakMetricLimit::Fixed(bound) => Some(bound),
         LeakMetricLimit::Reported(name) => {
-            let reported = samples.iter().rev().find_map(|sample| sample.figures.get(name));
+            let reported = samples.iter().rev().find_map(|sample| sample.metrics.get(name));
             reported.map(|limit| limit * metric.scale)
         }
     }
@@ -141,7 +141,7 @@ fn bound(metric: &LeakMetric, samples: &[&NodeSample]) -> Option<f64> {
 
 /// Keeps only the samples since the node's last restart, which is detected by a drop in CPU time.
 fn since_restart(samples: &[&NodeSample], series: Vec<(u64, f64)>) -> Vec<(u64, f64)> {
-    let cpu = |sample: &NodeSample| sample.figures.get("cpu").copied().unwrap_or(0.0);
+    let cpu = |sample: &NodeSample| sample.metrics.get("cpu").copied().unwrap_or(0.0);
     let restart = samples.windows(2).rev().find(|pair| cpu(pair[1]) + 1e-6 < cpu(pair[0]));
     match restart {
         Some(pair) => series.into_iter().filter(|(at, _)| *at >= pair[1].at_us).collect(),
@@ -203,7 +203,7 @@ mod tests {
             at_us: at * 5_000_000,
             node,
             up: true,
-            figures: BTreeMap::from([
+            metrics: BTreeMap::from([
                 ("memory".into(), memory_mb * MIB),
                 ("memory_limit".into(), 4_096.0 * MIB),
                 ("cpu".into(), cpu),
@@ -246,9 +246,9 @@ mod tests {
             let samples: Vec<NodeSample> = (0..2_000u64)
                 .map(|at| {
                     let mut sample = sample(at, 1, 1_000.0 + at as f64 / 7.2 + (at % 7) as f64 * 0.01, at as f64);
-                    sample.figures.remove("memory_limit");
+                    sample.metrics.remove("memory_limit");
                     let limit = limit_mb.map(|mb| ("memory_limit".to_owned(), mb * MIB));
-                    sample.figures.extend(limit);
+                    sample.metrics.extend(limit);
                     sample
                 })
                 .collect();

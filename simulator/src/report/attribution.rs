@@ -15,7 +15,8 @@ pub enum ProblemCause {
     /// The simulator or its machine.
     Generator,
     /// Another run, real devices or a user.
-    SomebodyElse,
+    #[serde(rename = "somebody_else")]
+    External,
     #[default]
     Unclear,
 }
@@ -25,7 +26,7 @@ impl fmt::Display for ProblemCause {
         f.write_str(match self {
             Self::Product => "caused by the server",
             Self::Generator => "caused by the load generator",
-            Self::SomebodyElse => "caused by an external client",
+            Self::External => "caused by an external client",
             Self::Unclear => "cause unknown",
         })
     }
@@ -59,7 +60,7 @@ impl RunConditions {
     /// The likely cause of waits, lost connections or reduced throughput.
     pub fn likely_cause(&self) -> ProblemCause {
         if self.taken_over > 0 {
-            ProblemCause::SomebodyElse
+            ProblemCause::External
         } else if self.silent.is_some() || self.repeatedly_closed > 0 {
             ProblemCause::Unclear
         } else if self.is_saturated() {
@@ -73,7 +74,7 @@ impl RunConditions {
     /// the send lag at the same percentile.
     pub fn non_server_cause(&self, ms: f64, own_ms: f64, limit_ms: f64) -> Option<(ProblemCause, String)> {
         if self.taken_over > 0 {
-            return Some((ProblemCause::SomebodyElse, self.takeover_message()));
+            return Some((ProblemCause::External, self.takeover_message()));
         }
         if self.is_saturated() && self.silent.is_none() {
             return Some((ProblemCause::Generator, self.saturation_message()));

@@ -13,7 +13,7 @@ use crate::drive::Endpoints;
 use crate::plan::LoadPlan;
 use crate::run::api::{runtime, SimApiClient};
 use crate::run::directory::{read_lines, RunDir, RunFile};
-use crate::run::jobs::{self as begun, SimJobRecord};
+use crate::run::jobs::{self as sim_jobs, SimJobRecord};
 use crate::scenario::{self, LoadScenario, ScenarioLoadError, TargetKind};
 
 #[derive(Debug, thiserror::Error)]
@@ -150,7 +150,7 @@ fn audit_now(
     let runtime = runtime()?;
     let mut findings = runtime.block_on(audit(&input, &source))?;
     // A missing file means that the run had no jobs.
-    let notes: Vec<SimJobRecord> = files.read_json(begun::FILE).unwrap_or_default();
+    let notes: Vec<SimJobRecord> = files.read_json(sim_jobs::FILE).unwrap_or_default();
     if !notes.is_empty() {
         let api = SimApiClient::new(&endpoints).map_err(AuditError::from)?;
         findings.add(runtime.block_on(jobs(&input, &source, &api, &notes))?);

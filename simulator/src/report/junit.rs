@@ -36,7 +36,7 @@ pub fn xml(report: &SimulatorReport) -> String {
         }
     };
     for check in &report.checks {
-        let failure = match &check.not_judged {
+        let failure = match &check.skip_reason {
             Some(reason) => Some(("error", format!("could not be evaluated: {reason}"))),
             None => (!check.holds).then(|| ("failure", format!("{}, but must be {}", check.value, check.limit))),
         };

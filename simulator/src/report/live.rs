@@ -67,7 +67,7 @@ pub fn screen(view: &RunProgress<'_>, width: usize) -> Vec<String> {
             grouped(u64::from(view.devices)),
             states.connecting,
             states.backing_off,
-            states.away,
+            states.offline,
             states.waiting
         ),
         format!(

@@ -108,7 +108,7 @@ pub fn text(view: &RunProgress<'_>) -> String {
         ("connecting", states.connecting),
         ("connected", states.connected),
         ("backing_off", states.backing_off),
-        ("away", states.away),
+        ("away", states.offline),
         ("done", states.done),
     ] {
         let _ = writeln!(out, "holdfast_sim_devices{{state=\"{state}\"}} {value}");

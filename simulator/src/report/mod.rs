@@ -1,4 +1,4 @@
-//! The final report of a run, in formats for people, programs and CI.
+//! The final report of a run, in human-readable, JSON and CI formats.
 //!
 //! The report is computed from the run directory, so it can be regenerated at any time. Totals come from the history,
 //! or from the live metrics if part of the history was deleted.

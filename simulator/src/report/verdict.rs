@@ -21,8 +21,8 @@ pub struct ThresholdCheck {
     /// Also `false` if the threshold could not be evaluated.
     pub holds: bool,
     /// Why the result says nothing about the server: nothing was measured, or something else caused it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub not_judged: Option<String>,
+    #[serde(rename = "not_judged", default, skip_serializing_if = "Option::is_none")]
+    pub skip_reason: Option<String>,
     /// The likely cause if the check failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub who: Option<ProblemCause>,
@@ -35,7 +35,7 @@ impl ThresholdCheck {
             limit,
             value,
             holds,
-            not_judged: None,
+            skip_reason: None,
             who: (!holds).then_some(who),
         }
     }
@@ -46,22 +46,22 @@ impl ThresholdCheck {
             limit,
             value: "not measured".into(),
             holds: false,
-            not_judged: Some(reason.to_owned()),
+            skip_reason: Some(reason.to_owned()),
             who: None,
         }
     }
 
     pub fn mark_not_evaluated(&mut self, reason: &str) {
-        (self.holds, self.who, self.not_judged) = (false, None, Some(reason.to_owned()));
+        (self.holds, self.who, self.skip_reason) = (false, None, Some(reason.to_owned()));
     }
 
     pub fn is_failed(&self) -> bool {
-        !self.holds && self.not_judged.is_none()
+        !self.holds && self.skip_reason.is_none()
     }
 
     /// The status label for tables.
     pub fn status_label(&self) -> &'static str {
-        match (self.holds, &self.not_judged) {
+        match (self.holds, &self.skip_reason) {
             (true, _) => "passed",
             (false, None) => "FAILED",
             (false, Some(_)) => "NOT EVALUATED",
@@ -146,7 +146,7 @@ pub fn limits(
         }
         let mut check = ThresholdCheck::new(&name, allowed, millis(ms), ms <= limit_ms, conditions.likely_cause());
         if let (false, Some((who, reason))) = (check.holds, conditions.non_server_cause(ms, own_ms, limit_ms)) {
-            (check.who, check.not_judged) = (Some(who), Some(reason));
+            (check.who, check.skip_reason) = (Some(who), Some(reason));
         }
         found.push(check);
     }
@@ -409,7 +409,7 @@ fn inconclusive_reasons(case: &VerdictInputs<'_>) -> Vec<String> {
         reasons.push(format!(
             "{} ({})",
             conditions.takeover_message(),
-            ProblemCause::SomebodyElse
+            ProblemCause::External
         ));
     }
     // A few misbehaving devices do not invalidate the run.
@@ -417,7 +417,7 @@ fn inconclusive_reasons(case: &VerdictInputs<'_>) -> Vec<String> {
     reasons.extend(conditions.repeated_close_message().filter(|_| are_many));
     reasons.extend(conditions.unresponsive_message().filter(|_| counts.acked > 0));
     for check in case.checks {
-        if let Some(reason) = &check.not_judged {
+        if let Some(reason) = &check.skip_reason {
             let cause_suffix = check.who.map_or(String::new(), |who| format!(" ({who})"));
             reasons.push(format!("{} could not be evaluated: {reason}{cause_suffix}", check.name));
         }
@@ -482,7 +482,7 @@ mod tests {
         };
         for check in evaluate_limits(0.0, counts, &RunConditions::default()) {
             assert!(!check.holds && !check.is_failed(), "{check:?}");
-            assert!(check.not_judged.unwrap().contains("QoS 0"));
+            assert!(check.skip_reason.unwrap().contains("QoS 0"));
         }
     }
 
@@ -497,7 +497,7 @@ mod tests {
             (90.0, 0.0, 0, false, None),
             (300.0, 5.0, 0, true, Some(ProblemCause::Product)),
             (300.0, 250.0, 0, false, Some(ProblemCause::Generator)),
-            (300.0, 5.0, 3, false, Some(ProblemCause::SomebodyElse)),
+            (300.0, 5.0, 3, false, Some(ProblemCause::External)),
         ] {
             let conditions = RunConditions {
                 taken_over,

@@ -74,12 +74,12 @@ pub fn for_run(
 /// Warnings about other senders and expired messages that the audit found.
 pub fn for_audit(audit: &AuditFindings) -> Vec<String> {
     let mut found = Vec::new();
-    if audit.meanwhile > 0 {
+    if audit.stored_during_run > 0 {
         found.push(format!(
             "{} messages from another sender were stored for this fleet's devices during the run: probably a second \
              run with the same IDs, or real devices ({})",
-            grouped(audit.meanwhile),
-            ProblemCause::SomebodyElse
+            grouped(audit.stored_during_run),
+            ProblemCause::External
         ));
     }
     if audit.expired > 0 {

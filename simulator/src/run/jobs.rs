@@ -50,7 +50,8 @@ pub struct SimJobRecord {
     #[serde(default)]
     pub addressed: Option<u64>,
     /// Number of times that the counts were polled.
-    pub looks: u64,
+    #[serde(rename = "looks")]
+    pub polls: u64,
     /// Number of polls in which the counts did not add up.
     pub wrong: u64,
     /// Time and description of the first mismatches.
@@ -345,7 +346,7 @@ impl SimJobTask {
                 continue;
             };
             let job: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-            note.looks += 1;
+            note.polls += 1;
             let mismatch = count_mismatch(&job, note.addressed);
             if job["state"] != "addressing" && job["partial"] != true && note.addressed.is_none() {
                 note.addressed = job["addressed"].as_u64();
@@ -474,7 +475,7 @@ mod tests {
         assert_eq!(created[0]["do"]["method"]["payload"]["k"], JOB_CALL_NUMBER_BASE);
         let notes = notes();
         assert_eq!((notes.len(), notes[0].id.as_str()), (1, "j-1"));
-        assert!(notes[0].wrong > 0 && notes[0].wrong == notes[0].looks, "{notes:?}");
+        assert!(notes[0].wrong > 0 && notes[0].wrong == notes[0].polls, "{notes:?}");
     }
 
     #[test]

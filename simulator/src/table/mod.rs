@@ -1,4 +1,4 @@
-//! Reads CSV and similar delimited text files as programs and spreadsheets save them.
+//! Reads CSV and similar delimited text files in the variants that applications and spreadsheets export.
 //!
 //! This module handles encodings, separators, quoting and column names. Callers interpret the cells.
 

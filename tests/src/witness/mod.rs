@@ -4,8 +4,8 @@
 //! fault tests relied on them, an audit bug could hide a data loss. Fault tests therefore use this small closed-loop
 //! fleet: one task per device, every acknowledgement recorded in memory, and all data read back over HTTP and compared.
 //! It depends on neither `simulator` nor `chaos` (enforced by `tests/tests/tidy.rs`) and is validated against Debian's
-//! mosquitto (`witness_broker.rs`) and deliberately faulty brokers (`witness_cheats.rs`). It is not a load tester: it
-//! has only a rudimentary open loop, no persistent history, and only its own memory limit.
+//! mosquitto (`witness_broker.rs`) and deliberately faulty brokers (`witness_faulty_broker.rs`). It is not a load
+//! tester: it has only a rudimentary open loop, no persistent history, and only its own memory limit.
 //!
 //! All three share the MQTT codec library. Clients that do not use it (paho, mosquitto, Azure's SDK) cover bugs in that
 //! library.

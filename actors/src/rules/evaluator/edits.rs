@@ -83,11 +83,11 @@ impl<'a> RuleEvaluator<'a> {
             .telemetry
             .last_at
             .filter(|_| rule.on == RuleTrigger::Telemetry);
-        let heard_at = last_at.unwrap_or(self.now);
+        let last_input_at = last_at.unwrap_or(self.now);
         RuleTimers {
             revision: rule.revision,
-            began_at: heard_at,
-            last_input_at: Some(heard_at),
+            began_at: last_input_at,
+            last_input_at: Some(last_input_at),
             ..RuleTimers::default()
         }
     }
@@ -147,7 +147,7 @@ impl<'a> RuleEvaluator<'a> {
             let Some(mut alarm) = raised.cloned() else { continue };
             let before = std::mem::replace(&mut alarm.severity, rule.severity);
             let mut notifications = match alarm.state() == AlarmState::Active && !rule.shadow {
-                true => self.owed(&rule.name, &alarm, AlarmTransition::Raised),
+                true => self.notifications_for(&rule.name, &alarm, AlarmTransition::Raised),
                 false => Vec::new(),
             };
             let is_destination = |notifications: &PendingNotification| {

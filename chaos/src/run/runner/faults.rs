@@ -85,7 +85,7 @@ impl DrillRunner<'_> {
     /// The failure cause for a lost connection to the fault agent.
     fn agent_lost(&mut self, error: &AgentError) -> VerdictCause {
         let reason = self.environment.agent.exit_reason();
-        cause(Attribution::SomebodyElse, reason.unwrap_or_else(|| error.to_string()))
+        cause(Attribution::External, reason.unwrap_or_else(|| error.to_string()))
     }
 
     fn led_by(&self, nodes: &[u64]) -> Vec<u16> {
@@ -184,7 +184,7 @@ impl DrillRunner<'_> {
                 match by {
                     HealTrigger::Asked => "asked",
                     HealTrigger::Lease => "lease",
-                    HealTrigger::Warden => "warden",
+                    HealTrigger::Agent => "warden",
                     HealTrigger::Journal => "journal",
                 }
                 .to_owned(),

@@ -55,7 +55,7 @@ impl DrillRunner<'_> {
             return;
         };
         let (by, explanation) = match (reason.ends_with("draining"), &self.environment.site.dir) {
-            (true, _) => (Attribution::SomebodyElse, "but this drill did not drain it"),
+            (true, _) => (Attribution::External, "but this drill did not drain it"),
             (false, None) => (
                 Attribution::Unknown,
                 "but no fault targeted it, and the drill cannot diagnose a node that it knows only by address",

@@ -195,10 +195,10 @@ impl<'a> DrillRunner<'a> {
     fn tick(&mut self) -> Result<(), VerdictCause> {
         std::thread::sleep(TICK);
         if self.reporter.is_interrupted() {
-            return Err(cause(Attribution::SomebodyElse, "interrupted".into()));
+            return Err(cause(Attribution::External, "interrupted".into()));
         }
         if let Some(reason) = self.environment.agent.exit_reason() {
-            return Err(cause(Attribution::SomebodyElse, reason));
+            return Err(cause(Attribution::External, reason));
         }
         if self.load.as_ref().is_some_and(std::thread::JoinHandle::is_finished) {
             return Err(cause(Attribution::Bench, "the workload ended prematurely".into()));

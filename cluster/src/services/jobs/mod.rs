@@ -35,7 +35,9 @@ pub(super) fn start(cluster: &Cluster, arbiter: &ArbiterHandle) {
 /// Runs until the node stops. Must run on a `LocalSet`.
 async fn run(cluster: Cluster) {
     let mut stop = cluster.running.stop.subscribe();
-    let dispatcher = restart_forever("foreman", || dispatcher::JobDispatcher::new(cluster.clone()).run());
+    let dispatcher = restart_forever("job dispatcher", || {
+        dispatcher::JobDispatcher::new(cluster.clone()).run()
+    });
     let driver = restart_forever("job driver", || driver::run(cluster.clone()));
     tokio::select! {
         _ = stop.wait_for(|stopped| *stopped) => {}

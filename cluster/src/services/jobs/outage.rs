@@ -1,7 +1,8 @@
-//! Decides a job's next step while some shards are unavailable. Pure, and not durable.
+//! Decides a job's next step while some shards are unavailable. This module performs no I/O, and the last
+//! reported counts exist only in memory.
 //!
-//! Waves are evaluated on the shards that answer. A missing shard contributes the failures that it reported last, and
-//! never a success.
+//! Waves are evaluated on the execution counts of the available shards. For an unavailable shard, the last reported
+//! failures are counted and the successes are ignored.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +49,7 @@ pub struct PartialCounts<'a> {
     pub shard_count: u16,
 }
 
-/// Whether enough shards answer for a wave to open: at least half.
+/// Whether at least half of the shards are available, which is required to open a wave.
 pub fn has_enough_shards(missing: usize, shard_count: u16) -> bool {
     missing * 2 <= usize::from(shard_count)
 }
@@ -60,7 +61,8 @@ pub fn is_next_wave_last(job: &JobRecord) -> bool {
 }
 
 impl PartialCounts<'_> {
-    /// Whether the threshold is exceeded on the shards that answer, or on everything that is known.
+    /// Whether the failure threshold is exceeded on the available shards alone, or together with the last counts of
+    /// the unavailable ones.
     pub fn exceeds_threshold(&self, job: &JobRecord) -> bool {
         let mut known = self.current.clone();
         known.counts.add(&self.stale);
@@ -90,7 +92,7 @@ impl PartialCounts<'_> {
         if evidence.counts.open() == 0 || progress::exceeds_threshold(job, &evidence) {
             return JobStep::Nothing;
         }
-        // The shards that answer may have too few devices to validate a wave.
+        // The available shards may have too few devices to validate a wave.
         let needs_proof = !job.waves.is_empty() && job.proven_since != Some(JobRecord::ADVANCED);
         match progress::wave_step(job, &evidence, now, level) {
             JobStep::Open(_) | JobStep::SetThresholdMet(Some(_))

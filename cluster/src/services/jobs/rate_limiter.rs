@@ -1,5 +1,7 @@
 //! One token bucket for each rate-limited job. The driver grants its tokens as start permits to the shards that have
-//! queued executions, so the rate holds for the cluster however the devices are spread. Pure, and not durable.
+//! queued executions, so the rate applies to the entire cluster, regardless of how devices are distributed over shards.
+//!
+//! This module performs no I/O. The buckets exist only in memory and are recreated after a failover.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +13,10 @@ use crate::catalog::jobs::{JobKey, JobStage};
 use crate::requests::driver_contacts::Permits;
 use crate::requests::jobs::DriverReport;
 
-/// A bucket holds one token, plus those of this many seconds.
+/// A bucket's capacity is one token plus the tokens that accrue in this many seconds.
 const BURST_SECS: f64 = 2.0;
-/// A bucket starts with one token only this soon after its wave opened, so that a failover adds none.
+/// A new bucket starts with one token if the job's wave opened within this time, and otherwise empty, so that a
+/// failover does not grant an extra start.
 const NEW_WAVE_MS: u64 = 10_000;
 
 #[derive(Default)]
@@ -31,7 +34,7 @@ struct JobTokenBucket {
 }
 
 impl RateLimiter {
-    /// The permits for the next request to each shard.
+    /// Refills the buckets and returns the permits to send with the next request to each shard.
     pub fn grant(&mut self, live: &ActiveJobs, now: Timestamp) -> BTreeMap<ShardId, Permits> {
         let mut granted = BTreeMap::<ShardId, Permits>::new();
         self.buckets.retain(|at, _| live.iter().any(|(known, _)| known == at));
@@ -51,7 +54,7 @@ impl RateLimiter {
             let capacity = 1.0 + rate.per_second() * BURST_SECS;
             bucket.tokens = (bucket.tokens + rate.per_second() * elapsed_secs).min(capacity);
             bucket.refilled_at = now;
-            // An entry without permits lets the shard return one that it gets back later.
+            // Include shards that get no permits, so that they can still return a permit that becomes unused later.
             for shard in bucket.demand.keys() {
                 granted.entry(*shard).or_default().insert(*at, 0);
             }

@@ -110,9 +110,9 @@ async fn rejection_without_secret_is_not_trusted() {
 /// A node started from an older copy may know no peers and be unaware of its later runs.
 #[tokio::test]
 async fn unknown_peers_are_reported_with_their_epoch() {
-    let ((here, at), (there, at_stranger)) = (bind_loopback(), bind_loopback());
+    let ((here, at), (there, outsider_address)) = (bind_loopback(), bind_loopback());
     let one = start_on(here, config(1, 11, at, &[]));
-    let mut without_secret = config(4, 41, at_stranger, &[(1, at)]);
+    let mut without_secret = config(4, 41, outsider_address, &[(1, at)]);
     without_secret.secret = crate::config::ClusterSecret(b"guess".to_vec());
     let without_secret = start_on(there, without_secret);
     eventually("a caller without the secret is rejected", || {
@@ -123,8 +123,8 @@ async fn unknown_peers_are_reported_with_their_epoch() {
             > 0
     })
     .await;
-    let (there, at_stranger) = bind_loopback();
-    let _stranger = start_on(there, config(3, 31, at_stranger, &[(1, at)]));
+    let (there, outsider_address) = bind_loopback();
+    let _outsider = start_on(there, config(3, 31, outsider_address, &[(1, at)]));
     eventually("the unknown peer is authenticated and rejected", || {
         one.transport.counters().refused_for(HandshakeRejection::UnknownNode) > 0
     })
@@ -136,7 +136,7 @@ async fn unknown_peers_are_reported_with_their_epoch() {
     };
     let reported = one.recorded.unknown_peers.lock().unwrap().clone();
     assert!(!reported.is_empty());
-    assert!(reported.iter().all(|stranger| *stranger == expected), "{reported:?}");
+    assert!(reported.iter().all(|outsider| *outsider == expected), "{reported:?}");
 }
 
 #[tokio::test]
@@ -152,17 +152,17 @@ async fn wrong_secret_cluster_or_node_is_rejected_with_reason() {
     let (one, two) = pair().await;
     for (reason, adapt) in cases {
         let (listener, at) = bind_loopback();
-        let mut stranger = config(2, 66, at, &[(1, one.at)]);
-        adapt(&mut stranger);
-        let stranger = start_on(listener, stranger);
+        let mut outsider = config(2, 66, at, &[(1, one.at)]);
+        adapt(&mut outsider);
+        let outsider = start_on(listener, outsider);
         eventually("the unknown peer is rejected by either side", || {
-            let (here, there) = (one.transport.counters(), stranger.transport.counters());
+            let (here, there) = (one.transport.counters(), outsider.transport.counters());
             let refused = here.refused_for(reason) + there.refused_for(reason);
             let refused_by_peer = here.refused_by_peer_for(reason) + there.refused_by_peer_for(reason);
             refused > 0 && refused_by_peer > 0
         })
         .await;
-        assert_eq!(stranger.transport.boot_of(1), None);
+        assert_eq!(outsider.transport.boot_of(1), None);
     }
     assert_eq!(one.echo(2, "among us").await, Ok(Bytes::from_static(b"among us")));
     drop(two);

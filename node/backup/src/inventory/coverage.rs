@@ -175,7 +175,7 @@ impl BackupInventory {
         let from_nodes = checkpoints.filter_map(|checkpoint| {
             Some(BackupWatermark {
                 shard: checkpoint.shard,
-                at: checkpoint.vouched?,
+                at: checkpoint.watermark?,
                 position: checkpoint.position,
             })
         });

@@ -310,7 +310,7 @@ impl BackupInventory {
         let checkpoints = || self.reached.iter().flat_map(|reached| &reached.shards);
         let watermarks = || self.logs.iter().flat_map(|log| &log.watermarks);
         let bases = || self.bases.values().flatten().map(|base| base.name);
-        let times = checkpoints().filter_map(|checkpoint| checkpoint.vouched);
+        let times = checkpoints().filter_map(|checkpoint| checkpoint.watermark);
         let times = times
             .chain(watermarks().map(|watermark| watermark.at))
             .chain(bases().map(|base| base.at));

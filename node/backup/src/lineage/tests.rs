@@ -128,7 +128,7 @@ async fn an_erasure_covers_the_backups_that_its_cluster_has_replaced() {
 }
 
 #[tokio::test]
-async fn an_erasure_survives_a_damaged_record_or_manifest() {
+async fn an_erasure_survives_a_corrupt_record_or_manifest() {
     let (original, restored) = ("plant-0000000a", BackupHistory::named("new-0000000b"));
     for damages_record in [true, false] {
         let store = Arc::new(FlakyStore::default()).blob_store();

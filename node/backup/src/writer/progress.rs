@@ -61,10 +61,10 @@ impl ShardBackupProgress {
     pub fn resume(checkpoint: &ShardBackupCheckpoint) -> Self {
         Self {
             position: checkpoint.position,
-            watermark: checkpoint.vouched,
-            sent: checkpoint.vouched,
-            complete_since: checkpoint.whole,
-            lost_before: match checkpoint.whole {
+            watermark: checkpoint.watermark,
+            sent: checkpoint.watermark,
+            complete_since: checkpoint.complete_since,
+            lost_before: match checkpoint.complete_since {
                 Some(_) => 0,
                 None => checkpoint.position.index + 1,
             },
@@ -147,8 +147,8 @@ impl ShardBackupProgress {
             shard,
             position: self.position,
             at: now,
-            vouched: self.watermark,
-            whole: self.complete_since,
+            watermark: self.watermark,
+            complete_since: self.complete_since,
             base: self.base,
             log_bytes: self.log_bytes,
         }
@@ -260,7 +260,7 @@ mod tests {
         let mut progress = ShardBackupProgress::begin(at(5));
         let watermark_after = |progress: &mut ShardBackupProgress, at| {
             progress.advance_watermark(Timestamp(at));
-            progress.checkpoint(shard, Timestamp(9_999)).vouched.map(|at| at.0)
+            progress.checkpoint(shard, Timestamp(9_999)).watermark.map(|at| at.0)
         };
         assert_eq!(watermark_after(&mut progress, 900), None);
         progress.record_full_backup(base(8, 1_000, 1), 0);

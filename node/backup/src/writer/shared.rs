@@ -320,8 +320,8 @@ impl BackupWriterState {
                     .iter_mut()
                     .filter(|checkpoint| checkpoint.shard == *shard)
                 {
-                    checkpoint.vouched = checkpoint.vouched.min(current.vouched);
-                    checkpoint.whole = current.whole;
+                    checkpoint.watermark = checkpoint.watermark.min(current.watermark);
+                    checkpoint.complete_since = current.complete_since;
                 }
             }
         }
@@ -331,7 +331,7 @@ impl BackupWriterState {
     pub fn mark_published(&mut self, reached: &NodeBackupProgress) {
         for checkpoint in &reached.shards {
             if let Some(progress) = self.shards.get_mut(&checkpoint.shard) {
-                progress.sent(checkpoint.vouched);
+                progress.sent(checkpoint.watermark);
             }
         }
     }

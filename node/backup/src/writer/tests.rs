@@ -311,7 +311,7 @@ async fn spool_overflow_triggers_full_backups() {
             .lock()
             .checkpoints(mock_cluster.now())
             .iter()
-            .all(|standing| standing.whole.is_none());
+            .all(|checkpoint| checkpoint.complete_since.is_none());
         if lost {
             Ok(())
         } else {
@@ -538,7 +538,7 @@ async fn a_new_cluster_reports_the_backup_of_a_stopped_one() {
 }
 
 #[tokio::test]
-async fn a_lost_or_damaged_object_is_repaired_by_a_new_full_backup() {
+async fn a_lost_or_corrupt_object_is_repaired_by_a_new_full_backup() {
     for fault in [
         "log deleted",
         "log emptied",

@@ -30,7 +30,7 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
                 .nodes
                 .iter()
                 .filter(|sample| sample.node == *node)
-                .map(|sample| (sample.at_us, sample.figures.get(name).map(|value| value * scale)))
+                .map(|sample| (sample.at_us, sample.metrics.get(name).map(|value| value * scale)))
                 .collect(),
         };
         ids.iter().enumerate().map(one).collect()

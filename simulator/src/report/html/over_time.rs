@@ -151,7 +151,7 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
             }),
             line("connecting", "c2", false, &|c| Some(f64::from(c.3.states.connecting))),
             line("deliberately offline", "c5", false, &|c| {
-                Some(f64::from(c.3.states.away))
+                Some(f64::from(c.3.states.offline))
             }),
         ],
     );

@@ -151,7 +151,7 @@ pub fn audit(report: &SimulatorReport, out: &mut String) {
         grouped(audit.unknown_stored),
         grouped(audit.unknown_absent),
         grouped(audit.others),
-        grouped(audit.meanwhile),
+        grouped(audit.stored_during_run),
         match audit.duplicates_without_ids {
             0 => String::new(),
             count => format!(" {} possible duplicates of messages without IDs.", grouped(count)),
@@ -270,7 +270,7 @@ fn percentile(latency: &LatencyPercentiles, ms: f64) -> String {
 }
 
 fn check_status(check: &ThresholdCheck) -> String {
-    match (&check.not_judged, check.who) {
+    match (&check.skip_reason, check.who) {
         (Some(reason), _) => format!("<span class=\"soft\">not evaluated: {}</span>", escape(reason)),
         (None, Some(cause)) => format!("<span class=\"no\">failed</span> ({cause})"),
         (None, None) => status_label(check.holds),

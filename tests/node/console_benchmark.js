@@ -1,6 +1,6 @@
 // Benchmarks the console in a real browser against a temporary three-node cluster. Prints results without thresholds.
 //
-// Usage: node console_figures.js PROGRAM [memory] [day] [fleet] [--devices N] [--messages N] [--minutes N] [--speed N]
+// Usage: node console_benchmark.js PROGRAM [memory] [day] [fleet] [--devices N] [--messages N] [--minutes N] [--speed N]
 //
 // memory  Home and a device's live telemetry stay open for --minutes; their timers run --speed times as fast
 // day     time until a device's chart shows --messages messages
@@ -32,7 +32,7 @@ const TIMEOUT_MS = 120_000;
 const BEAT_SECS = 3;
 const SAMPLES = 6;
 
-const dir = fs.mkdtempSync(path.join(os.tmpdir(), 'holdfast-figures-'));
+const dir = fs.mkdtempSync(path.join(os.tmpdir(), 'holdfast-benchmark-'));
 const holdfast = (...args) => execFileSync(program, [...args, '--dir', dir], { stdio: ['ignore', 'ignore', 'pipe'] });
 let cluster;
 let browser;

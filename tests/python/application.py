@@ -13,7 +13,7 @@ import uuid
 from collections.abc import Callable
 from typing import Any
 
-PATIENCE = 90
+TIMEOUT = 90
 with open(sys.argv[2], encoding="utf-8") as file:
     CLUSTER = json.load(file)
 
@@ -45,13 +45,13 @@ def http(
 
 def eventually(what: str, probe: Callable[[], Any]) -> Any:
     """Polls until probe() returns a result."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while time.monotonic() < deadline:
         found = probe()
         if found:
             return found
         time.sleep(0.05)
-    raise AssertionError(f"{what}: not within {PATIENCE} s")
+    raise AssertionError(f"{what}: not within {TIMEOUT} s")
 
 
 def register(device: str, headers: dict[str, str] | None = None) -> str:

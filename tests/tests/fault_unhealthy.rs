@@ -8,7 +8,7 @@ use holdfast_tests::harness::{client, eventually, TestCluster, TestClusterOption
 use reqwest::Method;
 use serde_json::{json, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn send_request(
     cluster: &TestCluster,
@@ -35,7 +35,7 @@ fn reasons(cluster: &TestCluster, id: u64) -> Result<String, String> {
 }
 
 fn wait_ready(cluster: &TestCluster, id: u64) {
-    eventually("the node is ready again", PATIENCE, || match reasons(cluster, id)? {
+    eventually("the node is ready again", TIMEOUT, || match reasons(cluster, id)? {
         none if none.is_empty() => Ok(()),
         reasons => Err(reasons),
     });
@@ -73,7 +73,7 @@ fn unhealthy_node_steps_down_and_reports_why() {
     cluster.ids().into_iter().for_each(|id| wait_ready(&cluster, id));
 
     install(&cluster, 2, json!({ "kind": "disk.full" }));
-    eventually("node 2 leads no shard and the reason is reported", PATIENCE, || {
+    eventually("node 2 leads no shard and the reason is reported", TIMEOUT, || {
         let (own, reported) = (reasons(&cluster, 2)?, node_status(&cluster, 1, 2)?);
         let stepped_down =
             reported["leads"] == 0 && reported["ready"] == false && reported["unfit"][0]["reason"] == "disk_full";
@@ -85,13 +85,13 @@ fn unhealthy_node_steps_down_and_reports_why() {
     let unhealthy_metric = "holdfast_node_unfit{reason=\"disk_full\"}";
     assert_eq!(cluster.counter(2, unhealthy_metric), 1.0);
     heal(&cluster, 2);
-    eventually("node 2 leads shards again", PATIENCE, || {
+    eventually("node 2 leads shards again", TIMEOUT, || {
         let reported = node_status(&cluster, 1, 2)?;
         (reported["leads"] != 0).then_some(()).ok_or(reported.to_string())
     });
 
     install(&cluster, 3, json!({ "kind": "link.drop", "peer": "*" }));
-    eventually("node 3 reports that it is isolated", PATIENCE, || {
+    eventually("node 3 reports that it is isolated", TIMEOUT, || {
         let own = reasons(&cluster, 3)?;
         own.contains("cannot reach a majority").then_some(()).ok_or(own)
     });
@@ -100,7 +100,7 @@ fn unhealthy_node_steps_down_and_reports_why() {
     // Without a quorum there is no leader, and none is reported.
     cluster.kill(2);
     cluster.kill(3);
-    eventually("the last node reports no leader", PATIENCE, || {
+    eventually("the last node reports no leader", TIMEOUT, || {
         let (_, body) = send_request(&cluster, 1, Method::GET, "/api/v1/cluster", &Value::Null)?;
         let led = body["shards"]
             .as_array()

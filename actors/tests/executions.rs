@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod common;
-#[path = "shares/control.rs"]
+#[path = "executions/control.rs"]
 mod control;
 
 use std::sync::Arc;
