@@ -81,14 +81,7 @@ fn crate_dependencies_follow_the_layering() {
         ("node/live", &["actors", "cluster", "node-base"]),
         (
             "node/images",
-            &[
-                "actors",
-                "cluster",
-                "node-base",
-                "node-auth",
-                "node-config",
-                "node-jobs",
-            ],
+            &["actors", "cluster", "node-base", "node-auth", "node-jobs"],
         ),
         (
             "node/kafka",

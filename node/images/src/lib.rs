@@ -11,4 +11,4 @@ pub mod server;
 
 pub use chunk::ImageChunkRequest;
 pub use link::{LinkKey, SignedImageLink};
-pub use server::{DownloadError, ImageDownload, ImageServer, ImageServerDeps};
+pub use server::{DownloadError, ImageDownload, ImageServer, ImageServerDeps, ImageServerSettings};

@@ -14,7 +14,6 @@ use cluster::quota::{Resource, TenantPermit, TenantPool};
 use cluster::Cluster;
 use node_base::observe::metrics::names;
 use node_base::rfc3339;
-use node_config::Artifacts;
 use node_jobs::{ImageLinkInfo, InvalidJob};
 use tokio::sync::{watch, OwnedSemaphorePermit, Semaphore};
 
@@ -24,6 +23,19 @@ use super::link::{LinkKey, SignedImageLink};
 
 /// Maximum bytes that a download reads per turn at the rate limiter.
 pub const READ_BYTES_MAX: usize = 64 << 10;
+
+/// The limits and the public address of an `ImageServer`.
+#[derive(Clone, Debug)]
+pub struct ImageServerSettings {
+    /// Rate limit for all device downloads combined. Also applies to fetches from other nodes.
+    pub bytes_per_sec: u64,
+    /// Maximum total size of all images.
+    pub bytes_max: u64,
+    /// Maximum concurrent device downloads.
+    pub downloads_max: usize,
+    /// Base URL of download links. `None`: the address used by the client that requested the link.
+    pub url: Option<String>,
+}
 
 /// Dependencies of `ImageServer`.
 pub struct ImageServerDeps {
@@ -96,7 +108,7 @@ impl DownloadError {
 }
 
 impl ImageServer {
-    pub fn new(deps: ImageServerDeps, settings: &Artifacts) -> Arc<Self> {
+    pub fn new(deps: ImageServerDeps, settings: &ImageServerSettings) -> Arc<Self> {
         Arc::new(Self {
             limiter: BandwidthLimiter::new(settings.bytes_per_sec),
             download_slots: Arc::new(Semaphore::new(settings.downloads_max)),
@@ -109,7 +121,7 @@ impl ImageServer {
     }
 
     /// Creates the image server for a node of `cluster`.
-    pub fn for_cluster(cluster: &Cluster, key: LinkKey, settings: &Artifacts) -> Arc<Self> {
+    pub fn for_cluster(cluster: &Cluster, key: LinkKey, settings: &ImageServerSettings) -> Arc<Self> {
         let deps = ImageServerDeps {
             store: cluster.image_store(),
             images: cluster.images(),
@@ -122,7 +134,7 @@ impl ImageServer {
     }
 
     /// Applies new settings immediately, except for the download concurrency limit.
-    pub fn apply_settings(&self, settings: &Artifacts) {
+    pub fn apply_settings(&self, settings: &ImageServerSettings) {
         self.limiter.set(settings.bytes_per_sec);
         self.deps.store.set_rate(settings.bytes_per_sec);
         self.bytes_max.store(settings.bytes_max, Ordering::Relaxed);

@@ -9,13 +9,22 @@ use actors::time::Timestamp;
 use cluster::catalog::{Image, ImageRegistry, Tenants};
 use cluster::config::ClusterSecret;
 use cluster::images::ImageStore;
-use node_config::Artifacts;
-use node_images::{ImageServer, ImageServerDeps, LinkKey};
+use node_images::{ImageServer, ImageServerDeps, ImageServerSettings, LinkKey};
 use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::v5;
 use serde_json::{json, Value};
 use tokio::sync::watch;
+
+/// Limits that a test reaches only if it lowers them.
+fn generous_limits() -> ImageServerSettings {
+    ImageServerSettings {
+        bytes_per_sec: 20_000_000,
+        bytes_max: 10 << 30,
+        downloads_max: 256,
+        url: None,
+    }
+}
 
 /// The image store of a test gateway.
 struct ImageFixture {
@@ -35,7 +44,7 @@ impl ImageFixture {
             jobs: watch::channel(Arc::default()).1,
             key: LinkKey::derived_from(&ClusterSecret(b"of the tests".to_vec())),
         };
-        let handout = ImageServer::new(parts, &Artifacts::default());
+        let handout = ImageServer::new(parts, &generous_limits());
         Self {
             handout,
             catalog,
@@ -120,9 +129,9 @@ fn pending_chunks_do_not_block_other_traffic() {
         |bench| async move {
             let id = fixture.add(TenantId::DEFAULT, &[7; 100_000]).await;
             // About one chunk per minute.
-            fixture.handout.apply_settings(&Artifacts {
+            fixture.handout.apply_settings(&ImageServerSettings {
                 bytes_per_sec: 1_000,
-                ..Artifacts::default()
+                ..generous_limits()
             });
             let mut lamp = lamp(&bench).await;
             for rid in ["1", "2", "3", "4", "5", "6"] {

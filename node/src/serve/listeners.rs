@@ -16,7 +16,7 @@ use node_base::limiter::ShardLimiters;
 use node_config::control::Control;
 use node_config::NodeConfig;
 use node_http::{HttpConfig, HttpTls, OperatorToken, SessionCookieCipher};
-use node_images::{ImageServer, LinkKey};
+use node_images::{ImageServer, ImageServerSettings, LinkKey};
 use node_mqtt::{GatewayConfig, GatewayTls, MqttLimits, Registry};
 
 use super::{files, ServeError};
@@ -119,7 +119,18 @@ pub fn registrar(config: &NodeConfig, cluster: &Cluster, audit: Arc<AuditBuffer>
 /// Firmware image distribution over both MQTT and HTTP.
 pub fn images(config: &NodeConfig, cluster: &Cluster) -> Arc<ImageServer> {
     let key = LinkKey::derived_from(&config.cluster.secret);
-    ImageServer::for_cluster(cluster, key, &config.artifacts)
+    ImageServer::for_cluster(cluster, key, &image_settings(config))
+}
+
+/// The image server's settings, from the `[artifacts]` section.
+pub fn image_settings(config: &NodeConfig) -> ImageServerSettings {
+    let artifacts = &config.artifacts;
+    ImageServerSettings {
+        bytes_per_sec: artifacts.bytes_per_sec,
+        bytes_max: artifacts.bytes_max,
+        downloads_max: artifacts.downloads_max,
+        url: artifacts.url.clone(),
+    }
 }
 
 /// Settings of the HTTPS listener, if one is configured.

@@ -159,7 +159,7 @@ async fn serve(
     super::consumer_lag::export(cluster.clone(), metrics.clone());
     history_sampler::start(cluster.clone(), metrics, http.clone());
     let routes = routes::start(control, &cluster, images.clone());
-    control.on_reload(move |config| images.apply_settings(&config.artifacts));
+    control.on_reload(move |config| images.apply_settings(&listeners::image_settings(config)));
     health_monitor::watch(control, &cluster, &gateway);
     log_listeners(&config, &cluster);
     first_token::create_if_missing(&config, &cluster);

@@ -9,13 +9,22 @@ use cluster::config::ClusterSecret;
 use cluster::images::ImageStore;
 use node_api::TENANT_HEADER;
 use node_base::clock::now;
-use node_config::Artifacts;
-use node_images::{ImageServer, ImageServerDeps, LinkKey};
+use node_images::{ImageServer, ImageServerDeps, ImageServerSettings, LinkKey};
 use reqwest::Response;
 use serde_json::json;
 
 use super::fake::FakeBackend;
 use super::{read, send, test_server_for, TestServer};
+
+/// Limits that a test reaches only if it lowers them.
+fn generous_limits() -> ImageServerSettings {
+    ImageServerSettings {
+        bytes_per_sec: 20_000_000,
+        bytes_max: 10 << 30,
+        downloads_max: 256,
+        url: None,
+    }
+}
 
 /// A test server that stores firmware images in a temporary directory.
 struct ArtifactTestServer {
@@ -24,7 +33,7 @@ struct ArtifactTestServer {
     dir: tempfile::TempDir,
 }
 
-fn images(settings: Artifacts) -> ArtifactTestServer {
+fn images(settings: ImageServerSettings) -> ArtifactTestServer {
     let fake = Arc::new(FakeBackend::default());
     let node = NodeRecord {
         uuid: 1,
@@ -92,7 +101,7 @@ fn firmware() -> Vec<u8> {
 
 #[actix_web::test]
 async fn image_is_deduplicated_and_supports_range_requests() {
-    let images = images(Artifacts::default());
+    let images = images(generous_limits());
     let all = firmware();
     let added = images.add("?name=pump%202.4.1", &all).await.expect(201).json();
     let id = added["artifact"].as_str().unwrap().to_owned();
@@ -171,7 +180,7 @@ async fn image_is_deduplicated_and_supports_range_requests() {
 
 #[actix_web::test]
 async fn tampered_or_expired_link_is_rejected() {
-    let images = images(Artifacts::default());
+    let images = images(generous_limits());
     let id = images.add("", b"firmware").await.expect(201).json()["artifact"].clone();
     let id = ImageId::parse(id.as_str().unwrap()).unwrap();
     let link = |tenant, until| images.handout.link(&images.edge.url(""), (TenantId(tenant), id), until);
@@ -201,7 +210,7 @@ async fn tampered_or_expired_link_is_rejected() {
 
 #[actix_web::test]
 async fn invalid_upload_is_not_stored() {
-    let images = images(Artifacts::default());
+    let images = images(generous_limits());
     let other = "07".repeat(32);
     images
         .add(&format!("?sha256={other}"), b"firmware")
@@ -243,16 +252,16 @@ async fn invalid_upload_is_not_stored() {
 
 #[actix_web::test]
 async fn image_limits_are_enforced() {
-    let images = images(Artifacts {
+    let images = images(ImageServerSettings {
         bytes_max: 10,
         downloads_max: 1,
         bytes_per_sec: 1_000,
-        ..Artifacts::default()
+        ..generous_limits()
     });
     images.add("", b"eleven byte").await.problem(409, "cluster-conflict");
-    images.handout.apply_settings(&Artifacts {
+    images.handout.apply_settings(&ImageServerSettings {
         bytes_per_sec: 1_000,
-        ..Artifacts::default()
+        ..generous_limits()
     });
     let id = images.add("", &firmware()).await.expect(201).json()["artifact"].clone();
     let url = images.link(id.as_str().unwrap()).await;
@@ -265,10 +274,10 @@ async fn image_limits_are_enforced() {
 
 #[actix_web::test]
 async fn uploads_and_downloads_are_limited_per_tenant() {
-    let images = images(Artifacts {
+    let images = images(ImageServerSettings {
         downloads_max: 4,
         bytes_per_sec: 1_000,
-        ..Artifacts::default()
+        ..generous_limits()
     });
     images.edge.tenant("quiet").await;
     let of_quiet = |path: &str| images.edge.request("POST", path).header(TENANT_HEADER, "quiet");
