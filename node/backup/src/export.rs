@@ -10,7 +10,6 @@ use actors::time::Timestamp;
 use bytes::Bytes;
 use cluster::services::backup::{BackupRow, FullBackupHeader, PlainLogEntry, RaftPosition};
 use node_objectstore::{BlobStore, BlobStoreError};
-use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, Semaphore};
 
 use crate::format::base::{FullBackupReader, FullBackupWriter};
@@ -44,7 +43,7 @@ impl fmt::Debug for BackupExporter {
 }
 
 /// The cluster metadata needed to write a backup.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupExportInfo {
     /// The cluster's backup folder.
     pub history: String,

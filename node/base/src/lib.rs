@@ -7,7 +7,6 @@
 pub mod audit;
 pub mod clock;
 pub mod diagnostics;
-pub mod health;
 pub mod limiter;
 pub mod lock;
 pub mod observe;

@@ -5,28 +5,15 @@ use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use actix_web::{web, HttpResponse};
 use actors::id::ShardId;
 use futures::StreamExt as _;
+use node_api::backups::{EntriesParams, LogEndView, OriginView, RootKeyFileView};
 use node_backup::export::BackupExporter;
 use node_backup::roots::RootKeyFileInfo;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::context::{params, HttpRequestContext};
 use super::problem::{HttpProblem, ProblemKind};
 use super::respond::number;
 
 const BYTES: &str = "application/octet-stream";
-
-/// The cluster metadata that a backup records.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct OriginView {
-    pub history: String,
-    pub shards: u16,
-    /// Milliseconds since the Unix epoch, by the cluster's clock.
-    pub now: u64,
-    /// The node's root key file and the keys' check values; null if it has none.
-    #[schema(value_type = Object)]
-    pub key_file: Option<RootKeyFileInfo>,
-}
 
 #[utoipa::path(get, path = "/api/v1/backups/origin", tag = "backups", operation_id = "getBackupOrigin",
     responses((status = 200, description = "Cluster metadata for `holdfast backup create --to`", body = OriginView)))]
@@ -43,16 +30,8 @@ pub async fn origin(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
         history: about.history,
         shards: about.shards,
         now: about.now.0,
-        key_file: about.key_file,
+        key_file: about.key_file.map(|RootKeyFileInfo { node, file, roots }| RootKeyFileView { node, file, roots }),
     }))
-}
-
-/// The end of a shard's log.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = ReachedView)]
-pub struct LogEndView {
-    pub term: u64,
-    pub index: u64,
 }
 
 #[utoipa::path(get, path = "/api/v1/backups/shards/{shard}/reached", tag = "backups", operation_id = "getBackupReached",
@@ -65,17 +44,6 @@ pub async fn reached(context: HttpRequestContext, shard: web::Path<String>) -> R
         term: position.term,
         index: position.index,
     }))
-}
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct EntriesParams {
-    /// Index of the last entry that the client already has.
-    after: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
 }
 
 #[utoipa::path(get, path = "/api/v1/backups/shards/{shard}/entries", tag = "backups", operation_id = "getBackupEntries",

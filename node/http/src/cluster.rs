@@ -6,98 +6,29 @@ use actors::wire::receipt::Receipt;
 use cluster::api::{
     ClusterNodeStatus, ClusterStatus, NodeState, ReceiptState, ReplicaStateDigest, ScrubReport, ShardGroupStatus,
 };
-use cluster::fitness::NodeHealthIssue;
+use cluster::fitness::{DeviceAdmission, NodeHealthIssue};
 use cluster::requests::node::{StartFlush, StartScrub};
+use node_api::cluster::{ClusterNodeView, ClusterShardView, ClusterView, DigestParams, DigestView, DrainView, FeatureLevelView, FlushStartedView, NodeHealthIssueView, RaisedLevelView, RebalanceProgressView, ReceiptView, ReplicaMoveView, ScrubView, ShardDigestView};
+use node_api::health::{HealthInput, HealthIssue, NodeRow, ShardRow};
 use node_base::clock::now;
-use node_base::health::{HealthInput, HealthIssue, NodeRow, ShardRow};
 use node_base::rfc3339;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::context::{params, HttpRequestContext};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, number};
 
-/// All nodes and shards, as seen by the responding node.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ClusterView {
-    /// Version of the shard map.
-    pub epoch: u64,
-    pub cluster_id: String,
-    pub answered_by: u64,
-    pub nodes: Vec<ClusterNodeView>,
-    pub shards: Vec<ClusterShardView>,
-    pub catalog: ClusterShardView,
-    pub replication: u8,
-    /// Progress of the current rebalance, if there is one.
-    pub rebalance: Option<RebalanceProgressView>,
-    /// Pending replica moves by shard.
-    pub moves: Vec<ReplicaMoveView>,
-    /// The id that the next node will get.
-    pub next_node: u64,
-    /// The cluster's feature level and the levels that the nodes support.
-    pub feature_level: FeatureLevelView,
-    /// True if there is no serious health issue.
-    pub healthy: bool,
-    /// Health issues, serious ones first.
-    pub health_issues: Vec<HealthIssue>,
-    /// The former name of `health_issues`, with the same content.
-    pub worries: Vec<HealthIssue>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = LevelView)]
-pub struct FeatureLevelView {
-    /// The active feature level. Versions that do not support it can no longer join.
-    pub used: u16,
-    /// The highest level that all nodes support. If it exceeds `used`, it is activated one day after the last node
-    /// supports it, or on request. Until then, a rollback is possible.
-    pub spoken: u16,
-    /// Nodes that support a lower level than others.
-    pub held_down_by: Vec<u64>,
-}
-
-impl FeatureLevelView {
-    fn of(status: &ClusterStatus) -> Self {
-        // A node that has never started has no version yet.
-        let known = || status.nodes.iter().filter(|node| !node.version.is_empty());
-        let highest = known().map(|node| node.level).max();
-        Self {
-            used: status.level.0,
-            spoken: known().map(|node| node.level.0).min().unwrap_or(status.level.0),
-            held_down_by: known()
-                .filter(|node| Some(node.level) < highest)
-                .map(|node| node.id)
-                .collect(),
-        }
+fn feature_level(status: &ClusterStatus) -> FeatureLevelView {
+    // A node that has never started has no version yet.
+    let known = || status.nodes.iter().filter(|node| !node.version.is_empty());
+    let highest = known().map(|node| node.level).max();
+    FeatureLevelView {
+        used: status.level.0,
+        spoken: known().map(|node| node.level.0).min().unwrap_or(status.level.0),
+        held_down_by: known()
+            .filter(|node| Some(node.level) < highest)
+            .map(|node| node.id)
+            .collect(),
     }
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = RebalanceView)]
-pub struct RebalanceProgressView {
-    pub started_at: String,
-    /// Number of replicas to move; `replicas_done` of them have been moved.
-    pub replicas_total: u32,
-    pub replicas_done: u32,
-    /// Estimate based on the completed moves; null before the first one.
-    pub seconds_left: Option<u64>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = MoveView)]
-pub struct ReplicaMoveView {
-    /// Null for the catalog.
-    pub shard: Option<u16>,
-    /// Nodes that will become voters.
-    pub add: Vec<u64>,
-    /// Voters whose replica will be removed.
-    pub remove: Vec<u64>,
-    /// `waiting`, or `copying` while a new replica is catching up.
-    pub state: &'static str,
-    /// Replication lag of the nodes to be added, in log entries.
-    #[schema(value_type = Vec<Vec<u64>>)]
-    pub lag: Vec<(u64, u64)>,
 }
 
 fn moves(status: &ClusterStatus) -> Vec<ReplicaMoveView> {
@@ -120,79 +51,15 @@ fn move_of(id: Option<u16>, shard: &ShardGroupStatus) -> Option<ReplicaMoveView>
     Some(ReplicaMoveView {
         shard: id,
         lag: shard.lag.iter().copied().filter(|(id, _)| add.contains(id)).collect(),
-        state: if copying { "copying" } else { "waiting" },
+        state: if copying { "copying" } else { "waiting" }.to_owned(),
         add,
         remove,
     })
 }
 
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = NodeView)]
-pub struct ClusterNodeView {
-    pub id: u64,
-    pub zone: String,
-    /// `up`, `draining`, `joining`, `leaving`, `rebuilding` (replicas that lost their state are being restored from
-    /// peers), `damaged` (quarantined until it is repaired), or `down` (unreachable by its peers).
-    #[schema(value_type = String)]
-    pub state: NodeState,
-    pub version: String,
-    /// The highest feature level that the node supports.
-    pub level: u16,
-    pub mqtt: String,
-    pub http: String,
-    pub peer: String,
-    /// Number of shards that the node leads.
-    pub leads: u32,
-    /// Number of shards of which the node has or is receiving a replica.
-    pub replicas: u32,
-    /// Description of the node's fault, if it has one.
-    pub fault: Option<String>,
-    /// Details of repaired corruption: what was corrupt, and where the corrupt copy is stored.
-    pub repaired: Option<String>,
-    /// Progress of the node's data scrub; null if the node does not respond.
-    pub scrub: Option<ScrubView>,
-    /// Whether the node should receive devices, as reported by its `/readyz`.
-    pub ready: bool,
-    /// Reasons why the node is unhealthy, each with `reason`, `says`, `detail`, `may_lead`, and `devices` (`welcome`;
-    /// `elsewhere` if other nodes are preferred; or `no`).
-    #[schema(value_type = Vec<Object>)]
-    pub unfit: Vec<NodeHealthIssue>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ScrubView {
-    pub running: bool,
-    /// Passes since the node started that found no corruption.
-    pub passes: u64,
-    /// Bytes read since the node started.
-    pub bytes: u64,
-}
-
-impl From<ScrubReport> for ScrubView {
-    fn from(report: ScrubReport) -> Self {
-        let ScrubReport { running, passes, bytes } = report;
-        Self { running, passes, bytes }
-    }
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = ShardView)]
-pub struct ClusterShardView {
-    pub id: u16,
-    pub leader: Option<u64>,
-    pub term: u64,
-    pub voters: Vec<u64>,
-    pub learners: Vec<u64>,
-    /// The target voters, preferred leader first.
-    pub target: Vec<u64>,
-    /// Applied index on the responding node.
-    pub applied: u64,
-    pub committed: u64,
-    /// Pairs of node and replication lag in log entries; known only to the leader.
-    #[schema(value_type = Vec<Vec<u64>>)]
-    pub lag: Vec<(u64, u64)>,
-    /// The faulty replica and the reason, if there is one, such as `node 2: rebuilding …`.
-    pub fault: Option<String>,
+fn scrub_view(report: ScrubReport) -> ScrubView {
+    let ScrubReport { running, passes, bytes } = report;
+    ScrubView { running, passes, bytes }
 }
 
 /// Returns the health issues as seen by this node.
@@ -213,19 +80,16 @@ pub(super) fn health_issues(status: &ClusterStatus) -> Vec<HealthIssue> {
 }
 
 fn node_row(node: &ClusterNodeStatus) -> NodeRow {
-    let state = serde_json::to_value(node.state).ok();
     NodeRow {
         id: node.id,
-        state: state
-            .and_then(|state| Some(state.as_str()?.to_owned()))
-            .unwrap_or_default(),
+        state: state_name(node.state).to_owned(),
         version: node.version.clone(),
         level: Some(node.level.0),
         leads: node.leads as usize,
         replicas: node.replicas,
         fault: node.fault.clone(),
         repaired: node.repaired.clone(),
-        unfit: node.unfit.clone(),
+        unfit: node.unfit.iter().map(node_issue_view).collect(),
         ..NodeRow::default()
     }
 }
@@ -246,72 +110,93 @@ fn shard_row(id: String, shard: &ShardGroupStatus) -> ShardRow {
     }
 }
 
-impl From<ClusterStatus> for ClusterView {
-    fn from(status: ClusterStatus) -> Self {
-        let moves = moves(&status);
-        let issues = health_issues(&status);
-        let feature_level = FeatureLevelView::of(&status);
-        let rebalance = status.moving.map(|moving| RebalanceProgressView {
-            started_at: rfc3339::text(moving.since),
-            replicas_total: moving.total,
-            replicas_done: moving.done,
-            seconds_left: moving.left_ms.map(|ms| ms.div_ceil(1_000)),
-        });
-        Self {
-            rebalance,
-            moves,
-            healthy: !issues.iter().any(|issue| issue.serious),
-            health_issues: issues.clone(),
-            worries: issues,
-            next_node: status.next_node,
-            feature_level,
-            epoch: status.epoch,
-            cluster_id: status.cluster_id,
-            answered_by: status.answered_by,
-            nodes: status.nodes.into_iter().map(ClusterNodeView::from).collect(),
-            shards: status.shards.into_iter().map(ClusterShardView::from).collect(),
-            catalog: status.catalog.into(),
-            replication: status.replication,
-        }
+fn cluster_view(status: ClusterStatus) -> ClusterView {
+    let moves = moves(&status);
+    let issues = health_issues(&status);
+    let feature_level = Some(feature_level(&status));
+    let rebalance = status.moving.map(|moving| RebalanceProgressView {
+        started_at: rfc3339::text(moving.since),
+        replicas_total: moving.total,
+        replicas_done: moving.done,
+        seconds_left: moving.left_ms.map(|ms| ms.div_ceil(1_000)),
+    });
+    ClusterView {
+        rebalance,
+        moves,
+        healthy: Some(!issues.iter().any(|issue| issue.serious)),
+        health_issues: issues.clone(),
+        worries: issues,
+        next_node: status.next_node,
+        feature_level,
+        epoch: status.epoch,
+        cluster_id: status.cluster_id,
+        answered_by: status.answered_by,
+        nodes: status.nodes.into_iter().map(node_view).collect(),
+        shards: status.shards.into_iter().map(shard_view).collect(),
+        catalog: shard_view(status.catalog),
+        replication: status.replication,
     }
 }
 
-impl From<ClusterNodeStatus> for ClusterNodeView {
-    fn from(node: ClusterNodeStatus) -> Self {
-        Self {
-            id: node.id,
-            zone: node.zone,
-            state: node.state,
-            version: node.version,
-            level: node.level.0,
-            mqtt: node.mqtt,
-            http: node.http,
-            peer: node.peer,
-            leads: node.leads,
-            replicas: node.replicas,
-            fault: node.fault,
-            repaired: node.repaired,
-            scrub: node.scrub.map(ScrubView::from),
-            ready: node.ready,
-            unfit: node.unfit,
-        }
+fn node_view(node: ClusterNodeStatus) -> ClusterNodeView {
+    ClusterNodeView {
+        id: node.id,
+        zone: node.zone,
+        state: state_name(node.state).to_owned(),
+        version: node.version,
+        level: Some(node.level.0),
+        mqtt: node.mqtt,
+        http: node.http,
+        peer: node.peer,
+        leads: node.leads,
+        replicas: node.replicas,
+        fault: node.fault,
+        repaired: node.repaired,
+        scrub: node.scrub.map(scrub_view),
+        ready: Some(node.ready),
+        unfit: node.unfit.iter().map(node_issue_view).collect(),
     }
 }
 
-impl From<ShardGroupStatus> for ClusterShardView {
-    fn from(shard: ShardGroupStatus) -> Self {
-        Self {
-            id: shard.id.0,
-            leader: shard.leader,
-            term: shard.term,
-            voters: shard.voters,
-            learners: shard.learners,
-            target: shard.target,
-            applied: shard.applied,
-            committed: shard.committed,
-            lag: shard.lag,
-            fault: shard.fault,
-        }
+fn state_name(state: NodeState) -> &'static str {
+    match state {
+        NodeState::Up => "up",
+        NodeState::Draining => "draining",
+        NodeState::Down => "down",
+        NodeState::Rebuilding => "rebuilding",
+        NodeState::Damaged => "damaged",
+        NodeState::Joining => "joining",
+        NodeState::Leaving => "leaving",
+    }
+}
+
+fn node_issue_view(issue: &NodeHealthIssue) -> NodeHealthIssueView {
+    let devices = match issue.devices {
+        DeviceAdmission::Welcome => "welcome",
+        DeviceAdmission::Elsewhere => "elsewhere",
+        DeviceAdmission::No => "no",
+    };
+    NodeHealthIssueView {
+        reason: issue.reason.clone(),
+        says: issue.says.clone(),
+        detail: issue.detail.clone(),
+        may_lead: issue.may_lead,
+        devices: devices.to_owned(),
+    }
+}
+
+fn shard_view(shard: ShardGroupStatus) -> ClusterShardView {
+    ClusterShardView {
+        id: shard.id.0,
+        leader: shard.leader,
+        term: shard.term,
+        voters: shard.voters,
+        learners: shard.learners,
+        target: shard.target,
+        applied: shard.applied,
+        committed: shard.committed,
+        lag: shard.lag,
+        fault: shard.fault,
     }
 }
 
@@ -319,7 +204,7 @@ impl From<ShardGroupStatus> for ClusterShardView {
     responses((status = 200, description = "Nodes and shards", body = ClusterView)))]
 pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let status = status(&context).await?;
-    let mut view = ClusterView::from(status);
+    let mut view = cluster_view(status);
     context.app.since.set_start_times(&mut view.health_issues, now());
     view.health_issues.extend(super::restore::warnings(&context.app));
     view.worries.clone_from(&view.health_issues);
@@ -331,46 +216,12 @@ async fn status(context: &HttpRequestContext) -> Result<ClusterStatus, HttpProbl
     context.finish(async { Ok(status.await) }, AccessKind::Read).await
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct DigestParams {
-    /// Log index at which to compare. By default, a marker entry is written and its index is used.
-    index: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
-
-/// One digest per replica, all at the same log index.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = ShardDigest)]
-pub struct ShardDigestView {
-    pub shard: u16,
-    /// Null if no replica responded.
-    pub index: Option<u64>,
-    pub replicas: Vec<DigestView>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct DigestView {
-    pub node: u64,
-    /// The index the digest was taken at.
-    pub applied: Option<u64>,
-    /// Hex of xxh3-128 over every row of the shard.
-    pub digest: Option<String>,
-    /// Why no digest is available.
-    pub error: Option<String>,
-}
-
-impl From<ReplicaStateDigest> for DigestView {
-    fn from(replica: ReplicaStateDigest) -> Self {
-        Self {
-            node: replica.node,
-            applied: replica.applied,
-            digest: replica.digest,
-            error: replica.error,
-        }
+fn digest_view(replica: ReplicaStateDigest) -> DigestView {
+    DigestView {
+        node: replica.node,
+        applied: replica.applied,
+        digest: replica.digest,
+        error: replica.error,
     }
 }
 
@@ -386,7 +237,7 @@ pub async fn digest(context: HttpRequestContext, id: web::Path<String>) -> Resul
     Ok(HttpResponse::Ok().json(ShardDigestView {
         shard: shard.0,
         index: index.or_else(|| replicas.iter().find_map(|r| r.applied)),
-        replicas: replicas.into_iter().map(DigestView::from).collect(),
+        replicas: replicas.into_iter().map(digest_view).collect(),
     }))
 }
 
@@ -399,12 +250,6 @@ async fn shard(context: &HttpRequestContext, text: &str) -> Result<ShardId, Http
             format!("there is no shard {text}; the shards are 0 to {}", count.max(1) - 1),
         )
     })
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct DrainView {
-    pub node: u64,
-    pub draining: bool,
 }
 
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{id}/drain", tag = "cluster", operation_id = "drainNode",
@@ -434,7 +279,7 @@ pub async fn scrub(context: HttpRequestContext, id: web::Path<String>) -> Result
         &serde_json::Value::Null,
         &serde_json::json!({ "scrub": "begun" }),
     );
-    Ok(HttpResponse::Accepted().json(ScrubView::from(report)))
+    Ok(HttpResponse::Accepted().json(scrub_view(report)))
 }
 
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{id}/flush", tag = "cluster", operation_id = "flushNode",
@@ -449,14 +294,7 @@ pub async fn flush(context: HttpRequestContext, id: web::Path<String>) -> Result
         &serde_json::Value::Null,
         &serde_json::json!({ "flush": "begun" }),
     );
-    Ok(HttpResponse::Accepted().json(serde_json::json!({ "node": node, "flush": "begun" })))
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = RaisedView)]
-pub struct RaisedLevelView {
-    /// The feature level that is now active.
-    pub level: u16,
+    Ok(HttpResponse::Accepted().json(FlushStartedView { flush: "begun".to_owned(), node }))
 }
 
 #[utoipa::path(post, path = "/api/v1/cluster/level", tag = "cluster", operation_id = "raiseFeatureLevel",
@@ -493,19 +331,6 @@ async fn known_node(context: &HttpRequestContext, text: &str) -> Result<NodeId, 
         })
 }
 
-/// The outcome of an acknowledged write.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ReceiptView {
-    /// `committed`, `absent` or `unknown` (too old to determine).
-    #[schema(value_type = String)]
-    pub state: ReceiptState,
-    pub shard: u16,
-    pub term: u64,
-    pub index: u64,
-    /// 0 for writes other than telemetry.
-    pub seq: u64,
-}
-
 #[utoipa::path(get, path = "/api/v1/receipts/{receipt}", tag = "receipts", operation_id = "getReceipt",
     params(("receipt" = String, Path, description = "The value of X-Holdfast-Receipt: shard-term-index-seq")),
     responses((status = 200, description = "The outcome of the write", body = ReceiptView)))]
@@ -520,11 +345,53 @@ pub async fn receipt(context: HttpRequestContext, text: web::Path<String>) -> Re
         // No such shard exists, so the receipt is not from this cluster.
         ReceiptState::Absent
     };
+    let state = match state {
+        ReceiptState::Committed => "committed",
+        ReceiptState::Absent => "absent",
+        ReceiptState::Unknown => "unknown",
+    };
     Ok(HttpResponse::Ok().json(ReceiptView {
-        state,
+        state: state.to_owned(),
         shard: receipt.shard.0,
         term: receipt.term,
         index: receipt.index,
         seq: receipt.seq,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster::fitness::{NodeHealth, UnhealthyReason};
+
+    use super::*;
+
+    /// Every health reason is reported, including those added in the future.
+    #[test]
+    fn every_health_reason_is_reported() {
+        for reason in UnhealthyReason::ALL {
+            let health = NodeHealth::default();
+            health.report(reason, Some("test detail".into()));
+            let node = NodeRow {
+                id: 1,
+                state: "up".into(),
+                unfit: health.current().iter().map(node_issue_view).collect(),
+                ..NodeRow::default()
+            };
+            // These are reported through the node's state, or as one issue for all shards.
+            let is_implied = matches!(node.unfit[0].reason.as_str(), "draining" | "stopping" | "leaderless");
+            let input = HealthInput {
+                nodes: &[node],
+                shards: &[],
+                shard_count: 0,
+                replication: 3,
+                cluster_args: "",
+                remote_cluster_args: "",
+            };
+            let found = input.issues();
+            let is_named = found
+                .iter()
+                .any(|issue| issue.what.contains("node 1: ") && issue.what.contains("test detail"));
+            assert!(is_implied || is_named, "{reason:?}: {found:?}");
+        }
+    }
 }

@@ -3,14 +3,12 @@
 mod runner;
 
 use actix_web::{web, HttpResponse};
+use node_api::drills::{DrillList, DrillRequest, DrillRun, DrillTarget, RunDetail, RunList, RunState};
 use node_auth::access::permission::Permission;
-use node_base::view::drill::ShippedDrill;
-use serde::Serialize;
 use serde_json::{json, Value};
-use utoipa::ToSchema;
 
 use self::runner::{
-    builtin_drills, DrillRequest, DrillRun, DrillRunStore, DrillStartError, DrillTarget, RunDetail, RunState,
+    builtin_drills, DrillRunStore, DrillStartError,
 };
 use super::auth;
 use super::body::{HttpRequestBody, JSON};
@@ -21,22 +19,6 @@ use super::problem::{HttpProblem, ProblemKind};
 
 /// Permissions required to run a drill on this cluster, because it stops nodes and registers devices.
 const ON_THIS_CLUSTER: [Permission; 2] = [Permission::ClusterWrite, Permission::DevicesWrite];
-
-#[derive(Debug, Default, Serialize, ToSchema)]
-pub struct DrillList {
-    /// Whether this node allows drills (`chaos.allow_drills`).
-    pub allowed: bool,
-    /// Whether drills that may run `anywhere` can be started with `"on":"this"`.
-    pub this_cluster: bool,
-    /// Empty if drills are not allowed.
-    pub items: Vec<ShippedDrill>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct RunList {
-    /// The last ten runs, newest first.
-    pub items: Vec<DrillRun>,
-}
 
 #[utoipa::path(get, path = "/api/v1/chaos/drills", tag = "chaos", operation_id = "listDrills",
     responses((status = 200, description = "The drills that the responding node can start", body = DrillList)))]

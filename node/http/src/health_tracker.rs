@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use actors::time::Timestamp;
-use node_base::health::HealthIssue;
+use node_api::health::HealthIssue;
 use node_base::rfc3339;
 
 #[derive(Debug, Default)]

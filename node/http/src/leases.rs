@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use actix_web::{web, HttpResponse};
 use cluster::faults::{Faults, LeaseInstallError, LeaseRequest};
-use serde::Serialize;
+use node_api::leases::{ActiveLeaseView, LeaseBody, LeasesView};
 use serde_json::{json, Value};
-use utoipa::ToSchema;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
@@ -31,21 +30,6 @@ fn audit_details(faults: &Faults, id: &str) -> Value {
     json!(lease.map(|lease| json!({ "fault": lease.fault, "seed": lease.seed })))
 }
 
-/// Active and past fault leases of the responding node.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct LeasesView {
-    /// Whether this node allows fault injection (`chaos.allow_drills`).
-    pub allowed: bool,
-    pub node: Option<u64>,
-    /// Active leases, each with `id`, `kind`, `fault`, `seed`, `expires_in_ms` and `hits` (the number of times the
-    /// fault was triggered).
-    #[schema(value_type = Vec<Object>)]
-    pub leases: Vec<Value>,
-    /// The last 64 ended leases, oldest first. They also have `reason` (`healed` or `expired`) and `ended_ms_ago`.
-    #[schema(value_type = Vec<Object>)]
-    pub past: Vec<Value>,
-}
-
 #[utoipa::path(get, path = "/api/v1/chaos/leases", tag = "chaos", operation_id = "listFaultLeases",
     responses((status = 200, description = "Fault leases of the responding node", body = LeasesView)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
@@ -63,32 +47,6 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
         leases: faults.leases().iter().map(|lease| json!(lease)).collect(),
         past: faults.past().iter().map(|lease| json!(lease)).collect(),
     }))
-}
-
-/// A fault and its duration.
-#[derive(ToSchema)]
-#[allow(dead_code)] // mirrors `cluster::faults::LeaseRequest`; used only for the OpenAPI schema
-pub struct LeaseBody {
-    /// `kind` and its parameters, and a `seed` for random decisions.
-    #[schema(value_type = Object)]
-    fault: Value,
-    /// Duration, 100..=600000. The fault then heals automatically.
-    ttl_ms: u64,
-}
-
-/// An active lease.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = LeaseAnswer)]
-pub struct ActiveLeaseView {
-    pub id: String,
-    pub kind: String,
-    pub node: u64,
-    #[schema(value_type = Object)]
-    pub fault: Value,
-    pub seed: u64,
-    pub expires_in_ms: u64,
-    /// Number of times the fault was triggered.
-    pub hits: u64,
 }
 
 #[utoipa::path(put, path = "/api/v1/chaos/leases/{id}", tag = "chaos", operation_id = "putFaultLease",

@@ -8,102 +8,14 @@ use cluster::admin::{
     AdminRejection, AdminRejectionKind, AdminRequest, AnyAdminRequest, AnyAdminResponse, CreateToken, NodeJoinRequest,
     NodeRemovalStarted, RebalanceReplicas, RebalanceStarted, RemoveNode, RevokeToken, TokenCreated,
 };
+use node_api::membership::{AdmittedView, JoinNodeBody, JoinTokenBody, JoinTokenList, JoinTokenView, PeerView, RebalanceBody, RebalancingView, RemoveBody, RemovingView};
 use node_base::rfc3339;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::auth::JoinBearer;
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
-
-/// A node's request to join. Nodes send it themselves; see `cluster.join` in the configuration.
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = NewNode)]
-pub struct JoinNodeBody {
-    /// UUID of the node's data directory, 32 hexadecimal digits. A repeated request with the same UUID gets the same
-    /// node id.
-    uuid: String,
-    /// The node id to use, if the node requires a specific one.
-    #[serde(default)]
-    id: Option<u64>,
-    zone: String,
-    version: String,
-    mqtt: String,
-    http: String,
-    peer: String,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct AdmittedView {
-    pub id: u64,
-    pub shards: u16,
-    /// The peer addresses of all nodes.
-    pub peers: Vec<PeerView>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct PeerView {
-    pub id: u64,
-    pub peer: String,
-}
-
-#[derive(Debug, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RemoveBody {
-    /// The node is permanently down; its replicas are rebuilt from the other nodes.
-    #[serde(default)]
-    dead: bool,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct RemovingView {
-    pub node: u64,
-    /// `leaving`; the node is no longer listed once it has left.
-    pub state: &'static str,
-}
-
-#[derive(Debug, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RebalanceBody {
-    /// The new replication factor, 1 to 7. The number of nodes limits the actual replica count.
-    #[serde(default)]
-    replication: Option<u8>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct RebalancingView {
-    /// Number of replicas to move.
-    pub replicas: u32,
-    /// The replication factor.
-    pub replication: u8,
-}
-
-#[derive(Debug, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct TokenBody {
-    /// Lifetime of the token, 60 to 604800 seconds. Default: one hour.
-    #[serde(default)]
-    ttl_secs: Option<u64>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct TokenView {
-    pub id: String,
-    /// The secret, returned only when the token is created.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub token: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub created_at: Option<String>,
-    pub expires_at: String,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct TokenList {
-    pub items: Vec<TokenView>,
-}
 
 const TOKEN_LIFE_SECS: u64 = 3_600;
 
@@ -151,7 +63,7 @@ pub async fn remove(
         .parse()
         .map_err(|_| HttpProblem::new(ProblemKind::NodeNotFound, format!("there is no node {id}")))?;
     let NodeRemovalStarted { node } = admin(&context, RemoveNode { node, dead }).await?;
-    Ok(HttpResponse::Accepted().json(RemovingView { node, state: "leaving" }))
+    Ok(HttpResponse::Accepted().json(RemovingView { node, state: "leaving".to_owned() }))
 }
 
 #[utoipa::path(post, path = "/api/v1/cluster/rebalance", tag = "cluster", operation_id = "rebalance",
@@ -164,13 +76,13 @@ pub async fn rebalance(context: HttpRequestContext, body: HttpRequestBody) -> Re
 }
 
 #[utoipa::path(post, path = "/api/v1/cluster/tokens", tag = "cluster", operation_id = "createJoinToken",
-    request_body(content = TokenBody, description = "May be empty"),
-    responses((status = 201, description = "A join token. Its secret cannot be shown again", body = TokenView)))]
+    request_body(content = JoinTokenBody, description = "May be empty"),
+    responses((status = 201, description = "A join token. Its secret cannot be shown again", body = JoinTokenView)))]
 pub async fn create_token(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
-    let TokenBody { ttl_secs } = optional(&body)?;
+    let JoinTokenBody { ttl_secs } = optional(&body)?;
     let life_ms = ttl_secs.unwrap_or(TOKEN_LIFE_SECS).saturating_mul(1_000);
     let TokenCreated { id, token, expires } = admin(&context, CreateToken { life_ms }).await?;
-    Ok(HttpResponse::Created().json(TokenView {
+    Ok(HttpResponse::Created().json(JoinTokenView {
         id,
         token: Some(token),
         created_at: None,
@@ -179,17 +91,17 @@ pub async fn create_token(context: HttpRequestContext, body: HttpRequestBody) ->
 }
 
 #[utoipa::path(get, path = "/api/v1/cluster/tokens", tag = "cluster", operation_id = "listJoinTokens",
-    responses((status = 200, description = "Join tokens, without their secrets", body = TokenList)))]
+    responses((status = 200, description = "Join tokens, without their secrets", body = JoinTokenList)))]
 pub async fn list_tokens(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let status = context.app.backend.status();
     let status = context.finish(async { Ok(status.await) }, AccessKind::Read).await?;
-    let items = status.tokens.into_iter().map(|token| TokenView {
+    let items = status.tokens.into_iter().map(|token| JoinTokenView {
         id: token.id,
         token: None,
         created_at: Some(rfc3339::text(token.created)),
         expires_at: rfc3339::text(token.expires),
     });
-    Ok(HttpResponse::Ok().json(TokenList { items: items.collect() }))
+    Ok(HttpResponse::Ok().json(JoinTokenList { items: items.collect() }))
 }
 
 #[utoipa::path(delete, path = "/api/v1/cluster/tokens/{id}", tag = "cluster", operation_id = "revokeJoinToken",

@@ -5,14 +5,13 @@ use std::time::{Duration, SystemTime};
 
 use actix_web::{web, HttpResponse};
 use actors::wire::duration;
+use node_api::node::{ConfigChangeView, ConfigView, LinesParams, LogFilterBody, LogFilterView, ReloadView};
 use node_base::diagnostics;
 use node_base::observe::level::{LogView, OVERRIDE_DURATION_MAX};
 use node_base::observe::recent::RECENT_BYTES_MAX;
 use node_config::control::Control;
 use node_config::{settings, ConfigChange, ConfigError};
-use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
-use utoipa::{IntoParams, ToSchema};
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::{params, HttpRequestContext};
@@ -36,16 +35,6 @@ pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProble
     Ok(HttpResponse::Ok().json(facts))
 }
 
-/// Every key with its effective value. Secrets are shown as `"[secret]"`.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ConfigView {
-    pub file: String,
-    /// `key`, `value` as TOML, `source`, `line`, `variable`, `reloadable`. A renamed key is also listed under its
-    /// former name, with `alias_of`.
-    #[schema(value_type = Vec<Object>)]
-    pub settings: Vec<Value>,
-}
-
 #[utoipa::path(get, path = "/api/v1/node/config", tag = "node", operation_id = "getNodeConfig",
     responses((status = 200, description = "The effective configuration, without secrets", body = ConfigView)))]
 pub async fn config(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
@@ -56,26 +45,8 @@ pub async fn config(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
     }))
 }
 
-/// The result of a configuration reload.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ReloadView {
-    /// Changes that are now in effect.
-    pub changed: Vec<ChangeView>,
-    /// Changes that take effect only after a restart.
-    pub needs_restart: Vec<ChangeView>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ChangeView {
-    pub key: String,
-    pub from: String,
-    pub to: String,
-}
-
-impl From<ConfigChange> for ChangeView {
-    fn from(ConfigChange { key, from, to, .. }: ConfigChange) -> Self {
-        Self { key, from, to }
-    }
+fn change_view(ConfigChange { key, from, to, .. }: ConfigChange) -> ConfigChangeView {
+    ConfigChangeView { key, from, to }
 }
 
 #[utoipa::path(post, path = "/api/v1/node/reload", tag = "node", operation_id = "reloadNode",
@@ -95,48 +66,25 @@ pub async fn reload(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
     let keys: Vec<&str> = reloaded.changed.iter().map(|change| change.key.as_str()).collect();
     context.audit_change("configuration".into(), &Value::Null, &json!({ "changed": keys }));
     Ok(HttpResponse::Ok().json(ReloadView {
-        changed: reloaded.changed.into_iter().map(ChangeView::from).collect(),
-        needs_restart: reloaded.restart.into_iter().map(ChangeView::from).collect(),
+        changed: reloaded.changed.into_iter().map(change_view).collect(),
+        needs_restart: reloaded.restart.into_iter().map(change_view).collect(),
     }))
 }
 
-/// The active log filter.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct LogFilterView {
-    pub filter: String,
-    /// The configured filter (`log.filter`).
-    pub configured: String,
-    /// When the configured filter is restored. Null if it is active or the override does not expire.
-    pub until: Option<String>,
-}
-
-impl From<LogView> for LogFilterView {
-    fn from(view: LogView) -> Self {
-        Self {
-            filter: view.filter,
-            configured: view.configured,
-            until: view
-                .until
-                .and_then(|until: SystemTime| diagnostics::format_rfc3339(until)),
-        }
+fn log_filter_view(view: LogView) -> LogFilterView {
+    LogFilterView {
+        filter: view.filter,
+        configured: view.configured,
+        until: view
+            .until
+            .and_then(|until: SystemTime| diagnostics::format_rfc3339(until)),
     }
 }
 
 #[utoipa::path(get, path = "/api/v1/node/log", tag = "node", operation_id = "getLogFilter",
     responses((status = 200, description = "The active log filter", body = LogFilterView)))]
 pub async fn log(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
-    Ok(HttpResponse::Ok().json(LogFilterView::from(control(&context)?.log.view())))
-}
-
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct LogFilterBody {
-    /// A filter such as `info,cluster=debug`; 1 to 1024 bytes.
-    filter: String,
-    /// Duration of the override, such as `10m`, from 1 s to 1 d; the configured filter is then restored. Default: until
-    /// DELETE or a restart.
-    #[serde(rename = "for")]
-    lasts: Option<String>,
+    Ok(HttpResponse::Ok().json(log_filter_view(control(&context)?.log.view())))
 }
 
 #[utoipa::path(put, path = "/api/v1/node/log", tag = "node", operation_id = "putLogFilter",
@@ -154,7 +102,7 @@ pub async fn put_log(context: HttpRequestContext, body: HttpRequestBody) -> Resu
         )
     })?;
     context.audit_change("log filter".into(), &json!(previous), &json!(view.filter));
-    Ok(HttpResponse::Ok().json(LogFilterView::from(view)))
+    Ok(HttpResponse::Ok().json(log_filter_view(view)))
 }
 
 fn lasts(text: &str) -> Result<Duration, HttpProblem> {
@@ -175,18 +123,7 @@ pub async fn reset_log(context: HttpRequestContext) -> Result<HttpResponse, Http
     let control = control(&context)?;
     let (previous, view) = (control.log.view().filter, control.log.reset());
     context.audit_change("log filter".into(), &json!(previous), &json!(view.filter));
-    Ok(HttpResponse::Ok().json(LogFilterView::from(view)))
-}
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct LinesParams {
-    /// Maximum number of bytes, 1..=1048576; default 1048576.
-    bytes: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
+    Ok(HttpResponse::Ok().json(log_filter_view(view)))
 }
 
 #[utoipa::path(get, path = "/api/v1/node/log/lines", tag = "node", operation_id = "getLogLines", params(LinesParams),

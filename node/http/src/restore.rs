@@ -6,10 +6,9 @@ use actix_web::HttpResponse;
 use actors::restore::RestoreState;
 use cluster::admin::{AdminRejectionKind, AnyAdminRequest};
 use node_base::clock::now;
-use node_base::health::HealthIssue;
+use node_api::health::HealthIssue;
 use node_base::rfc3339;
-use serde::Serialize;
-use utoipa::ToSchema;
+use node_api::restore::{MissingArtifact, RestoreView, ResumeView};
 
 use super::context::{HttpAppState, HttpRequestContext};
 use super::membership;
@@ -22,38 +21,6 @@ const NAMED_MAX: usize = 3;
 
 /// The reason shown for a job that is paused after a restore.
 pub(super) const JOB_PAUSED: &str = "the cluster was restored from a backup; `holdfast backup resume` resumes all jobs";
-
-/// The last restore.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct RestoreView {
-    /// Whether jobs, routes, notifications and rule actions are paused until `POST /api/v1/backups/resume`.
-    pub paused: bool,
-    /// The restore point; null if the cluster was never restored.
-    pub restored_to: Option<String>,
-    /// When the restored cluster first started.
-    pub started_at: Option<String>,
-    pub resumed_at: Option<String>,
-    /// Firmware images that no connected node has. Backups do not include images.
-    pub missing_artifacts: Vec<MissingArtifact>,
-    /// Health issues that need an operator's action, as in `GET /api/v1/cluster`.
-    pub health_issues: Vec<HealthIssue>,
-    /// The former name of `health_issues`, with the same content.
-    pub worries: Vec<HealthIssue>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct MissingArtifact {
-    pub tenant: String,
-    pub artifact: String,
-    pub name: String,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ResumeView {
-    /// False if the cluster was not paused, in which case nothing changed.
-    pub was_paused: bool,
-    pub resumed_at: Option<String>,
-}
 
 #[utoipa::path(get, path = "/api/v1/backups/restore", tag = "backups", operation_id = "getRestore",
     responses((status = 200, description = "Whether the cluster was restored, is paused, and lacks firmware images", body = RestoreView)))]

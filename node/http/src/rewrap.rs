@@ -12,8 +12,7 @@ use cluster::admin::PutEnrollment;
 use cluster::catalog::policy::WhichKey;
 use cluster::catalog::{EnrollmentGroup, PolicyChange};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use node_api::rewrap::{RewrapParams, RewrapReport};
 
 use super::context::{params, unexpected_reply, HttpRequestContext};
 use super::membership::admin;
@@ -22,35 +21,6 @@ use super::{cursor, devices};
 
 /// Number of devices rewrapped concurrently, so that their writes share commits.
 const CONCURRENCY: usize = 32;
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct RewrapParams {
-    /// Number of devices to check: 1..=1000, default 100.
-    limit: Option<String>,
-    /// The `next` value of the previous response. Without it, enrollment groups and policies are also checked.
-    cursor: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
-
-#[derive(Debug, Default, Serialize, ToSchema)]
-#[schema(as = Rewrapped)]
-pub struct RewrapReport {
-    /// Check value of the current root key.
-    pub root: String,
-    /// Number of devices, groups and policies with keys that were checked.
-    pub looked_at: usize,
-    /// Number of those whose keys were unwrapped or wrapped by another root key, and are now wrapped by the current
-    /// one.
-    pub wrapped: usize,
-    /// Items whose keys no root key of this node can unwrap. They are unchanged, and such devices cannot connect.
-    pub out_of_reach: Vec<String>,
-    /// The `cursor` for the next page of devices; null on the last page.
-    pub next: Option<String>,
-}
 
 enum RewrapOutcome {
     Wrapped,
@@ -93,7 +63,7 @@ pub async fn post(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
         .await?;
     outcome
         .into_iter()
-        .for_each(|(name, outcome)| report.count(name, &outcome));
+        .for_each(|(name, outcome)| count(&mut report, name, &outcome));
     report.next = page.next.map(|after| cursor::write(context.tenant, None, after));
     Ok(HttpResponse::Ok().json(report))
 }
@@ -112,14 +82,12 @@ fn check_in_use(local: RootId, in_use: Option<RootId>) -> Result<(), String> {
     ))
 }
 
-impl RewrapReport {
-    fn count(&mut self, name: String, outcome: &RewrapOutcome) {
-        self.looked_at += 1;
-        match outcome {
-            RewrapOutcome::Wrapped => self.wrapped += 1,
-            RewrapOutcome::Unchanged => {}
-            RewrapOutcome::RootKeyMissing => self.out_of_reach.push(name),
-        }
+fn count(report: &mut RewrapReport, name: String, outcome: &RewrapOutcome) {
+    report.looked_at += 1;
+    match outcome {
+        RewrapOutcome::Wrapped => report.wrapped += 1,
+        RewrapOutcome::Unchanged => {}
+        RewrapOutcome::RootKeyMissing => report.out_of_reach.push(name),
     }
 }
 
@@ -178,11 +146,11 @@ async fn groups(
     for (id, group) in catalog.groups_of(context.tenant).filter(|(_, group)| group.has_keys()) {
         let name = format!("enrollment group {id}");
         if is_done(group) {
-            report.count(name, &RewrapOutcome::Unchanged);
+            count(report, name, &RewrapOutcome::Unchanged);
             continue;
         }
         let Ok(plain) = group.with_plaintext_keys((context.tenant, id), key_wrapping) else {
-            report.count(name, &RewrapOutcome::RootKeyMissing);
+            count(report, name, &RewrapOutcome::RootKeyMissing);
             continue;
         };
         let request = PutEnrollment {
@@ -192,7 +160,7 @@ async fn groups(
             group: Box::new(plain),
         };
         admin(context, request).await?;
-        report.count(name, &RewrapOutcome::Wrapped);
+        count(report, name, &RewrapOutcome::Wrapped);
     }
     Ok(())
 }
@@ -206,7 +174,7 @@ async fn policies(
     let access = context.app.backend.access().borrow().clone();
     for (name, policy) in access.policies_of(context.tenant) {
         let Ok(plain) = policy.with_plaintext_keys((context.tenant, name), key_wrapping) else {
-            report.count(format!("policy {name}"), &RewrapOutcome::RootKeyMissing);
+            count(report, format!("policy {name}"), &RewrapOutcome::RootKeyMissing);
             continue;
         };
         let keys = [
@@ -233,7 +201,7 @@ async fn policies(
                 Err(problem) => return Err(problem),
             }
         }
-        report.count(format!("policy {name}"), &outcome);
+        count(report, format!("policy {name}"), &outcome);
     }
     Ok(())
 }

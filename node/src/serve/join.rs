@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use cluster::storage::identity::DirIdentity;
 use cluster::storage::known_peers::KnownPeers;
 use cluster::NodeAddress;
+use node_api::membership::{AdmittedView, JoinNodeBody};
 use node_auth::https;
 use node_config::{NodeBootstrapInfo, NodeConfig};
-use serde_json::{json, Value};
+use serde_json::Value;
 use tracing::{info, warn};
 
 use super::{bootstrap, misplaced_data, ServeError};
@@ -95,10 +96,8 @@ async fn join(config: &NodeConfig, dir: &Path) -> Result<NodeBootstrapInfo, Serv
 type JoinAdmission = (Option<(u64, u16)>, std::collections::BTreeMap<u64, NodeAddress>);
 
 fn parse_admission(response: &Value) -> Option<JoinAdmission> {
-    let id = response["id"].as_u64()?;
-    let shards = u16::try_from(response["shards"].as_u64()?).ok()?;
-    let peers = response["peers"].as_array()?.iter();
-    let peers = peers.map(|peer| Some((peer["id"].as_u64()?, peer["peer"].as_str()?.parse().ok()?)));
+    let AdmittedView { id, shards, peers } = serde_json::from_value(response.clone()).ok()?;
+    let peers = peers.iter().map(|peer| Some((peer.id, peer.peer.parse().ok()?)));
     Some((Some((id, shards)), peers.collect::<Option<_>>()?))
 }
 
@@ -108,15 +107,16 @@ async fn request_admission(config: &NodeConfig, uuid: u128) -> Result<Value, Ser
     let token = token.or(config.security.operator_token.as_ref());
     let token = token.map(|token| String::from_utf8_lossy(&token.0).into_owned());
     let token = token.ok_or_else(|| ServeError::Join("cluster.join_token is missing".into()))?;
-    let body = json!({
-        "uuid": format!("{uuid:032x}"),
-        "id": config.node.id,
-        "zone": config.node.zone,
-        "version": cluster::own_version(),
-        "mqtt": config.advertised_address(config.listen.mqtt, |member| &member.mqtt).to_string(),
-        "http": config.advertised_address(config.listen.http, |member| &member.http).to_string(),
-        "peer": config.advertised_address(config.listen.peer, |member| &member.peer).to_string(),
-    });
+    let body = JoinNodeBody {
+        uuid: format!("{uuid:032x}"),
+        id: config.node.id,
+        zone: config.node.zone.clone(),
+        version: cluster::own_version(),
+        mqtt: config.advertised_address(config.listen.mqtt, |member| &member.mqtt).to_string(),
+        http: config.advertised_address(config.listen.http, |member| &member.http).to_string(),
+        peer: config.advertised_address(config.listen.peer, |member| &member.peer).to_string(),
+    };
+    let body = serde_json::to_string(&body).expect("plain data serializes to JSON");
     let end = Instant::now() + JOIN_DEADLINE;
     let (mut last, mut last_logged) = (String::new(), String::new());
     while Instant::now() < end {
@@ -170,13 +170,13 @@ async fn send_join_request(
     client: &reqwest::Client,
     url: &str,
     token: &str,
-    body: &Value,
+    body: &str,
 ) -> Result<Value, JoinRequestError> {
     let request = client
         .post(url)
         .bearer_auth(token)
         .header("content-type", "application/json")
-        .body(body.to_string());
+        .body(body.to_owned());
     let transient = |error: reqwest::Error| JoinRequestError::Transient(root_cause(&error));
     let response = request.send().await.map_err(transient)?;
     let status = response.status().as_u16();

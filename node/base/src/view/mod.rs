@@ -1,5 +1,4 @@
 //! HTTP API types shared by the server and its clients.
 
 pub mod alarm;
-pub mod drill;
 pub mod telemetry;

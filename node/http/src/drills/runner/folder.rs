@@ -7,11 +7,9 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
+use node_api::drills::{DrillRequest, DrillRun, RunDetail, RunState};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use utoipa::ToSchema;
-
-use super::{DrillRequest, DrillTarget};
 
 const METADATA_FILE: &str = "run.json";
 const RUNNING: &str = "running";
@@ -21,43 +19,6 @@ const LOG_FILE: &str = "drill.log";
 const LOG_TAIL_BYTES_MAX: u64 = 32 * 1024;
 /// Larger result files are ignored.
 const RESULT_BYTES_MAX: u64 = 4 << 20;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum RunState {
-    Running,
-    /// The drill was asked to stop and is reverting its faults.
-    Stopping,
-    Stopped,
-    Ended,
-}
-
-/// One run of a drill.
-#[derive(Clone, Debug, Serialize, ToSchema)]
-#[schema(as = Run)]
-pub struct DrillRun {
-    pub id: u64,
-    pub drill: String,
-    pub on: DrillTarget,
-    pub brief: bool,
-    pub by: String,
-    pub started_at: String,
-    pub state: RunState,
-    /// `pass`, `violation` or `harness_failure`. Null while the drill runs, or if it failed to start.
-    pub verdict: Option<String>,
-}
-
-/// A drill run with its output and result.
-#[derive(Clone, Debug, Serialize, ToSchema)]
-pub struct RunDetail {
-    #[serde(flatten)]
-    pub run: DrillRun,
-    /// The last lines of the drill's output.
-    pub lines: Vec<String>,
-    /// `result.json`; null without a verdict.
-    #[schema(value_type = Option<Object>)]
-    pub result: Option<Value>,
-}
 
 /// Run metadata, written once after the process is spawned.
 #[derive(Serialize, Deserialize)]

@@ -12,43 +12,15 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use actors::wire::cluster::LocalClusterFile;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use node_api::drills::{DrillRequest, DrillRun, DrillTarget, RunDetail};
 
 use folder::RunDirectory;
-pub use folder::{DrillRun, RunDetail, RunState};
 pub use process::builtin_drills;
 
 /// Number of runs retained. The oldest are deleted first.
 const RETAINED_RUNS_MAX: usize = 10;
 /// With fewer nodes, a single fault loses quorum.
 const NODES_MIN: usize = 3;
-
-/// The cluster that a drill injects faults into.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum DrillTarget {
-    /// A temporary cluster that the drill starts on the node's host and removes afterwards.
-    #[default]
-    Own,
-    /// The local cluster that the node belongs to.
-    This,
-}
-
-/// A request to run a drill.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = DrillWish)]
-pub struct DrillRequest {
-    /// Name of a built-in drill.
-    pub drill: String,
-    /// Default: `own`.
-    #[serde(default)]
-    pub on: DrillTarget,
-    /// Shortens the fault phase to 12 s.
-    #[serde(default)]
-    pub brief: bool,
-}
 
 #[derive(Debug, thiserror::Error)]
 pub enum DrillStartError {

@@ -11,12 +11,11 @@ use nix::errno::Errno;
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
 use node_base::clock::now;
-use node_base::view::drill::ShippedDrill;
+use node_api::drills::{DrillRequest, DrillRun, ShippedDrill};
 use node_base::{program, rfc3339};
 use serde::Deserialize;
 
-use super::folder::{DrillRun, RunDirectory, RunMetadata};
-use super::DrillRequest;
+use super::folder::{RunDirectory, RunMetadata};
 
 /// A drill normally finishes within minutes. It is stopped after this timeout.
 const RUN_TIMEOUT: Duration = Duration::from_secs(15 * 60);

@@ -1,0 +1,63 @@
+//! The responding node: its configuration, reloads and logs.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::{IntoParams, ToSchema};
+
+/// Every key with its effective value. Secrets are shown as `"[secret]"`.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ConfigView {
+    pub file: String,
+    /// `key`, `value` as TOML, `source`, `line`, `variable`, `reloadable`. A renamed key is also listed under its
+    /// former name, with `alias_of`.
+    #[schema(value_type = Vec<Object>)]
+    pub settings: Vec<Value>,
+}
+
+/// The result of a configuration reload.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ReloadView {
+    /// Changes that are now in effect.
+    pub changed: Vec<ConfigChangeView>,
+    /// Changes that take effect only after a restart.
+    pub needs_restart: Vec<ConfigChangeView>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = ChangeView)]
+pub struct ConfigChangeView {
+    pub key: String,
+    pub from: String,
+    pub to: String,
+}
+
+/// The active log filter.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct LogFilterView {
+    pub filter: String,
+    /// The configured filter (`log.filter`).
+    pub configured: String,
+    /// When the configured filter is restored. Null if it is active or the override does not expire.
+    pub until: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LogFilterBody {
+    /// A filter such as `info,cluster=debug`; 1 to 1024 bytes.
+    pub filter: String,
+    /// Duration of the override, such as `10m`, from 1 s to 1 d; the configured filter is then restored. Default: until
+    /// DELETE or a restart.
+    #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
+    pub lasts: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct LinesParams {
+    /// Maximum number of bytes, 1..=1048576; default 1048576.
+    pub bytes: Option<String>,
+    /// Deadline in milliseconds, 100..=60000.
+    pub timeout_ms: Option<String>,
+}
