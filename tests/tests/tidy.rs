@@ -171,6 +171,7 @@ fn crate_dependencies_follow_the_layering() {
             &[
                 "actors",
                 "cluster",
+                "node-api",
                 "node-base",
                 "node-backend",
                 "node-auth",

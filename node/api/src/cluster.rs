@@ -2,10 +2,11 @@
 //!
 //! A field that is an `Option` here but required in the schema is absent only in responses of older nodes.
 
+use actors::level::Level;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::health::HealthIssue;
+use crate::health::{HealthIssue, NodeHealthIssueView, NodeRow};
 
 /// All nodes and shards, as seen by the responding node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -114,18 +115,31 @@ pub struct ClusterNodeView {
     pub unfit: Vec<NodeHealthIssueView>,
 }
 
-/// A reason why a node is unhealthy, as the node itself reports it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeHealthIssueView {
-    /// Identifier of the reason, such as `disk_stalled`.
-    pub reason: String,
-    /// Public description.
-    pub says: String,
-    /// Details for operators, which may name files and peers. May be empty.
-    pub detail: String,
-    pub may_lead: bool,
-    /// Whether devices should be sent to the node: `welcome`, `elsewhere` or `no`.
-    pub devices: String,
+impl From<ClusterNodeView> for NodeRow {
+    /// `leads` is left at 0; the CLI counts it from the shards that all nodes report.
+    fn from(reported: ClusterNodeView) -> Self {
+        // Versions without a level field append the level to the version strings of other nodes.
+        let (version, signed) = Level::split_version(&reported.version);
+        let level = reported.level.or((!version.is_empty()).then_some(signed.0));
+        Self {
+            version: version.to_owned(),
+            level,
+            unfit: reported.unfit,
+            id: reported.id,
+            zone: reported.zone,
+            state: reported.state,
+            mqtt: reported.mqtt,
+            http: reported.http,
+            peer: reported.peer,
+            leads: 0,
+            replicas: reported.replicas,
+            fault: reported.fault,
+            repaired: reported.repaired,
+            pid: None,
+            log: None,
+            exit_message: None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]

@@ -5,11 +5,8 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use actors::level::Level;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use crate::cluster::{ClusterNodeView, NodeHealthIssueView};
 
 /// Replication lag, in log entries, above which a health issue is reported.
 pub const LAG_THRESHOLD: u64 = 10_000;
@@ -26,6 +23,20 @@ pub struct HealthIssue {
     /// When the reporting node first detected the issue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
+}
+
+/// A reason why a node is unhealthy, as the node itself reports it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeHealthIssueView {
+    /// Identifier of the reason, such as `disk_stalled`.
+    pub reason: String,
+    /// Public description.
+    pub says: String,
+    /// Details for operators, which may name files and peers. May be empty.
+    pub detail: String,
+    pub may_lead: bool,
+    /// Whether devices should be sent to the node: `welcome`, `elsewhere` or `no`.
+    pub devices: String,
 }
 
 /// The observed state of one node.
@@ -52,33 +63,6 @@ pub struct NodeRow {
     pub log: Option<PathBuf>,
     /// The fatal log message, if the node exited by itself.
     pub exit_message: Option<String>,
-}
-
-impl From<ClusterNodeView> for NodeRow {
-    /// `leads` is left at 0; the CLI counts it from the shards that all nodes report.
-    fn from(reported: ClusterNodeView) -> Self {
-        // Versions without a level field append the level to the version strings of other nodes.
-        let (version, signed) = Level::split_version(&reported.version);
-        let level = reported.level.or((!version.is_empty()).then_some(signed.0));
-        Self {
-            version: version.to_owned(),
-            level,
-            unfit: reported.unfit,
-            id: reported.id,
-            zone: reported.zone,
-            state: reported.state,
-            mqtt: reported.mqtt,
-            http: reported.http,
-            peer: reported.peer,
-            leads: 0,
-            replicas: reported.replicas,
-            fault: reported.fault,
-            repaired: reported.repaired,
-            pid: None,
-            log: None,
-            exit_message: None,
-        }
-    }
 }
 
 /// The state of one shard according to its leader, or else to the replica with the highest term.

@@ -2,14 +2,24 @@
 //! types, and the OpenAPI document is derived from them.
 
 pub mod audit;
+pub mod backups;
 pub mod client;
+pub mod cluster;
 pub mod consumer_groups;
 pub mod dead_letters;
+pub mod drills;
 pub mod enrollments;
 pub mod feeds;
+pub mod health;
+pub mod history;
 pub mod json_numbers;
+pub mod leases;
+pub mod membership;
+pub mod node;
 pub mod policies;
 pub mod problem;
+pub mod restore;
+pub mod rewrap;
 pub mod routes;
 pub mod session;
 pub mod tenants;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use node_base::health::HealthIssue;
+use node_api::health::HealthIssue;
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::Value;

@@ -1,9 +1,8 @@
 //! `holdfast log …`: reads the logs of running nodes and changes their log filter.
 
 use clap::{Args, Subcommand};
-use node_api::client::ApiRequest;
-use reqwest::Method;
-use serde_json::{json, Value};
+use node_api::node::LogFilterBody;
+use serde_json::json;
 
 use super::failure::{CliError, Exit};
 use super::nodes::{self, NodeSelection};
@@ -77,50 +76,42 @@ pub async fn run(command: LogCommand, output: OutputMode) -> Result<(), CliError
 }
 
 async fn level(args: LevelArgs, output: OutputMode) -> Result<(), CliError> {
-    let (method, body) = match (&args.filter, args.reset) {
-        (Some(filter), _) => {
-            let mut body = json!({ "filter": filter });
-            if let Some(lasts) = &args.lasts {
-                body["for"] = lasts.as_str().into();
-            }
-            (Method::PUT, Some(("application/json", body)))
+    let body = args.filter.map(|filter| LogFilterBody {
+        filter,
+        lasts: args.lasts,
+    });
+    let (body, reset) = (body.as_ref(), args.reset);
+    let responses = nodes::request_each(&args.reach, |client| async move {
+        match (body, reset) {
+            (Some(body), _) => client.set_log_filter(body).await,
+            (None, true) => client.reset_log_filter().await,
+            (None, false) => client.log_filter().await,
         }
-        (None, true) => (Method::DELETE, None),
-        (None, false) => (Method::GET, None),
-    };
-    let responses = nodes::request_each(&args.reach, &method, || ApiRequest {
-        path: "/api/v1/node/log",
-        headers: vec![],
-        body: body.clone(),
     })
     .await?;
-    let text = |value: &Value, key: &str| value[key].as_str().unwrap_or_default().to_owned();
     let columns = ["node", "filter", "until", "configured"];
     nodes::report(responses, output, &columns, |view| {
-        ["filter", "until", "configured"].map(|key| text(view, key)).to_vec()
+        let until = view.until.clone().unwrap_or_default();
+        vec![view.filter.clone(), until, view.configured.clone()]
     })
 }
 
 async fn lines(args: LinesArgs, output: OutputMode) -> Result<(), CliError> {
-    let path = format!("/api/v1/node/log/lines?bytes={}", args.bytes);
-    let responses = nodes::request_each(&args.reach, &Method::GET, || ApiRequest {
-        path: &path,
-        ..ApiRequest::default()
-    })
-    .await?;
+    let bytes = args.bytes;
+    let responses = nodes::request_each(&args.reach, |client| async move { client.log_lines(bytes).await }).await?;
     let has_several_nodes = responses.len() > 1;
     let mut failed = 0;
     let mut items = Vec::new();
     for (node, response) in responses {
-        match response {
-            Ok(Value::String(text)) if output == OutputMode::Table => {
+        match response.map(|response| response.body) {
+            Ok(text) if output == OutputMode::Table && !text.is_empty() => {
                 if has_several_nodes {
                     output::line(&format!("==> {node} <=="));
                 }
                 output::line(text.trim_end());
             }
             // Unlike in other commands, `node` is a string here; scripts rely on that.
-            Ok(text) => items.push(json!({ "node": node, "lines": lines_of(&text) })),
+            Ok(text) => items.push(json!({ "node": node, "lines": text.lines().collect::<Vec<_>>() })),
             Err(failure) => {
                 failed += 1;
                 output::warn(&format!("node {node}: {failure}"));
@@ -138,8 +129,4 @@ async fn lines(args: LinesArgs, output: OutputMode) -> Result<(), CliError> {
             format!("{failed} nodes did not respond"),
         )),
     }
-}
-
-fn lines_of(text: &Value) -> Vec<&str> {
-    text.as_str().map(|text| text.lines().collect()).unwrap_or_default()
 }

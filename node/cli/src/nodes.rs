@@ -1,8 +1,9 @@
 //! Sends a request to individual nodes: all or one of a local cluster, or the node at a URL.
 
+use std::future::Future;
+
 use clap::Args;
-use node_api::client::{ApiClient, ApiRequest};
-use reqwest::Method;
+use node_api::client::{ApiClient, ApiResponse, ClientError};
 use serde_json::{json, Value};
 
 use super::cluster::ClusterDirectory;
@@ -21,22 +22,22 @@ pub struct NodeSelection {
 }
 
 /// Name and response of each node.
-pub type NodeResponses = Vec<(String, Result<Value, CliError>)>;
+pub type NodeResponses<T> = Vec<(String, Result<ApiResponse<T>, CliError>)>;
 
+/// Calls `request` concurrently with a client for each selected node.
+///
 /// # Errors
 /// Fails if the target is invalid. Failures of individual nodes are returned in the list.
-pub async fn request_each<'a>(
+pub async fn request_each<T, F>(
     selection: &NodeSelection,
-    method: &Method,
-    request: impl Fn() -> ApiRequest<'a>,
-) -> Result<NodeResponses, CliError> {
-    let clients = clients(selection)?;
-    let requests = clients.into_iter().map(|(name, client)| {
-        let request = request();
-        async move {
-            let response = client.send(method.clone(), request).await;
-            (name, response.map(|response| response.body).map_err(CliError::from))
-        }
+    request: impl Fn(ApiClient) -> F,
+) -> Result<NodeResponses<T>, CliError>
+where
+    F: Future<Output = Result<ApiResponse<T>, ClientError>>,
+{
+    let requests = clients(selection)?.into_iter().map(|(name, client)| {
+        let response = request(client);
+        async move { (name, response.await.map_err(CliError::from)) }
     });
     Ok(futures::future::join_all(requests).await)
 }
@@ -67,20 +68,20 @@ fn clients(selection: &NodeSelection) -> Result<Vec<(String, ApiClient)>, CliErr
 ///
 /// # Errors
 /// Returns the first failure with its exit code.
-pub fn report(
-    responses: NodeResponses,
+pub fn report<T>(
+    responses: NodeResponses<T>,
     output: OutputMode,
     columns: &[&str],
-    cells: impl Fn(&Value) -> Vec<String>,
+    cells: impl Fn(&T) -> Vec<String>,
 ) -> Result<(), CliError> {
     let mut rows = Vec::new();
     let mut items = Vec::new();
     let mut failures: Vec<(String, CliError)> = Vec::new();
     for (node, response) in responses {
         match response {
-            Ok(view) => {
-                rows.push(std::iter::once(node.clone()).chain(cells(&view)).collect());
-                let mut item = view;
+            Ok(response) => {
+                rows.push(std::iter::once(node.clone()).chain(cells(&response.body)).collect());
+                let mut item = response.raw;
                 if let Value::Object(members) = &mut item {
                     members.insert("node".to_owned(), name(&node));
                 }

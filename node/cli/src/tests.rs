@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use clap::CommandFactory;
 use node_api::client::{ApiClient, ApiRequest};
+use node_api::cluster::ClusterView;
 use node_base::observe::metrics::MetricsExporter;
 use node_http::{serve, HttpConfig, OperatorToken};
 use serde_json::json;
@@ -170,10 +171,10 @@ async fn unreachable_node_is_skipped() {
 #[actix_rt::test]
 async fn cluster_response_parses() {
     let (_, addr) = start_server();
-    let view: cluster::ClusterResponse = serde_json::from_value(get(addr, "/api/v1/cluster").await).expect("a view");
+    let view: ClusterView = serde_json::from_value(get(addr, "/api/v1/cluster").await).expect("a view");
     assert!(!view.nodes.is_empty() && view.nodes.iter().all(|node| !node.state.is_empty()));
-    assert!(view.catalog.is_some());
-    assert_eq!(cluster::shards_with_leader(&view), usize::from(fake::SHARDS));
+    assert!(view.feature_level.is_some());
+    assert_eq!(cluster::view::shards_with_leader(&view), usize::from(fake::SHARDS));
 }
 
 /// A node must know the CLI's variables; otherwise it would report them as unknown.

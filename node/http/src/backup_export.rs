@@ -30,7 +30,9 @@ pub async fn origin(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
         history: about.history,
         shards: about.shards,
         now: about.now.0,
-        key_file: about.key_file.map(|RootKeyFileInfo { node, file, roots }| RootKeyFileView { node, file, roots }),
+        key_file: about
+            .key_file
+            .map(|RootKeyFileInfo { node, file, roots }| RootKeyFileView { node, file, roots }),
     }))
 }
 

@@ -2,7 +2,10 @@
 
 use actix_web::HttpResponse;
 use actors::id::DeviceKey;
-use node_api::backups::{BackupFailureView, BackupProblemView, BackupRequestedView, BackupView, FullBackupProgressView, LineageView, RestoreDrillView};
+use node_api::backups::{
+    BackupFailureView, BackupProblemView, BackupRequestedView, BackupView, FullBackupProgressView, LineageView,
+    RestoreDrillView,
+};
 use node_backup::drill_monitor::DrillStatus;
 use node_backup::drills::DrillReport;
 use node_backup::service::{BackupOverview, BackupService, ErasureRecordError, FullBackupProgress};
@@ -93,7 +96,10 @@ fn backup_view(overview: BackupOverview, mut drills: DrillStatus) -> BackupView 
 pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let view = match &context.app.config.backups {
         Some(backups) => backup_view(backups.overview().await, backups.drills.status()),
-        None => BackupView { keep_seconds: Some(0), ..BackupView::default() },
+        None => BackupView {
+            keep_seconds: Some(0),
+            ..BackupView::default()
+        },
     };
     Ok(HttpResponse::Ok().json(view))
 }

@@ -8,8 +8,11 @@ use cluster::api::{
 };
 use cluster::fitness::{DeviceAdmission, NodeHealthIssue};
 use cluster::requests::node::{StartFlush, StartScrub};
-use node_api::cluster::{ClusterNodeView, ClusterShardView, ClusterView, DigestParams, DigestView, DrainView, FeatureLevelView, FlushStartedView, NodeHealthIssueView, RaisedLevelView, RebalanceProgressView, ReceiptView, ReplicaMoveView, ScrubView, ShardDigestView};
-use node_api::health::{HealthInput, HealthIssue, NodeRow, ShardRow};
+use node_api::cluster::{
+    ClusterNodeView, ClusterShardView, ClusterView, DigestParams, DigestView, DrainView, FeatureLevelView,
+    FlushStartedView, RaisedLevelView, RebalanceProgressView, ReceiptView, ReplicaMoveView, ScrubView, ShardDigestView,
+};
+use node_api::health::{HealthInput, HealthIssue, NodeHealthIssueView, NodeRow, ShardRow};
 use node_base::clock::now;
 use node_base::rfc3339;
 
@@ -294,7 +297,10 @@ pub async fn flush(context: HttpRequestContext, id: web::Path<String>) -> Result
         &serde_json::Value::Null,
         &serde_json::json!({ "flush": "begun" }),
     );
-    Ok(HttpResponse::Accepted().json(FlushStartedView { flush: "begun".to_owned(), node }))
+    Ok(HttpResponse::Accepted().json(FlushStartedView {
+        flush: "begun".to_owned(),
+        node,
+    }))
 }
 
 #[utoipa::path(post, path = "/api/v1/cluster/level", tag = "cluster", operation_id = "raiseFeatureLevel",

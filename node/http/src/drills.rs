@@ -7,9 +7,7 @@ use node_api::drills::{DrillList, DrillRequest, DrillRun, DrillTarget, RunDetail
 use node_auth::access::permission::Permission;
 use serde_json::{json, Value};
 
-use self::runner::{
-    builtin_drills, DrillRunStore, DrillStartError,
-};
+use self::runner::{builtin_drills, DrillRunStore, DrillStartError};
 use super::auth;
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;

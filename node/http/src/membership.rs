@@ -8,7 +8,10 @@ use cluster::admin::{
     AdminRejection, AdminRejectionKind, AdminRequest, AnyAdminRequest, AnyAdminResponse, CreateToken, NodeJoinRequest,
     NodeRemovalStarted, RebalanceReplicas, RebalanceStarted, RemoveNode, RevokeToken, TokenCreated,
 };
-use node_api::membership::{AdmittedView, JoinNodeBody, JoinTokenBody, JoinTokenList, JoinTokenView, PeerView, RebalanceBody, RebalancingView, RemoveBody, RemovingView};
+use node_api::membership::{
+    AdmittedView, JoinNodeBody, JoinTokenBody, JoinTokenList, JoinTokenView, PeerView, RebalanceBody, RebalancingView,
+    RemoveBody, RemovingView,
+};
 use node_base::rfc3339;
 use serde::de::DeserializeOwned;
 
@@ -63,7 +66,10 @@ pub async fn remove(
         .parse()
         .map_err(|_| HttpProblem::new(ProblemKind::NodeNotFound, format!("there is no node {id}")))?;
     let NodeRemovalStarted { node } = admin(&context, RemoveNode { node, dead }).await?;
-    Ok(HttpResponse::Accepted().json(RemovingView { node, state: "leaving".to_owned() }))
+    Ok(HttpResponse::Accepted().json(RemovingView {
+        node,
+        state: "leaving".to_owned(),
+    }))
 }
 
 #[utoipa::path(post, path = "/api/v1/cluster/rebalance", tag = "cluster", operation_id = "rebalance",

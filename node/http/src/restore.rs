@@ -5,10 +5,10 @@ use std::time::Duration;
 use actix_web::HttpResponse;
 use actors::restore::RestoreState;
 use cluster::admin::{AdminRejectionKind, AnyAdminRequest};
-use node_base::clock::now;
 use node_api::health::HealthIssue;
-use node_base::rfc3339;
 use node_api::restore::{MissingArtifact, RestoreView, ResumeView};
+use node_base::clock::now;
+use node_base::rfc3339;
 
 use super::context::{HttpAppState, HttpRequestContext};
 use super::membership;

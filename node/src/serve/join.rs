@@ -112,9 +112,15 @@ async fn request_admission(config: &NodeConfig, uuid: u128) -> Result<Value, Ser
         id: config.node.id,
         zone: config.node.zone.clone(),
         version: cluster::own_version(),
-        mqtt: config.advertised_address(config.listen.mqtt, |member| &member.mqtt).to_string(),
-        http: config.advertised_address(config.listen.http, |member| &member.http).to_string(),
-        peer: config.advertised_address(config.listen.peer, |member| &member.peer).to_string(),
+        mqtt: config
+            .advertised_address(config.listen.mqtt, |member| &member.mqtt)
+            .to_string(),
+        http: config
+            .advertised_address(config.listen.http, |member| &member.http)
+            .to_string(),
+        peer: config
+            .advertised_address(config.listen.peer, |member| &member.peer)
+            .to_string(),
     };
     let body = serde_json::to_string(&body).expect("plain data serializes to JSON");
     let end = Instant::now() + JOIN_DEADLINE;

@@ -3,9 +3,15 @@
 //! A request fails over to the next node only if it was never sent (connection failure) or is read-only (GET); any
 //! other request could be applied twice.
 
+mod backups;
+mod cluster;
 mod error;
+mod membership;
+mod node;
 mod path;
 mod response;
+mod restore;
+mod rewrap;
 
 use std::sync::Arc;
 use std::time::Duration;

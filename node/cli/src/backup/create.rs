@@ -5,12 +5,11 @@ use std::time::{Duration, Instant};
 
 use actors::time::Timestamp;
 use clap::Args;
-use node_api::client::{ApiClient, ApiRequest};
+use node_api::backups::FullBackupProgressView;
+use node_api::client::ApiClient;
 use node_base::rfc3339;
 use node_config::backup_location::BackupLocation;
 use node_objectstore::{BlobStore, BlobStoreSettings};
-use reqwest::Method;
-use serde::Deserialize;
 use serde_json::json;
 
 use super::remote;
@@ -22,7 +21,6 @@ use crate::output::{self, OutputMode, ProgressLine};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum time without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
-const PATH: &str = "/api/v1/backups";
 
 #[derive(Args, Clone, Debug)]
 pub struct BackupCreateArgs {
@@ -35,31 +33,9 @@ pub struct BackupCreateArgs {
     target: ClusterTarget,
 }
 
-/// Response of `GET /api/v1/backups`, parsed leniently.
-#[derive(Clone, Debug, Default, Deserialize)]
-struct BackupStatusResponse {
-    depot: Option<String>,
-    name: Option<String>,
-    restorable: Option<String>,
-    trouble: Option<BackupStatusError>,
-    bases: Option<FullBackupCounts>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-struct BackupStatusError {
-    error: String,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-struct FullBackupCounts {
-    since: String,
-    done: usize,
-    total: usize,
-}
-
 pub async fn run(args: BackupCreateArgs, output: OutputMode) -> Result<(), CliError> {
     let client = client(&args.target)?;
-    let view = fetch_status(&client).await?;
+    let view = client.backup_status().await?.body;
     if let Some(to) = args.to.as_deref().filter(|to| view.depot.as_deref() != Some(*to)) {
         create_directory(to)?;
         let store = args.access.open(Some(to), None)?.store;
@@ -73,12 +49,7 @@ pub async fn run(args: BackupCreateArgs, output: OutputMode) -> Result<(), CliEr
             .because("backup.url is not set in the node configuration")
             .advise("set backup.url, or pass --to LOCATION"));
     };
-    let request = ApiRequest {
-        path: PATH,
-        ..ApiRequest::default()
-    };
-    let response = client.send(Method::POST, request).await?.body;
-    let since = response["since"].as_str().unwrap_or_default().to_owned();
+    let since = client.create_backup().await?.body.since;
     let (name, restorable) = wait_until_restorable(&client, &since).await?;
     print_result(&store, &name, &restorable, output);
     Ok(())
@@ -108,21 +79,14 @@ fn print_result(location: &str, name: &str, restorable: &str, output: OutputMode
     }
 }
 
-async fn fetch_status(client: &ApiClient) -> Result<BackupStatusResponse, CliError> {
-    let body = client.get(PATH).await?.body;
-    serde_json::from_value(body).map_err(|error| {
-        CliError::new(Exit::Unavailable, "unexpected backup status response from the node").because(error)
-    })
-}
-
 /// Waits until the newest restore point is strictly after `since`, because writes acknowledged in its last millisecond
 /// may be missing. Returns the backup name and that restore point.
 async fn wait_until_restorable(client: &ApiClient, since: &str) -> Result<(String, String), CliError> {
     let mut progress = ProgressLine::new();
     let requested_at = rfc3339::parse(since).unwrap_or_default();
-    let (mut last, mut last_progress) = (FullBackupCounts::default(), Instant::now());
+    let (mut last, mut last_progress) = (FullBackupProgressView::default(), Instant::now());
     loop {
-        let view = fetch_status(client).await?;
+        let view = client.backup_status().await?.body;
         let restorable = view.restorable.unwrap_or_default();
         let full_backups = view.bases.unwrap_or_default();
         let is_current = rfc3339::parse(&full_backups.since).is_some_and(|at: Timestamp| at >= requested_at);

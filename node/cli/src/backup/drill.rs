@@ -190,16 +190,13 @@ async fn run_drill(
 
 async fn check_receipts(client: &ApiClient, receipts: &[AcknowledgedMessage], report: &mut DrillReport) {
     for AcknowledgedMessage { device, receipt } in receipts.iter().take(RECEIPTS_MAX) {
-        let response = client
-            .get(&format!("/api/v1/receipts/{receipt}"))
-            .await
-            .map_err(CliError::from);
+        let response = client.receipt(&receipt.to_string()).await.map_err(CliError::from);
         report.receipts += 1;
-        match response.map(|response| response.body["state"].clone()) {
+        match response.map(|response| response.body.state) {
             Ok(state) if state == "committed" => {}
             Ok(state) => report
                 .problems
-                .push(format!("{receipt} of device {} is {state}", device.device)),
+                .push(format!("{receipt} of device {} is {state:?}", device.device)),
             Err(failure) => report.problems.push(format!("{receipt}: {}", failure.message)),
         }
     }

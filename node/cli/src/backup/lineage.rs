@@ -1,29 +1,22 @@
 //! Checks that a backup belongs to the running cluster before devices are restored from it.
 
+use node_api::backups::LineageView;
 use node_api::client::ApiClient;
 use node_backup::lineage::{are_related, Lineage};
 use node_backup::restore::BackupRestoreRequest;
 use node_backup::BackupHistory;
-use serde::Deserialize;
 
 use super::store::store_failure;
 use crate::failure::{CliError, Exit};
 
 const OVERRIDE_ADVICE: &str = "to copy devices from another cluster on purpose, add --allow-unrelated-backup";
 
-#[derive(Deserialize)]
-struct ClusterLineage {
-    name: String,
-    #[serde(default)]
-    ancestors: Vec<String>,
-}
-
 /// Checks that the backup is the cluster's own or related to it by a restore.
 ///
 /// # Errors
 /// The backup is unrelated (65), or the cluster's lineage cannot be read.
 pub async fn check(cluster: &ApiClient, order: &BackupRestoreRequest) -> Result<(), CliError> {
-    let ClusterLineage { name, mut ancestors } = cluster_lineage(cluster).await?;
+    let LineageView { name, mut ancestors } = cluster_lineage(cluster).await?;
     let (own, backup) = (BackupHistory::named(&name), &order.history);
     if own == *backup {
         return Ok(());
@@ -62,20 +55,21 @@ pub async fn backup_name(cluster: &ApiClient) -> Result<String, CliError> {
     Ok(cluster_lineage(cluster).await?.name)
 }
 
-async fn cluster_lineage(cluster: &ApiClient) -> Result<ClusterLineage, CliError> {
+async fn cluster_lineage(cluster: &ApiClient) -> Result<LineageView, CliError> {
     let unknown = |exit: Exit, reason: String| {
         CliError::new(exit, "failed to check that the backup belongs to the running cluster")
             .because(reason)
             .advise(format!("try again, or upgrade the nodes; {OVERRIDE_ADVICE}"))
     };
-    let response = match cluster.get("/api/v1/backups/lineage").await.map_err(CliError::from) {
-        Ok(response) => response,
-        // Nodes of earlier versions report only the name of their current backup.
-        Err(failure) => {
-            let fallback = cluster.get("/api/v1/backups").await;
-            fallback.map_err(|_| unknown(failure.exit, failure.message))?
-        }
+    let failure = match cluster.backup_lineage().await {
+        Ok(response) => return Ok(response.body),
+        Err(error) => CliError::from(error),
     };
-    serde_json::from_value(response.body)
-        .map_err(|_| unknown(Exit::BadInput, "the node reported no backup name".to_owned()))
+    // Nodes of earlier versions report only the name of their current backup.
+    let status = cluster.backup_status().await;
+    let name = status.map_err(|_| unknown(failure.exit, failure.message))?.body.name;
+    Ok(LineageView {
+        name: name.ok_or_else(|| unknown(Exit::BadInput, "the node reported no backup name".to_owned()))?,
+        ancestors: Vec::new(),
+    })
 }

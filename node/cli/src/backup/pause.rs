@@ -3,10 +3,9 @@
 use cluster::services::backup::{RevertedChange, RevertedKind};
 use node_backup::restore::AccessReport;
 use node_base::rfc3339;
-use reqwest::Method;
 use serde_json::{json, Value};
 
-use crate::device::{call, ClusterTarget};
+use crate::device::{client, ClusterTarget};
 use crate::failure::CliError;
 use crate::output::{self, OutputMode};
 
@@ -17,10 +16,10 @@ const PAUSED: &str = "jobs, routes, notifications and rule actions are paused un
      backups do not include firmware images, and `holdfast status` lists the missing ones";
 
 pub async fn resume(target: &ClusterTarget, output: OutputMode) -> Result<(), CliError> {
-    let response = call(target, Method::POST, "/api/v1/backups/resume", vec![], None).await?;
+    let response = client(target)?.resume_after_restore().await?;
     match output {
-        OutputMode::Json => output::json(&response.body),
-        OutputMode::Table if response.body["was_paused"] == true => {
+        OutputMode::Json => output::json(&response.raw),
+        OutputMode::Table if response.body.was_paused => {
             output::line("jobs, routes, notifications and rule actions are resumed");
         }
         OutputMode::Table => output::line("the cluster is not paused; nothing changed"),

@@ -11,12 +11,13 @@ use actors::id::{NodeId, ShardId};
 use actors::time::Timestamp;
 use cluster::services::backup::{PlainLogEntry, RaftPosition};
 use futures::future::BoxFuture;
-use node_api::client::ApiClient;
+use node_api::backups::RootKeyFileView;
+use node_api::client::{ApiClient, ClientError};
+use node_api::cluster::ClusterNodeView;
 use node_backup::export::{self, BackupExportInfo, DownloadedFullBackup};
 use node_backup::writer::{BackupShardSource, BackupWriter, ShardRowSnapshot};
 use node_backup::{progress_file, roots, BackupHistory, BackupWriterSettings};
 use node_objectstore::{BlobStore, BlobStoreSettings};
-use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
 use tokio::runtime::Handle;
@@ -53,10 +54,10 @@ pub async fn nodes(target: &ClusterTarget) -> Result<ApiClient, CliError> {
     let (Some(url), Some(token)) = (&target.url, &target.token) else {
         return Ok(client);
     };
-    let view = client.get("/api/v1/cluster").await?.body;
+    let view = client.cluster().await?.body;
     let parsed_url = reqwest::Url::parse(url).ok();
-    let other = |node: &Value| {
-        let http = node["http"].as_str()?;
+    let other = |node: &ClusterNodeView| {
+        let http = &node.http;
         match parsed_url.as_ref().filter(|url| url.scheme() == "https") {
             None => Some(format!("http://{http}")),
             // Assume that the other nodes use the same HTTPS port.
@@ -66,17 +67,14 @@ pub async fn nodes(target: &ClusterTarget) -> Result<ApiClient, CliError> {
             }
         }
     };
-    let others = view["nodes"].as_array().into_iter().flatten().filter_map(other);
+    let others = view.nodes.iter().filter_map(other);
     let all: Vec<String> = std::iter::once(url.clone()).chain(others).collect();
     crate::http_client::api_client(all, token, target.ca.as_deref())
 }
 
 /// Writes a backup and returns its name and latest restore point, which is not before this call.
 pub async fn write(client: ApiClient, store: BlobStore) -> Result<(String, Timestamp), CliError> {
-    let origin_info = client.get("/api/v1/backups/origin").await?.body;
-    let origin_info: BackupExportInfo = serde_json::from_value(origin_info).map_err(|error| {
-        CliError::new(Exit::Unavailable, "this version of the CLI cannot back up that node").because(error)
-    })?;
+    let origin_info = fetch_origin(&client).await?;
     let (since, history) = (origin_info.now, BackupHistory::named(&origin_info.history));
     let spool =
         tempfile::tempdir().map_err(|error| CliError::disk("failed to create a temporary directory", &error))?;
@@ -104,6 +102,23 @@ pub async fn write(client: ApiClient, store: BlobStore) -> Result<(String, Times
             .map_err(store_failure)?;
     }
     Ok((origin_info.history, newest))
+}
+
+async fn fetch_origin(client: &ApiClient) -> Result<BackupExportInfo, CliError> {
+    let response = client.backup_origin().await.map_err(|error| match error {
+        ClientError::UnexpectedBody { reason } => {
+            CliError::new(Exit::Unavailable, "this version of the CLI cannot back up that node").because(reason)
+        }
+        error => error.into(),
+    });
+    let origin = response?.body;
+    let key_file = |RootKeyFileView { node, file, roots }| roots::RootKeyFileInfo { node, file, roots };
+    Ok(BackupExportInfo {
+        history: origin.history,
+        shards: origin.shards,
+        now: Timestamp(origin.now),
+        key_file: origin.key_file.map(key_file),
+    })
 }
 
 async fn wait_until_restorable(

@@ -8,6 +8,7 @@ use chaos::process::ProcessHandle;
 use chaos::site::{HttpError, NodeHttpClient, TargetCluster};
 use clap::Args;
 use nix::sys::signal::Signal;
+use node_api::leases::LeasesView;
 use serde_json::json;
 
 use super::{environment, DrillTargetArgs};
@@ -130,7 +131,8 @@ fn delete_leases(http: &NodeHttpClient, node: &str) -> Result<bool, String> {
     const LEASES: &str = "/api/v1/chaos/leases";
     let has_no_leases = |error: &HttpError| matches!(error, HttpError::Closed(_) | HttpError::Status(403 | 404, _));
     let before = match http.call("GET", node, LEASES, None, LEASE_TIMEOUT) {
-        Ok(response) => response["leases"].as_array().map_or(0, Vec::len),
+        // The leases are deleted even if the list cannot be parsed.
+        Ok(response) => serde_json::from_value(response).map_or(0, |view: LeasesView| view.leases.len()),
         Err(error) if has_no_leases(&error) => return Ok(false),
         Err(error) => return Err(error.to_string()),
     };

@@ -4,7 +4,7 @@ use chaos::catalogue::{self, FaultSpec, Mechanism, ParamType};
 use chaos::drill::model::DrillClusterSpec;
 use chaos::drill::{builtin, parse, plan, Drill};
 use clap::Args;
-use node_base::view::drill::ShippedDrill;
+use node_api::drills::ShippedDrill;
 use serde_json::json;
 
 use crate::failure::{CliError, Exit};

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use node_api::client::ApiClient;
+use node_api::cluster::ClusterView;
 use serde_json::json;
 
 use super::directory::{ClusterDirectory, NodeEntry, NODES_MAX};
@@ -46,7 +47,7 @@ pub async fn add(args: ClusterAddArgs, output: OutputMode) -> Result<(), CliErro
     let client = any_node(&directory)?;
     let mut settled = false;
     if !args.no_rebalance {
-        rebalance::start(&client, None).await?;
+        client.rebalance(None).await?;
         settled = matches!(
             rebalance::follow(&client, |_| true).await?,
             RebalanceOutcome::Settled(_)
@@ -108,7 +109,7 @@ pub async fn add_one(
     match wait_joined(directory, &client, &node, &mut started).await {
         Ok(()) => Ok(node.id),
         Err(failure) => {
-            let listed = |view: super::view::ClusterResponse| view.nodes.iter().any(|known| known.id == node.id);
+            let listed = |view: ClusterView| view.nodes.iter().any(|known| known.id == node.id);
             if rebalance::fetch_view(&client).await.is_ok_and(|view| !listed(view)) {
                 // The node never joined, so roll back the local changes.
                 process::kill_now(running);
@@ -134,7 +135,7 @@ async fn wait_joined(
     loop {
         fail_if_exited(directory, started)?;
         let view = rebalance::fetch_view(client).await.ok();
-        let is_up = |view: super::view::ClusterResponse| view.nodes.iter().any(|n| n.id == node.id && n.state == "up");
+        let is_up = |view: ClusterView| view.nodes.iter().any(|n| n.id == node.id && n.state == "up");
         if view.is_some_and(is_up) {
             return Ok(());
         }

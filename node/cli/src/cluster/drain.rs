@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use node_api::client::{ApiClient, ApiRequest};
-use reqwest::Method;
+use node_api::client::ApiClient;
+use node_api::cluster::ClusterView;
 use serde_json::json;
 
 use super::directory::ClusterDirectory;
@@ -28,6 +28,12 @@ pub struct DrainArgs {
     /// Retry for this long while the cluster is unavailable, such as 30s or 5m
     #[arg(long, value_name = "TIME", value_parser = actors::wire::duration::parse)]
     pub wait: Option<Duration>,
+}
+
+#[derive(Clone, Copy)]
+enum DrainAction {
+    Drain,
+    Undrain,
 }
 
 impl DrainArgs {
@@ -79,7 +85,7 @@ pub(super) async fn drain_node(target: &ClusterTarget, id: u64) -> Result<(), Cl
 /// # Errors
 /// As `cluster undrain`.
 pub(super) async fn undrain_node(target: &ClusterTarget, id: u64) -> Result<(), CliError> {
-    send_with_retry(&DrainArgs::for_node(target, id), "undrain").await
+    send_with_retry(&DrainArgs::for_node(target, id), DrainAction::Undrain).await
 }
 
 pub async fn drain(args: DrainArgs, output: OutputMode) -> Result<(), CliError> {
@@ -95,7 +101,7 @@ pub async fn drain(args: DrainArgs, output: OutputMode) -> Result<(), CliError> 
 
 async fn wait_drained(args: &DrainArgs) -> Result<(), CliError> {
     let clients = args.clients()?;
-    send_with_retry(args, "drain").await?;
+    send_with_retry(args, DrainAction::Drain).await?;
     let mut progress = ProgressLine::new();
     let deadline = Instant::now() + DRAIN_DEADLINE;
     loop {
@@ -122,7 +128,7 @@ async fn wait_drained(args: &DrainArgs) -> Result<(), CliError> {
 }
 
 pub async fn undrain(args: DrainArgs, output: OutputMode) -> Result<(), CliError> {
-    send_with_retry(&args, "undrain").await?;
+    send_with_retry(&args, DrainAction::Undrain).await?;
     print_result(
         output,
         args.id,
@@ -140,10 +146,10 @@ fn print_result(output: OutputMode, id: u64, state: &str, text: &str) {
 }
 
 /// Sends the request with retries; drain and undrain are idempotent.
-async fn send_with_retry(args: &DrainArgs, verb: &str) -> Result<(), CliError> {
+async fn send_with_retry(args: &DrainArgs, action: DrainAction) -> Result<(), CliError> {
     let until = Instant::now() + args.wait.unwrap_or_default();
     loop {
-        match send_request(args, verb).await {
+        match send_request(args, action).await {
             Err(failure) if failure.exit == Exit::Unavailable && Instant::now() < until => {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -153,17 +159,15 @@ async fn send_with_retry(args: &DrainArgs, verb: &str) -> Result<(), CliError> {
 }
 
 /// Sends the request to any node.
-async fn send_request(args: &DrainArgs, verb: &str) -> Result<(), CliError> {
+async fn send_request(args: &DrainArgs, action: DrainAction) -> Result<(), CliError> {
     if args.target.url.is_none() {
         args.check_node_exists(&ClusterDirectory::open(&args.target.dir)?)?;
     }
-    let path = format!("/api/v1/cluster/nodes/{}/{verb}", args.id);
-    let request = ApiRequest {
-        path: &path,
-        ..ApiRequest::default()
-    };
     let client = device::client(&args.target)?;
-    client.send(Method::POST, request).await?;
+    match action {
+        DrainAction::Drain => client.drain_node(args.id).await?,
+        DrainAction::Undrain => client.undrain_node(args.id).await?,
+    };
     Ok(())
 }
 
@@ -171,10 +175,10 @@ async fn send_request(args: &DrainArgs, verb: &str) -> Result<(), CliError> {
 /// all nodes, because some may not know of a new leader yet.
 async fn leads(clients: &[ApiClient], id: u64) -> Option<usize> {
     let views = futures::future::join_all(clients.iter().map(view::fetch)).await;
-    let count = |view: &view::ClusterResponse| {
+    let count = |view: &ClusterView| {
         view.shards
             .iter()
-            .chain(&view.catalog)
+            .chain([&view.catalog])
             .filter(|shard| shard.leader == Some(id))
             .count()
     };

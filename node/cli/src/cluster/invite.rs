@@ -71,14 +71,13 @@ async fn invite(dir: &Path, output: OutputMode) -> Result<(), CliError> {
     let directory = ClusterDirectory::open(dir)?;
     let client = any_node(&directory)?;
     // Create the token first: a node that can create it also knows the next node id.
-    let token = token::create_token(&client, TOKEN_TTL).await?;
-    let text = |key: &str| token[key].as_str().unwrap_or_default();
-    let invited = invite_next(&directory, &client, text("token")).await;
+    let token = token::create_token(&client, TOKEN_TTL).await?.body;
+    let invited = invite_next(&directory, &client, token.token.as_deref().unwrap_or_default()).await;
     if invited.is_err() {
         // Revoke the unused token.
-        let _ = token::revoke(&client, text("id")).await;
+        let _ = client.revoke_join_token(&token.id).await;
     }
-    print_result(&directory, &invited?, text("expires_at"), output);
+    print_result(&directory, &invited?, &token.expires_at, output);
     Ok(())
 }
 

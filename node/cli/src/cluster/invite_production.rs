@@ -57,15 +57,15 @@ pub async fn invite(dir: &Path, host: &str, api_token: Option<&str>, output: Out
             )),
         );
     }
-    let join_token = token::create_token(&client, TOKEN_TTL).await?;
-    let field = |key: &str| join_token[key].as_str().unwrap_or_default();
-    if let Err(failure) = template.write(&authority, (id, host), &node_dir, (&seeds, field("token"))) {
+    let join_token = token::create_token(&client, TOKEN_TTL).await?.body;
+    let secret = join_token.token.as_deref().unwrap_or_default();
+    if let Err(failure) = template.write(&authority, (id, host), &node_dir, (&seeds, secret)) {
         // The first failure is the one to report.
-        let _ = token::revoke(&client, field("id")).await;
+        let _ = client.revoke_join_token(&join_token.id).await;
         let _ = fs::remove_dir_all(&node_dir);
         return Err(failure);
     }
-    let until = field("expires_at");
+    let until = &join_token.expires_at;
     match output {
         OutputMode::Json => output::json(&json!({
             "node": id, "host": host, "dir": node_dir, "config": node_dir.join("node.toml"), "expires_at": until,

@@ -41,8 +41,6 @@ pub use directory::{
 pub use listener_check::{client, verify_cluster};
 pub use process::{check_ports, find_by_pid, log_tail, running, RunningNodeProcess};
 pub use status_args::StatusArgs;
-#[cfg(test)]
-pub use view::{shards_with_leader, ClusterResponse};
 
 use super::failure::CliError;
 use super::output::OutputMode;

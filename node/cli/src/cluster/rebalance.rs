@@ -4,11 +4,11 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use node_api::client::{ApiClient, ApiRequest};
-use reqwest::Method;
-use serde_json::{json, Value};
+use node_api::client::ApiClient;
+use node_api::cluster::{ClusterView, ReplicaMoveView};
+use node_api::membership::RebalancingView;
+use serde_json::json;
 
-use super::view::{ClusterResponse, ReplicaMoveResponse};
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
@@ -33,24 +33,23 @@ pub struct RebalanceArgs {
 
 pub async fn rebalance(args: RebalanceArgs, output: OutputMode) -> Result<(), CliError> {
     let client = client(&args.target)?;
-    let started = start(&client, args.replication).await?;
+    let started = client.rebalance(args.replication).await?;
     if args.no_wait {
         return match output {
             OutputMode::Table => {
-                output::line(&format!("{} replicas will be moved", started["replicas"]));
+                output::line(&format!("{} replicas will be moved", started.body.replicas));
                 Ok(())
             }
             OutputMode::Json => {
-                output::json(&started);
+                output::json(&started.raw);
                 Ok(())
             }
         };
     }
     let outcome = follow(&client, |_| true).await?;
-    print_outcome(output, &outcome, &started);
-    let now = started["replication"].as_u64();
-    if let (Some(requested), Some(now), OutputMode::Table) = (args.replication.map(u64::from), now, output) {
-        if now < requested {
+    print_outcome(output, &outcome, &started.body);
+    if let (Some(requested), OutputMode::Table) = (args.replication, output) {
+        if started.body.replication < requested {
             output::line(&format!(
                 "requested replication factor {requested}: the cluster will reach it as nodes are added"
             ));
@@ -59,11 +58,11 @@ pub async fn rebalance(args: RebalanceArgs, output: OutputMode) -> Result<(), Cl
     Ok(())
 }
 
-fn print_outcome(output: OutputMode, outcome: &RebalanceOutcome, started: &Value) {
-    let moved = started["replicas"].as_u64().unwrap_or(0);
+fn print_outcome(output: OutputMode, outcome: &RebalanceOutcome, started: &RebalancingView) {
+    let moved = started.replicas;
     match (output, outcome) {
         (OutputMode::Json, outcome) => output::json(&json!({
-            "replicas": moved, "replication": started["replication"], "settled": matches!(outcome, RebalanceOutcome::Settled(_)),
+            "replicas": moved, "replication": started.replication, "settled": matches!(outcome, RebalanceOutcome::Settled(_)),
         })),
         (OutputMode::Table, RebalanceOutcome::Settled(view)) => output::line(&format!(
             "{moved} replicas moved; every shard has {} replicas on its target nodes",
@@ -76,21 +75,9 @@ fn print_outcome(output: OutputMode, outcome: &RebalanceOutcome, started: &Value
 pub const CONTINUES_HINT: &str =
     "the rebalance continues in the background; `holdfast cluster rebalance` shows its progress";
 
-/// # Errors
-/// Fails if no node responds or the request is rejected.
-pub async fn start(client: &ApiClient, replication: Option<u8>) -> Result<Value, CliError> {
-    let body = replication.map(|replication| ("application/json", json!({ "replication": replication })));
-    let request = ApiRequest {
-        path: "/api/v1/cluster/rebalance",
-        body,
-        ..ApiRequest::default()
-    };
-    Ok(client.send(Method::POST, request).await?.body)
-}
-
 pub enum RebalanceOutcome {
     /// All replicas have reached their target nodes.
-    Settled(Box<ClusterResponse>),
+    Settled(Box<ClusterView>),
     /// The user interrupted the command.
     Interrupted,
 }
@@ -99,7 +86,7 @@ pub enum RebalanceOutcome {
 ///
 /// # Errors
 /// Fails after one minute without a response or ten minutes without progress.
-pub async fn follow(client: &ApiClient, done: impl Fn(&ClusterResponse) -> bool) -> Result<RebalanceOutcome, CliError> {
+pub async fn follow(client: &ApiClient, done: impl Fn(&ClusterView) -> bool) -> Result<RebalanceOutcome, CliError> {
     let mut progress = ProgressLine::new();
     let mut interrupted = std::pin::pin!(node_base::signals::stop_requested());
     let (mut last_response, mut last_progress) = (Instant::now(), Instant::now());
@@ -135,27 +122,25 @@ pub async fn follow(client: &ApiClient, done: impl Fn(&ClusterResponse) -> bool)
 
 /// # Errors
 /// Fails if no node responds.
-pub async fn fetch_view(client: &ApiClient) -> Result<ClusterResponse, CliError> {
-    let body = client.get("/api/v1/cluster").await?.body;
-    serde_json::from_value(body)
-        .map_err(|error| CliError::new(Exit::Internal, "unexpected response from the cluster").because(error))
+pub async fn fetch_view(client: &ApiClient) -> Result<ClusterView, CliError> {
+    Ok(client.cluster().await?.body)
 }
 
 /// Summary of the moves, compared between polls to detect progress.
-fn progress_summary(view: &ClusterResponse) -> String {
+fn progress_summary(view: &ClusterView) -> String {
     let done = view.rebalance.as_ref().map_or(0, |moving| moving.replicas_done);
     let states: Vec<String> = view.moves.iter().map(format_move).collect();
     format!("{done} replicas moved; remaining: {}", states.join(", "))
 }
 
-fn format_move(each: &ReplicaMoveResponse) -> String {
+fn format_move(each: &ReplicaMoveView) -> String {
     let group = each
         .shard
         .map_or_else(|| "the catalog".to_owned(), |shard| format!("shard {shard}"));
     format!("{group} {} (add {:?}, remove {:?})", each.state, each.add, each.remove)
 }
 
-fn describe(view: &ClusterResponse) -> String {
+fn describe(view: &ClusterView) -> String {
     let copying = view.moves.iter().filter(|each| each.state == "copying").count();
     match &view.rebalance {
         Some(moving) if moving.replicas_total > 0 => {

@@ -2,9 +2,7 @@
 
 use std::path::Path;
 
-use node_api::client::ApiRequest;
-use reqwest::Method;
-use serde_json::Value;
+use node_api::node::ConfigChangeView;
 
 use super::{view, ClusterDirectory};
 use crate::failure::CliError;
@@ -14,18 +12,12 @@ use crate::output::OutputMode;
 /// # Errors
 /// Fails if a node rejects its configuration (65) or does not respond (69).
 pub async fn reload(reach: NodeSelection, output: OutputMode) -> Result<(), CliError> {
-    let responses = nodes::request_each(&reach, &Method::POST, || ApiRequest {
-        path: "/api/v1/node/reload",
-        ..ApiRequest::default()
-    })
-    .await?;
+    let responses = nodes::request_each(&reach, |client| async move { client.reload_node().await }).await?;
     if reach.target.url.is_none() {
         finish_token_rotation(&reach.target.dir).await?;
     }
     nodes::report(responses, output, &["node", "changed", "needs a restart"], |view| {
-        ["changed", "needs_restart"]
-            .map(|list| format_changes(&view[list]))
-            .to_vec()
+        vec![format_changes(&view.changed), format_changes(&view.needs_restart)]
     })
 }
 
@@ -45,17 +37,10 @@ pub(super) async fn finish_token_rotation(dir: &Path) -> Result<(), CliError> {
     directory.save()
 }
 
-fn format_changes(changes: &Value) -> String {
-    let text = |change: &Value, key: &str| change[key].as_str().unwrap_or_default().to_owned();
-    let changes = changes.as_array().map(Vec::as_slice).unwrap_or_default();
-    let lines = changes.iter().map(|change| {
-        format!(
-            "{}: {} → {}",
-            text(change, "key"),
-            text(change, "from"),
-            text(change, "to")
-        )
-    });
+fn format_changes(changes: &[ConfigChangeView]) -> String {
+    let lines = changes
+        .iter()
+        .map(|change| format!("{}: {} → {}", change.key, change.from, change.to));
     let lines: Vec<String> = lines.collect();
     match lines.is_empty() {
         true => "nothing".to_owned(),

@@ -2,8 +2,9 @@
 //! its process.
 
 use clap::Args;
-use node_api::client::{check_status, ApiClient, ApiRequest};
-use reqwest::Method;
+use node_api::client::ApiClient;
+use node_api::cluster::ClusterView;
+use node_api::membership::RemoveBody;
 use serde_json::json;
 
 use super::directory::ClusterDirectory;
@@ -30,19 +31,13 @@ pub struct RemoveArgs {
 
 pub async fn remove(args: RemoveArgs, output: OutputMode) -> Result<(), CliError> {
     let client = remaining_nodes_client(&args)?;
-    let path = format!("/api/v1/cluster/nodes/{}/remove", args.id);
-    let request = ApiRequest {
-        path: &path,
-        body: Some(("application/json", json!({ "dead": args.dead }))),
-        ..ApiRequest::default()
+    let mut removed = match client.remove_node(args.id, &RemoveBody { dead: args.dead }).await {
+        Ok(_) => false,
+        Err(error) if error.is_problem("node-not-found") && is_listed(&args) => true,
+        Err(error) => return Err(error.into()),
     };
-    let response = client.send_unchecked(&Method::POST, request).await?;
-    let mut removed = response.is("node-not-found") && is_listed(&args);
-    if !removed {
-        check_status(response, &Method::POST, &path)?;
-    }
     if !removed && !args.no_wait {
-        let gone = |view: &super::view::ClusterResponse| view.nodes.iter().all(|node| node.id != args.id);
+        let gone = |view: &ClusterView| view.nodes.iter().all(|node| node.id != args.id);
         removed = matches!(rebalance::follow(&client, gone).await?, RebalanceOutcome::Settled(_));
     }
     if removed && args.target.url.is_none() {

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use cluster::storage::identity::DirIdentity;
-use node_api::client::{check_status, ApiClient, ApiRequest};
-use reqwest::Method;
+use node_api::client::ApiClient;
+use node_api::cluster::{ClusterNodeView, ClusterView};
+use node_api::membership::RemoveBody;
 use serde_json::json;
 
 use super::add::{add_one, any_node};
 use super::directory::{ClusterDirectory, NodeEntry};
 use super::rebalance::{self, RebalanceOutcome, CONTINUES_HINT};
-use super::view::{self, ClusterNodeResponse};
-use super::{process, repair_remote, stop, up};
+use super::{process, repair_remote, stop, up, view};
 use crate::device::ClusterTarget;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
@@ -162,7 +162,7 @@ async fn condition(
 
 /// Returns the node's own report if it says `damaged`, since its peers may be unable to reach it. Otherwise returns the
 /// peers' report.
-async fn reported_state(directory: &ClusterDirectory, node: &NodeEntry) -> Option<ClusterNodeResponse> {
+async fn reported_state(directory: &ClusterDirectory, node: &NodeEntry) -> Option<ClusterNodeView> {
     if let Some(own) = view::fetch(&view::client(directory, node).ok()?).await {
         let own = own.nodes.into_iter().find(|reported| reported.id == node.id);
         if let Some(damaged) = own.filter(|own| own.state == "damaged") {
@@ -220,7 +220,7 @@ async fn replace(
     }
     let new = ensure_replacement(&args.target.dir, node, progress).await?;
     remove_dead(&client, node.id).await?;
-    let gone = |view: &view::ClusterResponse| view.nodes.iter().all(|reported| reported.id != node.id);
+    let gone = |view: &ClusterView| view.nodes.iter().all(|reported| reported.id != node.id);
     let settled = matches!(rebalance::follow(&client, gone).await?, RebalanceOutcome::Settled(_));
     let aside = unlist_node(&args.target.dir, node)?;
     let text = match settled {
@@ -252,21 +252,12 @@ async fn ensure_replacement(path: &Path, node: &NodeEntry, progress: &mut Progre
 /// # Errors
 /// Fails if the cluster keeps rejecting the removal or no node responds.
 pub(super) async fn remove_dead(client: &ApiClient, id: u64) -> Result<(), CliError> {
-    let path = format!("/api/v1/cluster/nodes/{id}/remove");
-    let request = ApiRequest {
-        path: &path,
-        body: Some(("application/json", json!({ "dead": true }))),
-        ..ApiRequest::default()
-    };
     let deadline = Instant::now() + REMOVE_DEADLINE;
     loop {
-        let response = client.send_unchecked(&Method::POST, request.clone()).await;
-        // An earlier attempt removed it.
-        if response.as_ref().is_ok_and(|response| response.is("node-not-found")) {
-            return Ok(());
-        }
-        match response.and_then(|response| check_status(response, &Method::POST, &path)) {
+        match client.remove_node(id, &RemoveBody { dead: true }).await {
             Ok(_) => return Ok(()),
+            // An earlier attempt removed it.
+            Err(error) if error.is_problem("node-not-found") => return Ok(()),
             // The new node may not be a member yet, or the old one may still be considered up.
             Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
             Err(failure) => return Err(failure.into()),

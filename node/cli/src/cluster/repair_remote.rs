@@ -6,12 +6,12 @@
 use std::time::{Duration, Instant};
 
 use node_api::client::ApiClient;
-use serde_json::{json, Value};
+use node_api::cluster::{ClusterNodeView, ClusterView};
+use serde_json::json;
 
 use super::rebalance::{self, fetch_view, RebalanceOutcome, CONTINUES_HINT};
 use super::repair::{remove_dead, RepairArgs};
 use super::token;
-use super::view::{ClusterNodeResponse, ClusterResponse};
 use crate::device::client;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
@@ -36,7 +36,7 @@ pub async fn repair(args: &RepairArgs, output: OutputMode) -> Result<(), CliErro
     match plan(args, &view)? {
         RepairAction::Nothing => print_result(args.id, output, None, "is healthy; there is nothing to repair"),
         RepairAction::Watch => {
-            let is_up = |view: &ClusterResponse| view.nodes.iter().any(|node| node.id == args.id && node.state == "up");
+            let is_up = |view: &ClusterView| view.nodes.iter().any(|node| node.id == args.id && node.state == "up");
             match wait_for(&client, &mut progress, JOIN_DEADLINE, is_up, |_| {
                 format!("node {} is being rebuilt from the other nodes", args.id)
             })
@@ -61,10 +61,10 @@ fn print_result(id: u64, output: OutputMode, new: Option<u64>, text: &str) {
     }
 }
 
-fn plan(args: &RepairArgs, view: &ClusterResponse) -> Result<RepairAction, CliError> {
+fn plan(args: &RepairArgs, view: &ClusterView) -> Result<RepairAction, CliError> {
     let id = args.id;
     // A corrupt node has no catalog and cannot report on the other nodes.
-    let is_responder = |node: &&ClusterNodeResponse| view.answered_by == Some(node.id);
+    let is_responder = |node: &&ClusterNodeView| view.answered_by == node.id;
     if let Some(damaged) = view
         .nodes
         .iter()
@@ -112,7 +112,7 @@ fn plan(args: &RepairArgs, view: &ClusterResponse) -> Result<RepairAction, CliEr
 async fn replace(
     args: &RepairArgs,
     client: &ApiClient,
-    view: ClusterResponse,
+    view: ClusterView,
     progress: &mut ProgressLine,
     output: OutputMode,
 ) -> Result<(), CliError> {
@@ -125,14 +125,14 @@ async fn replace(
             return Ok(());
         }
         progress.note(&instructions.text(id));
-        let joined = |view: &ClusterResponse| !needs_replacement(id, view);
+        let joined = |view: &ClusterView| !needs_replacement(id, view);
         let left = |left: Duration| {
             let minutes = left.as_secs().div_ceil(60);
             format!("waiting for a node to join in place of node {id}; the token expires in {minutes} min")
         };
         let has_joined = wait_for(client, progress, JOIN_DEADLINE, joined, left).await?;
         // The token is no longer needed.
-        let _ = token::revoke(client, &instructions.token_id).await;
+        let _ = client.revoke_join_token(&instructions.token_id).await;
         if !has_joined {
             return Err(incomplete_error(args));
         }
@@ -148,7 +148,7 @@ async fn replace(
         print_result(id, output, new, &format!("is being removed: {CONTINUES_HINT}"));
         return Ok(());
     }
-    let gone = |view: &ClusterResponse| view.nodes.iter().all(|node| node.id != id);
+    let gone = |view: &ClusterView| view.nodes.iter().all(|node| node.id != id);
     let settled = matches!(rebalance::follow(client, gone).await?, RebalanceOutcome::Settled(_));
     print_result(id, output, new, &outcome_text(new, settled));
     Ok(())
@@ -167,8 +167,8 @@ fn outcome_text(new: Option<u64>, settled: bool) -> String {
 }
 
 /// Whether removing the node would leave fewer nodes than the replication factor.
-fn needs_replacement(id: u64, view: &ClusterResponse) -> bool {
-    let stays = |node: &&ClusterNodeResponse| node.id != id && !matches!(node.state.as_str(), "joining" | "leaving");
+fn needs_replacement(id: u64, view: &ClusterView) -> bool {
+    let stays = |node: &&ClusterNodeView| node.id != id && !matches!(node.state.as_str(), "joining" | "leaving");
     view.nodes.iter().filter(stays).count() < usize::from(view.replication)
 }
 
@@ -208,14 +208,13 @@ impl JoinInstructions {
 async fn create_join_instructions(
     args: &RepairArgs,
     client: &ApiClient,
-    view: &ClusterResponse,
+    view: &ClusterView,
 ) -> Result<JoinInstructions, CliError> {
-    let created = token::create_token(client, JOIN_DEADLINE).await?;
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let created = token::create_token(client, JOIN_DEADLINE).await?.body;
     Ok(JoinInstructions {
-        token_id: text(&created["id"]),
-        token: text(&created["token"]),
-        until: text(&created["expires_at"]),
+        token_id: created.id,
+        token: created.token.unwrap_or_default(),
+        until: created.expires_at,
         join: match args.target.url.as_deref().and_then(https_join_address) {
             Some(address) => vec![address],
             None => plaintext_join_addresses(args.id, view),
@@ -231,8 +230,8 @@ fn https_join_address(url: &str) -> Option<String> {
 }
 
 /// HTTP addresses of all nodes that can accept a join, except the node being replaced.
-fn plaintext_join_addresses(id: u64, view: &ClusterResponse) -> Vec<String> {
-    let answers = |node: &&ClusterNodeResponse| node.id != id && matches!(node.state.as_str(), "up" | "draining");
+fn plaintext_join_addresses(id: u64, view: &ClusterView) -> Vec<String> {
+    let answers = |node: &&ClusterNodeView| node.id != id && matches!(node.state.as_str(), "up" | "draining");
     let answering = view.nodes.iter().filter(answers);
     answering.map(|node| node.http.clone()).collect()
 }
@@ -261,7 +260,7 @@ async fn wait_for(
     client: &ApiClient,
     progress: &mut ProgressLine,
     timeout: Duration,
-    done: impl Fn(&ClusterResponse) -> bool,
+    done: impl Fn(&ClusterView) -> bool,
     status_text: impl Fn(Duration) -> String,
 ) -> Result<bool, CliError> {
     let mut interrupted = std::pin::pin!(node_base::signals::stop_requested());
@@ -285,13 +284,14 @@ async fn wait_for(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::view::fixture;
 
-    fn view(states: &[(u64, &str)], replication: u8) -> ClusterResponse {
-        let nodes: Vec<Value> = states
+    fn view(states: &[(u64, &str)], replication: u8) -> ClusterView {
+        let nodes: Vec<_> = states
             .iter()
             .map(|(id, state)| json!({"id": id, "state": state, "http": format!("127.0.0.1:{id}")}))
             .collect();
-        serde_json::from_value(json!({"nodes": nodes, "replication": replication, "answered_by": 1})).expect("a view")
+        fixture(&json!({"nodes": nodes, "replication": replication, "answered_by": 1}).to_string())
     }
 
     #[test]

@@ -1,14 +1,17 @@
 //! `cluster rewrap`: rewraps all keys of all tenants with the new root key after a rotation.
 
 use clap::Args;
-use node_api::client::{ApiClient, ApiRequest};
+use node_api::client::ApiClient;
+use node_api::tenants::TenantList;
 use node_base::{clock, rfc3339};
-use reqwest::Method;
-use serde_json::{json, Value};
+use serde_json::json;
 
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
+
+/// Number of devices per request.
+const PAGE_SIZE: usize = 200;
 
 #[derive(Args, Clone, Debug)]
 pub struct RewrapArgs {
@@ -19,8 +22,8 @@ pub struct RewrapArgs {
 #[derive(Default)]
 struct RewrapTotals {
     root: String,
-    checked: u64,
-    wrapped: u64,
+    checked: usize,
+    wrapped: usize,
     undecryptable: Vec<String>,
 }
 
@@ -72,14 +75,13 @@ pub async fn rewrap(args: RewrapArgs, output: OutputMode) -> Result<(), CliError
 /// Requests a new full backup if keys have changed, and returns a note on how long the old root key is needed. Returns
 /// `None` if backups are not configured.
 async fn renew_backup(target: &ClusterTarget, keys_changed: bool) -> Option<String> {
-    const PATH: &str = "/api/v1/backups";
     const ADVICE: &str = "existing backups need the old root key: keep it";
     let client = client(target).ok()?;
-    let Ok(response) = client.get(PATH).await else {
+    let Ok(response) = client.backup_status().await else {
         return Some(format!("{ADVICE} until they have expired, if this cluster has any"));
     };
-    response.body["depot"].as_str()?;
-    let mut note = match response.body["keep_seconds"].as_u64() {
+    response.body.depot.as_ref()?;
+    let mut note = match response.body.keep_seconds {
         // The full backup preceding the oldest restore point can be older by a fifth of the retention period.
         Some(retention) => {
             let until = clock::now().plus_millis(retention.saturating_mul(1200));
@@ -88,11 +90,7 @@ async fn renew_backup(target: &ClusterTarget, keys_changed: bool) -> Option<Stri
         None => format!("{ADVICE} until they have expired"),
     };
     if keys_changed {
-        let request = ApiRequest {
-            path: PATH,
-            ..ApiRequest::default()
-        };
-        note.push_str(match client.send(Method::POST, request).await {
+        note.push_str(match client.create_backup().await {
             Ok(_) => "\na new full backup was started; later restore points need only the new root key",
             Err(_) => "\nfailed to start a new full backup: run `holdfast backup create`",
         });
@@ -101,10 +99,8 @@ async fn renew_backup(target: &ClusterTarget, keys_changed: bool) -> Option<Stri
 }
 
 async fn all_tenants(target: &ClusterTarget) -> Result<Vec<String>, CliError> {
-    let body = client(target)?.get("/api/v1/tenants").await?.body;
-    let items = body["items"].as_array().cloned().unwrap_or_default();
-    let name = |item: &Value| Some(item["name"].as_str()?.to_owned());
-    Ok(items.iter().filter_map(name).collect())
+    let tenants: TenantList = client(target)?.get("/api/v1/tenants").await?.parse()?.body;
+    Ok(tenants.items.into_iter().map(|tenant| tenant.name).collect())
 }
 
 async fn rewrap_tenant(
@@ -113,30 +109,21 @@ async fn rewrap_tenant(
     totals: &mut RewrapTotals,
     progress: &mut ProgressLine,
 ) -> Result<(), CliError> {
-    let mut cursor = String::new();
+    let mut cursor = None;
     loop {
-        let path = format!("/api/v1/keys/rewrap?limit=200{cursor}");
-        let request = ApiRequest {
-            path: &path,
-            ..ApiRequest::default()
-        };
-        let response = client.send(Method::POST, request).await?.body;
-        let number = |name: &str| response[name].as_u64().unwrap_or_default();
-        totals.checked += number("looked_at");
-        totals.wrapped += number("wrapped");
-        totals.root = response["root"].as_str().unwrap_or_default().to_owned();
-        let lost = response["out_of_reach"].as_array().into_iter().flatten();
-        totals
-            .undecryptable
-            .extend(lost.map(|name| format!("{tenant}: {}", name.as_str().unwrap_or("?"))));
+        let report = client.rewrap_keys(PAGE_SIZE, cursor).await?.body;
+        totals.checked += report.looked_at;
+        totals.wrapped += report.wrapped;
+        totals.root = report.root;
+        let undecryptable = report.out_of_reach.iter().map(|name| format!("{tenant}: {name}"));
+        totals.undecryptable.extend(undecryptable);
         progress.set_status(&format!(
             "tenant {tenant}: {} checked, {} rewrapped",
             totals.checked, totals.wrapped
         ));
-        match response["next"].as_str() {
-            // The cursor is URL-safe.
-            Some(next) => cursor = format!("&cursor={next}"),
-            None => return Ok(()),
+        cursor = report.next;
+        if cursor.is_none() {
+            return Ok(());
         }
     }
 }

@@ -3,9 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use node_api::client::ApiRequest;
 use node_base::observe::logs::FATAL_MARK;
-use reqwest::Method;
 use serde_json::json;
 
 use super::directory::ClusterDirectory;
@@ -61,14 +59,8 @@ pub async fn scrub(args: ScrubArgs, output: OutputMode) -> Result<(), CliError> 
 
 /// Starts a scrub and returns the number of passes completed before it.
 async fn start_scrub(directory: &ClusterDirectory, id: u64) -> Result<u64, CliError> {
-    let path = format!("/api/v1/cluster/nodes/{id}/scrub");
-    let request = ApiRequest {
-        path: &path,
-        ..ApiRequest::default()
-    };
     let client = view::client(directory, directory.node(id)?)?;
-    let response = client.send(Method::POST, request).await?;
-    Ok(response.body["passes"].as_u64().unwrap_or(0))
+    Ok(client.scrub_node(id).await?.body.passes)
 }
 
 /// Waits for one more pass, and returns the bytes read.
@@ -84,7 +76,7 @@ async fn wait_for_pass(
     let mut silent_since = Instant::now();
     loop {
         let was_running = process::running(directory.node(id)?).is_some();
-        let response = client.get("/api/v1/cluster").await.ok();
+        let response = view::fetch(&client).await;
         // The process was checked before the request, because it may exit right after responding.
         if response.is_none() && (runs && !was_running || silent_since.elapsed() > RESPONSE_TIMEOUT) {
             return Err(exited_error(directory, id));
@@ -92,17 +84,15 @@ async fn wait_for_pass(
         if response.is_some() {
             silent_since = Instant::now();
         }
-        let node = response.as_ref().and_then(|response| {
-            let nodes = response.body["nodes"].as_array()?;
-            nodes.iter().find(|node| node["id"] == id)
-        });
-        let scrub_field = |name: &str| node.and_then(|node| node["scrub"][name].as_u64()).unwrap_or(0);
-        if scrub_field("passes") > before {
-            return Ok(scrub_field("bytes"));
+        let node = response.and_then(|view| view.nodes.into_iter().find(|node| node.id == id));
+        let scrub = node.as_ref().and_then(|node| node.scrub.as_ref());
+        let bytes = scrub.map_or(0, |scrub| scrub.bytes);
+        if scrub.is_some_and(|scrub| scrub.passes > before) {
+            return Ok(bytes);
         }
-        let state = node.and_then(|node| node["state"].as_str()).unwrap_or("up");
+        let state = node.as_ref().map_or("up", |node| node.state.as_str());
         // A node that finds corruption restarts and loses the scrub request.
-        let stopped = node.is_some_and(|node| node["scrub"]["running"] == false);
+        let stopped = scrub.is_some_and(|scrub| !scrub.running);
         if matches!(state, "damaged" | "rebuilding") || stopped {
             return Err(corruption_error(directory, id));
         }
@@ -112,7 +102,7 @@ async fn wait_for_pass(
                     .advise("the scrub continues; see `scrub` in `GET /api/v1/cluster`"),
             );
         }
-        progress.set_status(&format!("node {id} is scrubbing: {}", mib(scrub_field("bytes"))));
+        progress.set_status(&format!("node {id} is scrubbing: {}", mib(bytes)));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,12 +1,13 @@
 //! `cluster status`: prints nodes, shards and health issues, each issue with a suggested action.
 
-use node_base::health::{HealthIssue, NodeRow, ShardRow, LAG_THRESHOLD};
+use node_api::backups::BackupView;
+use node_api::cluster::ClusterView;
+use node_api::health::{HealthIssue, NodeRow, ShardRow, LAG_THRESHOLD};
 use serde_json::json;
 
-use super::backup::{self, BackupStatusSummary};
 use super::status_args::StatusArgs;
 use super::survey::ClusterSurvey;
-use super::view::ClusterResponse;
+use super::{backup, view};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
@@ -25,7 +26,7 @@ pub async fn status(args: &StatusArgs, output: OutputMode) -> Result<(), CliErro
     let mut issues = survey.health_issues(&nodes, &shards);
     issues.extend(restore);
     issues.extend(destinations);
-    issues.extend(backup.iter().flat_map(BackupStatusSummary::health_issues));
+    issues.extend(backup.iter().flat_map(backup::health_issues));
     match output {
         OutputMode::Json => print_json(&survey, (&nodes, &shards), &issues, backup.as_ref()),
         OutputMode::Table => print_table(&survey, (&nodes, &shards), &issues, backup.as_ref()),
@@ -44,7 +45,7 @@ pub async fn status(args: &StatusArgs, output: OutputMode) -> Result<(), CliErro
 }
 
 /// Progress of replica moves, if there are any.
-fn moving(view: &ClusterResponse) -> Option<String> {
+fn moving(view: &ClusterView) -> Option<String> {
     if view.moves.is_empty() {
         return None;
     }
@@ -75,7 +76,7 @@ fn print_table(
     survey: &ClusterSurvey,
     (nodes, shards): StatusRows<'_>,
     issues: &[HealthIssue],
-    backup: Option<&BackupStatusSummary>,
+    backup: Option<&BackupView>,
 ) {
     let rows = nodes.iter().map(|row| {
         vec![
@@ -125,12 +126,12 @@ fn print_table(
     }
     if let Some(rollback_note) = survey
         .level()
-        .and_then(|level| level.rollback_note(&survey.target_args))
+        .and_then(|level| view::rollback_note(level, &survey.target_args))
     {
         output::line(&rollback_note);
     }
     if let Some(backup) = backup {
-        output::line(&backup.line());
+        output::line(&backup::line(backup));
     }
     if issues.is_empty() {
         return output::line("no health issues");
@@ -149,7 +150,7 @@ fn print_json(
     survey: &ClusterSurvey,
     (nodes, shards): StatusRows<'_>,
     issues: &[HealthIssue],
-    backup: Option<&BackupStatusSummary>,
+    backup: Option<&BackupView>,
 ) {
     let nodes = nodes.iter().map(|row| {
         json!({
@@ -189,7 +190,7 @@ fn print_json(
         "shards": shards.collect::<Vec<_>>(),
         "health_issues": listed,
         "worries": listed,
-        "backup": backup,
+        "backup": backup.map(backup::summary_json),
     }));
 }
 
@@ -197,7 +198,6 @@ fn print_json(
 mod tests {
     use std::path::Path;
 
-    use super::super::view::ClusterNodeResponse;
     use super::*;
     use crate::cluster::{ClusterDirectory, LocalClusterPlan};
 
@@ -217,27 +217,27 @@ mod tests {
             replicas: 2,
             pid: Some(1),
             log: Some(node.log.clone()),
-            ..NodeRow::from(ClusterNodeResponse::default())
+            ..NodeRow::default()
         });
         let rows = rows.collect();
         (directory, rows)
     }
 
-    fn views(text: &str) -> Vec<Option<ClusterResponse>> {
-        text.lines().map(|line| serde_json::from_str(line).ok()).collect()
+    fn views(text: &str) -> Vec<Option<ClusterView>> {
+        text.lines().map(|line| Some(view::fixture(line))).collect()
     }
 
     fn issues_of(
         directory: &ClusterDirectory,
         nodes: &[NodeRow],
-        responses: Vec<Option<ClusterResponse>>,
+        responses: Vec<Option<ClusterView>>,
     ) -> Vec<HealthIssue> {
         let survey = ClusterSurvey::of(directory.clone(), responses, Vec::new());
         survey.health_issues(nodes, &survey.shard_rows())
     }
 
     const HEALTHY: &str = r#"{"shards":[{"id":0,"leader":1,"term":3,"applied":9,"lag":[[2,0],[3,1]]},{"id":1,"leader":2,"term":1,"applied":5}],"catalog":{"id":65535,"leader":1,"term":1}}
-{"shards":[{"id":0,"leader":1,"term":3,"applied":8},{"id":1,"leader":2,"term":1,"applied":5,"lag":{"1":0,"3":2}}]}
+{"shards":[{"id":0,"leader":1,"term":3,"applied":8},{"id":1,"leader":2,"term":1,"applied":5,"lag":[[1,0],[3,2]]}]}
 {"shards":[{"id":0,"leader":null,"term":2,"applied":7},{"id":1,"leader":2,"term":1,"applied":3}]}"#;
 
     #[test]
@@ -257,7 +257,8 @@ mod tests {
         nodes[0].state = "stopped".to_owned();
         nodes[0].pid = None;
         nodes[1].state = "draining".to_owned();
-        let responses = r#"{"shards":[{"id":0,"leader":null,"term":3},{"id":1,"leader":2,"term":1,"lag":[{"node":3,"entries":20000}]}]}"#;
+        let responses =
+            r#"{"shards":[{"id":0,"leader":null,"term":3},{"id":1,"leader":2,"term":1,"lag":[[3,20000]]}]}"#;
         let mut responses = views(responses);
         responses.insert(0, None);
         responses.push(None);

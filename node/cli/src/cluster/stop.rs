@@ -5,12 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
+use node_api::cluster::{ClusterShardView, ClusterView};
 use serde_json::json;
 
 use super::directory::{ClusterDirectory, NodeEntry};
 use super::process::{self, RunningNodeProcess};
-use super::view::{self, ClusterResponse, ClusterShardResponse};
-use super::NodeArg;
+use super::{view, NodeArg};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
@@ -68,12 +68,12 @@ pub async fn stop(args: StopArgs, output: OutputMode) -> Result<(), CliError> {
 }
 
 /// Counts the shards that have quorum and would lose it without this node.
-fn shards_losing_quorum(view: &ClusterResponse, node: u64) -> usize {
+fn shards_losing_quorum(view: &ClusterView, node: u64) -> usize {
     let is_alive = |id: u64| {
         let known = view.nodes.iter().find(|known| known.id == id);
         known.is_some_and(|known| !matches!(known.state.as_str(), "down" | "joining" | "damaged"))
     };
-    let loses = |shard: &&ClusterShardResponse| {
+    let loses = |shard: &&ClusterShardView| {
         let alive = shard.voters.iter().filter(|id| is_alive(**id)).count();
         let without = alive - usize::from(shard.voters.contains(&node) && is_alive(node));
         // Shards with a single replica are not counted.
@@ -193,10 +193,10 @@ mod tests {
     #[test]
     fn stopping_second_of_three_loses_quorum() {
         let shards = r#""shards":[{"id":0,"leader":1,"voters":[1,2,3]},{"id":1,"leader":4,"voters":[2,4,5]}]"#;
-        let view = |down: u64| -> ClusterResponse {
+        let view = |down: u64| -> ClusterView {
             let state = |id| if id == down { "down" } else { "up" };
             let nodes: Vec<_> = (1..=5).map(|id| json!({"id": id, "state": state(id)})).collect();
-            serde_json::from_str(&format!("{{\"nodes\":{},{shards}}}", json!(nodes))).expect("a view")
+            view::fixture(&format!("{{\"nodes\":{},{shards}}}", json!(nodes)))
         };
         assert_eq!(
             shards_losing_quorum(&view(0), 2),

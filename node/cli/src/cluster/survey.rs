@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use actors::level::Level;
-use node_base::health::{HealthInput, HealthIssue, NodeRow, ShardRow};
+use node_api::cluster::{ClusterShardView, ClusterView, FeatureLevelView};
+use node_api::health::{HealthInput, HealthIssue, NodeRow, ShardRow};
 
 use super::directory::{ClusterDirectory, NodeEntry};
-use super::view::{self, ClusterNodeResponse, ClusterResponse, ClusterShardResponse, FeatureLevelResponse};
-use super::{process, rebalance};
+use super::{process, rebalance, view};
 use crate::device::{client, ClusterTarget};
 use crate::failure::CliError;
 use crate::http_client::is_https;
@@ -18,7 +17,7 @@ pub struct ClusterSurvey {
     /// Nodes in `cluster.json`; empty for a cluster addressed by URL.
     local: Vec<NodeEntry>,
     /// Node id and response of each node that responded.
-    views: Vec<(u64, ClusterResponse)>,
+    views: Vec<(u64, ClusterView)>,
     pub cluster_id: String,
     pub shards: usize,
     pub replication: u8,
@@ -29,7 +28,7 @@ pub struct ClusterSurvey {
 }
 
 /// Sort key: whether it is the catalog, id, name.
-type ShardKey = (bool, u64, String);
+type ShardKey = (bool, u16, String);
 
 impl ClusterSurvey {
     /// Queries every node of a local cluster, or the node at a URL, which queries the others.
@@ -51,7 +50,7 @@ impl ClusterSurvey {
         Ok(Self::of(directory, views, others.into_iter().flatten().collect()))
     }
 
-    fn by_address(url: &str, ca: Option<&Path>, view: ClusterResponse) -> Self {
+    fn by_address(url: &str, ca: Option<&Path>, view: ClusterView) -> Self {
         let roots = ca.filter(|_| is_https(url));
         let roots = roots.map(|file| format!(" --ca {}", file.display()));
         // Do not print the token itself.
@@ -63,27 +62,27 @@ impl ClusterSurvey {
             replication: view.replication,
             url_args: target_args.clone(),
             target_args,
-            views: vec![(view.answered_by.unwrap_or_default(), view)],
+            views: vec![(view.answered_by, view)],
         }
     }
 
     /// `views` are the responses of the directory's nodes in the order of `cluster.json`; `others` are those of invited
     /// nodes.
-    pub fn of(directory: ClusterDirectory, views: Vec<Option<ClusterResponse>>, others: Vec<ClusterResponse>) -> Self {
+    pub fn of(directory: ClusterDirectory, views: Vec<Option<ClusterView>>, others: Vec<ClusterView>) -> Self {
         let target_args = format!("--dir {}", directory.path.display());
         let token = directory.path.join("token");
         let file = directory.file;
         let answering = file.nodes.iter().zip(&views).find(|(_, view)| view.is_some());
         let address = answering.map(|(node, _)| node.http.to_string());
-        let address = address.or_else(|| others.iter().find_map(ClusterResponse::own_address));
+        let address = address.or_else(|| others.iter().find_map(view::own_address));
         let address = address.map(|http| format!("--url http://{http}"));
         let address = address.map(|url| format!("{url} --token \"$(cat {})\"", token.display()));
         let answers = file.nodes.iter().zip(views);
         let reported = answers.filter_map(|(node, view)| Some((node.id, view?)));
-        let others = others.into_iter().filter_map(|view| Some((view.answered_by?, view)));
+        let others = others.into_iter().map(|view| (view.answered_by, view));
         // Another cluster may now be using one of the addresses.
-        let is_ours = |view: &ClusterResponse| view.cluster_id.is_empty() || view.cluster_id == file.cluster_id;
-        let reported: Vec<(u64, ClusterResponse)> = reported.chain(others).filter(|(_, view)| is_ours(view)).collect();
+        let is_ours = |view: &ClusterView| view.cluster_id.is_empty() || view.cluster_id == file.cluster_id;
+        let reported: Vec<(u64, ClusterView)> = reported.chain(others).filter(|(_, view)| is_ours(view)).collect();
         let replication = reported.iter().map(|(_, view)| view.replication).max();
         Self {
             cluster_id: file.cluster_id,
@@ -109,13 +108,13 @@ impl ClusterSurvey {
     }
 
     /// The view that reports the most replica moves.
-    pub fn moving(&self) -> Option<&ClusterResponse> {
+    pub fn moving(&self) -> Option<&ClusterView> {
         let views = self.views.iter().map(|(_, view)| view);
         views.max_by_key(|view| (view.moves.len(), view.epoch))
     }
 
     /// Feature level according to the node with the newest shard map.
-    pub fn level(&self) -> Option<&FeatureLevelResponse> {
+    pub fn level(&self) -> Option<&FeatureLevelView> {
         let levels = self
             .views
             .iter()
@@ -125,20 +124,15 @@ impl ClusterSurvey {
 
     pub fn shard_rows(&self) -> Vec<ShardRow> {
         // Sorted by id with the catalog last; the name is for display.
-        let mut seen: BTreeMap<ShardKey, Vec<(u64, &ClusterShardResponse)>> = BTreeMap::new();
+        let mut seen: BTreeMap<ShardKey, Vec<(u64, &ClusterShardView)>> = BTreeMap::new();
         for (node, view) in &self.views {
-            for (shard, catalog) in view
-                .shards
-                .iter()
-                .map(|s| (s, false))
-                .chain(view.catalog.iter().map(|s| (s, true)))
-            {
+            for (shard, catalog) in view.shards.iter().map(|s| (s, false)).chain([(&view.catalog, true)]) {
                 let name = if catalog {
                     "catalog".to_owned()
                 } else {
                     shard.id.to_string()
                 };
-                let key = (catalog, shard.id.as_u64().unwrap_or(0), name);
+                let key = (catalog, shard.id, name);
                 seen.entry(key).or_default().push((*node, shard));
             }
         }
@@ -169,7 +163,7 @@ impl ClusterSurvey {
     fn local_row(&self, node: &NodeEntry) -> NodeRow {
         let pid = process::running(node).map(|running| running.pid);
         let own = self.views.iter().find(|(id, _)| *id == node.id).map(|(_, view)| view);
-        let of = |view: &ClusterResponse| view.nodes.iter().find(|reported| reported.id == node.id).cloned();
+        let of = |view: &ClusterView| view.nodes.iter().find(|reported| reported.id == node.id).cloned();
         // Prefer the node's own report over those of its peers.
         let seen = own
             .and_then(of)
@@ -199,45 +193,18 @@ impl ClusterSurvey {
     }
 }
 
-impl From<ClusterNodeResponse> for NodeRow {
-    fn from(reported: ClusterNodeResponse) -> Self {
-        let unfit = reported.unfit();
-        // Versions without a level field append the level to the version strings of other nodes.
-        let (version, signed) = Level::split_version(&reported.version);
-        let level = reported.level.or((!version.is_empty()).then_some(signed.0));
-        Self {
-            version: version.to_owned(),
-            level,
-            unfit,
-            id: reported.id,
-            zone: reported.zone,
-            state: reported.state,
-            mqtt: reported.mqtt,
-            http: reported.http,
-            peer: reported.peer,
-            leads: 0,
-            replicas: reported.replicas,
-            fault: reported.fault,
-            repaired: reported.repaired,
-            pid: None,
-            log: None,
-            exit_message: None,
-        }
-    }
-}
-
 /// The fatal log line of a node that exited on its own; see `serve`.
 fn last_words(log: &Path) -> Option<String> {
     let is_fatal = |line: &&str| line.contains(node_base::observe::logs::FATAL_MARK) || line.starts_with("error: ");
     process::log_tail(log).lines().rev().find(is_fatal).map(str::to_owned)
 }
 
-fn shard_row(id: String, reported: &[(u64, &ClusterShardResponse)]) -> ShardRow {
+fn shard_row(id: String, reported: &[(u64, &ClusterShardView)]) -> ShardRow {
     // Only the leader knows the lag. If two nodes claim to lead, the later term wins.
     let newest = reported
         .iter()
         .max_by_key(|(node, shard)| (shard.term, shard.leader == Some(*node), shard.leader.is_some()));
-    let lags = newest.map(|(_, shard)| shard.lags()).unwrap_or_default();
+    let lags = newest.map(|(_, shard)| shard.lag.clone()).unwrap_or_default();
     ShardRow {
         id,
         leader: newest.and_then(|(_, shard)| shard.leader),
@@ -250,7 +217,7 @@ fn shard_row(id: String, reported: &[(u64, &ClusterShardResponse)]) -> ShardRow 
 }
 
 /// Replica faults by node. Every node also relays the faults of others, as `node 2: rebuilding …`.
-fn faults(reported: &[(u64, &ClusterShardResponse)]) -> Vec<(u64, String)> {
+fn faults(reported: &[(u64, &ClusterShardView)]) -> Vec<(u64, String)> {
     let mut faults = BTreeMap::new();
     for (node, shard) in reported {
         let Some(fault) = &shard.fault else { continue };
@@ -265,6 +232,7 @@ fn faults(reported: &[(u64, &ClusterShardResponse)]) -> Vec<(u64, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::view::fixture;
     use crate::cluster::LocalClusterPlan;
 
     #[test]
@@ -282,7 +250,7 @@ mod tests {
             r#"{"epoch":7,"nodes":[{"id":1,"state":"up"},{"id":2,"state":"damaged"},{"id":4,"state":"draining"}]}"#,
             r#"{"nodes":[{"id":1,"state":"down"},{"id":2,"state":"damaged"},{"id":3,"state":"down"}]}"#,
         ];
-        let views = views.map(|view| serde_json::from_str(view).ok()).to_vec();
+        let views = views.map(|text| Some(fixture(text))).to_vec();
         let survey = ClusterSurvey::of(directory, views, Vec::new());
         let rows = survey.node_rows(&[]);
         let listed: Vec<(u64, &str)> = rows.iter().map(|row| (row.id, row.state.as_str())).collect();
@@ -298,7 +266,7 @@ mod tests {
     fn url_survey_uses_that_nodes_view() {
         let view = r#"{"cluster_id":"c","answered_by":2,"replication":3,"shards":[{"id":0,"leader":2}],
             "nodes":[{"id":1,"state":"down"},{"id":2,"state":"up","mqtt":"10.0.0.2:1883"}]}"#;
-        let view = serde_json::from_str(view).expect("a view");
+        let view = fixture(view);
         let survey = ClusterSurvey::by_address("https://10.0.0.2:8443", Some(Path::new("ca.pem")), view);
         assert_eq!(
             (survey.cluster_id.as_str(), survey.shards, survey.replication),
@@ -327,7 +295,7 @@ mod tests {
         let view = r#"{"answered_by":2,"epoch":3,"shards":[{"id":0,"leader":2}],
             "nodes":[{"id":1,"state":"down"},{"id":2,"state":"up","http":"127.0.0.1:20011"}]}"#;
         let foreign = r#"{"answered_by":9,"cluster_id":"other","epoch":9,"nodes":[{"id":9,"state":"up"}]}"#;
-        let others = [view, foreign].map(|view| serde_json::from_str(view).expect("a view"));
+        let others = [view, foreign].map(fixture);
         let survey = ClusterSurvey::of(directory, vec![None], others.to_vec());
         let shards = survey.shard_rows();
         let rows = survey.node_rows(&shards);

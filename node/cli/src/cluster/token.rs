@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use actors::wire::duration;
 use clap::{Args, Subcommand};
-use node_api::client::{ApiClient, ApiRequest};
-use reqwest::Method;
-use serde_json::{json, Value};
+use node_api::client::{ApiClient, ApiResponse};
+use node_api::membership::{JoinTokenBody, JoinTokenView};
 
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
@@ -62,29 +61,14 @@ pub async fn run(command: JoinTokenCommand, output: OutputMode) -> Result<(), Cl
     }
 }
 
-/// Creates a join token and returns the response: `id`, `token`, `expires_at`.
-///
 /// # Errors
 /// Fails if no node responds or the request is rejected.
-pub(super) async fn create_token(client: &ApiClient, lifetime: Duration) -> Result<Value, CliError> {
-    let request = ApiRequest {
-        path: PATH,
-        body: Some(("application/json", json!({ "ttl_secs": lifetime.as_secs() }))),
-        ..ApiRequest::default()
-    };
-    Ok(client.send(Method::POST, request).await?.body)
-}
-
-/// # Errors
-/// Fails if no node responds or the token does not exist.
-pub(super) async fn revoke(client: &ApiClient, id: &str) -> Result<(), CliError> {
-    let path = format!("{PATH}/{id}");
-    let request = ApiRequest {
-        path: &path,
-        ..ApiRequest::default()
-    };
-    client.send(Method::DELETE, request).await?;
-    Ok(())
+pub(super) async fn create_token(
+    client: &ApiClient,
+    lifetime: Duration,
+) -> Result<ApiResponse<JoinTokenView>, CliError> {
+    let ttl_secs = Some(lifetime.as_secs());
+    Ok(client.create_join_token(&JoinTokenBody { ttl_secs }).await?)
 }
 
 async fn create(args: &CreateJoinTokenArgs, output: OutputMode) -> Result<(), CliError> {
@@ -102,10 +86,10 @@ async fn create(args: &CreateJoinTokenArgs, output: OutputMode) -> Result<(), Cl
     }
     let created = create_token(&client(&args.target)?, lifetime).await?;
     match output {
-        OutputMode::Json => output::json(&created),
+        OutputMode::Json => output::json(&created.raw),
         OutputMode::Table => {
-            output::line(created["token"].as_str().unwrap_or_default());
-            let until = created["expires_at"].as_str().unwrap_or("?");
+            output::line(created.body.token.as_deref().unwrap_or_default());
+            let until = &created.body.expires_at;
             // Goes to stderr so that stdout can be redirected to a token file.
             output::warn(&format!(
                 "valid until {until}; put it into cluster.join_token_file of the new node"
@@ -116,16 +100,15 @@ async fn create(args: &CreateJoinTokenArgs, output: OutputMode) -> Result<(), Cl
 }
 
 async fn list(args: &ListJoinTokensArgs, output: OutputMode) -> Result<(), CliError> {
-    let body = client(&args.target)?.get(PATH).await?.body;
+    let tokens = client(&args.target)?.join_tokens().await?;
     if output == OutputMode::Json {
-        output::json(&body);
+        output::json(&tokens.raw);
         return Ok(());
     }
-    let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
-    let items = body["items"].as_array().cloned().unwrap_or_default();
-    let rows = items
-        .iter()
-        .map(|item| vec![text(&item["id"]), text(&item["created_at"]), text(&item["expires_at"])]);
+    let rows = tokens.body.items.into_iter().map(|token| {
+        let created_at = token.created_at.unwrap_or_else(|| "-".to_owned());
+        vec![token.id, created_at, token.expires_at]
+    });
     output::table(&["token", "created", "expires"], rows.collect());
     Ok(())
 }

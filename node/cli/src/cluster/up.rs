@@ -416,7 +416,7 @@ pub(super) async fn wait_serving(
 ) -> Result<(), CliError> {
     let deadline = Instant::now() + READY_DEADLINE;
     let client = view::client(directory, node)?;
-    while client.get("/api/v1/cluster").await.is_err() {
+    while client.cluster().await.is_err() {
         fail_if_exited(directory, started)?;
         if Instant::now() >= deadline {
             return Err(not_ready(directory, &[node], 0));

@@ -6,13 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use node_api::client::ApiRequest;
-use reqwest::Method;
 use serde_json::json;
 
 use super::directory::{ClusterDirectory, NodeEntry};
 use super::survey::ClusterSurvey;
-use super::{drain, process, stop, up};
+use super::{drain, process, stop, up, view};
 use crate::device::{self, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
@@ -91,7 +89,7 @@ pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliErr
             });
             if let Some(rollback_note) = survey
                 .level()
-                .and_then(|level| level.rollback_note(&survey.target_args))
+                .and_then(|level| view::rollback_note(level, &survey.target_args))
             {
                 output::line(&rollback_note);
             }
@@ -132,7 +130,7 @@ async fn wait_until_healthy(target: &ClusterTarget, progress: &mut ProgressLine)
         let issues = survey.health_issues(&survey.node_rows(&shards), &shards);
         let lagging = shards
             .iter()
-            .any(|shard| shard.lag_max > node_base::health::LAG_THRESHOLD);
+            .any(|shard| shard.lag_max > node_api::health::LAG_THRESHOLD);
         let Some(issue) = issues.iter().find(|issue| issue.serious || lagging) else {
             return Ok(());
         };
@@ -162,13 +160,8 @@ async fn finish(target: &ClusterTarget, output: OutputMode) -> Result<(), CliErr
         .because("they could not read data written with the new features")
         .advise("upgrade them first, then run --finish again"));
     }
-    let request = ApiRequest {
-        path: "/api/v1/cluster/level",
-        ..ApiRequest::default()
-    };
-    let response = device::client(target)?.send(Method::POST, request).await?;
-    let supported = survey.level().map(|level| u64::from(level.spoken));
-    if response.body["level"].as_u64() < supported {
+    let response = device::client(target)?.raise_feature_level().await?;
+    if survey.level().is_some_and(|level| response.body.level < level.spoken) {
         return Err(CliError::new(
             Exit::Unavailable,
             "a node with an older version has reconnected; nothing was changed",
@@ -176,10 +169,10 @@ async fn finish(target: &ClusterTarget, output: OutputMode) -> Result<(), CliErr
         .advise("see `holdfast status`, upgrade that node, then run --finish again"));
     }
     match output {
-        OutputMode::Json => output::json(&response.body),
+        OutputMode::Json => output::json(&response.raw),
         OutputMode::Table => output::line(&format!(
             "feature level {} is now active; rollback to the previous version is no longer possible",
-            response.body["level"]
+            response.body.level
         )),
     }
     Ok(())

@@ -1,11 +1,9 @@
-//! Client for `GET /api/v1/cluster`. Responses are parsed leniently because newer nodes may add fields.
+//! Fetches and summarizes the views that the nodes of a local cluster have of it.
 
 use std::time::Duration;
 
-use cluster::fitness::NodeHealthIssue;
 use node_api::client::ApiClient;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use node_api::cluster::{ClusterView, FeatureLevelView};
 
 use super::directory::{ClusterDirectory, NodeEntry};
 use super::listener_check;
@@ -14,171 +12,22 @@ use crate::failure::CliError;
 /// Timeout per node when all are queried: a paused node accepts the connection but never responds.
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
-#[derive(Clone, Debug, Default, Deserialize)]
-pub struct ClusterResponse {
-    /// Incremented on every membership change; 0 on a node that has no catalog.
-    #[serde(default)]
-    pub epoch: u64,
-    #[serde(default)]
-    pub cluster_id: String,
-    #[serde(default)]
-    pub nodes: Vec<ClusterNodeResponse>,
-    #[serde(default)]
-    pub shards: Vec<ClusterShardResponse>,
-    #[serde(default)]
-    pub catalog: Option<ClusterShardResponse>,
-    #[serde(default)]
-    pub replication: u8,
-    #[serde(default)]
-    pub rebalance: Option<RebalanceResponse>,
-    #[serde(default)]
-    pub moves: Vec<ReplicaMoveResponse>,
-    #[serde(default)]
-    pub next_node: u64,
-    #[serde(default)]
-    pub feature_level: Option<FeatureLevelResponse>,
-    #[serde(default)]
-    pub answered_by: Option<u64>,
+/// Describes the rollback window while all nodes support a level that is not active yet. `named` holds the arguments
+/// that select the cluster.
+pub fn rollback_note(level: &FeatureLevelView, named: &str) -> Option<String> {
+    (level.spoken > level.used).then(|| {
+        format!(
+            "feature level {}: rollback to the previous version is still possible; level {} is activated one day \
+             after the last node was upgraded, or immediately with `holdfast cluster upgrade --finish {named}`",
+            level.used, level.spoken
+        )
+    })
 }
 
-/// Feature level in use and the level that all nodes support.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct FeatureLevelResponse {
-    pub used: u16,
-    #[serde(default)]
-    pub spoken: u16,
-    #[serde(default)]
-    pub held_down_by: Vec<u64>,
-}
-
-impl FeatureLevelResponse {
-    /// Describes the rollback window while all nodes support a level that is not active yet. `named` holds the
-    /// arguments that select the cluster.
-    pub fn rollback_note(&self, named: &str) -> Option<String> {
-        (self.spoken > self.used).then(|| {
-            format!(
-                "feature level {}: rollback to the previous version is still possible; level {} is activated one day \
-                 after the last node was upgraded, or immediately with `holdfast cluster upgrade --finish {named}`",
-                self.used, self.spoken
-            )
-        })
-    }
-}
-
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct RebalanceResponse {
-    #[serde(default)]
-    pub started_at: String,
-    #[serde(default)]
-    pub replicas_total: u32,
-    #[serde(default)]
-    pub replicas_done: u32,
-    pub seconds_left: Option<u64>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct ReplicaMoveResponse {
-    /// `None` for the catalog.
-    pub shard: Option<u64>,
-    #[serde(default)]
-    pub add: Vec<u64>,
-    #[serde(default)]
-    pub remove: Vec<u64>,
-    #[serde(default)]
-    pub state: String,
-    /// Lag of the nodes being added, in the format used by [`ClusterShardResponse`].
-    #[serde(default)]
-    pub lag: Value,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-pub struct ClusterNodeResponse {
-    pub id: u64,
-    #[serde(default)]
-    pub zone: String,
-    #[serde(default)]
-    pub state: String,
-    #[serde(default)]
-    pub version: String,
-    /// Highest feature level that the node supports; absent in older versions.
-    #[serde(default)]
-    pub level: Option<u16>,
-    #[serde(default)]
-    pub mqtt: String,
-    /// `host:port` of its HTTP API.
-    #[serde(default)]
-    pub http: String,
-    #[serde(default)]
-    pub peer: String,
-    /// Number of replicas that the node holds or is receiving.
-    #[serde(default)]
-    pub replicas: u32,
-    #[serde(default)]
-    pub fault: Option<String>,
-    #[serde(default)]
-    pub repaired: Option<String>,
-    /// Reasons why the node is unhealthy; see [`Self::unfit`].
-    #[serde(default)]
-    pub unfit: Vec<Value>,
-}
-
-impl ClusterNodeResponse {
-    /// The unhealthy reasons that this version can parse.
-    pub fn unfit(&self) -> Vec<NodeHealthIssue> {
-        let read = |unfit: &Value| serde_json::from_value(unfit.clone()).ok();
-        self.unfit.iter().filter_map(read).collect()
-    }
-}
-
-#[derive(Clone, Debug, Deserialize)]
-pub struct ClusterShardResponse {
-    #[serde(default)]
-    pub id: Value,
-    pub leader: Option<u64>,
-    #[serde(default)]
-    pub term: u64,
-    #[serde(default)]
-    pub voters: Vec<u64>,
-    #[serde(default)]
-    pub applied: u64,
-    /// `[[node, entries]]`, `{"node": entries}` or `[{"node":…,"entries":…}]`.
-    #[serde(default)]
-    pub lag: Value,
-    #[serde(default)]
-    pub fault: Option<String>,
-}
-
-impl ClusterResponse {
-    /// HTTP address of the responding node.
-    pub fn own_address(&self) -> Option<String> {
-        let own = self.nodes.iter().find(|node| Some(node.id) == self.answered_by)?;
-        Some(own.http.clone())
-    }
-}
-
-impl ClusterShardResponse {
-    /// Lag of each replica in log entries, as known to this node.
-    pub fn lags(&self) -> Vec<(u64, u64)> {
-        let pair = |node: Option<u64>, lag: Option<u64>| node.zip(lag);
-        match &self.lag {
-            Value::Array(rows) => rows
-                .iter()
-                .filter_map(|row| match row {
-                    Value::Array(two) => pair(two.first()?.as_u64(), two.get(1)?.as_u64()),
-                    Value::Object(map) => {
-                        let lag = ["entries", "lag", "behind"].iter().find_map(|name| map.get(*name));
-                        pair(map.get("node")?.as_u64(), lag?.as_u64())
-                    }
-                    _ => None,
-                })
-                .collect(),
-            Value::Object(map) => map
-                .iter()
-                .filter_map(|(node, lag)| pair(node.parse().ok(), lag.as_u64()))
-                .collect(),
-            _ => Vec::new(),
-        }
-    }
+/// HTTP address of the responding node.
+pub fn own_address(view: &ClusterView) -> Option<String> {
+    let own = view.nodes.iter().find(|node| node.id == view.answered_by)?;
+    Some(own.http.clone())
 }
 
 /// # Errors
@@ -192,7 +41,7 @@ pub fn client(directory: &ClusterDirectory, node: &NodeEntry) -> Result<ApiClien
 ///
 /// # Errors
 /// Fails if the token is not a valid header value.
-pub async fn fetch_all(directory: &ClusterDirectory) -> Result<Vec<Option<ClusterResponse>>, CliError> {
+pub async fn fetch_all(directory: &ClusterDirectory) -> Result<Vec<Option<ClusterView>>, CliError> {
     fetch_each(directory, &directory.file.nodes).await
 }
 
@@ -203,7 +52,7 @@ pub async fn fetch_all(directory: &ClusterDirectory) -> Result<Vec<Option<Cluste
 pub async fn fetch_each(
     directory: &ClusterDirectory,
     nodes: &[NodeEntry],
-) -> Result<Vec<Option<ClusterResponse>>, CliError> {
+) -> Result<Vec<Option<ClusterView>>, CliError> {
     let clients: Result<Vec<ApiClient>, CliError> = nodes.iter().map(|node| client(directory, node)).collect();
     let clients: Vec<ApiClient> = clients?
         .into_iter()
@@ -213,21 +62,20 @@ pub async fn fetch_each(
 }
 
 /// Returns `None` if the node does not respond.
-pub async fn fetch(client: &ApiClient) -> Option<ClusterResponse> {
-    let response = client.get("/api/v1/cluster").await.ok()?;
-    serde_json::from_value(response.body).ok()
+pub async fn fetch(client: &ApiClient) -> Option<ClusterView> {
+    Some(client.cluster().await.ok()?.body)
 }
 
-pub fn shards_with_leader(view: &ClusterResponse) -> usize {
+pub fn shards_with_leader(view: &ClusterView) -> usize {
     view.shards.iter().filter(|shard| shard.leader.is_some()).count()
 }
 
-pub fn all_have_leaders(view: &ClusterResponse, shards: usize) -> bool {
-    shards_with_leader(view) == shards && view.catalog.as_ref().is_none_or(|catalog| catalog.leader.is_some())
+pub fn all_have_leaders(view: &ClusterView, shards: usize) -> bool {
+    shards_with_leader(view) == shards && view.catalog.leader.is_some()
 }
 
 /// Status line for `cluster up` in the foreground.
-pub fn summary(views: &[Option<ClusterResponse>], directory: &ClusterDirectory) -> String {
+pub fn summary(views: &[Option<ClusterView>], directory: &ClusterDirectory) -> String {
     let responding = views.iter().flatten().count();
     let led = views.iter().flatten().map(shards_with_leader).max().unwrap_or(0);
     let leads: Vec<String> = directory
@@ -235,8 +83,7 @@ pub fn summary(views: &[Option<ClusterResponse>], directory: &ClusterDirectory) 
         .nodes
         .iter()
         .map(|node| {
-            let count =
-                |view: &ClusterResponse| view.shards.iter().filter(|shard| shard.leader == Some(node.id)).count();
+            let count = |view: &ClusterView| view.shards.iter().filter(|shard| shard.leader == Some(node.id)).count();
             format!(
                 "node {} leads {}",
                 node.id,
@@ -250,4 +97,31 @@ pub fn summary(views: &[Option<ClusterResponse>], directory: &ClusterDirectory) 
         directory.file.shards,
         leads.join(", ")
     )
+}
+
+/// Builds a view from JSON that contains only the fields relevant to a test. By default, node 1 leads the catalog.
+#[cfg(test)]
+pub fn fixture(partial: &str) -> ClusterView {
+    use node_api::cluster::{ClusterNodeView, ClusterShardView};
+    use serde_json::{json, Value};
+
+    fn complete(partial: &mut Value, defaults: Value) {
+        let Value::Object(defaults) = defaults else { return };
+        let members = partial.as_object_mut().expect("an object");
+        for (name, value) in defaults {
+            members.entry(name).or_insert(value);
+        }
+    }
+
+    let mut view: Value = serde_json::from_str(partial).expect("valid JSON");
+    let shard = json!(ClusterShardView::default());
+    complete(&mut view, json!({ "catalog": { "leader": 1 } }));
+    complete(&mut view, json!(ClusterView::default()));
+    complete(&mut view["catalog"], shard.clone());
+    for (list, defaults) in [("nodes", json!(ClusterNodeView::default())), ("shards", shard)] {
+        for item in view[list].as_array_mut().expect("an array") {
+            complete(item, defaults.clone());
+        }
+    }
+    serde_json::from_value(view).expect("a view")
 }

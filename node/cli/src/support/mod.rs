@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use clap::Args;
+use node_api::cluster::{ClusterNodeView, ClusterView};
 use serde_json::{json, Value};
 
 use super::cluster::ClusterDirectory;
@@ -130,7 +131,7 @@ async fn sources(args: &SupportArgs) -> Result<BundleSources, CliError> {
         });
     };
     // The first response lists the other nodes; without it nothing can be collected.
-    let view = super::device::client(target)?.get("/api/v1/cluster").await?.body;
+    let view = super::device::client(target)?.cluster().await?.body;
     Ok(BundleSources {
         http: collect::client(std::slice::from_ref(url), target.ca.as_deref())?,
         directory: None,
@@ -141,19 +142,16 @@ async fn sources(args: &SupportArgs) -> Result<BundleSources, CliError> {
 
 /// The nodes listed by the node at `url`. It reports only plaintext addresses for the others, so they are skipped if
 /// `url` uses HTTPS, to protect the token.
-fn nodes(view: &Value, url: &str) -> Vec<(String, Option<String>)> {
-    let answered_by = view["answered_by"].as_u64();
-    let node = |node: &Value| {
-        let id = node["id"].as_u64()?;
-        let address = match answered_by == Some(id) {
+fn nodes(view: &ClusterView, url: &str) -> Vec<(String, Option<String>)> {
+    let node = |node: &ClusterNodeView| {
+        let address = match node.id == view.answered_by {
             true => Some(url.trim_end_matches('/').to_owned()),
             false if http_client::is_https(url) => None,
-            false => Some(format!("http://{}", node["http"].as_str()?)),
+            false => Some(format!("http://{}", node.http)),
         };
-        Some((id.to_string(), address))
+        (node.id.to_string(), address)
     };
-    let nodes = view["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
-    nodes.iter().filter_map(node).collect()
+    view.nodes.iter().map(node).collect()
 }
 
 fn report(output: OutputMode, summary: &archive::ArchiveSummary) {
@@ -192,6 +190,7 @@ mod tests {
             "answered_by": 2,
             "nodes": [{ "id": 1, "http": "10.0.0.1:8080" }, { "id": 2, "http": "10.0.0.2:8080" }],
         });
+        let view = crate::cluster::view::fixture(&view.to_string());
         for (url, first, second) in [
             ("http://b.example/", Some("http://10.0.0.1:8080"), "http://b.example"),
             ("https://b.example/", None, "https://b.example"),

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
-use node_base::clock::now;
 use node_api::drills::{DrillRequest, DrillRun, ShippedDrill};
+use node_base::clock::now;
 use node_base::{program, rfc3339};
 use serde::Deserialize;
 
