@@ -27,6 +27,14 @@ pub struct RouteDeadLetter {
     pub event: Option<Value>,
 }
 
+impl RouteDeadLetter {
+    /// Returns whether `id` is safe as a path segment. An id that is empty or only dots would address the whole list,
+    /// or the route itself.
+    pub fn is_addressable(id: &str) -> bool {
+        id.chars().any(|c| c != '.')
+    }
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct RouteDeadLetterList {
     /// Ordered by shard and record number.

@@ -1,9 +1,6 @@
 //! `holdfast console`: prints a single-use sign-in link for the web console.
 
 use clap::Args;
-use node_api::client::{ApiClient, ApiRequest};
-use reqwest::Method;
-use serde_json::Value;
 
 use super::cluster::{view, ClusterDirectory};
 use super::device::{client, ClusterTarget};
@@ -21,31 +18,23 @@ pub struct ConsoleArgs {
 /// # Errors
 /// Fails if no node responds or the token is invalid.
 pub async fn run(args: ConsoleArgs, output: OutputMode) -> Result<(), CliError> {
-    let link = link(&client(&args.target)?).await?;
+    let link = client(&args.target)?.create_sign_in_link().await?;
     match output {
-        OutputMode::Json => output::json(&link),
+        OutputMode::Json => output::json(&link.raw),
         OutputMode::Table => {
-            output::line(link["url"].as_str().unwrap_or_default());
-            let until = link["until"].as_str().unwrap_or("?");
+            output::line(&link.body.url);
+            let until = &link.body.until;
             output::warn(&format!("the link can be used once and is valid until {until}"));
         }
     }
     Ok(())
 }
 
-async fn link(client: &ApiClient) -> Result<Value, CliError> {
-    let request = ApiRequest {
-        path: "/api/v1/session/link",
-        ..ApiRequest::default()
-    };
-    Ok(client.send(Method::POST, request).await?.body)
-}
-
 /// Link to the first responding node of a local cluster. Returns `None` if there is none or its version has no console.
 pub async fn local_link(directory: &ClusterDirectory) -> Option<String> {
     for node in &directory.file.nodes {
-        if let Ok(link) = link(&view::client(directory, node).ok()?).await {
-            return Some(link["url"].as_str()?.to_owned());
+        if let Ok(link) = view::client(directory, node).ok()?.create_sign_in_link().await {
+            return Some(link.body.url);
         }
     }
     None

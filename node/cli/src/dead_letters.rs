@@ -1,10 +1,10 @@
 //! `holdfast route dead-letters …`: records that a route skipped because its destination rejected them.
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
-use serde_json::{json, Value};
+use node_api::dead_letters::{DeadLetterParams, RouteDeadLetter};
+use serde_json::json;
 
-use super::device::{call, display_value, escape, show_device, ClusterTarget};
+use super::device::{client, show_device, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 use super::value_parsers;
@@ -55,43 +55,53 @@ pub enum DeadLetterCommand {
 /// # Errors
 /// Returns the failure with its exit code.
 pub async fn run(command: DeadLetterCommand, output: OutputMode) -> Result<(), CliError> {
-    let (selection, method, suffix, outcome) = match command {
+    let (changed, outcome) = match command {
         DeadLetterCommand::List { route, target } => return list(&route, &target, output).await,
         DeadLetterCommand::Show { route, id, target } => {
-            let response = call(&target, Method::GET, &path(&route, Some(&id))?, vec![], None).await?;
-            show_device(output, &response.body);
+            let id = checked_id(&id)?;
+            let response = client(&target)?.get_route_dead_letter(&route, id).await?;
+            show_device(output, &response.raw);
             return Ok(());
         }
-        DeadLetterCommand::Replay(selection) => (selection, Method::POST, "/replay", "queued for replay"),
-        DeadLetterCommand::Purge(selection) => (selection, Method::DELETE, "", "purged"),
+        DeadLetterCommand::Replay(DeadLetterSelection { route, id, target }) => {
+            let id = id.as_deref().map(checked_id).transpose()?;
+            let changed = client(&target)?.replay_route_dead_letters(&route, id).await?;
+            (changed, "queued for replay")
+        }
+        DeadLetterCommand::Purge(DeadLetterSelection { route, id, target }) => {
+            let id = id.as_deref().map(checked_id).transpose()?;
+            let changed = client(&target)?.purge_route_dead_letters(&route, id).await?;
+            (changed, "purged")
+        }
     };
-    let path = path(&selection.route, selection.id.as_deref())? + suffix;
-    let response = call(&selection.target, method, &path, vec![], None).await?;
     match output {
-        OutputMode::Json => output::json(&response.body),
-        OutputMode::Table => output::line(&format!("dead letters {outcome}: {}", response.body["count"])),
+        OutputMode::Json => output::json(&changed.raw),
+        OutputMode::Table => output::line(&format!("dead letters {outcome}: {}", changed.body.count)),
     }
     Ok(())
 }
 
 async fn list(route: &str, target: &ClusterTarget, output: OutputMode) -> Result<(), CliError> {
-    let (mut items, mut after) = (Vec::new(), String::new());
+    let client = client(target)?;
+    let mut params = DeadLetterParams {
+        limit: Some("1000".to_owned()),
+        ..DeadLetterParams::default()
+    };
+    let (mut items, mut raw_items) = (Vec::new(), Vec::new());
     let dropped = loop {
-        let path = format!("{}?limit=1000{after}", path(route, None)?);
-        let page = call(target, Method::GET, &path, vec![], None).await?.body;
-        items.extend(page["items"].as_array().into_iter().flatten().cloned());
-        match page["next"].as_str() {
-            Some(next) => after = format!("&after={}", escape(next)),
-            None => break page["dropped"].clone(),
+        let page = client.list_route_dead_letters(route, &params).await?;
+        raw_items.extend_from_slice(page.raw_items());
+        items.extend(page.body.items);
+        params.after = page.body.next;
+        if params.after.is_none() {
+            break page.body.dropped;
         }
     };
     match output {
-        OutputMode::Json => output::json(&json!({ "total": items.len(), "dropped": dropped, "items": items })),
+        OutputMode::Json => output::json(&json!({ "total": items.len(), "dropped": dropped, "items": raw_items })),
         OutputMode::Table => {
             let head = ["ID", "DEVICE", "STORED", "REJECTED", "REPLAYING", "REASON"];
-            let fields = ["id", "device", "stored_at", "rejected_at", "replaying", "reason"];
-            let row = |item: &Value| fields.map(|field| display_value(&item[field])).to_vec();
-            output::table(&head, items.iter().map(row).collect());
+            output::table(&head, items.into_iter().map(row).collect());
             if dropped != 0 {
                 output::warn(&format!(
                     "{dropped} older dead letters were dropped because the list was full"
@@ -102,15 +112,21 @@ async fn list(route: &str, target: &ClusterTarget, output: OutputMode) -> Result
     Ok(())
 }
 
-/// An id that is empty or only dots would address the whole list, or the route itself.
-fn path(route: &str, id: Option<&str>) -> Result<String, CliError> {
-    let list = format!("/api/v1/routes/{}/dead-letters", escape(route));
-    match id {
-        None => Ok(list),
-        Some(id) if id.chars().all(|c| c == '.') => {
-            let failure = CliError::new(Exit::BadInput, format!("{id:?} is not the id of a dead letter"));
-            Err(failure.advise("`holdfast route dead-letters list` shows the ids"))
-        }
-        Some(id) => Ok(format!("{list}/{}", escape(id))),
+fn row(letter: RouteDeadLetter) -> Vec<String> {
+    vec![
+        letter.id,
+        letter.device,
+        letter.stored_at,
+        letter.rejected_at,
+        letter.replaying.to_string(),
+        letter.reason,
+    ]
+}
+
+fn checked_id(id: &str) -> Result<&str, CliError> {
+    if RouteDeadLetter::is_addressable(id) {
+        return Ok(id);
     }
+    let failure = CliError::new(Exit::BadInput, format!("{id:?} is not the id of a dead letter"));
+    Err(failure.advise("`holdfast route dead-letters list` shows the ids"))
 }

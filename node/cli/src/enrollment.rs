@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use node_api::enrollments::{
+    EnrollmentGroupBody, EnrollmentGroupView, RegistrationParams, RegistrationRecord, ReprovisionMode,
+};
 use node_auth::tls;
-use reqwest::Method;
+use serde_json::value::{to_raw_value, RawValue};
 use serde_json::{json, Value};
 
-use super::device::{
-    call, escape, json_object, list, show_device, show_next, show_rows, ClusterTarget, PageRange, JSON,
-};
+use super::device::{client, json_object, show_device, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 
@@ -23,12 +24,12 @@ pub enum ReprovisionArg {
     Never,
 }
 
-impl ReprovisionArg {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Keep => "keep",
-            Self::Reset => "reset",
-            Self::Never => "never",
+impl From<ReprovisionArg> for ReprovisionMode {
+    fn from(arg: ReprovisionArg) -> Self {
+        match arg {
+            ReprovisionArg::Keep => Self::Keep,
+            ReprovisionArg::Reset => Self::Reset,
+            ReprovisionArg::Never => Self::Never,
         }
     }
 }
@@ -108,45 +109,36 @@ pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), C
             reprovision,
             quarantine,
         } => {
-            let headers = vec![("if-none-match", "*".to_owned())];
-            let authorities = authorities(&authority)?;
-            let body = json!({
-                "authorities": authorities, "desired": desired, "tags": tags, "reprovision": reprovision.name(),
-                "quarantine": quarantine,
-            });
-            let body = Some((JSON, without_nulls(body)));
-            let response = call(&group.target, Method::PUT, &path(&group.id), headers, body).await?;
-            show_device(output, &response.body);
+            let body = EnrollmentGroupBody {
+                authorities: authorities(&authority)?,
+                quarantine,
+                reprovision: reprovision.into(),
+                desired: desired.as_ref().map(raw_json),
+                tags: tags.as_ref().map(raw_json),
+                ..EnrollmentGroupBody::default()
+            };
+            let response = client(&group.target)?.create_enrollment_group(&group.id, &body).await?;
+            show_device(output, &response.raw);
         }
         EnrollmentCommand::Show(group) => {
-            let response = call(&group.target, Method::GET, &path(&group.id), vec![], None).await?;
-            show_device(output, &response.body);
+            let response = client(&group.target)?.get_enrollment_group(&group.id).await?;
+            show_device(output, &response.raw);
         }
         EnrollmentCommand::List(target) => {
-            let response = call(&target, Method::GET, "/api/v1/enrollments", vec![], None).await?;
+            let response = client(&target)?.list_enrollment_groups().await?;
             match output {
-                OutputMode::Json => output::json(&response.body),
-                OutputMode::Table => show_rows(&response.body, &["id", "enabled", "reprovision", "updated_at"], None),
-            }
-        }
-        EnrollmentCommand::Registrations { group, limit, cursor } => {
-            let range = PageRange {
-                cursor: "cursor",
-                from: cursor,
-                limit,
-            };
-            let page = list(&group.target, &format!("{}/registrations", path(&group.id)), &[], range).await?;
-            match output {
-                OutputMode::Json => output::json(&page),
+                OutputMode::Json => output::json(&response.raw),
                 OutputMode::Table => {
-                    let columns = ["device", "status", "first_at", "last_at", "credentials"];
-                    show_rows(&page, &columns, None);
-                    show_next(&page);
+                    let rows = response.body.items.into_iter().map(group_row);
+                    output::table(&["id", "enabled", "reprovision", "updated_at"], rows.collect());
                 }
             }
         }
+        EnrollmentCommand::Registrations { group, limit, cursor } => {
+            registrations(&group, limit, cursor, output).await?;
+        }
         EnrollmentCommand::Delete(group) => {
-            call(&group.target, Method::DELETE, &path(&group.id), vec![], None).await?;
+            client(&group.target)?.delete_enrollment_group(&group.id).await?;
             match output {
                 OutputMode::Table => output::line(&format!("enrollment group {} is deleted", group.id)),
                 OutputMode::Json => output::json(&json!({"id": group.id, "deleted": true})),
@@ -156,8 +148,47 @@ pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), C
     Ok(())
 }
 
-/// Reads all certificates in these files as PEM text. Returns `None` if there are no files.
-fn authorities(files: &[PathBuf]) -> Result<Option<Vec<String>>, CliError> {
+/// Prints up to `limit` registrations. A node scans a limited number of devices per request, so a page can be short
+/// although more registrations follow.
+async fn registrations(
+    group: &EnrollmentGroupArgs,
+    limit: u32,
+    mut cursor: Option<String>,
+    output: OutputMode,
+) -> Result<(), CliError> {
+    let client = client(&group.target)?;
+    let (mut records, mut raw_records) = (Vec::new(), Vec::new());
+    let mut remaining = limit as usize;
+    loop {
+        let params = RegistrationParams {
+            limit: Some(remaining.to_string()),
+            cursor,
+            timeout_ms: None,
+        };
+        let page = client.list_enrollment_registrations(&group.id, &params).await?;
+        remaining = remaining.saturating_sub(page.body.items.len());
+        raw_records.extend_from_slice(page.raw_items());
+        records.extend(page.body.items);
+        cursor = page.body.next;
+        if cursor.is_none() || remaining == 0 {
+            break;
+        }
+    }
+    match output {
+        OutputMode::Json => output::json(&json!({ "items": raw_records, "next": cursor })),
+        OutputMode::Table => {
+            let head = ["device", "status", "first_at", "last_at", "credentials"];
+            output::table(&head, records.into_iter().map(registration_row).collect());
+            if let Some(cursor) = cursor {
+                output::line(&format!("more results: continue with --cursor {cursor}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Reads all certificates in these files as PEM text.
+fn authorities(files: &[PathBuf]) -> Result<Vec<String>, CliError> {
     let mut texts = Vec::new();
     for file in files {
         let found = tls::certificates(file).map_err(|reason| {
@@ -166,16 +197,23 @@ fn authorities(files: &[PathBuf]) -> Result<Option<Vec<String>>, CliError> {
         })?;
         texts.extend(found.iter().map(|der| tls::pem(der)));
     }
-    Ok((!texts.is_empty()).then_some(texts))
+    Ok(texts)
 }
 
-fn path(id: &str) -> String {
-    format!("/api/v1/enrollments/{}", escape(id))
+fn raw_json(document: &Value) -> Box<RawValue> {
+    to_raw_value(document).expect("a JSON value always serializes")
 }
 
-fn without_nulls(body: Value) -> Value {
-    match body {
-        Value::Object(fields) => fields.into_iter().filter(|(_, value)| !value.is_null()).collect(),
-        other => other,
-    }
+fn group_row(group: EnrollmentGroupView) -> Vec<String> {
+    vec![group.id, group.enabled.to_string(), group.reprovision, group.updated_at]
+}
+
+fn registration_row(record: RegistrationRecord) -> Vec<String> {
+    vec![
+        record.device,
+        record.status,
+        record.first_at,
+        record.last_at,
+        record.credentials,
+    ]
 }

@@ -4,11 +4,10 @@ use actors::id::ShardMap;
 use clap::{Args, Subcommand, ValueEnum};
 use futures::stream::FuturesUnordered;
 use futures::StreamExt as _;
-use node_api::client::{ApiClient, ApiRequest};
-use reqwest::Method;
+use node_api::feeds::{FeedParams, FeedPartView};
 use serde_json::Value;
 
-use super::device::{client, format_event, query, ClusterTarget};
+use super::device::{client, format_event, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 
@@ -77,42 +76,34 @@ pub async fn run(command: FeedCommand, output: OutputMode) -> Result<(), CliErro
     match command {
         FeedCommand::Tail(tail) => tail.run(output).await,
         FeedCommand::Show { topic, target } => {
-            let body = get(&client(&target)?, &format!("/api/v1/feeds/{}", topic.name())).await?;
+            let feed = client(&target)?.get_feed(topic.name()).await?;
             match output {
-                OutputMode::Json => output::json(&body),
-                OutputMode::Table => output::table(&["SHARD", "OLDEST", "END", "RECORDS"], parts(&body)),
+                OutputMode::Json => output::json(&feed.raw),
+                OutputMode::Table => {
+                    let rows = feed.body.parts.iter().map(row);
+                    output::table(&["SHARD", "OLDEST", "END", "RECORDS"], rows.collect());
+                }
             }
             Ok(())
         }
     }
 }
 
-fn parts(body: &Value) -> Vec<Vec<String>> {
-    let parts = body["parts"].as_array().map_or(&[][..], Vec::as_slice);
-    let number = |part: &Value, name: &str| part[name].as_u64().unwrap_or_default();
-    let row = |part: &Value| {
-        let (oldest, end) = (number(part, "oldest"), number(part, "end"));
-        [number(part, "shard"), oldest, end, end.saturating_sub(oldest)]
-            .map(|number| number.to_string())
-            .to_vec()
-    };
-    parts.iter().map(row).collect()
-}
-
-async fn get(client: &ApiClient, path: &str) -> Result<Value, CliError> {
-    let request = ApiRequest {
-        path,
-        ..ApiRequest::default()
-    };
-    Ok(client.send(Method::GET, request).await?.body)
+fn row(part: &FeedPartView) -> Vec<String> {
+    let records = part.end.saturating_sub(part.oldest);
+    vec![
+        part.shard.to_string(),
+        part.oldest.to_string(),
+        part.end.to_string(),
+        records.to_string(),
+    ]
 }
 
 impl FeedTailArgs {
     async fn run(self, output: OutputMode) -> Result<(), CliError> {
         let client = &client(&self.target)?;
         let topic = self.topic.name();
-        let feed = get(client, &format!("/api/v1/feeds/{topic}")).await?;
-        let shard_count = feed["parts"].as_array().map_or(0, Vec::len);
+        let shard_count = client.get_feed(topic).await?.body.parts.len();
         let shards = ShardMap::new(u16::try_from(shard_count).unwrap_or(u16::MAX));
         let shards: Vec<u16> = shards
             .shards()
@@ -126,38 +117,43 @@ impl FeedTailArgs {
             ));
         }
         let fetch = |shard: u16, after: Option<u64>, from: &str| {
-            let from = after.is_none().then(|| from.to_owned());
-            let after = after.map(|after| after.to_string());
-            let params = query(&[("after", after), ("from", from), ("wait", Some(WAIT.to_owned()))]);
-            let path = format!("/api/v1/feeds/{topic}/{shard}{params}");
-            async move { (shard, get(client, &path).await) }
+            let params = FeedParams {
+                after: after.map(|after| after.to_string()),
+                from: after.is_none().then(|| from.to_owned()),
+                wait: Some(WAIT.to_owned()),
+                timeout_ms: None,
+            };
+            async move { (shard, client.read_feed(topic, shard, &params).await) }
         };
         let mut requests: FuturesUnordered<_> =
             shards.into_iter().map(|shard| fetch(shard, None, &self.from)).collect();
         let mut remaining = self.count.unwrap_or(u64::MAX);
         while let Some((shard, page)) = requests.next().await {
             let page = page?;
-            if page["missed"] == true {
-                let oldest = &page["oldest"];
+            if page.body.missed {
+                let oldest = page.body.oldest;
                 output::warn(&format!(
                     "shard {shard}: records before {oldest} are no longer retained and were missed"
                 ));
             }
-            for item in page["items"].as_array().map_or(&[][..], Vec::as_slice) {
+            for (record, raw) in page.body.items.iter().zip(page.raw_items()) {
                 if remaining == 0 {
                     return Ok(());
                 }
                 remaining -= 1;
                 match output {
-                    OutputMode::Json => output::line(&item.to_string()),
-                    OutputMode::Table => output::line(&format_event(&item["event"])),
+                    OutputMode::Json => output::line(&raw.to_string()),
+                    OutputMode::Table => {
+                        let event: Value = serde_json::from_str(record.event.get()).unwrap_or_default();
+                        output::line(&format_event(&event));
+                    }
                 }
             }
             if remaining == 0 {
                 return Ok(());
             }
             // A shard without records returns no offset. Continue from the oldest record so that none is skipped.
-            let next = page["next"].as_u64();
+            let next = page.body.next;
             let from = if next.is_none() { "oldest" } else { &self.from };
             requests.push(fetch(shard, next, from));
         }

@@ -1,16 +1,14 @@
 //! `holdfast group …`: manages consumer groups, their offsets and their lag.
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
-use serde_json::{json, Value};
+use node_api::consumer_groups::{CursorView, GroupView, OffsetResetBody};
+use serde_json::json;
 
-use super::device::{call, escape, ClusterTarget, JSON};
+use super::device::{client, ClusterTarget};
 use super::failure::CliError;
 use super::feed::FeedTopicArg;
 use super::output::{self, OutputMode};
 use super::value_parsers;
-
-const PATH: &str = "/api/v1/groups";
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum GroupCommand {
@@ -49,80 +47,63 @@ pub struct ConsumerGroupArgs {
     target: ClusterTarget,
 }
 
-impl ConsumerGroupArgs {
-    async fn request(&self, method: Method, suffix: &str, body: Option<Value>) -> Result<Value, CliError> {
-        let path = format!("{PATH}/{}{suffix}", escape(&self.name));
-        let body = body.map(|body| (JSON, body));
-        Ok(call(&self.target, method, &path, vec![], body).await?.body)
-    }
-}
-
 /// # Errors
 /// Returns the failure with its exit code.
 pub async fn run(command: GroupCommand, output: OutputMode) -> Result<(), CliError> {
-    let shown = match command {
+    let group = match command {
         GroupCommand::List(target) => {
-            let body = call(&target, Method::GET, PATH, vec![], None).await?.body;
+            let groups = client(&target)?.list_consumer_groups().await?;
             match output {
-                OutputMode::Json => output::json(&body),
-                OutputMode::Table => output::table(&["GROUP", "LAST SEEN", "BEHIND"], groups(&body)),
+                OutputMode::Json => output::json(&groups.raw),
+                OutputMode::Table => {
+                    let rows = groups.body.items.iter().map(group_row);
+                    output::table(&["GROUP", "LAST SEEN", "BEHIND"], rows.collect());
+                }
             }
             return Ok(());
         }
         GroupCommand::Delete(one) => {
-            one.request(Method::DELETE, "", None).await?;
+            client(&one.target)?.delete_consumer_group(&one.name).await?;
             match output {
                 OutputMode::Json => output::json(&json!({ "deleted": one.name })),
                 OutputMode::Table => output::line(&format!("group {} is deleted", one.name)),
             }
             return Ok(());
         }
-        GroupCommand::Show(one) => one.request(Method::GET, "", None).await?,
+        GroupCommand::Show(one) => client(&one.target)?.get_consumer_group(&one.name).await?,
         GroupCommand::Reset { one, to, topic } => {
-            let mut body = json!({ "to": to });
-            if let Some(topic) = topic {
-                body["topics"] = json!([topic.name()]);
-            }
-            one.request(Method::POST, "/cursors", Some(body)).await?
+            let offsets = OffsetResetBody {
+                to: Some(to),
+                topics: topic.map(|topic| vec![topic.name().to_owned()]),
+                ..OffsetResetBody::default()
+            };
+            client(&one.target)?.reset_consumer_group(&one.name, &offsets).await?
         }
     };
     match output {
-        OutputMode::Json => output::json(&shown),
-        OutputMode::Table => output::table(&["TOPIC", "SHARD", "NEXT", "BEHIND"], cursors(&shown)),
+        OutputMode::Json => output::json(&group.raw),
+        OutputMode::Table => {
+            let rows = group.body.cursors.iter().map(cursor_row);
+            output::table(&["TOPIC", "SHARD", "NEXT", "BEHIND"], rows.collect());
+        }
     }
     Ok(())
 }
 
-fn list<'a>(body: &'a Value, name: &str) -> &'a [Value] {
-    body[name].as_array().map_or(&[], Vec::as_slice)
+/// Formats a lag in records, which is unknown if a shard did not respond.
+pub(super) fn format_lag(records: Option<u64>) -> String {
+    records.map_or_else(|| "?".to_owned(), |records| records.to_string())
 }
 
-fn lag(cursor: &Value) -> Option<u64> {
-    cursor["behind"].as_u64()
+fn group_row(group: &GroupView) -> Vec<String> {
+    vec![group.name.clone(), group.at.clone(), format_lag(group.lag())]
 }
 
-fn groups(body: &Value) -> Vec<Vec<String>> {
-    let row = |group: &Value| {
-        let cursors = list(group, "cursors").iter().map(lag);
-        let lag_records = cursors
-            .sum::<Option<u64>>()
-            .map_or("?".to_owned(), |records| records.to_string());
-        let text = |name: &str| group[name].as_str().unwrap_or_default().to_owned();
-        vec![text("name"), text("at"), lag_records]
-    };
-    list(body, "items").iter().map(row).collect()
-}
-
-fn cursors(group: &Value) -> Vec<Vec<String>> {
-    let row = |cursor: &Value| {
-        let lag_records = lag(cursor).map_or("?".to_owned(), |records| records.to_string());
-        let topic = cursor["topic"].as_str().unwrap_or_default().to_owned();
-        vec![
-            topic,
-            cursor["shard"].to_string(),
-            cursor["next"].to_string(),
-            lag_records,
-        ]
-    };
-    list(group, "cursors").iter().map(row).collect()
+fn cursor_row(cursor: &CursorView) -> Vec<String> {
+    vec![
+        cursor.topic.clone(),
+        cursor.shard.to_string(),
+        cursor.next.to_string(),
+        format_lag(cursor.behind),
+    ]
 }

@@ -3,17 +3,16 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
-use serde_json::{json, Value};
+use node_api::routes::RouteView;
+use serde_json::json;
 
 use super::dead_letters::{self, DeadLetterCommand};
-use super::device::{call, display_value, escape, show_device, ClusterTarget, JSON};
+use super::device::{client, show_device, ClusterTarget};
 use super::failure::{CliError, Exit};
+use super::group::format_lag;
 use super::job::document;
 use super::output::{self, OutputMode};
 use super::value_parsers;
-
-const PATH: &str = "/api/v1/routes";
 
 #[derive(Args, Clone, Debug)]
 pub struct RouteNameArgs {
@@ -65,12 +64,11 @@ pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliErr
                 CliError::new(Exit::BadInput, format!("{} has no name", file.display()))
                     .advise("add name = \"hot\" to the file, or pass --name hot")
             })?;
-            let body = Some((JSON, Value::Object(route)));
-            let response = call(&target, Method::PUT, &path(&name), vec![], body).await?;
+            let response = client(&target)?.put_route(&name, &route).await?;
             match output {
-                OutputMode::Json => output::json(&response.body),
+                OutputMode::Json => output::json(&response.raw),
                 OutputMode::Table => {
-                    let to = display_value(&response.body["to"]);
+                    let to = &response.body.to;
                     output::line(&format!(
                         "route {name} sends to {to}; `holdfast route list` shows its progress"
                     ));
@@ -78,9 +76,9 @@ pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliErr
             }
         }
         RouteCommand::List(target) => {
-            let response = call(&target, Method::GET, PATH, vec![], None).await?;
+            let response = client(&target)?.list_routes().await?;
             match output {
-                OutputMode::Json => output::json(&response.body),
+                OutputMode::Json => output::json(&response.raw),
                 OutputMode::Table => {
                     let head = [
                         "NAME",
@@ -94,18 +92,17 @@ pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliErr
                         "LAST SUCCESS",
                         "LAST ERROR",
                     ];
-                    let items = response.body["items"].as_array().map_or(&[][..], Vec::as_slice);
-                    output::table(&head, items.iter().map(row).collect());
+                    output::table(&head, response.body.items.iter().map(row).collect());
                 }
             }
         }
         RouteCommand::Show(one) => {
-            let response = call(&one.target, Method::GET, &path(&one.name), vec![], None).await?;
-            show_device(output, &response.body);
+            let response = client(&one.target)?.get_route(&one.name).await?;
+            show_device(output, &response.raw);
         }
         RouteCommand::DeadLetters(command) => dead_letters::run(command, output).await?,
         RouteCommand::Delete(one) => {
-            call(&one.target, Method::DELETE, &path(&one.name), vec![], None).await?;
+            client(&one.target)?.delete_route(&one.name).await?;
             match output {
                 OutputMode::Json => output::json(&json!({ "deleted": one.name })),
                 OutputMode::Table => output::line(&format!("route {} is deleted", one.name)),
@@ -115,26 +112,19 @@ pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliErr
     Ok(())
 }
 
-fn path(name: &str) -> String {
-    format!("{PATH}/{}", escape(name))
-}
-
-fn row(route: &Value) -> Vec<String> {
-    let lag = route["behind"].as_u64().map_or("?".to_owned(), |lag| lag.to_string());
-    let mut row: Vec<String> = ["name", "feed", "to"].map(|field| display_value(&route[field])).into();
-    row.push(lag);
-    row.extend(
-        [
-            "sent",
-            "missed",
-            "refused",
-            "dead_letters",
-            "last_success_at",
-            "last_error",
-        ]
-        .map(|field| display_value(&route[field])),
-    );
-    row
+fn row(route: &RouteView) -> Vec<String> {
+    vec![
+        route.name.clone(),
+        route.feed.clone(),
+        route.to.clone(),
+        format_lag(route.behind),
+        route.sent.to_string(),
+        route.missed.to_string(),
+        route.refused.to_string(),
+        route.dead_letters.map(|count| count.to_string()).unwrap_or_default(),
+        route.last_success_at.clone().unwrap_or_default(),
+        route.last_error.clone().unwrap_or_default(),
+    ]
 }
 
 #[cfg(test)]
@@ -146,7 +136,9 @@ mod tests {
         let route = json!({
             "name": "hot", "feed": "telemetry", "to": "pager", "behind": null, "sent": 3, "missed": 0, "refused": 0,
             "dead_letters": 2, "last_success_at": null, "last_error": "the server returned 500",
+            "from": "end", "updated_at": "2026-03-01T08:00:00.000Z", "by": "config",
         });
+        let route: RouteView = serde_json::from_value(route).unwrap();
         assert_eq!(
             row(&route),
             [

@@ -1,10 +1,10 @@
 //! `holdfast tenant …`: manages tenants and their quotas.
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
-use serde_json::{json, Map, Value};
+use node_api::client::ApiClient;
+use node_api::tenants::{NewTenant, QuotaPatch, TenantPatch, TenantView};
 
-use super::device::{call, escape, show_device, ClusterTarget, JSON};
+use super::device::{client, show_device, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 
@@ -109,126 +109,98 @@ fn parse_limit(text: &str) -> Result<QuotaLimitArg, String> {
 }
 
 impl TenantQuotaArgs {
-    /// The specified quotas as a JSON patch.
-    fn patch(&self) -> Map<String, Value> {
-        let limits = [
-            ("devices", self.max_devices),
-            ("connections", self.max_connections),
-            ("messages_per_sec", self.max_messages_per_sec),
-        ];
-        let limits = limits.into_iter().filter_map(|(name, limit)| Some((name, limit?.0)));
-        limits.map(|(name, limit)| (name.to_owned(), json!(limit))).collect()
+    fn patch(&self) -> QuotaPatch {
+        QuotaPatch {
+            devices: self.max_devices.map(|limit| limit.0),
+            connections: self.max_connections.map(|limit| limit.0),
+            messages_per_sec: self.max_messages_per_sec.map(|limit| limit.0),
+        }
     }
 }
 
-const PATH: &str = "/api/v1/tenants";
+impl TenantUpdateArgs {
+    fn patch(&self) -> TenantPatch {
+        TenantPatch {
+            hosts: (self.no_hosts || !self.hosts.is_empty()).then(|| self.hosts.clone()),
+            id_scope: (self.no_id_scope || self.id_scope.is_some()).then(|| self.id_scope.clone()),
+            enabled: (self.enable || self.disable).then_some(self.enable),
+            quota: self.quota.patch(),
+        }
+    }
+}
 
-/// Clears the tenant selection. Tenant commands are cluster-wide, and the selected tenant may not exist yet.
-fn without_tenant(target: &ClusterTarget) -> ClusterTarget {
-    ClusterTarget {
+/// Returns a client that selects no tenant. Tenant commands are cluster-wide, and the selected tenant may not exist
+/// yet.
+fn cluster_client(target: &ClusterTarget) -> Result<ApiClient, CliError> {
+    client(&ClusterTarget {
         tenant: None,
         ..target.clone()
-    }
-}
-
-async fn request(target: &ClusterTarget, method: Method, path: &str, body: Option<Value>) -> Result<Value, CliError> {
-    let body = body.map(|body| (JSON, body));
-    Ok(call(&without_tenant(target), method, path, vec![], body).await?.body)
+    })
 }
 
 /// # Errors
 /// Returns the failure with its exit code.
 pub async fn run(command: TenantCommand, output: OutputMode) -> Result<(), CliError> {
-    match command {
+    let tenant = match command {
         TenantCommand::Create {
             one,
             hosts,
             id_scope,
             quota,
         } => {
-            let quota = quota.patch();
-            let body = json!({ "name": one.name, "hosts": hosts, "id_scope": id_scope, "quota": quota });
-            show_device(output, &request(&one.target, Method::POST, PATH, Some(body)).await?);
+            let tenant = NewTenant {
+                name: one.name,
+                hosts,
+                id_scope,
+                quota: quota.patch(),
+            };
+            cluster_client(&one.target)?.create_tenant(&tenant).await?
         }
         TenantCommand::List(target) => {
-            let body = request(&target, Method::GET, PATH, None).await?;
+            let tenants = cluster_client(&target)?.list_tenants().await?;
             match output {
-                OutputMode::Json => output::json(&body),
-                OutputMode::Table => show(&body),
+                OutputMode::Json => output::json(&tenants.raw),
+                OutputMode::Table => print_table(tenants.body.items),
             }
+            return Ok(());
         }
-        TenantCommand::Show(one) => {
-            show_device(
-                output,
-                &request(&one.target, Method::GET, &path(&one.name), None).await?,
-            );
-        }
+        TenantCommand::Show(one) => cluster_client(&one.target)?.get_tenant(&one.name).await?,
         TenantCommand::Update { one, change } => {
             let patch = change.patch();
-            if patch.as_object().is_none_or(Map::is_empty) {
+            if patch.is_empty() {
                 return Err(CliError::new(Exit::Usage, "no change was given").advise(
                     "specify a change, as in `holdfast tenant update acme --disable`; --help lists all options",
                 ));
             }
-            show_device(
-                output,
-                &request(&one.target, Method::PATCH, &path(&one.name), Some(patch)).await?,
-            );
+            cluster_client(&one.target)?.update_tenant(&one.name, &patch).await?
         }
-    }
+    };
+    show_device(output, &tenant.raw);
     Ok(())
 }
 
-impl TenantUpdateArgs {
-    fn patch(&self) -> Value {
-        let mut patch = Map::new();
-        if self.no_hosts || !self.hosts.is_empty() {
-            patch.insert("hosts".into(), json!(self.hosts));
-        }
-        if self.no_id_scope || self.id_scope.is_some() {
-            patch.insert("id_scope".into(), json!(self.id_scope));
-        }
-        if self.enable || self.disable {
-            patch.insert("enabled".into(), json!(self.enable));
-        }
-        let quota = self.quota.patch();
-        if !quota.is_empty() {
-            patch.insert("quota".into(), json!(quota));
-        }
-        Value::Object(patch)
-    }
-}
-
-fn path(name: &str) -> String {
-    format!("{PATH}/{}", escape(name))
-}
-
 /// Formats the usage, with the quota if there is one.
-fn used(tenant: &Value, resource: &str) -> String {
-    let (used, quota) = (&tenant["use"][resource], &tenant["quota"][resource]);
-    if quota.is_null() {
-        used.to_string()
-    } else {
-        format!("{used} of {quota}")
+fn usage(used: String, quota: Option<u64>) -> String {
+    match quota {
+        Some(quota) => format!("{used} of {quota}"),
+        None => used,
     }
 }
 
-fn show(body: &Value) {
-    let items = body["items"].as_array().cloned().unwrap_or_default();
-    let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
-    let row = |item: &Value| {
-        let hosts = item["hosts"].as_array().into_iter().flatten().map(text);
-        let hosts = hosts.collect::<Vec<_>>().join(" ");
-        let state = if item["enabled"] == true { "enabled" } else { "disabled" };
+fn print_table(tenants: Vec<TenantView>) {
+    let row = |tenant: TenantView| {
+        let hosts = tenant.hosts.join(" ");
+        let state = if tenant.enabled { "enabled" } else { "disabled" };
+        let (used, quota) = (tenant.used, tenant.quota);
         vec![
-            text(&item["name"]),
-            item["id"].to_string(),
+            tenant.name,
+            tenant.id.to_string(),
             state.to_owned(),
             if hosts.is_empty() { "-".to_owned() } else { hosts },
-            text(&item["id_scope"]),
-            used(item, "devices"),
-            used(item, "connections"),
-            used(item, "messages_per_sec"),
+            tenant.id_scope.unwrap_or_else(|| "-".to_owned()),
+            usage(used.devices.to_string(), quota.devices),
+            usage(used.connections.to_string(), quota.connections),
+            usage(format!("{:.1}", used.messages_per_sec), quota.messages_per_sec),
         ]
     };
     let head = [
@@ -241,5 +213,5 @@ fn show(body: &Value) {
         "connected",
         "messages/s",
     ];
-    output::table(&head, items.iter().map(row).collect());
+    output::table(&head, tenants.into_iter().map(row).collect());
 }

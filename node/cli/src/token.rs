@@ -3,11 +3,12 @@
 use actors::wire::duration;
 use clap::{Args, Subcommand, ValueEnum};
 use node_api::client::ApiRequest;
+use node_api::tokens::{ApiTokenView, NewApiToken};
 use node_auth::access::permission::AccessRole;
 use reqwest::Method;
-use serde_json::{json, Value};
+use serde_json::json;
 
-use super::device::{client, ClusterTarget, JSON};
+use super::device::{client, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 
@@ -98,24 +99,22 @@ async fn create(args: &CreateApiTokenArgs, output: OutputMode) -> Result<(), Cli
             .advise("use, for example, --ttl 90d")
     })?;
     let role = args.role.to_possible_value().expect("no role is hidden");
-    let body = json!({
-        "name": args.name, "role": AccessRole::stored_name(role.get_name()), "scopes": args.scopes, "ttl_secs": lifetime.as_secs(),
-    });
-    let request = ApiRequest {
-        path: PATH,
-        body: Some((JSON, body)),
-        ..ApiRequest::default()
+    let token = NewApiToken {
+        name: args.name.clone(),
+        role: AccessRole::stored_name(role.get_name()).to_owned(),
+        scopes: args.scopes.clone(),
+        ttl_secs: Some(lifetime.as_secs()),
     };
-    let created = client(&args.target)?.send(Method::POST, request).await?.body;
+    let created = client(&args.target)?.create_api_token(&token).await?;
     match output {
-        OutputMode::Json => output::json(&created),
+        OutputMode::Json => output::json(&created.raw),
         OutputMode::Table => {
-            output::line(&text(&created["token"]));
+            output::line(created.body.token.as_deref().unwrap_or("-"));
             output::line(&format!(
                 "token {} ({}) is valid until {}; it cannot be shown again",
-                text(&created["id"]),
+                created.body.id,
                 role.get_name(),
-                text(&created["expires_at"])
+                created.body.expires_at
             ));
         }
     }
@@ -123,25 +122,28 @@ async fn create(args: &CreateApiTokenArgs, output: OutputMode) -> Result<(), Cli
 }
 
 async fn list(args: &ListApiTokensArgs, output: OutputMode) -> Result<(), CliError> {
-    let body = client(&args.target)?.get(PATH).await?.body;
+    let tokens = client(&args.target)?.list_api_tokens().await?;
     if output == OutputMode::Json {
-        output::json(&body);
+        output::json(&tokens.raw);
         return Ok(());
     }
-    let items = body["items"].as_array().cloned().unwrap_or_default();
-    let row = |item: &Value| {
-        let scopes = item["scopes"].as_array().into_iter().flatten();
-        let scopes: Vec<String> = scopes.map(text).collect();
-        let scopes = if scopes.is_empty() {
-            "all".to_owned()
-        } else {
-            scopes.join(" ")
+    let row = |token: ApiTokenView| {
+        let scopes = match token.scopes.is_empty() {
+            true => "all".to_owned(),
+            false => token.scopes.join(" "),
         };
-        let columns = ["id", "name", "tenant"].map(|name| text(&item[name]));
-        let role = text(&item["role"]);
-        let role = AccessRole::parse(&role).map_or(role, |known| known.display_name().to_owned());
-        let times = ["created_by", "expires_at", "state"].map(|name| text(&item[name]));
-        [&columns[..], &[role, scopes], &times[..]].concat()
+        let role = AccessRole::parse(&token.role).map_or(token.role, |known| known.display_name().to_owned());
+        let tenant = token.tenant.unwrap_or_else(|| "-".to_owned());
+        vec![
+            token.id,
+            token.name,
+            tenant,
+            role,
+            scopes,
+            token.created_by,
+            token.expires_at,
+            token.state,
+        ]
     };
     let head = [
         "token",
@@ -153,7 +155,7 @@ async fn list(args: &ListApiTokensArgs, output: OutputMode) -> Result<(), CliErr
         "expires",
         "state",
     ];
-    output::table(&head, items.iter().map(row).collect());
+    output::table(&head, tokens.body.items.into_iter().map(row).collect());
     Ok(())
 }
 
@@ -188,8 +190,4 @@ impl RevokeArgs {
         }
         Ok(())
     }
-}
-
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or("-").to_owned()
 }

@@ -3,15 +3,23 @@
 //! A request fails over to the next node only if it was never sent (connection failure) or is read-only (GET); any
 //! other request could be applied twice.
 
+mod audit;
 mod backups;
 mod cluster;
+mod consumer_groups;
+mod enrollments;
 mod error;
+mod feeds;
 mod membership;
 mod node;
 mod path;
 mod response;
 mod restore;
 mod rewrap;
+mod routes;
+mod session;
+mod tenants;
+mod tokens;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -89,6 +89,13 @@ impl ApiResponse {
     }
 }
 
+impl<T> ApiResponse<T> {
+    /// The elements of `items` in [`Self::raw`], for printing the items of several pages as the node sent them.
+    pub fn raw_items(&self) -> &[Value] {
+        self.raw["items"].as_array().map_or(&[], Vec::as_slice)
+    }
+}
+
 /// Converts an error response into an error.
 ///
 /// # Errors

@@ -9,8 +9,10 @@ mod verify;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use node_api::audit::RecordView;
 use node_api::client::ApiClient;
-use serde_json::{json, Value};
+use serde_json::json;
+use serde_json::value::RawValue;
 
 use super::device::{client, ClusterTarget};
 use super::failure::CliError;
@@ -96,8 +98,6 @@ pub struct AuditVerifyArgs {
     target: ClusterTarget,
 }
 
-const PATH: &str = "/api/v1/audit";
-
 pub async fn run(command: AuditCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         AuditCommand::List(args) => list(&args, output).await,
@@ -108,40 +108,35 @@ pub async fn run(command: AuditCommand, output: OutputMode) -> Result<(), CliErr
 
 async fn list(args: &AuditListArgs, output: OutputMode) -> Result<(), CliError> {
     let client = client(&args.target)?;
-    let items = newest::records(&client, args).await?;
+    let (records, raw_records): (Vec<_>, Vec<_>) = newest::records(&client, args).await?.into_iter().unzip();
     if output == OutputMode::Json {
-        output::json(&json!({ "items": items }));
+        output::json(&json!({ "items": raw_records }));
         return Ok(());
     }
     let head = ["time", "kind", "who", "from", "what", "object", "before", "after"];
-    output::table(&head, items.iter().map(row).collect());
+    output::table(&head, records.into_iter().map(row).collect());
     Ok(())
 }
 
-fn row(item: &Value) -> Vec<String> {
-    let text = |name: &str| item[name].as_str().unwrap_or_default().to_owned();
-    let value = |name: &str| match &item[name] {
-        Value::Null => String::new(),
-        value => truncate(&value.to_string()),
+fn row(record: RecordView) -> Vec<String> {
+    let state = |state: Option<Box<RawValue>>| state.map(|json| truncate(json.get())).unwrap_or_default();
+    let actor = match record.name.is_empty() {
+        true => record.who,
+        false => format!("{} ({})", record.who, record.name),
     };
-    let actor = match text("name") {
-        name if name.is_empty() => text("who"),
-        name => format!("{} ({name})", text("who")),
-    };
-    let count = item["count"].as_u64().unwrap_or(1);
-    let kind = match count {
-        1 => text("kind"),
-        count => format!("{} x{count}", text("kind")),
+    let kind = match record.count {
+        1 => record.kind,
+        count => format!("{} x{count}", record.kind),
     };
     vec![
-        text("at"),
+        record.at,
         kind,
         actor,
-        text("from"),
-        text("what"),
-        text("object"),
-        value("before"),
-        value("after"),
+        record.from,
+        record.what,
+        record.object,
+        state(record.before),
+        state(record.after),
     ]
 }
 

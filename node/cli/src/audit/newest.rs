@@ -3,13 +3,13 @@
 
 use actors::wire::duration;
 use clap::ValueEnum as _;
+use node_api::audit::{AuditListParams, RecordView};
 use node_api::client::ApiClient;
 use node_base::clock::now;
 use node_base::rfc3339;
 use serde_json::Value;
 
-use super::{AuditListArgs, PATH};
-use crate::device::query;
+use super::AuditListArgs;
 use crate::failure::{CliError, Exit};
 use actors::time::Timestamp;
 
@@ -38,13 +38,16 @@ impl SearchRange {
     }
 }
 
+/// A record, and its JSON as the node sent it.
+type RecordWithJson = (RecordView, Value);
+
 struct AuditSearchPage {
-    items: Vec<Value>,
+    items: Vec<RecordWithJson>,
     next: Option<String>,
 }
 
 /// Returns at most `args.last` records, oldest first.
-pub async fn records(client: &ApiClient, args: &AuditListArgs) -> Result<Vec<Value>, CliError> {
+pub async fn records(client: &ApiClient, args: &AuditListArgs) -> Result<Vec<RecordWithJson>, CliError> {
     let ago = duration::parse(&args.since).map_err(|reason| {
         CliError::new(Exit::Usage, format!("--since {} is not a valid duration", args.since))
             .because(reason)
@@ -54,7 +57,7 @@ pub async fn records(client: &ApiClient, args: &AuditListArgs) -> Result<Vec<Val
     let now = now().0;
     let last = args.last as usize;
     // Collected newest first and reversed at the end.
-    let mut found: Vec<Value> = Vec::new();
+    let mut found: Vec<RecordWithJson> = Vec::new();
     let mut spans = vec![SearchRange {
         from: now.saturating_sub(ago),
         to: None,
@@ -89,21 +92,23 @@ async fn page(
 ) -> Result<AuditSearchPage, CliError> {
     let kind = args.kind.and_then(|kind| kind.to_possible_value());
     let time = |millis| rfc3339::text(Timestamp(millis));
-    let pairs = [
-        ("since", Some(time(span.from))),
-        ("until", span.to.map(time)),
-        ("who", args.who.clone()),
-        ("what", args.what.clone()),
-        ("device", args.device.clone()),
-        ("object", args.object.clone()),
-        ("kind", kind.map(|kind| kind.get_name().to_owned())),
-        ("limit", Some(args.last.clamp(100, 1000).to_string())),
-        ("cursor", cursor),
-    ];
-    let mut body = client.get(&format!("{PATH}{}", query(&pairs))).await?.body;
+    let params = AuditListParams {
+        since: Some(time(span.from)),
+        until: span.to.map(time),
+        who: args.who.clone(),
+        what: args.what.clone(),
+        device: args.device.clone(),
+        object: args.object.clone(),
+        kind: kind.map(|kind| kind.get_name().to_owned()),
+        limit: Some(args.last.clamp(100, 1000).to_string()),
+        cursor,
+        timeout_ms: None,
+    };
+    let response = client.search_audit_log(&params).await?;
+    let raw_items = response.raw_items().to_vec();
     Ok(AuditSearchPage {
-        items: body["items"].as_array_mut().map(std::mem::take).unwrap_or_default(),
-        next: body["next"].as_str().map(str::to_owned),
+        items: response.body.items.into_iter().zip(raw_items).collect(),
+        next: response.body.next,
     })
 }
 

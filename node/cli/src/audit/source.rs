@@ -2,13 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use node_api::audit::{ChainItem, ChainView};
+use node_api::audit::{ChainItem, ChainParams, ChainView, ChainsParams};
 use node_api::client::ApiClient;
-use serde::de::DeserializeOwned;
-use serde::Deserialize;
 use serde_json::Value;
 
-use super::PATH;
 use crate::failure::{CliError, Exit};
 
 /// Attempts to read a chain whose oldest records expire during the read.
@@ -29,29 +26,16 @@ pub trait ChainConsumer {
     fn on_record(&mut self, item: &ChainItem) -> Result<(), CliError>;
 }
 
-#[derive(Deserialize)]
-struct ChainsResponse {
-    chains: Vec<ChainView>,
-}
-
-#[derive(Deserialize)]
-struct ChainPageResponse {
-    chain: String,
-    first: u64,
-    anchor: String,
-    last: u64,
-    hash: String,
-    items: Vec<ChainItem>,
-}
-
 /// Returns the chain heads from the leaders, or from the replicas on `node`.
 ///
 /// # Errors
 /// No node responds, or the caller lacks permission.
 pub async fn heads(client: &ApiClient, node: Option<u64>) -> Result<Vec<ChainView>, CliError> {
-    let node = node.map(|node| format!("?node={node}")).unwrap_or_default();
-    let chains: ChainsResponse = get(client, &format!("{PATH}/chains{node}")).await?;
-    Ok(chains.chains)
+    let params = ChainsParams {
+        node: node.map(|node| node.to_string()),
+        timeout_ms: None,
+    };
+    Ok(client.list_audit_chains(&params).await?.body.chains)
 }
 
 /// Streams a complete chain from its leader to `reader` and returns the matching head.
@@ -89,19 +73,17 @@ pub async fn records(
     node: Option<u64>,
     each: &mut dyn FnMut(&ChainItem) -> Result<(), CliError>,
 ) -> Result<ChainView, CliError> {
-    let node = node.map(|node| format!("&node={node}")).unwrap_or_default();
     let mut after = head.first.saturating_sub(1);
     let mut latest = head.clone();
     while after < head.last {
-        let path = format!("{PATH}/chains/{}?limit=1000&after={after}{node}", head.chain);
-        let page: ChainPageResponse = get(client, &path).await?;
-        latest = ChainView {
-            chain: page.chain,
-            first: page.first,
-            anchor: page.anchor,
-            last: page.last,
-            hash: page.hash,
+        let params = ChainParams {
+            after: Some(after.to_string()),
+            limit: Some("1000".to_owned()),
+            node: node.map(|node| node.to_string()),
+            timeout_ms: None,
         };
+        let page = client.read_audit_chain(&head.chain, &params).await?.body;
+        latest = page.head;
         if latest.first > head.first {
             break;
         }
@@ -123,10 +105,4 @@ pub async fn nodes(client: &ApiClient) -> Result<BTreeMap<u64, bool>, CliError> 
     let nodes = body["nodes"].as_array().cloned().unwrap_or_default();
     let node = |node: &Value| Some((node["id"].as_u64()?, node["state"].as_str()? != "down"));
     Ok(nodes.iter().filter_map(node).collect())
-}
-
-async fn get<T: DeserializeOwned>(client: &ApiClient, path: &str) -> Result<T, CliError> {
-    let body = client.get(path).await?.body;
-    serde_json::from_value(body)
-        .map_err(|error| CliError::new(Exit::Internal, format!("unexpected response to GET {path}")).because(error))
 }

@@ -1,0 +1,60 @@
+//! Client methods for enrollment groups.
+
+use reqwest::Method;
+
+use super::{escape, json_body, query, ApiClient, ApiRequest, ApiResponse, ClientError};
+use crate::enrollments::{
+    EnrollmentGroupBody, EnrollmentGroupList, EnrollmentGroupView, RegistrationList, RegistrationParams,
+};
+
+const PATH: &str = "/api/v1/enrollments";
+
+impl ApiClient {
+    /// Creates a group. Fails with status 412 if it already exists.
+    pub async fn create_enrollment_group(
+        &self,
+        id: &str,
+        group: &EnrollmentGroupBody,
+    ) -> Result<ApiResponse<EnrollmentGroupView>, ClientError> {
+        let path = path(id);
+        let request = ApiRequest {
+            path: &path,
+            headers: vec![("if-none-match", "*".to_owned())],
+            body: Some(json_body(group)?),
+        };
+        self.send(Method::PUT, request).await?.parse()
+    }
+
+    /// Lists the tenant's groups, including their keys.
+    pub async fn list_enrollment_groups(&self) -> Result<ApiResponse<EnrollmentGroupList>, ClientError> {
+        self.get_as(PATH).await
+    }
+
+    /// Returns a group, including its keys.
+    pub async fn get_enrollment_group(&self, id: &str) -> Result<ApiResponse<EnrollmentGroupView>, ClientError> {
+        self.get_as(&path(id)).await
+    }
+
+    /// Deletes a group. Its registered devices remain.
+    pub async fn delete_enrollment_group(&self, id: &str) -> Result<ApiResponse<()>, ClientError> {
+        self.send_as(Method::DELETE, &path(id), None::<&()>).await
+    }
+
+    /// Returns one page of the devices that registered through a group.
+    pub async fn list_enrollment_registrations(
+        &self,
+        id: &str,
+        params: &RegistrationParams,
+    ) -> Result<ApiResponse<RegistrationList>, ClientError> {
+        let query = query(&[
+            ("cursor", params.cursor.clone()),
+            ("limit", params.limit.clone()),
+            ("timeout_ms", params.timeout_ms.clone()),
+        ]);
+        self.get_as(&format!("{}/registrations{query}", path(id))).await
+    }
+}
+
+fn path(id: &str) -> String {
+    format!("{PATH}/{}", escape(id))
+}
