@@ -2,10 +2,8 @@
 
 use actors::wire::duration;
 use clap::{Args, Subcommand, ValueEnum};
-use node_api::client::ApiRequest;
 use node_api::tokens::{ApiTokenView, NewApiToken};
 use node_auth::access::permission::AccessRole;
-use reqwest::Method;
 use serde_json::json;
 
 use super::device::{client, ClusterTarget};
@@ -75,20 +73,11 @@ pub struct RevokeArgs {
     target: ClusterTarget,
 }
 
-const PATH: &str = "/api/v1/tokens";
-
 pub async fn run(command: ApiTokenCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         ApiTokenCommand::Create(args) => create(&args, output).await,
         ApiTokenCommand::List(args) => list(&args, output).await,
-        ApiTokenCommand::Revoke(args) => {
-            let spec = RevocationSpec {
-                path: PATH,
-                list: "holdfast token list",
-                done: "is revoked",
-            };
-            args.revoke(&spec, output).await
-        }
+        ApiTokenCommand::Revoke(args) => args.revoke(RevokedTokenKind::Api, output).await,
     }
 }
 
@@ -159,34 +148,35 @@ async fn list(args: &ListApiTokensArgs, output: OutputMode) -> Result<(), CliErr
     Ok(())
 }
 
-/// Endpoint and messages for revoking one kind of token.
-pub(super) struct RevocationSpec {
-    pub(super) path: &'static str,
-    /// Command that lists the ids.
-    pub(super) list: &'static str,
-    /// End of the success message.
-    pub(super) done: &'static str,
+/// The kind of token that a `revoke` command acts on.
+#[derive(Clone, Copy)]
+pub(super) enum RevokedTokenKind {
+    Api,
+    Join,
 }
 
 impl RevokeArgs {
     /// # Errors
     /// Returns the failure with its exit code.
-    pub(super) async fn revoke(&self, spec: &RevocationSpec, output: OutputMode) -> Result<(), CliError> {
+    pub(super) async fn revoke(&self, kind: RevokedTokenKind, output: OutputMode) -> Result<(), CliError> {
         let id = &self.id;
         let is_valid = !id.is_empty() && id.chars().all(|c| c.is_ascii_alphanumeric());
         if !is_valid {
+            let list = match kind {
+                RevokedTokenKind::Api => "holdfast token list",
+                RevokedTokenKind::Join => "holdfast cluster token list",
+            };
             return Err(CliError::new(Exit::Usage, format!("{id:?} is not a valid token id"))
-                .advise(format!("`{}` shows the ids", spec.list)));
+                .advise(format!("`{list}` shows the ids")));
         }
-        let path = format!("{}/{id}", spec.path);
-        let request = ApiRequest {
-            path: &path,
-            ..ApiRequest::default()
+        let client = client(&self.target)?;
+        match kind {
+            RevokedTokenKind::Api => client.revoke_api_token(id).await?,
+            RevokedTokenKind::Join => client.revoke_join_token(id).await?,
         };
-        client(&self.target)?.send(Method::DELETE, request).await?;
         match output {
             OutputMode::Json => output::json(&json!({ "revoked": id })),
-            OutputMode::Table => output::line(&format!("token {id} {}", spec.done)),
+            OutputMode::Table => output::line(&format!("token {id} is revoked")),
         }
         Ok(())
     }

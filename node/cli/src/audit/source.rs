@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use node_api::audit::{ChainItem, ChainParams, ChainView, ChainsParams};
 use node_api::client::ApiClient;
-use serde_json::Value;
 
 use crate::failure::{CliError, Exit};
 
@@ -101,8 +100,6 @@ pub async fn records(
 /// # Errors
 /// As [`heads`].
 pub async fn nodes(client: &ApiClient) -> Result<BTreeMap<u64, bool>, CliError> {
-    let body = client.get("/api/v1/cluster").await?.body;
-    let nodes = body["nodes"].as_array().cloned().unwrap_or_default();
-    let node = |node: &Value| Some((node["id"].as_u64()?, node["state"].as_str()? != "down"));
-    Ok(nodes.iter().filter_map(node).collect())
+    let nodes = client.cluster().await?.body.nodes;
+    Ok(nodes.iter().map(|node| (node.id, node.state != "down")).collect())
 }

@@ -319,8 +319,8 @@ async fn tenant_name(cluster: &ApiClient, named: Option<&str>) -> Result<String,
     if let Some(name) = named {
         return Ok(name.to_owned());
     }
-    let session = cluster.get("/api/v1/session").await?.body;
-    Ok(session["tenant"].as_str().unwrap_or("default").to_owned())
+    let session = cluster.get_session().await?.body;
+    Ok(session.tenant.unwrap_or_else(|| "default".to_owned()))
 }
 
 /// The tenant's id in the backup. The running cluster may have assigned that id to another tenant.

@@ -2,7 +2,6 @@
 
 use clap::Args;
 use node_api::client::ApiClient;
-use node_api::tenants::TenantList;
 use node_base::{clock, rfc3339};
 use serde_json::json;
 
@@ -99,7 +98,7 @@ async fn renew_backup(target: &ClusterTarget, keys_changed: bool) -> Option<Stri
 }
 
 async fn all_tenants(target: &ClusterTarget) -> Result<Vec<String>, CliError> {
-    let tenants: TenantList = client(target)?.get("/api/v1/tenants").await?.parse()?.body;
+    let tenants = client(target)?.list_tenants().await?.body;
     Ok(tenants.items.into_iter().map(|tenant| tenant.name).collect())
 }
 

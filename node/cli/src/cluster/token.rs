@@ -10,7 +10,7 @@ use node_api::membership::{JoinTokenBody, JoinTokenView};
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
-use crate::token::{RevocationSpec, RevokeArgs};
+use crate::token::{RevokeArgs, RevokedTokenKind};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum JoinTokenCommand {
@@ -43,21 +43,13 @@ pub struct ListJoinTokensArgs {
     target: ClusterTarget,
 }
 
-const PATH: &str = "/api/v1/cluster/tokens";
 const TTL_SECS: std::ops::RangeInclusive<u64> = 60..=7 * 24 * 3_600;
 
 pub async fn run(command: JoinTokenCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         JoinTokenCommand::Create(args) => create(&args, output).await,
         JoinTokenCommand::List(args) => list(&args, output).await,
-        JoinTokenCommand::Revoke(args) => {
-            let revocation = RevocationSpec {
-                path: PATH,
-                list: "holdfast cluster token list",
-                done: "is revoked",
-            };
-            args.revoke(&revocation, output).await
-        }
+        JoinTokenCommand::Revoke(args) => args.revoke(RevokedTokenKind::Join, output).await,
     }
 }
 
