@@ -77,8 +77,11 @@ fn crate_dependencies_follow_the_layering() {
             ],
         ),
         ("node/objectstore", &["actors", "node-auth"]),
-        ("node/jobs", &["actors", "cluster", "node-base", "node-auth"]),
-        ("node/live", &["actors", "cluster", "node-base"]),
+        (
+            "node/jobs",
+            &["actors", "cluster", "node-base", "node-api", "node-auth"],
+        ),
+        ("node/live", &["actors", "cluster", "node-base", "node-api"]),
         (
             "node/images",
             &["actors", "cluster", "node-base", "node-auth", "node-jobs"],

@@ -1,17 +1,26 @@
 //! Request and response types of the HTTP API, and a typed client. The server (`node/http`) and the CLI share the
 //! types, and the OpenAPI document is derived from them.
 
+pub mod alarms;
+mod alias;
+pub mod artifacts;
 pub mod audit;
+pub mod backtests;
 pub mod backups;
 pub mod client;
 pub mod cluster;
+pub mod configurations;
 pub mod consumer_groups;
 pub mod dead_letters;
+pub mod deliveries;
+pub mod destinations;
 pub mod drills;
 pub mod enrollments;
 pub mod feeds;
 pub mod health;
 pub mod history;
+pub mod job_spec;
+pub mod jobs;
 pub mod json_numbers;
 pub mod leases;
 pub mod membership;
@@ -21,7 +30,9 @@ pub mod problem;
 pub mod restore;
 pub mod rewrap;
 pub mod routes;
+pub mod rules;
 pub mod session;
+pub mod tables;
 pub mod tenants;
 pub mod tokens;
 pub mod unevaluated;

@@ -1,15 +1,13 @@
 //! `holdfast alarm …`: lists, acknowledges, snoozes and clears the alarms that rules raise.
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
-use serde_json::{json, Value};
+use node_api::alarms::{AcknowledgeBody, AlarmParams, AlarmView, SnoozeBody};
+use serde_json::json;
 
-use super::device::{call, display_value, escape, query, show_next, ClusterTarget, JSON};
+use super::device::{client, ClusterTarget};
 use super::failure::CliError;
 use super::output::{self, OutputMode};
 use super::value_parsers;
-
-const PATH: &str = "/api/v1/alarms";
 
 #[derive(Args, Clone, Debug)]
 pub struct AlarmListArgs {
@@ -80,58 +78,50 @@ pub enum AlarmCommand {
 /// # Errors
 /// The command failed; the error carries the exit code.
 pub async fn run(command: AlarmCommand, output: OutputMode) -> Result<(), CliError> {
-    match command {
-        AlarmCommand::List(args) => list(args, output, false).await,
+    let (id, action, outcome) = match command {
+        AlarmCommand::List(args) => return list(args, output, false).await,
         AlarmCommand::History(mut args) => {
             args.state = Some("cleared".to_owned());
-            list(args, output, true).await
+            return list(args, output, true).await;
         }
-        AlarmCommand::Ack(one) => {
-            let body = json!({ "note": one.note });
-            change(&one, ("acknowledge", body), output, "is acknowledged").await
+        AlarmCommand::Ack(AlarmIdArgs { id, note, target }) => {
+            client(&target)?
+                .acknowledge_alarm(&id, &AcknowledgeBody { note })
+                .await?;
+            (id, "acknowledge", "is acknowledged".to_owned())
         }
-        AlarmCommand::Clear(one) => {
-            let body = json!({ "note": one.note });
-            change(&one, ("clear", body), output, "is cleared").await
+        AlarmCommand::Clear(AlarmIdArgs { id, note, target }) => {
+            client(&target)?.clear_alarm(&id, &AcknowledgeBody { note }).await?;
+            (id, "clear", "is cleared".to_owned())
         }
         AlarmCommand::Snooze { one, until } => {
-            let done = format!("is snoozed: {until}");
-            let body = json!({ "until": until, "note": one.note });
-            change(&one, ("snooze", body), output, &done).await
+            let body = SnoozeBody { until, note: one.note };
+            client(&one.target)?.snooze_alarm(&one.id, &body).await?;
+            (one.id, "snooze", format!("is snoozed: {}", body.until))
         }
-    }
-}
-
-async fn change(
-    args: &AlarmIdArgs,
-    (action, body): (&str, Value),
-    output: OutputMode,
-    outcome: &str,
-) -> Result<(), CliError> {
-    let path = format!("{PATH}/{}/{action}", escape(&args.id));
-    call(&args.target, Method::POST, &path, vec![], Some((JSON, body))).await?;
+    };
     match output {
-        OutputMode::Json => output::json(&json!({ "id": args.id, "done": action })),
-        OutputMode::Table => output::line(&format!("{} {outcome}", args.id)),
+        OutputMode::Json => output::json(&json!({ "id": id, "done": action })),
+        OutputMode::Table => output::line(&format!("{id} {outcome}")),
     }
     Ok(())
 }
 
 async fn list(args: AlarmListArgs, output: OutputMode, with_steps: bool) -> Result<(), CliError> {
-    let query = query(&[
-        ("state", args.state),
-        ("severity", args.severity),
-        ("rule", args.rule),
-        ("where", args.condition),
-        ("from", args.from),
-        ("limit", Some(args.limit.to_string())),
-        ("cursor", args.cursor),
-    ]);
-    let response = call(&args.target, Method::GET, &format!("{PATH}{query}"), vec![], None).await?;
+    let params = AlarmParams {
+        state: args.state,
+        severity: args.severity,
+        rule: args.rule,
+        condition: args.condition,
+        from: args.from,
+        limit: Some(args.limit.to_string()),
+        cursor: args.cursor,
+        timeout_ms: None,
+    };
+    let response = client(&args.target)?.list_alarms(params).await?;
     match output {
-        OutputMode::Json => output::json(&response.body),
+        OutputMode::Json => output::json(&response.raw),
         OutputMode::Table => {
-            let items = response.body["items"].as_array().map_or(&[][..], Vec::as_slice);
             let head = [
                 "ALARM",
                 "SEVERITY",
@@ -139,33 +129,34 @@ async fn list(args: AlarmListArgs, output: OutputMode, with_steps: bool) -> Resu
                 "SINCE",
                 if with_steps { "WHAT HAPPENED" } else { "VALUES" },
             ];
-            output::table(&head, items.iter().map(|item| row(item, with_steps)).collect());
-            show_next(&response.body);
+            let rows = response.body.items.iter().map(|item| row(item, with_steps));
+            output::table(&head, rows.collect());
+            output::next_page(response.body.next.as_deref());
         }
     }
     Ok(())
 }
 
-fn row(alarm: &Value, with_steps: bool) -> Vec<String> {
-    let mut row: Vec<String> = ["id", "severity", "state", "since"]
-        .map(|field| display_value(&alarm[field]))
-        .into();
-    if alarm["shadow"] == true {
-        row[2].push_str(" (shadow)");
-    }
-    let steps = alarm["steps"].as_array().into_iter().flatten().map(|step| {
-        let by = display_value(&step["by"]);
-        let by = if by.is_empty() { by } else { format!(" by {by}") };
-        format!("{} {}{by}", display_value(&step["at"]), display_value(&step["change"]))
+fn row(view: &AlarmView, with_steps: bool) -> Vec<String> {
+    let alarm = &view.alarm;
+    let shadow = if alarm.shadow { " (shadow)" } else { "" };
+    let steps = view.steps.iter().map(|step| match step.by.as_str() {
+        "" => format!("{} {}", step.at, step.change),
+        by => format!("{} {} by {by}", step.at, step.change),
     });
-    row.push(match with_steps {
-        true => steps.collect::<Vec<_>>().join("; "),
-        false => match alarm["group"].as_str() {
-            Some(group) => format!("{group}: {}", display_value(&alarm["values"])),
-            None => display_value(&alarm["values"]),
-        },
-    });
-    row
+    let details = match (with_steps, &alarm.group) {
+        (true, _) => steps.collect::<Vec<_>>().join("; "),
+        (false, Some(group)) => format!("{group}: {}", alarm.values),
+        (false, None) => alarm.values.to_string(),
+    };
+    let state = format!("{}{shadow}", alarm.state);
+    vec![
+        view.id.clone(),
+        alarm.severity.clone(),
+        state,
+        alarm.since.clone(),
+        details,
+    ]
 }
 
 #[cfg(test)]
@@ -175,12 +166,17 @@ mod tests {
     #[test]
     fn row_shows_values_or_state_changes() {
         let alarm = json!({
-            "id": "hot:pump", "severity": "critical", "state": "cleared", "since": "T", "values": { "t": 81 },
-            "steps": [{ "at": "A", "change": "raised", "by": "" }, { "at": "B", "change": "acknowledged", "by": "Ada" }],
+            "id": "hot:pump", "device": "pump", "rule": "hot", "number": 1, "severity": "critical", "state": "cleared",
+            "since": "T", "values": { "t": 81 },
+            "steps": [
+                { "at": "A", "change": "raised", "by": "", "note": "" },
+                { "at": "B", "change": "acknowledged", "by": "Ada", "note": "" },
+            ],
         });
-        assert_eq!(row(&alarm, false)[4], r#"{"t":81}"#);
-        assert_eq!(row(&alarm, true)[4], "A raised; B acknowledged by Ada");
-        let of_group = json!({ "group": "north", "values": { "t": 81 } });
-        assert_eq!(row(&of_group, false)[4], r#"north: {"t":81}"#);
+        let mut view: AlarmView = serde_json::from_value(alarm).unwrap();
+        assert_eq!(row(&view, false)[4], r#"{"t":81}"#);
+        assert_eq!(row(&view, true)[4], "A raised; B acknowledged by Ada");
+        view.alarm.group = Some("north".to_owned());
+        assert_eq!(row(&view, false)[4], r#"north: {"t":81}"#);
     }
 }

@@ -13,17 +13,16 @@ use actors::id::ImageId;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use http_body::{Frame, SizeHint};
-use node_api::client::{ApiClient, ApiRequest, ApiResponse};
-use reqwest::Method;
+use node_api::artifacts::{ArtifactUploadParams, ArtifactView, LinkBody};
+use node_api::client::{ApiClient, ApiResponse};
 use serde_json::{json, Value};
 use sha2::{Digest as _, Sha256};
 
-use super::device::{call, client, escape, query, ClusterTarget, JSON};
+use super::device::{client, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode, ProgressLine};
 use super::value_parsers;
 
-const PATH: &str = "/api/v1/artifacts";
 /// Block size for reading and uploading.
 const BLOCK_BYTES: usize = 256 << 10;
 /// How long to wait for other nodes to replicate an image.
@@ -96,60 +95,59 @@ pub async fn run(command: ArtifactCommand, output: OutputMode) -> Result<(), Cli
     match command {
         ArtifactCommand::Create { file, name, target } => add(&file, name, &target, output).await,
         ArtifactCommand::List(target) => {
-            let body = call(&target, Method::GET, PATH, vec![], None).await?.body;
+            let list = client(&target)?.list_artifacts().await?;
             match output {
-                OutputMode::Json => output::json(&body),
-                OutputMode::Table => show(body["items"].as_array().map_or(&[], Vec::as_slice)),
+                OutputMode::Json => output::json(&list.raw),
+                OutputMode::Table => show(&list.body.items),
             }
             Ok(())
         }
         ArtifactCommand::Show(one) => {
-            let artifact = find(&one).await?;
+            let (artifact, raw) = find(&one).await?;
             match output {
-                OutputMode::Json => output::json(&artifact),
+                OutputMode::Json => output::json(&raw),
                 OutputMode::Table => show(&[artifact]),
             }
             Ok(())
         }
         ArtifactCommand::Link { one, life } => {
-            let artifact = find(&one).await?;
-            let body = Some((JSON, json!({ "ttl_secs": life.as_secs() })));
-            let path = format!("{}/link", path(&artifact));
-            let link = call(&one.target, Method::POST, &path, vec![], body).await?.body;
+            let (ArtifactView { artifact: id, .. }, _) = find(&one).await?;
+            let body = LinkBody {
+                ttl_secs: Some(life.as_secs()),
+            };
+            let link = client(&one.target)?.create_artifact_link(&id, &body).await?;
             match output {
-                OutputMode::Json => output::json(&link),
-                OutputMode::Table => output::line(link["url"].as_str().unwrap_or_default()),
+                OutputMode::Json => output::json(&link.raw),
+                OutputMode::Table => output::line(&link.body.url),
             }
             Ok(())
         }
         ArtifactCommand::Delete(one) => {
-            let artifact = find(&one).await?;
-            call(&one.target, Method::DELETE, &path(&artifact), vec![], None).await?;
-            let (id, name) = (&artifact["artifact"], &artifact["name"]);
+            let (ArtifactView { artifact: id, name, .. }, _) = find(&one).await?;
+            client(&one.target)?.delete_artifact(&id).await?;
             match output {
                 OutputMode::Json => output::json(&json!({ "artifact": id, "name": name, "removed": true })),
-                OutputMode::Table => {
-                    output::line(&format!("deleted {}; devices can no longer download it", text(name)))
-                }
+                OutputMode::Table => output::line(&format!("deleted {name}; devices can no longer download it")),
             }
             Ok(())
         }
     }
 }
 
-fn path(artifact: &Value) -> String {
-    format!("{PATH}/{}", escape(artifact["artifact"].as_str().unwrap_or_default()))
+/// The nodes that store the image, such as `2 of 3`.
+fn replicas(artifact: &ArtifactView) -> String {
+    format!("{} of {}", artifact.copies, artifact.nodes)
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
-}
-
-fn show(artifacts: &[Value]) {
-    let row = |artifact: &Value| {
-        let copies = format!("{} of {}", artifact["copies"], artifact["nodes"]);
-        let [name, size, added, id] = ["name", "size", "added_at", "artifact"].map(|key| text(&artifact[key]));
-        vec![name, size, copies, added, id]
+fn show(artifacts: &[ArtifactView]) {
+    let row = |artifact: &ArtifactView| {
+        vec![
+            artifact.name.clone(),
+            artifact.size.to_string(),
+            replicas(artifact),
+            artifact.added_at.clone(),
+            artifact.artifact.clone(),
+        ]
     };
     output::table(
         &["name", "bytes", "nodes", "added", "artifact"],
@@ -157,27 +155,27 @@ fn show(artifacts: &[Value]) {
     );
 }
 
-/// Resolves a name or digest prefix to exactly one image.
-async fn find(one: &ArtifactRefArgs) -> Result<Value, CliError> {
-    let body = call(&one.target, Method::GET, PATH, vec![], None).await?.body;
-    let items = body["items"].as_array().cloned().unwrap_or_default();
+/// Resolves a name or digest prefix to exactly one image. Also returns the image as the node sent it.
+async fn find(one: &ArtifactRefArgs) -> Result<(ArtifactView, Value), CliError> {
+    let list = client(&one.target)?.list_artifacts().await?;
     let reference = one.artifact.as_str();
     let digits = reference
         .strip_prefix("sha256:")
         .unwrap_or(reference)
         .to_ascii_lowercase();
     let is_digits = digits.len() >= DIGITS_MIN && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let is_match = |item: &&Value| {
-        let id = item["artifact"].as_str().unwrap_or_default();
-        item["name"] == reference || is_digits && id.strip_prefix("sha256:").is_some_and(|id| id.starts_with(&digits))
+    let is_match = |item: &ArtifactView| {
+        let id = item.artifact.strip_prefix("sha256:");
+        item.name == reference || is_digits && id.is_some_and(|id| id.starts_with(&digits))
     };
-    let found: Vec<&Value> = items.iter().filter(is_match).collect();
+    let items = list.body.items.iter().zip(list.raw_items());
+    let found: Vec<(&ArtifactView, &Value)> = items.filter(|(item, _)| is_match(item)).collect();
     match found[..] {
-        [one] => Ok(one.clone()),
+        [(item, raw)] => Ok((item.clone(), raw.clone())),
         [] => Err(CliError::new(Exit::BadInput, format!("there is no image {reference}"))
             .advise("`holdfast artifact list` shows the images")),
         _ => {
-            let ids: Vec<String> = found.iter().map(|item| text(&item["artifact"])).collect();
+            let ids: Vec<&str> = found.iter().map(|(item, _)| item.artifact.as_str()).collect();
             Err(CliError::new(
                 Exit::BadInput,
                 format!("{reference} is ambiguous: it matches {} images", found.len()),
@@ -200,69 +198,61 @@ async fn add(file: &Path, name: Option<String>, target: &ClusterTarget, output: 
     }
     let existing = fetch_artifact(&client, id).await?;
     let mut artifact = match existing {
-        Some(artifact) if artifact["copies"].as_u64().is_some_and(|copies| copies > 0) => artifact,
+        Some(artifact) if artifact.body.copies > 0 => artifact,
         _ => {
-            let digits = Some(id.digits());
-            let path = format!("{PATH}{}", query(&[("name", name), ("sha256", digits)]));
+            let params = ArtifactUploadParams {
+                name,
+                sha256: Some(id.digits()),
+                timeout_ms: None,
+            };
             let sent = Arc::new(AtomicU64::new(0));
             let body = || FileBody::open(file, bytes, sent.clone()).map_err(|error| unreadable(&error));
-            let upload = client.upload(&path, body);
-            with_progress(&mut progress, (&sent, bytes), upload).await?.body
+            let upload = client.upload_artifact(params, body);
+            with_progress(&mut progress, (&sent, bytes), upload).await?
         }
     };
     let until = Instant::now() + REPLICATION_TIMEOUT;
-    while !is_on_majority(&artifact) && Instant::now() < until {
-        progress.set_status(&format!(
-            "{} of {} nodes have it",
-            artifact["copies"], artifact["nodes"]
-        ));
+    while !is_on_majority(&artifact.body) && Instant::now() < until {
+        progress.set_status(&format!("{} nodes have it", replicas(&artifact.body)));
         tokio::time::sleep(REPLICATION_POLL).await;
-        artifact = fetch_artifact(&client, id).await?.unwrap_or(Value::Null);
+        // The catalog of the responding node may not contain the image yet.
+        if let Some(current) = fetch_artifact(&client, id).await? {
+            artifact = current;
+        }
     }
     drop(progress);
     match output {
-        OutputMode::Json => output::json(&artifact),
+        OutputMode::Json => output::json(&artifact.raw),
         OutputMode::Table => output::line(&id.to_string()),
     }
-    if is_on_majority(&artifact) {
+    if is_on_majority(&artifact.body) {
         return Ok(());
     }
-    let summary = format!(
-        "only {} of {} nodes have the image",
-        artifact["copies"], artifact["nodes"]
-    );
+    let summary = format!("only {} nodes have the image", replicas(&artifact.body));
     Err(CliError::new(Exit::Unavailable, summary)
         .because("the other nodes fetch it once they are running and have enough disk space")
         .advise("check `holdfast status`, then `holdfast artifact show`"))
 }
 
 /// Whether a majority of the nodes store the image.
-fn is_on_majority(artifact: &Value) -> bool {
-    let number = |key: &str| artifact[key].as_u64().unwrap_or(0);
-    number("copies") > number("nodes") / 2
+fn is_on_majority(artifact: &ArtifactView) -> bool {
+    artifact.copies > artifact.nodes / 2
 }
 
-async fn fetch_artifact(client: &ApiClient, id: ImageId) -> Result<Option<Value>, CliError> {
-    let path = format!("{PATH}/{}", id.digits());
-    let request = ApiRequest {
-        path: &path,
-        ..ApiRequest::default()
-    };
-    let response = client.send_unchecked(&Method::GET, request).await?;
-    if response.is("artifact-not-found") {
-        return Ok(None);
+async fn fetch_artifact(client: &ApiClient, id: ImageId) -> Result<Option<ApiResponse<ArtifactView>>, CliError> {
+    match client.artifact(&id.digits()).await {
+        Ok(response) => Ok(Some(response)),
+        Err(error) if error.is_problem("artifact-not-found") => Ok(None),
+        Err(error) => Err(error.into()),
     }
-    Ok(Some(
-        node_api::client::check_status(response, &Method::GET, &path)?.body,
-    ))
 }
 
 /// Awaits an upload while reporting its progress.
-async fn with_progress(
+async fn with_progress<T>(
     progress: &mut ProgressLine,
     (sent, total): (&AtomicU64, u64),
-    upload: impl std::future::Future<Output = Result<ApiResponse, CliError>>,
-) -> Result<ApiResponse, CliError> {
+    upload: impl std::future::Future<Output = T>,
+) -> T {
     let mut upload = std::pin::pin!(upload);
     loop {
         // Steps of 10 % limit the number of lines when the output is logged.

@@ -3,16 +3,14 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
-use serde_json::Value;
+use node_api::client::ApiResponse;
+use node_api::configurations::{ConfigurationPut, ConfigurationView, SettingView};
 
-use super::device::{call, device_path, escape, show_device, show_rows, ClusterTarget, DeviceArgs, JSON};
+use super::device::{client, show_device, ClusterTarget, DeviceArgs};
 use super::failure::{CliError, Exit};
 use super::job::document;
 use super::output::{self, OutputMode};
 use super::value_parsers;
-
-const PATH: &str = "/api/v1/configurations";
 
 #[derive(Args, Clone, Debug)]
 pub struct ConfigurationArgs {
@@ -65,59 +63,60 @@ pub async fn run(command: ConfigurationCommand, output: OutputMode) -> Result<()
                 CliError::new(Exit::BadInput, format!("{} has no id", file.display()))
                     .advise("add id = \"north-fast\" to the file, or pass --id north-fast")
             })?;
-            let body = Some((JSON, Value::Object(configuration)));
-            let response = call(&target, Method::PUT, &path(&id), vec![], body).await?;
-            show_change(output, &response.body, &format!("configuration {id} is saved"));
+            let response = client(&target)?.put_configuration(&id, &configuration).await?;
+            show_change(output, &response, &format!("configuration {id} is saved"));
         }
         ConfigurationCommand::List(target) => {
-            let response = call(&target, Method::GET, PATH, vec![], None).await?;
+            let response = client(&target)?.list_configurations().await?;
             match output {
-                OutputMode::Json => output::json(&response.body),
-                OutputMode::Table => show_rows(
-                    &response.body,
-                    &["id", "priority", "where"],
-                    Some(("/desired", "desired")),
-                ),
+                OutputMode::Json => output::json(&response.raw),
+                OutputMode::Table => {
+                    let rows = response.body.items.into_iter().map(row);
+                    output::table(&["id", "priority", "where", "desired"], rows.collect());
+                }
             }
         }
         ConfigurationCommand::Show(one) => {
-            let response = call(&one.target, Method::GET, &path(&one.id), vec![], None).await?;
-            show_device(output, &response.body);
+            let response = client(&one.target)?.configuration(&one.id).await?;
+            show_device(output, &response.raw);
         }
         ConfigurationCommand::Delete(one) => {
-            let response = call(&one.target, Method::DELETE, &path(&one.id), vec![], None).await?;
-            show_change(output, &response.body, &format!("configuration {} is deleted", one.id));
+            let response = client(&one.target)?.delete_configuration(&one.id).await?;
+            show_change(output, &response, &format!("configuration {} is deleted", one.id));
         }
         ConfigurationCommand::Explain(one) => {
-            let path = device_path(&one.id, "/configurations");
-            let response = call(&one.target, Method::GET, &path, vec![], None).await?;
+            let response = client(&one.target)?.explain_configurations(&one.id).await?;
             match output {
-                OutputMode::Json => output::json(&response.body),
-                OutputMode::Table => print_explanation(&one.id, &response.body),
+                OutputMode::Json => output::json(&response.raw),
+                OutputMode::Table => print_explanation(&one.id, &response.body.settings),
             }
         }
     }
     Ok(())
 }
 
-fn path(id: &str) -> String {
-    format!("{PATH}/{}", escape(id))
+fn row(configuration: ConfigurationView) -> Vec<String> {
+    vec![
+        configuration.id,
+        configuration.priority.to_string(),
+        configuration.condition,
+        configuration.desired.to_string(),
+    ]
 }
 
 /// Prints the result and the job that applies the change to devices that already match.
-fn show_change(output: OutputMode, response: &Value, summary: &str) {
-    match (output, response["job"]["id"].as_str()) {
-        (OutputMode::Json, _) => output::json(response),
-        (OutputMode::Table, _) if response["changed"] == false => output::line(&format!("{summary}; nothing changed")),
-        (OutputMode::Table, Some(job)) => output::line(&format!(
+fn show_change(output: OutputMode, response: &ApiResponse<ConfigurationPut>, summary: &str) {
+    let job = &response.body.job.id;
+    match output {
+        OutputMode::Json => output::json(&response.raw),
+        OutputMode::Table if !response.body.changed => output::line(&format!("{summary}; nothing changed")),
+        OutputMode::Table => output::line(&format!(
             "{summary}; job {job} updates the devices that already match: holdfast job watch {job}"
         )),
-        (OutputMode::Table, None) => output::line(summary),
     }
 }
 
-fn print_explanation(device: &str, response: &Value) {
-    let settings = response["settings"].as_array().map_or(&[][..], Vec::as_slice);
+fn print_explanation(device: &str, settings: &[SettingView]) {
     if settings.is_empty() {
         return output::line(&format!("no configuration provides a setting for {device}"));
     }
@@ -125,21 +124,18 @@ fn print_explanation(device: &str, response: &Value) {
     output::table(&head, settings.iter().map(setting).collect());
 }
 
-fn setting(setting: &Value) -> Vec<String> {
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let over = setting["over"].as_array().into_iter().flatten().map(text);
-    let over = over.collect::<Vec<_>>().join(", ");
+fn setting(setting: &SettingView) -> Vec<String> {
     // Keep the quotes: 30 and "30" are different values.
-    let value = match setting["overridden"] == true {
-        true => format!("{} (set by an operator)", setting["value"]),
-        false => setting["value"].to_string(),
+    let value = match setting.overridden {
+        true => format!("{} (set by an operator)", setting.value),
+        false => setting.value.to_string(),
     };
     vec![
-        text(&setting["path"]),
+        setting.path.clone(),
         value,
-        text(&setting["from"]),
-        text(&setting["priority"]),
-        over,
+        setting.from.clone(),
+        setting.priority.to_string(),
+        setting.over.join(", "),
     ]
 }
 
@@ -151,8 +147,14 @@ mod tests {
 
     #[test]
     fn setting_row_shows_source_and_overridden_configurations() {
-        let row =
-            setting(&json!({"path": "interval", "value": "30", "from": "north", "priority": 10, "over": ["base"]}));
+        let row = setting(&SettingView {
+            path: "interval".to_owned(),
+            value: json!("30"),
+            from: "north".to_owned(),
+            priority: 10,
+            over: vec!["base".to_owned()],
+            overridden: false,
+        });
         assert_eq!(row, ["interval", "\"30\"", "north", "10", "base"]);
     }
 }

@@ -1,15 +1,13 @@
 //! `holdfast delivery …`: manages undelivered alarm notifications.
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
-use serde_json::{json, Value};
+use node_api::deliveries::{DeliveryParams, DeliveryView};
+use serde_json::json;
 
-use super::device::{call, display_value, escape, query, ClusterTarget};
+use super::device::{client, ClusterTarget};
 use super::failure::CliError;
 use super::output::{self, OutputMode};
 use super::value_parsers;
-
-const PATH: &str = "/api/v1/deliveries";
 
 #[derive(Args, Clone, Debug)]
 pub struct DeliveryArgs {
@@ -45,36 +43,50 @@ pub enum DeliveryCommand {
 /// # Errors
 /// Returns the failure with its exit code.
 pub async fn run(command: DeliveryCommand, output: OutputMode) -> Result<(), CliError> {
-    let (one, method, suffix, done) = match command {
+    let (id, outcome) = match command {
         DeliveryCommand::List { state, limit, target } => {
-            let query = query(&[("state", state), ("limit", Some(limit.to_string()))]);
-            let response = call(&target, Method::GET, &format!("{PATH}{query}"), vec![], None).await?;
+            let params = DeliveryParams {
+                state,
+                limit: Some(limit.to_string()),
+                timeout_ms: None,
+            };
+            let response = client(&target)?.list_deliveries(params).await?;
             match output {
-                OutputMode::Json => output::json(&response.body),
+                OutputMode::Json => output::json(&response.raw),
                 OutputMode::Table => {
                     let head = ["DELIVERY", "STATE", "RULE", "CHANGE", "TO", "SINCE", "REASON"];
-                    let items = response.body["items"].as_array().map_or(&[][..], Vec::as_slice);
-                    output::table(&head, items.iter().map(row).collect());
-                    if response.body["has_more"] == true {
+                    output::table(&head, response.body.items.into_iter().map(row).collect());
+                    if response.body.has_more {
                         output::line("more results are available; increase --limit");
                     }
                 }
             }
             return Ok(());
         }
-        DeliveryCommand::Replay(one) => (one, Method::POST, "/replay", "is queued for retry"),
-        DeliveryCommand::Delete(one) => (one, Method::DELETE, "", "is deleted"),
+        DeliveryCommand::Replay(one) => {
+            client(&one.target)?.replay_delivery(&one.id).await?;
+            (one.id, "is queued for retry")
+        }
+        DeliveryCommand::Delete(one) => {
+            client(&one.target)?.delete_delivery(&one.id).await?;
+            (one.id, "is deleted")
+        }
     };
-    let path = format!("{PATH}/{}{suffix}", escape(&one.id));
-    call(&one.target, method, &path, vec![], None).await?;
     match output {
-        OutputMode::Json => output::json(&json!({ "id": one.id })),
-        OutputMode::Table => output::line(&format!("{} {done}", one.id)),
+        OutputMode::Json => output::json(&json!({ "id": id })),
+        OutputMode::Table => output::line(&format!("{id} {outcome}")),
     }
     Ok(())
 }
 
-fn row(notification: &Value) -> Vec<String> {
-    let fields = ["id", "state", "rule", "change", "to", "since", "reason"];
-    fields.map(|field| display_value(&notification[field])).into()
+fn row(delivery: DeliveryView) -> Vec<String> {
+    vec![
+        delivery.id,
+        delivery.state,
+        delivery.rule,
+        delivery.change,
+        delivery.to,
+        delivery.since,
+        delivery.reason.unwrap_or_default(),
+    ]
 }

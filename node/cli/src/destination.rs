@@ -3,19 +3,18 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use node_api::destinations::{DestinationFailureView, DestinationView};
 use node_api::health::HealthIssue;
-use reqwest::Method;
-use serde::Deserialize;
-use serde_json::Value;
 
-use super::device::{call, client, display_value, escape, ClusterTarget};
+use super::device::{client, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 use super::value_parsers;
 
-const PATH: &str = "/api/v1/destinations";
+/// How long the node waits for the receiver of a test notification.
+const TEST_TIMEOUT: Duration = Duration::from_secs(12);
 /// The node's timeout is shorter than the client's, so it returns the failures found so far.
-const FAILURES_PATH: &str = "/api/v1/cluster/destination-failures?timeout_ms=2000";
+const FAILURES_TIMEOUT: Duration = Duration::from_secs(2);
 const FAILURES_DEADLINE: Duration = Duration::from_secs(3);
 
 #[derive(Subcommand, Clone, Debug)]
@@ -39,23 +38,21 @@ pub enum DestinationCommand {
 pub async fn run(command: DestinationCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         DestinationCommand::List(target) => {
-            let response = call(&target, Method::GET, PATH, vec![], None).await?;
+            let response = client(&target)?.list_destinations().await?;
             match output {
-                OutputMode::Json => output::json(&response.body),
+                OutputMode::Json => output::json(&response.raw),
                 OutputMode::Table => {
                     let head = ["NAME", "KIND", "FORMAT", "STATE", "LAST ERROR"];
-                    let items = response.body["items"].as_array().map_or(&[][..], Vec::as_slice);
-                    output::table(&head, items.iter().map(row).collect());
+                    output::table(&head, response.body.items.into_iter().map(row).collect());
                 }
             }
             Ok(())
         }
         DestinationCommand::Test { name, target } => {
-            let path = format!("{PATH}/{}/test?timeout_ms=12000", escape(&name));
-            let result = call(&target, Method::POST, &path, vec![], None).await?.body;
-            let (is_delivered, node) = (result["delivered"] == true, display_value(&result["node"]));
+            let result = client(&target)?.test_destination(&name, TEST_TIMEOUT).await?;
+            let (is_delivered, node) = (result.body.delivered, result.body.node);
             match output {
-                OutputMode::Json => output::json(&result),
+                OutputMode::Json => output::json(&result.raw),
                 OutputMode::Table if is_delivered => {
                     output::line(&format!("{name} accepted a test notification from node {node}"));
                 }
@@ -66,7 +63,7 @@ pub async fn run(command: DestinationCommand, output: OutputMode) -> Result<(), 
             }
             let message = format!("the test notification from node {node} to {name} failed");
             Err(CliError::new(Exit::Unavailable, message)
-                .because(display_value(&result["error"]))
+                .because(result.body.error.unwrap_or_default())
                 .advise(format!(
                     "check the receiver, and [destinations.{name}] in the node's configuration"
                 )))
@@ -74,29 +71,26 @@ pub async fn run(command: DestinationCommand, output: OutputMode) -> Result<(), 
     }
 }
 
-fn row(destination: &Value) -> Vec<String> {
-    let fields = ["name", "kind", "format", "state", "last_error"];
-    fields.map(|field| display_value(&destination[field])).into()
-}
-
-#[derive(Deserialize)]
-struct DestinationFailureItem {
-    tenant: String,
-    destination: String,
-    route: Option<String>,
-    error: String,
+fn row(destination: DestinationView) -> Vec<String> {
+    vec![
+        destination.name,
+        destination.kind,
+        destination.format.unwrap_or_default(),
+        destination.state,
+        destination.last_error.unwrap_or_default(),
+    ]
 }
 
 /// One warning per failure. Also returns an empty list if no node responds or the nodes run an older version.
 pub async fn warnings(target: &ClusterTarget) -> Vec<HealthIssue> {
     let Ok(client) = client(target) else { return Vec::new() };
-    let response = client.with_deadline(FAILURES_DEADLINE).get(FAILURES_PATH).await;
-    let body = response.map(|response| response.body).unwrap_or_default();
-    let failures = Vec::<DestinationFailureItem>::deserialize(&body["items"]).unwrap_or_default();
+    let client = client.with_deadline(FAILURES_DEADLINE);
+    let response = client.list_destination_failures(FAILURES_TIMEOUT).await;
+    let failures = response.map(|response| response.body.items).unwrap_or_default();
     failures.iter().map(warning).collect()
 }
 
-fn warning(failure: &DestinationFailureItem) -> HealthIssue {
+fn warning(failure: &DestinationFailureView) -> HealthIssue {
     let (tenant, name, error) = (&failure.tenant, &failure.destination, &failure.error);
     let (source, list) = match &failure.route {
         Some(route) => (format!("route {route}"), "route"),

@@ -55,6 +55,13 @@ pub fn text(text: &str) {
     let _ = write!(std::io::stdout(), "{text}");
 }
 
+/// Prints the cursor of the next page, if there is one.
+pub fn next_page(cursor: Option<&str>) {
+    if let Some(cursor) = cursor {
+        line(&format!("more results: continue with --cursor {cursor}"));
+    }
+}
+
 /// Prints one line to stderr.
 pub fn warn(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");

@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
+use node_api::backtests::{BacktestAlarmView, BacktestParams, BacktestView};
+use node_api::rules::{RuleView, RuleWatchView};
+use node_api::unevaluated::UnevaluatedView;
 use serde_json::{json, Map, Value};
 
-use super::device::{call, display_value, escape, query, show_device, ClusterTarget, JSON};
+use super::device::{client, display_value, show_device, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::job::document;
 use super::output::{self, OutputMode};
 use super::value_parsers;
-
-const PATH: &str = "/api/v1/rules";
 
 #[derive(Args, Clone, Debug)]
 pub struct RuleNameArgs {
@@ -76,64 +76,52 @@ pub async fn run(command: RuleCommand, output: OutputMode) -> Result<(), CliErro
                 CliError::new(Exit::BadInput, "the rule has no name")
                     .advise("add name = \"hot-pump\" to the file, or pass --name hot-pump")
             })?;
-            let body = Some((JSON, Value::Object(rule)));
-            let response = call(&target, Method::PUT, &path(&name, ""), vec![], body).await?;
-            let warnings = response.body["warnings"].as_array().into_iter().flatten();
-            for warning in warnings.filter_map(Value::as_str) {
+            let response = client(&target)?.put_rule(&name, &rule).await?;
+            for warning in response.body.warnings.iter().flatten() {
                 output::warn(&format!("warning: {warning}"));
             }
             match output {
-                OutputMode::Json => output::json(&response.body),
+                OutputMode::Json => output::json(&response.raw),
                 OutputMode::Table => output::line(&format!(
                     "rule {name} is saved; `holdfast alarm list --rule {name}` shows its alarms"
                 )),
             }
         }
         RuleCommand::List(target) => {
-            let response = call(&target, Method::GET, PATH, vec![], None).await?;
+            let response = client(&target)?.list_rules().await?;
             match output {
-                OutputMode::Json => output::json(&response.body),
+                OutputMode::Json => output::json(&response.raw),
                 OutputMode::Table => {
                     let head = ["NAME", "SEVERITY", "WHERE", "WHEN", "MODE", "CHANGED", "BY"];
-                    let items = response.body["items"].as_array().map_or(&[][..], Vec::as_slice);
-                    output::table(&head, items.iter().map(row).collect());
+                    output::table(&head, response.body.items.iter().map(row).collect());
                 }
             }
         }
         RuleCommand::Show(one) => {
-            let mut response = call(&one.target, Method::GET, &path(&one.name, ""), vec![], None).await?;
-            let watch = response.body.get_mut("watch").filter(|_| output == OutputMode::Table);
-            let watch = watch.and_then(Value::as_object_mut);
-            let unevaluated = watch.and_then(|watch| watch.remove("unevaluated"));
-            show_device(output, &response.body);
-            show_unevaluated(&unevaluated.unwrap_or_default());
+            let response = client(&one.target)?.rule(&one.name).await?;
+            match output {
+                OutputMode::Json => output::json(&response.raw),
+                OutputMode::Table => print_rule(response.body),
+            }
         }
         RuleCommand::Test { file, from, to, target } => {
             let (name, rule) = match file.exists() || file.as_os_str() == "-" {
                 true => read(&file).map(|(name, rule)| (name.unwrap_or("rule".to_owned()), Some(rule)))?,
                 false => (file.display().to_string(), None),
             };
-            let query = query(&[
-                ("from", Some(from)),
-                ("to", to),
-                ("timeout_ms", Some("60000".to_owned())),
-            ]);
-            let body = rule.map(|rule| (JSON, Value::Object(rule)));
-            let response = call(
-                &target,
-                Method::POST,
-                &path(&name, &format!("/test{query}")),
-                vec![],
-                body,
-            )
-            .await?;
+            let params = BacktestParams {
+                from: Some(from),
+                to,
+                timeout_ms: Some("60000".to_owned()),
+            };
+            let response = client(&target)?.backtest_rule(&name, rule.as_ref(), params).await?;
             match output {
-                OutputMode::Json => output::json(&response.body),
+                OutputMode::Json => output::json(&response.raw),
                 OutputMode::Table => print_backtest(&response.body),
             }
         }
         RuleCommand::Delete(one) => {
-            call(&one.target, Method::DELETE, &path(&one.name, ""), vec![], None).await?;
+            client(&one.target)?.delete_rule(&one.name).await?;
             match output {
                 OutputMode::Json => output::json(&json!({ "deleted": one.name })),
                 OutputMode::Table => output::line(&format!("rule {} is deleted; its alarms will be cleared", one.name)),
@@ -154,81 +142,103 @@ fn read(file: &Path) -> Result<(Option<String>, Map<String, Value>), CliError> {
     ))
 }
 
-fn path(name: &str, suffix: &str) -> String {
-    format!("{PATH}/{}{suffix}", escape(name))
-}
-
-fn row(rule: &Value) -> Vec<String> {
-    let text = |name: &str| display_value(&rule[name]);
-    let mut when = match (rule["silent"].as_str(), rule["raise"].as_str()) {
-        (Some(silent), None) => format!("silent for {silent}"),
-        _ => text("raise"),
-    };
-    if let Some(per) = rule["per"].as_str() {
+fn row(rule: &RuleView) -> Vec<String> {
+    // The definition is the user's document, in which every key is optional.
+    let key = |name: &str| rule.rule.get(name).filter(|value| !value.is_null()).map(display_value);
+    let silent = key("silent").map(|silent| format!("silent for {silent}"));
+    let mut when = key("raise").or(silent).unwrap_or_default();
+    if let Some(per) = key("per") {
         when.push_str(&format!(" per {per}"));
     }
-    let or = |name: &str, default: &str| rule[name].as_str().unwrap_or(default).to_owned();
     vec![
-        text("name"),
-        or("severity", "warning"),
-        text("where"),
+        rule.name.clone(),
+        key("severity").unwrap_or_else(|| "warning".to_owned()),
+        key("where").unwrap_or_default(),
         when,
-        or("mode", "live"),
-        text("updated_at"),
-        text("by"),
+        key("mode").unwrap_or_else(|| "live".to_owned()),
+        rule.updated_at.clone(),
+        rule.by.clone(),
     ]
 }
 
-fn show_unevaluated(counts: &Value) {
-    let row =
-        |counted: &Value| Vec::from(["count", "reason", "device", "detail"].map(|name| display_value(&counted[name])));
-    let rows: Vec<Vec<String>> = counts.as_array().into_iter().flatten().map(row).collect();
-    if !rows.is_empty() {
-        output::line("");
-        output::table(&["NOT EVALUATED", "REASON", "EXAMPLE", "DETAIL"], rows);
+fn print_rule(rule: RuleView) {
+    let mut fields = rule.rule;
+    for (name, value) in [("name", rule.name), ("updated_at", rule.updated_at), ("by", rule.by)] {
+        fields.insert(name.to_owned(), value.into());
+    }
+    if let Some(watch) = &rule.watch {
+        fields.insert("watch".to_owned(), status_cell(watch));
+    }
+    show_device(OutputMode::Table, &Value::Object(fields));
+    if let Some(watch) = &rule.watch {
+        show_unevaluated(&watch.unevaluated);
     }
 }
 
-fn print_backtest(response: &Value) {
-    let items = response["items"].as_array().map_or(&[][..], Vec::as_slice);
-    if !items.is_empty() {
-        let row = |item: &Value| {
-            let ended = item["ended_at"].as_str().unwrap_or("open").to_owned();
+/// The evaluation status under its standard field names only, whichever names the node sent.
+fn status_cell(watch: &RuleWatchView) -> Value {
+    let mut status = json!({
+        "open_alarms": watch.open_alarms,
+        "late_messages": watch.late_messages,
+        "early_messages": watch.early_messages,
+        "disabled_on": watch.disabled_on,
+    });
+    if let Some(issue) = &watch.health_issue {
+        status["health_issue"] = issue.as_str().into();
+    }
+    status
+}
+
+fn show_unevaluated(counts: &[UnevaluatedView]) {
+    let row = |counted: &UnevaluatedView| {
+        vec![
+            counted.count.to_string(),
+            counted.reason.clone(),
+            counted.device.clone(),
+            counted.detail.clone(),
+        ]
+    };
+    if !counts.is_empty() {
+        output::line("");
+        output::table(
+            &["NOT EVALUATED", "REASON", "EXAMPLE", "DETAIL"],
+            counts.iter().map(row).collect(),
+        );
+    }
+}
+
+fn print_backtest(backtest: &BacktestView) {
+    if !backtest.items.is_empty() {
+        let row = |item: &BacktestAlarmView| {
             vec![
-                display_value(item.get("group").unwrap_or(&item["device"])),
-                display_value(&item["raised_at"]),
-                ended,
-                display_value(&item["values"]),
+                item.group.as_ref().unwrap_or(&item.device).clone(),
+                item.raised_at.clone(),
+                item.ended_at.as_deref().unwrap_or("open").to_owned(),
+                item.values.as_ref().map(ToString::to_string).unwrap_or_default(),
             ]
         };
-        let subject = if response["groups"].is_null() {
-            "DEVICE"
-        } else {
-            "GROUP"
-        };
-        output::table(&[subject, "RAISED", "ENDED", "VALUES"], items.iter().map(row).collect());
+        let subject = if backtest.groups.is_none() { "DEVICE" } else { "GROUP" };
+        output::table(
+            &[subject, "RAISED", "ENDED", "VALUES"],
+            backtest.items.iter().map(row).collect(),
+        );
     }
-    let number = |name: &str| response[name].as_u64().unwrap_or_default();
-    let groups = response["groups"].as_u64();
-    let groups = groups.map(|count| format!("{count} groups with ")).unwrap_or_default();
+    let groups = backtest
+        .groups
+        .map(|count| format!("{count} groups with "))
+        .unwrap_or_default();
     output::line(&format!(
         "{} alarms of {groups}{} devices from {} messages; a message costs {:.1} µs",
-        number("alarms"),
-        number("devices"),
-        number("messages"),
-        response["cost_us"].as_f64().unwrap_or_default()
+        backtest.alarms, backtest.devices, backtest.messages, backtest.cost_us
     ));
-    let unseen: Vec<String> = response["never_seen"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(display_value)
-        .collect();
-    if !unseen.is_empty() {
-        output::line(&format!("no message has {}: check the spelling", unseen.join(", ")));
+    if !backtest.never_seen.is_empty() {
+        output::line(&format!(
+            "no message has {}: check the spelling",
+            backtest.never_seen.join(", ")
+        ));
     }
-    show_unevaluated(&response["unevaluated"]);
-    if response["is_complete"] == false {
+    show_unevaluated(&backtest.unevaluated);
+    if !backtest.is_complete {
         output::line("the backtest did not finish within one minute; use --from to select a shorter range");
     }
 }
@@ -241,8 +251,18 @@ mod tests {
     fn row_shows_rule_condition() {
         let rule = json!({ "name": "quiet", "silent": "10m", "updated_at": "T", "by": "config" });
         assert_eq!(
-            row(&rule),
+            row(&serde_json::from_value(rule).unwrap()),
             ["quiet", "warning", "", "silent for 10m", "live", "T", "config"]
+        );
+    }
+
+    #[test]
+    fn status_of_a_released_node_is_shown_with_standard_names() {
+        let watch =
+            json!({ "open_alarms": 1, "late_messages": 2, "early_messages": 3, "worry": "x", "set_aside_on": [4] });
+        assert_eq!(
+            status_cell(&serde_json::from_value(watch).unwrap()),
+            json!({ "open_alarms": 1, "late_messages": 2, "early_messages": 3, "health_issue": "x", "disabled_on": [4] })
         );
     }
 }

@@ -5,13 +5,13 @@ use actors::device::Command;
 use actors::expr::{Expr, ExprDialect};
 use actors::id::{DeviceId, DeviceKey};
 use actors::level::Level;
-use actors::rules::{AlarmState, RuleRequest, Severity};
+use actors::rules::{AlarmHistoryEntry, AlarmState, RuleRequest, Severity};
 use cluster::api::{AlarmEntry, AlarmQuery};
+use node_api::alarms::{AcknowledgeBody, AlarmList, AlarmParams, AlarmStep, AlarmView, SnoozeBody};
 use node_base::clock::now;
-use node_base::view::alarm::{AlarmItem, AlarmStep};
+use node_base::rfc3339;
 use node_jobs::amounts;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use node_live::alarm::alarm_item;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::{params, HttpRequestContext};
@@ -24,59 +24,22 @@ const LIMIT_DEFAULT: u32 = 100;
 /// Maximum snooze duration.
 const SNOOZE_MS_MAX: u64 = 30 * 86_400_000;
 
-#[derive(Debug, Serialize, ToSchema)]
-pub struct AlarmView {
-    /// Rule and device, such as `hot-pump:pump-7`.
-    pub id: String,
-    pub device: String,
-    #[serde(flatten)]
-    pub alarm: AlarmItem,
-    /// The alarm's history. Of a long history, only the first and the most recent steps are retained.
-    pub steps: Vec<AlarmStep>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct AlarmList {
-    /// Ordered by device id.
-    pub items: Vec<AlarmView>,
-    /// The `cursor` for the next page, if there may be more results.
-    pub next: Option<String>,
-}
-
-impl AlarmView {
-    fn new(device: &DeviceId, entry: &AlarmEntry) -> Self {
-        Self {
-            id: format!("{}:{device}", entry.rule),
-            device: device.to_string(),
-            alarm: AlarmItem::new(&entry.rule, &entry.alarm),
-            steps: entry.alarm.steps.iter().map(AlarmStep::from).collect(),
-        }
+fn alarm_view(device: &DeviceId, entry: &AlarmEntry) -> AlarmView {
+    AlarmView {
+        id: format!("{}:{device}", entry.rule),
+        device: device.to_string(),
+        alarm: alarm_item(&entry.rule, &entry.alarm),
+        steps: entry.alarm.steps.iter().map(step_view).collect(),
     }
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct AlarmParams {
-    /// Comma-separated states: `pending`, `active`, `acknowledged`, `snoozed`, `latched`. Alternatively `cleared`, for
-    /// the last 32 cleared alarms of each device. Default: all open alarms.
-    state: Option<String>,
-    /// Comma-separated severities: `info`, `warning`, `critical`.
-    severity: Option<String>,
-    /// Only alarms of this rule.
-    rule: Option<String>,
-    /// Only alarms of devices that match this condition.
-    #[serde(rename = "where")]
-    condition: Option<String>,
-    /// Only alarms raised since this time: RFC 3339, or relative, such as `-7d`.
-    from: Option<String>,
-    /// Devices per page: 1..=1000, default 100.
-    limit: Option<String>,
-    /// The `next` value of the previous page.
-    cursor: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
+fn step_view(step: &AlarmHistoryEntry) -> AlarmStep {
+    AlarmStep {
+        at: rfc3339::text(step.at),
+        change: step.change.name().to_owned(),
+        by: step.by.clone(),
+        note: step.note.clone(),
+    }
 }
 
 fn parse_names<T>(
@@ -140,7 +103,7 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     let items = page
         .devices
         .iter()
-        .flat_map(|of| of.alarms.iter().map(|entry| AlarmView::new(&of.device, entry)));
+        .flat_map(|of| of.alarms.iter().map(|entry| alarm_view(&of.device, entry)));
     Ok(HttpResponse::Ok().json(AlarmList {
         items: items.collect(),
         next: page.next.map(|id| id.to_string()),
@@ -178,7 +141,7 @@ async fn find(context: &HttpRequestContext, id: &str) -> Result<AlarmView, HttpP
     let page = context.finish(page, AccessKind::Read).await?;
     let entry = page.devices.first().and_then(|of| of.alarms.first());
     entry
-        .map(|entry| AlarmView::new(&device.device, entry))
+        .map(|entry| alarm_view(&device.device, entry))
         .ok_or_else(|| not_found(id))
 }
 
@@ -188,22 +151,6 @@ async fn find(context: &HttpRequestContext, id: &str) -> Result<AlarmView, HttpP
         (status = 404, description = "There is no such open alarm")))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     Ok(HttpResponse::Ok().json(find(&context, &id).await?))
-}
-
-#[derive(Debug, Default, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
-pub struct AcknowledgeBody {
-    /// At most 256 bytes.
-    note: String,
-}
-
-#[derive(Debug, Default, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
-pub struct SnoozeBody {
-    /// A duration, such as `2h`, or a timestamp. `0s` ends the snooze.
-    until: String,
-    /// At most 256 bytes.
-    note: String,
 }
 
 #[utoipa::path(post, path = "/api/v1/alarms/{id}/acknowledge", tag = "alarms", operation_id = "acknowledgeAlarm",

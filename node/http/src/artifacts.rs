@@ -25,12 +25,13 @@ use cluster::images::{ImageUpload, ImageUploadError};
 use cluster::quota::ShareExceeded;
 use cluster::requests::images::ListStoredImages;
 use futures::StreamExt as _;
+use node_api::artifacts::{ArtifactList, ArtifactUploadParams, ArtifactView, LinkBody, LinkView};
 use node_base::clock::now;
 use node_base::rfc3339;
 use node_images::{DownloadError, ImageDownload, ImageServer, SignedImageLink};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use tokio::time::Instant;
-use utoipa::{IntoParams, ToSchema};
+use utoipa::IntoParams;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::{params, HttpAppState, HttpRequestContext};
@@ -50,41 +51,7 @@ const ADD_DEADLINE: Duration = Duration::from_secs(10);
 const LINK_SECS: u64 = 3_600;
 const LINK_SECS_RANGE: std::ops::RangeInclusive<u64> = 60..=90 * 24 * 3_600;
 
-/// A firmware image.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ArtifactView {
-    /// `sha256:` and 64 hexadecimal digits.
-    pub artifact: String,
-    pub name: String,
-    /// Size in bytes.
-    pub size: u64,
-    pub added_at: String,
-    pub added_by: String,
-    /// Number of nodes that store the complete image.
-    pub copies: usize,
-    /// Number of nodes that should store the image.
-    pub nodes: usize,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ArtifactList {
-    pub items: Vec<ArtifactView>,
-}
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct AddParams {
-    /// Display name, 1 to 128 characters. Default: the start of the digest.
-    name: Option<String>,
-    /// Expected digest. If it does not match, nothing is stored.
-    sha256: Option<String>,
-    /// How long to wait for replication to other nodes after the upload, in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
-
-#[utoipa::path(post, path = "/api/v1/artifacts", tag = "artifacts", operation_id = "addArtifact", params(AddParams),
+#[utoipa::path(post, path = "/api/v1/artifacts", tag = "artifacts", operation_id = "addArtifact", params(ArtifactUploadParams),
     request_body(content = Vec<u8>, description = "The raw image, at most 2 GiB", content_type = "application/octet-stream"),
     responses((status = 201, description = "The image is stored. If `copies` is not yet a majority of `nodes`, replication is still in progress", body = ArtifactView),
         (status = 200, description = "The image already exists", body = ArtifactView),
@@ -98,7 +65,7 @@ pub async fn add(context: HttpRequestContext, payload: web::Payload) -> Result<H
              `holdfast cluster upgrade --finish`";
         return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
-    let AddParams { name, sha256, .. } = params(&context.request)?;
+    let ArtifactUploadParams { name, sha256, .. } = params(&context.request)?;
     let expected = sha256.map(|text| parse_digest(&text)).transpose()?;
     check_body(&context.request)?;
     let content_length = context.headers().get(CONTENT_LENGTH);
@@ -274,24 +241,6 @@ pub async fn remove(context: HttpRequestContext, id: web::Path<String>) -> Resul
     };
     membership::admin(&context, change).await?;
     Ok(HttpResponse::NoContent().finish())
-}
-
-#[derive(Debug, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct LinkBody {
-    /// Lifetime of the link, 60 to 7776000 seconds. Default: one hour.
-    #[serde(default)]
-    ttl_secs: Option<u64>,
-}
-
-/// A signed link that allows downloading the image without a token.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct LinkView {
-    pub url: String,
-    /// 64 hexadecimal digits.
-    pub sha256: String,
-    pub size: u64,
-    pub until: String,
 }
 
 #[utoipa::path(post, path = "/api/v1/artifacts/{id}/link", tag = "artifacts", operation_id = "makeArtifactLink",

@@ -11,12 +11,10 @@ use actors::rules::{group_id, Backtest, BacktestAlarm, GroupBacktest, Rule, Rule
 use actors::time::Timestamp;
 use cluster::api::{DeviceQuery, FoundDevice, TelemetryQuery, TelemetryRow};
 use cluster::catalog::DefinitionKind;
-use node_api::unevaluated::UnevaluatedView;
+use node_api::backtests::{BacktestAlarmView, BacktestParams, BacktestView};
 use node_base::clock::now;
 use node_base::rfc3339;
-use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use utoipa::{IntoParams, ToSchema};
 
 use super::body::HttpRequestBody;
 use super::context::{params, HttpRequestContext};
@@ -32,60 +30,6 @@ const PAGE_ROWS: u32 = 1_000;
 const PERIOD_DEFAULT: u64 = 24 * 3_600_000;
 /// Time reserved before the request deadline for building the response.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct BacktestParams {
-    /// Start time: RFC 3339, or relative, such as `-7d`. Default: `-24h`.
-    from: Option<String>,
-    /// End time, in the same format. Default: now.
-    to: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = TrialView)]
-pub struct BacktestView {
-    pub from: String,
-    pub to: String,
-    /// Number of devices that the rule applies to, based on their current state.
-    pub devices: u64,
-    /// Number of groups, if the rule has `per`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub groups: Option<u64>,
-    pub messages: u64,
-    pub alarms: u64,
-    /// CPU time per message, in microseconds.
-    pub cost_us: f64,
-    /// Referenced values that no message contained, possibly because of a misspelled name.
-    pub never_seen: Vec<String>,
-    /// Readings that could not be evaluated, by reason.
-    pub unevaluated: Vec<UnevaluatedView>,
-    /// `false` if a limit or the timeout was reached; the result then covers only the first devices.
-    pub is_complete: bool,
-    /// At most 1,000 alarms, ordered by device or group.
-    pub items: Vec<BacktestAlarmView>,
-}
-
-/// An alarm that the rule would have raised.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = TriedView)]
-pub struct BacktestAlarmView {
-    pub device: String,
-    /// The value of `per`, for a group alarm.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub group: Option<String>,
-    /// When the condition became true.
-    pub since: String,
-    pub raised_at: String,
-    /// Null if the alarm would still be open.
-    pub ended_at: Option<String>,
-    #[schema(value_type = Value)]
-    pub values: Option<Box<RawValue>>,
-}
 
 #[utoipa::path(post, path = "/api/v1/rules/{name}/test", tag = "alarms", operation_id = "testRule",
     params(("name" = String, Path, description = "Any name if the body contains the rule; otherwise the name of a stored rule"), BacktestParams),
@@ -293,7 +237,7 @@ impl BacktestRun {
         let alarm = alarms.into_iter().take(capacity).map(|alarm| BacktestAlarmView {
             device: device.to_owned(),
             group: group.map(str::to_owned),
-            since: rfc3339::text(alarm.since),
+            since: Some(rfc3339::text(alarm.since)),
             raised_at: rfc3339::text(alarm.raised_at),
             ended_at: alarm.ended_at.map(rfc3339::text),
             values: RawValue::from_string(alarm.values).ok(),

@@ -8,15 +8,17 @@ use actors::device::{Command, CommandResponse, DeviceView, SectionView, TwinSect
 use cluster::admin::{CreateJob, JobCreated, PutConfiguration};
 use cluster::catalog::jobs::ConfigurationRecord;
 use cluster::catalog::plan::{condition, JobPlan, JobTarget, SettingsText, WaveAdvancePolicy};
+use node_api::configurations::{
+    ConfigurationList, ConfigurationPut, ConfigurationSpecBody, ConfigurationView, Explanation, SettingView,
+};
+use node_api::job_spec::WaveSpec;
 use node_base::{clock, rfc3339};
-use node_jobs::{condition as read_condition, waves, WaveSpec};
-use serde::{Deserialize, Serialize};
-use serde_json::{json, Map, Value};
-use utoipa::ToSchema;
+use node_jobs::{condition as read_condition, waves};
+use serde_json::{json, Value};
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::{unexpected_reply, HttpRequestContext};
-use super::jobs::{job_view, JobView};
+use super::jobs::job_view;
 use super::membership::admin;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::twin::read_twin;
@@ -25,91 +27,22 @@ use super::twin::read_twin;
 const UNTIL_MS: u64 = 90 * 86_400_000;
 const ID_CHARS_MAX: usize = 64;
 
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = ConfigurationGiven)]
-pub struct ConfigurationSpecBody {
-    /// A device query condition; `true` matches all devices.
-    #[serde(rename = "where")]
-    #[schema(value_type = String)]
-    condition: Value,
-    /// The desired properties to set. Null values are not allowed.
-    #[schema(value_type = Object)]
-    desired: Map<String, Value>,
-    /// If two configurations set the same property, the higher priority wins. Default 0.
-    #[serde(default)]
-    priority: i32,
-    /// Rollout waves for devices that already match. Default: all devices in one wave.
-    waves: Option<Vec<WaveSpec>>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ConfigurationView {
-    pub id: String,
-    #[serde(rename = "where")]
-    pub condition: String,
-    #[schema(value_type = Object)]
-    pub desired: Value,
-    pub priority: i32,
-    pub updated_at: String,
-    pub by: String,
-    /// The job that applies the latest change to devices.
-    pub job: String,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ConfigurationList {
-    /// Ordered by name.
-    pub items: Vec<ConfigurationView>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ConfigurationPut {
-    pub configuration: Option<ConfigurationView>,
-    /// The job of the last change.
-    pub job: JobView,
-    /// False if an identical configuration was already stored, in which case no job was created.
-    pub changed: bool,
-}
-
-/// The configuration that each of a device's settings comes from.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct Explanation {
-    pub device: String,
-    pub settings: Vec<SettingView>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct SettingView {
-    /// Path within `desired`.
-    pub path: String,
-    pub value: Value,
-    pub from: String,
-    pub priority: i32,
-    /// Lower-priority configurations that also set this path.
-    pub over: Vec<String>,
-    /// An operator has explicitly overridden this value on the device.
-    pub overridden: bool,
-}
-
-impl ConfigurationView {
-    /// Returns `None` if the configuration is being deleted.
-    fn new(id: &str, record: &ConfigurationRecord) -> Option<Self> {
-        let settings = record.current.as_ref()?;
-        let condition = match settings.condition.as_str() {
-            "" => "true",
-            text => text,
-        };
-        Some(Self {
-            id: id.to_owned(),
-            condition: condition.to_owned(),
-            desired: serde_json::from_str(&settings.desired).unwrap_or_default(),
-            priority: record.priority,
-            updated_at: rfc3339::text(record.updated),
-            by: record.by.clone(),
-            job: record.job.to_string(),
-        })
-    }
+/// Returns `None` if the configuration is being deleted.
+fn configuration_view(id: &str, record: &ConfigurationRecord) -> Option<ConfigurationView> {
+    let settings = record.current.as_ref()?;
+    let condition = match settings.condition.as_str() {
+        "" => "true",
+        text => text,
+    };
+    Some(ConfigurationView {
+        id: id.to_owned(),
+        condition: condition.to_owned(),
+        desired: serde_json::from_str(&settings.desired).unwrap_or_default(),
+        priority: record.priority,
+        updated_at: rfc3339::text(record.updated),
+        by: record.by.clone(),
+        job: record.job.to_string(),
+    })
 }
 
 fn not_found(id: &str) -> HttpProblem {
@@ -122,9 +55,7 @@ fn not_found(id: &str) -> HttpProblem {
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let jobs = context.app.backend.jobs();
     let all = jobs.configurations(context.tenant);
-    let items = all
-        .filter_map(|(id, record)| ConfigurationView::new(id, record))
-        .collect();
+    let items = all.filter_map(|(id, record)| configuration_view(id, record)).collect();
     Ok(HttpResponse::Ok().json(ConfigurationList { items }))
 }
 
@@ -134,7 +65,7 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let jobs = context.app.backend.jobs();
     let record = jobs.configuration(context.tenant, &id);
-    let view = record.and_then(|record| ConfigurationView::new(&id, record));
+    let view = record.and_then(|record| configuration_view(&id, record));
     Ok(HttpResponse::Ok().json(view.ok_or_else(|| not_found(&id))?))
 }
 
@@ -255,7 +186,7 @@ pub(super) async fn apply_configuration(
     let jobs = context.app.backend.jobs();
     let record = jobs.configuration(context.tenant, &id);
     Ok(ConfigurationPut {
-        configuration: record.and_then(|record| ConfigurationView::new(&id, record)),
+        configuration: record.and_then(|record| configuration_view(&id, record)),
         job,
         changed,
     })

@@ -8,57 +8,14 @@ use actors::rules::{NotificationOutcome, PendingNotification, RuleRequest};
 use cluster::api::NotificationQuery;
 use cluster::requests::alarms::ListNotifications;
 use cluster::requests::delivery_errors::ListDeliveryErrors;
+use node_api::deliveries::{DeliveryList, DeliveryParams, DeliveryView};
 use node_base::rfc3339;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::context::{params, HttpRequestContext};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, limit};
 
 const LIMIT_DEFAULT: u32 = 100;
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct DeliveryView {
-    /// Number and device, such as `3:pump-7`.
-    pub id: String,
-    /// The id that the receiver sees as `webhook-id`, `Message-ID` or `notice`.
-    pub notice: String,
-    /// `waiting` or `dead`.
-    pub state: &'static str,
-    pub device: String,
-    pub rule: String,
-    /// `raised`, `cleared`, `woke` or `reminded`.
-    pub change: &'static str,
-    /// The target: a destination, such as `webhook/pager`; a job, such as `job/3fa9…`; empty for a device method; or
-    /// `device/action` for a device action that is paused after a restore.
-    pub to: String,
-    pub since: String,
-    pub died_at: Option<String>,
-    /// Why the notification was dead-lettered, or why the last attempt to reach its destination failed.
-    pub reason: Option<String>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct DeliveryList {
-    /// Oldest first within each shard.
-    pub items: Vec<DeliveryView>,
-    /// Whether there are more results.
-    pub has_more: bool,
-}
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct DeliveryParams {
-    /// `waiting` or `dead`. Default: both.
-    state: Option<String>,
-    /// 1..=1000, default 100.
-    limit: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
 
 #[utoipa::path(get, path = "/api/v1/deliveries", tag = "alarms", operation_id = "listDeliveries", params(DeliveryParams),
     responses((status = 200, description = "Pending and dead-lettered notifications", body = DeliveryList)))]
@@ -114,17 +71,21 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
 }
 
 fn view(device: &DeviceKey, pending: &PendingNotification, dead_lettered: Option<(String, String)>) -> DeliveryView {
-    let (died_at, reason) = dead_lettered.unzip();
+    let (dead_lettered_at, reason) = dead_lettered.unzip();
+    let state = if dead_lettered_at.is_some() { "dead" } else { "waiting" };
+    let notification_id = pending.id(device);
     DeliveryView {
         id: format!("{}:{}", pending.number, device.device),
-        notice: pending.id(device),
-        state: if died_at.is_some() { "dead" } else { "waiting" },
+        notification_id: notification_id.clone(),
+        notice: notification_id,
+        state: state.to_owned(),
         device: device.device.to_string(),
         rule: pending.rule.to_string(),
-        change: pending.change.name(),
+        change: pending.change.name().to_owned(),
         to: pending.to.to_string(),
         since: rfc3339::text(pending.at),
-        died_at,
+        dead_lettered_at: dead_lettered_at.clone(),
+        died_at: dead_lettered_at,
         reason,
     }
 }

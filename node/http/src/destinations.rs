@@ -10,68 +10,22 @@ use actors::rules::{NotificationAction, NotificationTarget};
 use cluster::catalog::DefinitionKind;
 use cluster::requests::delivery_errors::ListDeliveryErrors;
 use futures::{stream, StreamExt as _};
+use node_api::destinations::{
+    DestinationFailureList, DestinationFailureView, DestinationList, DestinationTestResult, DestinationView,
+};
 use node_base::audit::AuditDetails;
 use node_base::clock::now;
-use node_config::destinations::{Destination, DestinationTarget, Destinations, WebhookFormat};
+use node_config::destinations::{Destination, DestinationTarget, Destinations};
 use node_routes::definition::{self, RouteDefinition, RouteOffsetMetadata};
 use node_routes::{email_template, json_template};
-use serde::Serialize;
 use serde_json::json;
 use tokio::time::timeout;
-use utoipa::ToSchema;
 
 use super::context::HttpRequestContext;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
 /// Number of tenants whose routes are read concurrently.
 const CONCURRENT_TENANTS: usize = 8;
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct DestinationView {
-    pub name: String,
-    /// `webhook`, `email`, `mqtt` or `kafka`.
-    pub kind: &'static str,
-    /// `slack`, `teams`, `pagerduty` or `alertmanager`.
-    pub format: Option<&'static str>,
-    /// `failing`; `ok` if no failure is known; `unknown` if a node did not respond.
-    pub state: &'static str,
-    /// Why delivery fails, with the receiver's response.
-    pub last_error: Option<String>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct DestinationList {
-    /// Ordered by name.
-    pub items: Vec<DestinationView>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = DestinationFailure)]
-pub struct DestinationFailureView {
-    pub tenant: String,
-    pub destination: String,
-    /// The failing route; null for alarm notifications.
-    pub route: Option<String>,
-    /// The error, including the receiver's response.
-    pub error: String,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct DestinationFailureList {
-    pub items: Vec<DestinationFailureView>,
-    /// False if a node did not respond.
-    pub complete: bool,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct DestinationTestResult {
-    pub destination: String,
-    /// The node that sent the notification, using its own configuration.
-    pub node: u64,
-    pub delivered: bool,
-    /// The error, including the receiver's response.
-    pub error: Option<String>,
-}
 
 #[utoipa::path(get, path = "/api/v1/destinations", tag = "alarms", operation_id = "listDestinations",
     responses((status = 200, description = "The destinations that the tenant may use", body = DestinationList)))]
@@ -80,13 +34,14 @@ pub async fn list(context: HttpRequestContext) -> HttpResponse {
     let view = |(name, destination): (String, Arc<Destination>)| {
         let failure = failures.items.iter().find(|failure| failure.destination == name);
         DestinationView {
-            kind: destination.target.kind(),
-            format: destination.format.map(WebhookFormat::name),
+            kind: destination.target.kind().to_owned(),
+            format: destination.format.map(|format| format.name().to_owned()),
             state: match (failure, failures.complete) {
                 (Some(_), _) => "failing",
                 (None, true) => "ok",
                 (None, false) => "unknown",
-            },
+            }
+            .to_owned(),
             last_error: failure.map(|failure| failure.error.clone()),
             name,
         }

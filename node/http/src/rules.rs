@@ -6,16 +6,15 @@ use actors::rules::{LookupTable, NotificationAction, NotificationTarget, Rule, R
 use actors::time::Timestamp;
 use cluster::catalog::{Definition, DefinitionChange, DefinitionKey, DefinitionKind};
 use cluster::requests::alarms::{AwaitRules, GetRuleStatus};
-use node_api::unevaluated::UnevaluatedView;
+use node_api::rules::{RuleList, RuleView, RuleWatchView};
+use node_api::tables::{TableList, TableView};
 use node_auth::access::permission::Permission;
 use node_base::clock::now;
 use node_base::rfc3339;
 use node_jobs::InvalidJob;
 use node_routes::definition::{is_valid_name, NAME_CHARS_MAX};
 use node_routes::email_template;
-use serde::Serialize;
 use serde_json::{Map, Value};
-use utoipa::ToSchema;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
@@ -24,61 +23,6 @@ use super::etag::{self, IfMatchHeader};
 use super::membership::admin;
 use super::problem::{HttpProblem, ProblemKind};
 use super::unevaluated;
-
-/// A rule as it was submitted, with its author.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct RuleView {
-    pub name: String,
-    pub updated_at: String,
-    pub by: String,
-    /// The rule's definition: `on`, `where`, `raise` and its other keys.
-    #[serde(flatten)]
-    #[schema(value_type = Object)]
-    pub rule: Map<String, Value>,
-    /// Evaluation status; omitted from lists.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub watch: Option<RuleWatchView>,
-    /// Problems that did not prevent storing the rule, such as a missing table. Only in the response to a PUT.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub warnings: Option<Vec<String>>,
-}
-
-/// A rule's evaluation status, aggregated over the reachable nodes.
-#[derive(Debug, Default, Serialize, ToSchema)]
-pub struct RuleWatchView {
-    pub open_alarms: u64,
-    /// Messages that were skipped because they arrived too late for their window.
-    pub late_messages: u64,
-    /// Messages whose timestamp was too far in the future; their storage time was used instead.
-    pub early_messages: u64,
-    /// A warning if `raise` has evaluated to neither true nor false for every message so far.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub worry: Option<String>,
-    /// Nodes on which the rule has failed and is disabled.
-    pub set_aside_on: Vec<u64>,
-    /// Readings that could not be evaluated, by reason, since the rule was edited or a node was restarted.
-    pub unevaluated: Vec<UnevaluatedView>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct RuleList {
-    /// Ordered by name.
-    pub items: Vec<RuleView>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct TableView {
-    pub name: String,
-    pub updated_at: String,
-    pub by: String,
-    pub bytes: usize,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct TableList {
-    /// Ordered by name.
-    pub items: Vec<TableView>,
-}
 
 fn rule_view(name: &str, definition: &Definition) -> RuleView {
     RuleView {
@@ -101,17 +45,19 @@ async fn watch(context: &HttpRequestContext, rule: &str) -> RuleWatchView {
         all.open_alarms += watch.alarms;
         all.late_messages += watch.late;
         all.early_messages += watch.early;
-        all.set_aside_on.extend(watch.is_quarantined.then_some(node));
+        all.disabled_on.extend(watch.is_quarantined.then_some(node));
         undecided = undecided.zip(watch.undecided).map(|(all, more)| all + more);
     }
     all.unevaluated = unevaluated::for_rule(context, rule, all.late_messages).await;
-    all.worry = undecided.filter(|count| *count > 0).map(|count| {
+    all.health_issue = undecided.filter(|count| *count > 0).map(|count| {
         format!(
             "raise was neither true nor false for all {count} messages so far: a name may be misspelled, a table \
              missing, or text compared with a number; `holdfast rule test {rule}` lists the values that no message \
              has"
         )
     });
+    all.worry.clone_from(&all.health_issue);
+    all.set_aside_on.clone_from(&all.disabled_on);
     all
 }
 

@@ -8,7 +8,7 @@ use actors::expr::ExprParseError;
 use actors::id::ImageId;
 use actors::time::Timestamp;
 pub use rule_job::job_for_rule;
-pub use spec::{condition, required_permission, waves, JobSpec, WaveSpec};
+pub use spec::{condition, plan_job, required_permission, waves};
 
 /// The reason why a job specification is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,9 +4,10 @@ use actors::id::TenantId;
 use actors::time::Timestamp;
 use actors::wire::duration;
 use cluster::admin::CreateJob;
+use node_api::job_spec::JobSpec;
 use serde_json::{json, Map, Value};
 
-use super::{ImageLinkFn, InvalidJob, JobSpec};
+use super::{plan_job, ImageLinkFn, InvalidJob};
 
 /// Shorter than the default for other jobs, because later alarms wait while too many rule jobs are running.
 const UNTIL: &str = "1d";
@@ -43,7 +44,7 @@ pub fn job_for_rule(
     let spec: JobSpec = serde_json::from_value(Value::Object(spec)).map_err(invalid)?;
     Ok(CreateJob {
         spec_json: summary,
-        ..spec.read(tenant, now, link)?
+        ..plan_job(spec, tenant, now, link)?
     })
 }
 

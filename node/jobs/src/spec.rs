@@ -14,97 +14,17 @@ use cluster::catalog::jobs::{LISTED_BYTES_MAX, LISTED_MAX};
 use cluster::catalog::plan::{
     FailureThreshold, JobPlan, JobTarget, Wave, WaveAdvancePolicy, WindowPlan, PPM_SCALE, SEEN,
 };
+use node_api::job_spec::{
+    FirmwareActionSpec, JobMessageSpec, JobMethodSpec, JobSpec, JobTwinSpec, JobWindowSpec, NextWaveSpec,
+    StopCriteriaSpec, WaveSpec,
+};
 use node_auth::access::permission::Permission;
-use serde::Deserialize;
 use serde_json::{json, Map, Value};
-use utoipa::ToSchema;
 
 use super::{amounts, ImageLinkFn, ImageLinkInfo, InvalidJob};
 
 const DAY: u64 = 86_400;
 const NAME_CHARS_MAX: usize = 128;
-
-#[derive(Clone, Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = JobGiven)]
-pub struct JobSpec {
-    /// 1 to 128 characters.
-    name: String,
-    /// Condition that selects devices, as in device queries; `true` selects all. Mutually exclusive with `devices`.
-    #[serde(rename = "where")]
-    #[schema(value_type = Option<String>)]
-    condition: Option<Value>,
-    /// Device IDs, at most 100,000.
-    devices: Option<Vec<String>>,
-    /// Deadline, as a duration (`14d`) or a timestamp. Default `7d`; 1m..=90d.
-    until: Option<String>,
-    /// Earliest start, as a duration (`2h`) or a timestamp.
-    start: Option<String>,
-    /// Success criterion for a device: a condition, `true` or `seen`. By default, the device must report the desired
-    /// values.
-    done_when: Option<String>,
-    /// An execution fails if the device was notified and does not respond within this time. Default `1h`; 1m..=30d.
-    silence: Option<String>,
-    waves: Option<Vec<WaveSpec>>,
-    next: Option<NextWaveSpec>,
-    stop: Option<StopCriteriaSpec>,
-    window: Option<JobWindowSpec>,
-    /// One of `twin`, `method`, `message`, `status`, `delete`, `firmware`.
-    #[serde(rename = "do")]
-    #[schema(value_type = Object)]
-    work: Map<String, Value>,
-}
-
-#[derive(Clone, Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = WaveGiven)]
-pub struct WaveSpec {
-    /// Cumulative percentage of all devices, including earlier waves: `10%`.
-    #[schema(value_type = String)]
-    share: Value,
-    /// Minimum number of devices, regardless of `share`.
-    #[serde(default)]
-    min: u64,
-    /// How fast devices start: `500/min`, `10/s` or `10/h`.
-    rate: Option<String>,
-}
-
-/// Criteria for starting the next wave.
-#[derive(Clone, Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = NextGiven)]
-pub struct NextWaveSpec {
-    /// Percentage of started executions that must be done. Default `100%`.
-    #[schema(value_type = Option<String>)]
-    done: Option<Value>,
-    /// Time for which `done` must hold. Default `0s`; at most 30d.
-    soak: Option<String>,
-}
-
-/// Criteria for stopping the job automatically.
-#[derive(Clone, Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = StopGiven)]
-pub struct StopCriteriaSpec {
-    /// Stops the job when more than this percentage of started executions have failed.
-    #[schema(value_type = String)]
-    bad: Value,
-    /// Minimum number of failures required to stop. Default 1.
-    at_least: Option<u64>,
-}
-
-#[derive(Clone, Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = WindowGiven)]
-pub struct JobWindowSpec {
-    /// Cron expression for when the window opens: minute, hour, day, month, weekday.
-    cron: String,
-    /// Duration of the window; 1m..=7d.
-    #[serde(rename = "for")]
-    lasts: String,
-    /// Time zone: a name such as `Europe/Berlin`, or a twin path such as `tags.timezone`. Default `UTC`.
-    zone: Option<String>,
-}
 
 fn invalid(detail: impl Into<String>) -> InvalidJob {
     InvalidJob::Invalid(detail.into())
@@ -124,51 +44,54 @@ pub fn condition(text: &str) -> Result<String, InvalidJob> {
     }
 }
 
-impl JobSpec {
-    /// Validates the specification. Does not check permissions; see [`required_permission`].
-    pub fn read(self, tenant: TenantId, now: Timestamp, link: &ImageLinkFn<'_>) -> Result<CreateJob, InvalidJob> {
-        let summary = self.summary();
-        if !(1..=NAME_CHARS_MAX).contains(&self.name.trim().chars().count()) {
-            return Err(invalid("a job's name must have 1 to 128 characters"));
-        }
-        let until = amounts::until(self.until.as_deref().unwrap_or("7d"), now).map_err(invalid)?;
-        let (target, devices) = target(&self.condition, self.devices)?;
-        let work = ActionParser { until, link }.work(self.work)?;
-        let done_when = self.done_when.as_deref().map(|text| match text.trim() {
-            SEEN => Ok(SEEN.to_owned()),
-            text => condition(text).map(|read| if read.is_empty() { "true".to_owned() } else { read }),
-        });
-        let start = self.start.as_deref().map(|text| amounts::until(text, now)).transpose();
-        let start = start.map_err(|error| invalid(error.replace("until", "start")))?;
-        if start.is_some_and(|start| start >= until) {
-            return Err(invalid("the job would expire before it starts; set a later `until`"));
-        }
-        let silence = self.silence.as_deref().unwrap_or("1h");
-        Ok(CreateJob {
-            tenant,
-            name: self.name.trim().to_owned(),
-            plan: JobPlan {
-                target,
-                work,
-                until,
-                silence_secs: amounts::secs("silence", silence, 60..=30 * DAY).map_err(invalid)?,
-                done_when: done_when.transpose()?,
-                waves: waves(self.waves)?,
-                next: next(self.next.as_ref())?,
-                stop: self.stop.as_ref().map(stop).transpose()?,
-                window: self.window.as_ref().map(|spec| window(spec, now)).transpose()?,
-                start,
-            },
-            spec_json: summary,
-            devices,
-            configuration: None,
-        })
+/// Validates the specification and converts it to a plan. Does not check permissions; see [`required_permission`].
+pub fn plan_job(
+    spec: JobSpec,
+    tenant: TenantId,
+    now: Timestamp,
+    link: &ImageLinkFn<'_>,
+) -> Result<CreateJob, InvalidJob> {
+    let summary = summary(&spec);
+    if !(1..=NAME_CHARS_MAX).contains(&spec.name.trim().chars().count()) {
+        return Err(invalid("a job's name must have 1 to 128 characters"));
     }
+    let until = amounts::until(spec.until.as_deref().unwrap_or("7d"), now).map_err(invalid)?;
+    let (target, devices) = target(&spec.condition, spec.devices)?;
+    let work = ActionParser { until, link }.work(spec.work)?;
+    let done_when = spec.done_when.as_deref().map(|text| match text.trim() {
+        SEEN => Ok(SEEN.to_owned()),
+        text => condition(text).map(|read| if read.is_empty() { "true".to_owned() } else { read }),
+    });
+    let start = spec.start.as_deref().map(|text| amounts::until(text, now)).transpose();
+    let start = start.map_err(|error| invalid(error.replace("until", "start")))?;
+    if start.is_some_and(|start| start >= until) {
+        return Err(invalid("the job would expire before it starts; set a later `until`"));
+    }
+    let silence = spec.silence.as_deref().unwrap_or("1h");
+    Ok(CreateJob {
+        tenant,
+        name: spec.name.trim().to_owned(),
+        plan: JobPlan {
+            target,
+            work,
+            until,
+            silence_secs: amounts::secs("silence", silence, 60..=30 * DAY).map_err(invalid)?,
+            done_when: done_when.transpose()?,
+            waves: waves(spec.waves)?,
+            next: next(spec.next.as_ref())?,
+            stop: spec.stop.as_ref().map(stop).transpose()?,
+            window: spec.window.as_ref().map(|hours| window(hours, now)).transpose()?,
+            start,
+        },
+        spec_json: summary,
+        devices,
+        configuration: None,
+    })
+}
 
-    /// The JSON summary shown in job details.
-    fn summary(&self) -> String {
-        json!({ "where": self.condition, "devices": self.devices.as_ref().map(Vec::len), "do": self.work }).to_string()
-    }
+/// The JSON summary shown in job details.
+fn summary(spec: &JobSpec) -> String {
+    json!({ "where": spec.condition, "devices": spec.devices.as_ref().map(Vec::len), "do": spec.work }).to_string()
 }
 
 fn target(
@@ -339,43 +262,6 @@ impl ActionParser<'_> {
             soak_secs: amounts::secs("do.firmware.soak", soak, 0..=30 * DAY).map_err(invalid)?,
         })
     }
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct FirmwareActionSpec {
-    artifact: String,
-    version: String,
-    soak: Option<String>,
-    signature: Option<String>,
-    /// URL of an externally hosted image.
-    url: Option<String>,
-    size: Option<u64>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct JobMethodSpec {
-    name: String,
-    payload: Option<Value>,
-    timeout: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct JobMessageSpec {
-    body: Value,
-    content_type: Option<String>,
-    #[serde(default)]
-    properties: std::collections::BTreeMap<String, String>,
-    ttl: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct JobTwinSpec {
-    tags: Option<Value>,
-    desired: Option<Value>,
 }
 
 fn parse_action<T: serde::de::DeserializeOwned>(name: &str, value: Value) -> Result<T, InvalidJob> {

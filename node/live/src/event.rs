@@ -8,13 +8,14 @@ use actors::rules::AlarmChanged;
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
 use cluster::api::{LiveEntry, LiveItem, TelemetryRow};
+use node_api::alarms::AlarmItem;
 use node_base::rfc3339;
-use node_base::view::alarm::AlarmItem;
 use node_base::view::telemetry::TelemetryItem;
 use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
+use super::alarm::alarm_item;
 use super::cursor::EventPosition;
 
 macro_rules! kinds {
@@ -242,7 +243,7 @@ impl CommittedEvent<'_> {
                 .notifications
                 .first()
                 .map(|notification| notification.id(self.key)),
-            item: AlarmItem::new(&changed.rule, &changed.alarm),
+            item: alarm_item(&changed.rule, &changed.alarm),
         }
     }
 

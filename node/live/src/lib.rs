@@ -6,6 +6,7 @@
 //! [`source::LiveSource`].
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // subscribers run in real time
 
+pub mod alarm;
 mod cursor;
 mod event;
 mod feed;

@@ -3,13 +3,19 @@
 //! A request fails over to the next node only if it was never sent (connection failure) or is read-only (GET); any
 //! other request could be applied twice.
 
+mod alarms;
+mod artifacts;
 mod audit;
 mod backups;
 mod cluster;
+mod configurations;
 mod consumer_groups;
+mod deliveries;
+mod destinations;
 mod enrollments;
 mod error;
 mod feeds;
+mod jobs;
 mod membership;
 mod node;
 mod path;
@@ -17,7 +23,9 @@ mod response;
 mod restore;
 mod rewrap;
 mod routes;
+mod rules;
 mod session;
+mod tables;
 mod tenants;
 mod tokens;
 

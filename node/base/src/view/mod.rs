@@ -1,4 +1,3 @@
 //! HTTP API types shared by the server and its clients.
 
-pub mod alarm;
 pub mod telemetry;

@@ -1,11 +1,13 @@
 //! `holdfast job devices`: prints all executions of a job, streaming page by page.
 
 use clap::Args;
+use node_api::client::ApiResponse;
+use node_api::jobs::{ExecutionListParams, JobExecutionList, JobExecutionView};
 use serde_json::Value;
 
 use super::{states_param, ExecutionStateArg, JobIdArgs};
 use crate::csv::{self, cell_text};
-use crate::device::{client, query};
+use crate::device::client;
 use crate::failure::CliError;
 use crate::output::{self, Format};
 
@@ -40,23 +42,36 @@ impl JobDevicesArgs {
         let mut print = ExecutionPrinter::new(format);
         let (mut remaining, mut cursor) = (self.limit.unwrap_or(u64::MAX), None);
         loop {
-            let params = query(&[
-                ("state", states_param(&self.states)),
-                ("why", self.why.clone()),
-                ("limit", Some(remaining.min(PAGE_ROWS).to_string())),
-                ("cursor", cursor),
-            ]);
-            let page = client.get(&self.one.path(&format!("/devices{params}"))).await?.body;
-            let rows = page["items"].as_array().map_or(&[][..], Vec::as_slice);
-            print.rows(rows);
-            remaining = remaining.saturating_sub(rows.len() as u64);
-            cursor = page["next"].as_str().map(str::to_owned);
+            let params = ExecutionListParams {
+                state: states_param(&self.states),
+                why: self.why.clone(),
+                limit: Some(remaining.min(PAGE_ROWS).to_string()),
+                cursor,
+                timeout_ms: None,
+            };
+            let page = client.list_job_executions(&self.one.id, params).await?;
+            print.rows(&page);
+            remaining = remaining.saturating_sub(page.body.items.len() as u64);
+            cursor = page.body.next;
             if cursor.is_none() || remaining == 0 {
                 print.end(cursor);
                 return Ok(());
             }
         }
     }
+}
+
+/// The values of [`COLUMNS`].
+fn cells(row: &JobExecutionView) -> [Value; COLUMNS.len()] {
+    [
+        &row.device,
+        &row.state,
+        &row.reason,
+        &row.since,
+        &row.detail,
+        &row.receipt,
+    ]
+    .map(|text| Value::from(text.as_str()))
 }
 
 /// Prints pages as parts of one document.
@@ -81,22 +96,20 @@ impl ExecutionPrinter {
         }
     }
 
-    fn rows(&mut self, rows: &[Value]) {
-        let cells = |row: &Value| COLUMNS.map(|name| cell_text(&row[name]));
+    fn rows(&mut self, page: &ApiResponse<JobExecutionList>) {
+        let rows = page.body.items.iter().map(cells);
         let mut text = String::new();
         match self.format {
-            Format::Csv => rows
-                .iter()
-                .for_each(|row| text += &csv::line(COLUMNS.map(|name| &row[name]))),
+            Format::Csv => rows.for_each(|row| text += &csv::line(&row)),
             Format::Json => {
-                for row in rows {
+                for row in page.raw_items() {
                     text += if self.printed == 0 { "\n  " } else { ",\n  " };
                     text += &row.to_string();
                     self.printed += 1;
                 }
             }
             Format::Table => {
-                let rows: Vec<_> = rows.iter().map(cells).collect();
+                let rows: Vec<_> = rows.map(|row| row.map(|cell| cell_text(&cell))).collect();
                 for (at, width) in self.widths.iter_mut().enumerate() {
                     let widest = rows.iter().map(|row| row[at].chars().count()).max();
                     *width = widest.unwrap_or(0).max(*width);

@@ -1,9 +1,9 @@
 //! Human-readable output for jobs.
 
-use serde_json::Value;
+use node_api::client::ApiResponse;
+use node_api::jobs::{JobDryRun, JobList, JobView, WaveView};
 use simulator::report::numbers::grouped;
 
-use crate::device::show_next;
 use crate::output::{self, OutputMode};
 
 /// All execution states, in lifecycle order.
@@ -20,87 +20,62 @@ const STATES: [&str; 8] = [
 const ENDED: [&str; 5] = ["done", "refused", "failed", "missed", "cancelled"];
 const RETRYABLE: [&str; 3] = ["missed", "refused", "failed"];
 
-fn text(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Null => String::new(),
-        other => other.to_string(),
-    }
+fn count_of(job: &JobView, states: &[&str]) -> u64 {
+    states.iter().map(|state| job.count(state)).sum()
 }
 
-fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or(0)
+fn targeted(job: &JobView) -> String {
+    let mark = if job.partial { " (partial)" } else { "" };
+    format!("{}{mark}", grouped(job.targeted))
 }
 
-fn ended(job: &Value) -> u64 {
-    ENDED.iter().map(|state| number(&job["counts"][*state])).sum()
-}
-
-fn addressed(job: &Value) -> String {
-    let mark = if job["partial"] == true { " (partial)" } else { "" };
-    format!("{}{mark}", grouped(number(&job["addressed"])))
-}
-
-pub fn headline(job: &Value) -> String {
-    let head = format!(
-        "job {} ({}) is {}",
-        text(&job["id"]),
-        text(&job["name"]),
-        text(&job["state"])
-    );
-    match text(&job["why"]) {
-        reason if reason.is_empty() => head,
+pub fn headline(job: &JobView) -> String {
+    let head = format!("job {} ({}) is {}", job.id, job.name, job.state);
+    match job.reason.as_str() {
+        "" => head,
         reason => format!("{head}: {reason}"),
     }
 }
 
 /// One-line progress summary of a running job.
-pub fn progress_line(job: &Value) -> String {
+pub fn progress_line(job: &JobView) -> String {
     let counts = STATES.iter().filter_map(|state| {
-        let count = number(&job["counts"][*state]);
+        let count = job.count(state);
         (count > 0).then(|| format!("{} {state}", grouped(count)))
     });
     let counts: Vec<String> = counts.collect();
-    format!("{}; of {}: {}", headline(job), addressed(job), counts.join(", "))
+    format!("{}; of {}: {}", headline(job), targeted(job), counts.join(", "))
 }
 
-pub fn job(output: OutputMode, job: &Value) {
+pub fn job(output: OutputMode, response: &ApiResponse<JobView>) {
     if output == OutputMode::Json {
-        return output::json(job);
+        return output::json(&response.raw);
     }
+    let job = &response.body;
     output::line(&headline(job));
     output::line(&format!(
         "devices targeted: {}; deadline {}; started by {} at {}",
-        addressed(job),
-        text(&job["until"]),
-        text(&job["by"]),
-        text(&job["created_at"])
+        targeted(job),
+        job.until,
+        job.by,
+        job.created_at
     ));
-    if number(&job["unknown"]) > 0 {
-        output::line(&format!(
-            "listed but not registered: {}",
-            grouped(number(&job["unknown"]))
-        ));
+    if job.unknown > 0 {
+        output::line(&format!("listed but not registered: {}", grouped(job.unknown)));
     }
-    let rows = STATES.iter().filter(|state| number(&job["counts"][**state]) > 0);
-    let rows = rows.map(|state| {
-        vec![
-            (*state).to_owned(),
-            grouped(number(&job["counts"][*state])),
-            reasons(job, state),
-        ]
-    });
+    let rows = STATES.into_iter().filter(|state| job.count(state) > 0);
+    let rows = rows.map(|state| vec![state.to_owned(), grouped(job.count(state)), reasons(job, state)]);
     output::table(&["state", "devices", "why"], rows.collect());
-    waves(job);
+    waves(&job.waves);
     for line in advice(job) {
         output::line(&line);
     }
 }
 
 /// Reasons for the devices in a state, most frequent first.
-fn reasons(job: &Value, state: &str) -> String {
-    let all = job["reasons"].as_object().into_iter().flatten();
-    let of_state = all.filter_map(|(name, count)| Some((number(count), name.strip_prefix(state)?.strip_prefix('/')?)));
+fn reasons(job: &JobView, state: &str) -> String {
+    let all = job.reasons.iter();
+    let of_state = all.filter_map(|(name, count)| Some((*count, name.strip_prefix(state)?.strip_prefix('/')?)));
     let mut found: Vec<_> = of_state.collect();
     found.sort_by(|a, b| b.0.cmp(&a.0).then(a.1.cmp(b.1)));
     let shown = found
@@ -109,20 +84,17 @@ fn reasons(job: &Value, state: &str) -> String {
     shown.collect::<Vec<_>>().join(", ")
 }
 
-fn waves(job: &Value) {
-    let waves = job["waves"].as_array().map_or(&[][..], Vec::as_slice);
-    if waves.len() < 2 && waves.iter().all(|wave| wave["rate"].is_null()) {
+fn waves(waves: &[WaveView]) {
+    if waves.len() < 2 && waves.iter().all(|wave| wave.rate.is_none()) {
         return;
     }
-    let row = |(at, wave): (usize, &Value)| {
-        let share = wave["share"]
-            .as_f64()
-            .map_or_else(String::new, |share| format!("{}%", (share * 1e6).round() / 1e4));
-        let per_min = wave["rate_per_min"].as_f64().map(|rate| format!("{rate}/min"));
-        let rate = wave["rate"].as_str().map(str::to_owned).or(per_min);
-        let rate = rate.unwrap_or_else(|| "-".to_owned());
-        let opened = wave["opened_at"].as_str().unwrap_or("not open").to_owned();
-        vec![(at + 1).to_string(), share, rate, opened]
+    let row = |(at, wave): (usize, &WaveView)| {
+        let percentage = format!("{}%", (wave.fraction * 1e6).round() / 1e4);
+        // Older nodes send only `rate_per_min`.
+        let per_min = wave.rate_per_min.map(|rate| format!("{rate}/min"));
+        let rate = wave.rate.clone().or(per_min).unwrap_or_else(|| "-".to_owned());
+        let opened = wave.opened_at.as_deref().unwrap_or("not open").to_owned();
+        vec![(at + 1).to_string(), percentage, rate, opened]
     };
     output::table(
         &["wave", "up to", "rate", "opened"],
@@ -131,13 +103,12 @@ fn waves(job: &Value) {
 }
 
 /// Follow-up commands for a finished job that did not succeed on all devices.
-fn advice(job: &Value) -> Vec<String> {
-    let unsuccessful = RETRYABLE.iter().filter(|state| number(&job["counts"][**state]) > 0);
-    let unsuccessful: Vec<&str> = unsuccessful.copied().collect();
-    if unsuccessful.is_empty() || !matches!(job["state"].as_str(), Some("ended" | "stopped")) {
+fn advice(job: &JobView) -> Vec<String> {
+    let unsuccessful: Vec<&str> = RETRYABLE.into_iter().filter(|state| job.count(state) > 0).collect();
+    if unsuccessful.is_empty() || !matches!(job.state.as_str(), "ended" | "stopped") {
         return Vec::new();
     }
-    let (id, states) = (text(&job["id"]), unsuccessful.join(","));
+    let (id, states) = (&job.id, unsuccessful.join(","));
     vec![
         format!("list them with reasons:  holdfast job devices {id} --state {states}"),
         format!("retry only those:        holdfast job retry {id} --state {states}"),
@@ -145,71 +116,64 @@ fn advice(job: &Value) -> Vec<String> {
 }
 
 /// Prints a newly created job.
-pub fn created(output: OutputMode, job: &Value) {
+pub fn created(output: OutputMode, response: &ApiResponse<JobView>) {
     if output == OutputMode::Json {
-        return output::json(job);
+        return output::json(&response.raw);
     }
-    output::line(&headline(job));
-    output::line(&format!("follow it with: holdfast job watch {}", text(&job["id"])));
+    output::line(&headline(&response.body));
+    output::line(&format!("follow it with: holdfast job watch {}", response.body.id));
 }
 
-pub fn jobs(output: OutputMode, page: &Value) {
+pub fn jobs(output: OutputMode, page: &ApiResponse<JobList>) {
     if output == OutputMode::Json {
-        return output::json(page);
+        return output::json(&page.raw);
     }
-    let row = |job: &Value| {
-        let [id, name, state, created] = ["id", "name", "state", "created_at"].map(|key| text(&job[key]));
-        let done = grouped(number(&job["counts"]["done"]));
-        let open = number(&job["addressed"]).saturating_sub(ended(job));
-        let failed = RETRYABLE.iter().map(|state| number(&job["counts"][*state])).sum();
+    let row = |job: &JobView| {
         vec![
-            id,
-            name,
-            state,
-            addressed(job),
-            done,
-            grouped(failed),
-            grouped(open),
-            created,
+            job.id.clone(),
+            job.name.clone(),
+            job.state.clone(),
+            targeted(job),
+            grouped(job.count("done")),
+            grouped(count_of(job, &RETRYABLE)),
+            grouped(job.targeted.saturating_sub(count_of(job, &ENDED))),
+            job.created_at.clone(),
         ]
     };
-    let items = page["items"].as_array().map_or(&[][..], Vec::as_slice);
     let head = ["job", "name", "state", "devices", "done", "not done", "open", "created"];
-    output::table(&head, items.iter().map(row).collect());
-    show_next(page);
+    output::table(&head, page.body.items.iter().map(row).collect());
+    output::next_page(page.body.next.as_deref());
 }
 
 /// Prints the result of a dry run.
-pub fn dry_run(output: OutputMode, found: &Value) {
+pub fn dry_run(output: OutputMode, response: &ApiResponse<JobDryRun>) {
     if output == OutputMode::Json {
-        return output::json(found);
+        return output::json(&response.raw);
     }
-    for line in dry_run_lines(found) {
+    for line in dry_run_lines(&response.body) {
         output::line(&line);
     }
 }
 
-fn dry_run_lines(found: &Value) -> Vec<String> {
-    let named = |key: &str| {
-        let names: Vec<String> = found[key].as_array().into_iter().flatten().map(text).collect();
-        names
-    };
-    let (addressed, offline) = (number(&found["addressed"]), number(&found["unreachable_now"]));
+fn dry_run_lines(result: &JobDryRun) -> Vec<String> {
+    let JobDryRun { sample, unknown, .. } = result;
     let mut lines = vec![format!(
         "devices targeted: {}; currently offline: {}",
-        grouped(addressed),
-        grouped(offline)
+        grouped(result.targeted),
+        grouped(result.unreachable_now)
     )];
-    let sample = named("sample");
     if !sample.is_empty() {
-        let more = if addressed > sample.len() as u64 { ", …" } else { "" };
+        let more = if result.targeted > sample.len() as u64 {
+            ", …"
+        } else {
+            ""
+        };
         lines.push(format!("for example: {}{more}", sample.join(", ")));
     }
-    let unknown = named("unknown");
     if !unknown.is_empty() {
         let some = unknown.iter().take(10).cloned().collect::<Vec<_>>().join(", ");
         let more = if unknown.len() > 10 { ", …" } else { "" };
-        let count = grouped(number(&found["unknown_count"]).max(unknown.len() as u64));
+        let count = grouped(result.unknown_count.unwrap_or(unknown.len() as u64));
         lines.push(format!("not registered, skipped: {count} ({some}{more})"));
     }
     lines.push("dry run: no job was started".to_owned());
@@ -221,13 +185,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::job::tests::job_view;
 
-    fn firmware(state: &str) -> Value {
-        json!({
+    fn firmware(state: &str) -> JobView {
+        job_view(json!({
             "id": "j-17", "name": "firmware 2.4.1", "state": state, "why": "the time is up", "addressed": 7000,
             "counts": {"waiting": 0, "done": 5000, "missed": 1852, "refused": 148},
             "reasons": {"missed/offline": 1512, "missed/never-connected": 340, "refused/too-large": 148},
-        })
+        }))
     }
 
     #[test]
@@ -243,21 +208,22 @@ mod tests {
         );
         assert!(advice(&job)[1].ends_with("holdfast job retry j-17 --state missed,refused"));
         assert!(advice(&firmware("running")).is_empty());
-        assert_eq!(
-            addressed(&json!({"addressed": 7000, "partial": true})),
-            "7,000 (partial)"
-        );
+        assert_eq!(targeted(&JobView { partial: true, ..job }), "7,000 (partial)");
     }
 
     #[test]
     fn dry_run_shows_counts_and_examples() {
         let found =
             json!({"addressed": 7000, "unreachable_now": 312, "sample": ["pump-1", "pump-2"], "unknown": ["x"]});
+        let found: JobDryRun = serde_json::from_value(found).unwrap();
         let lines = dry_run_lines(&found);
         assert_eq!(lines[0], "devices targeted: 7,000; currently offline: 312");
         assert_eq!(lines[1], "for example: pump-1, pump-2, …");
         assert!(lines[2] == "not registered, skipped: 1 (x)", "{lines:?}");
-        let many = dry_run_lines(&json!({"unknown": ["x"], "unknown_count": 500}));
-        assert!(many[1].contains("skipped: 500"), "{many:?}");
+        let many = dry_run_lines(&JobDryRun {
+            unknown_count: Some(500),
+            ..found
+        });
+        assert!(many[2].contains("skipped: 500"), "{many:?}");
     }
 }

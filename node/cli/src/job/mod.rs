@@ -8,16 +8,13 @@ mod run;
 mod watch;
 
 use clap::{Args, Subcommand, ValueEnum};
-use node_api::client::{ApiClient, ApiRequest};
-use reqwest::Method;
-use serde_json::{json, Value};
+use node_api::client::ApiResponse;
+use node_api::jobs::{JobControl, JobList, JobListParams, JobRetryBody};
 
-use super::device::{client, escape, list, ClusterTarget, PageRange, JSON};
+use super::device::{client, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::output::{self, Format, OutputMode};
 use super::value_parsers;
-
-const PATH: &str = "/api/v1/jobs";
 
 /// State of a job execution on one device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -60,12 +57,6 @@ pub struct JobIdArgs {
     id: String,
     #[command(flatten)]
     target: ClusterTarget,
-}
-
-impl JobIdArgs {
-    fn path(&self, suffix: &str) -> String {
-        format!("{PATH}/{}{suffix}", escape(&self.id))
-    }
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -138,57 +129,45 @@ pub async fn run(command: JobCommand, format: Format) -> Result<u8, CliError> {
     match command {
         JobCommand::Run(run) => return run.run(output).await,
         JobCommand::Watch(one) => return watch::watch(&client(&one.target)?, &one.id, output).await,
-        JobCommand::List { limit, cursor, target } => {
-            let range = || PageRange {
-                cursor: "cursor",
-                from: cursor.clone(),
-                limit,
-            };
-            let page = match list(&target, PATH, &[("partial", Some("true".to_owned()))], range()).await {
-                // A node of an earlier version refuses the parameter.
-                Err(failure) if failure.exit == Exit::BadInput => list(&target, PATH, &[], range()).await?,
-                page => page?,
-            };
-            display::jobs(output, &page);
-        }
-        JobCommand::Show(one) => display::job(output, &job_request(&one, Method::GET, "?partial=true", None).await?),
-        JobCommand::Pause(one) => run_action(&one, "pause", output).await?,
-        JobCommand::Resume(one) => run_action(&one, "resume", output).await?,
-        JobCommand::Advance(one) => run_action(&one, "advance", output).await?,
-        JobCommand::Stop(one) => run_action(&one, "stop", output).await?,
+        JobCommand::List { limit, cursor, target } => display::jobs(output, &list(&target, limit, cursor).await?),
+        JobCommand::Show(one) => display::job(output, &client(&one.target)?.job(&one.id).await?),
+        JobCommand::Pause(one) => control(&one, JobControl::Pause, output).await?,
+        JobCommand::Resume(one) => control(&one, JobControl::Resume, output).await?,
+        JobCommand::Advance(one) => control(&one, JobControl::Advance, output).await?,
+        JobCommand::Stop(one) => control(&one, JobControl::Stop, output).await?,
         JobCommand::Retry { one, states, until } => {
-            let states: Vec<String> = states.iter().map(|state| state.name()).collect();
-            let mut body = json!({ "states": states });
-            if let Some(until) = until {
-                body["until"] = until.into();
-            }
-            display::job(output, &job_request(&one, Method::POST, "/retry", Some(body)).await?);
+            let states = states.iter().map(|state| state.name()).collect();
+            let body = JobRetryBody { states, until };
+            display::job(output, &client(&one.target)?.retry_job(&one.id, &body).await?);
         }
         JobCommand::Devices(_) => {}
     }
     Ok(Exit::Success as u8)
 }
 
-async fn run_action(one: &JobIdArgs, action: &str, output: OutputMode) -> Result<(), CliError> {
-    let job = job_request(one, Method::POST, &format!("/{action}"), None).await?;
+/// One request is enough, because only the last page of jobs is shorter than `limit`.
+async fn list(target: &ClusterTarget, limit: u32, cursor: Option<String>) -> Result<ApiResponse<JobList>, CliError> {
+    let client = client(target)?;
+    let params = |partial| JobListParams {
+        limit: Some(limit.to_string()),
+        cursor: cursor.clone(),
+        partial,
+        timeout_ms: None,
+    };
+    match client.list_jobs(params(true)).await.map_err(CliError::from) {
+        // Older nodes reject `partial`.
+        Err(failure) if failure.exit == Exit::BadInput => Ok(client.list_jobs(params(false)).await?),
+        page => page,
+    }
+}
+
+async fn control(one: &JobIdArgs, control: JobControl, output: OutputMode) -> Result<(), CliError> {
+    let job = client(&one.target)?.control_job(&one.id, control).await?;
     match output {
-        OutputMode::Json => output::json(&job),
-        OutputMode::Table => output::line(&display::headline(&job)),
+        OutputMode::Json => output::json(&job.raw),
+        OutputMode::Table => output::line(&display::headline(&job.body)),
     }
     Ok(())
-}
-
-async fn job_request(one: &JobIdArgs, method: Method, suffix: &str, body: Option<Value>) -> Result<Value, CliError> {
-    send(&client(&one.target)?, method, &one.path(suffix), body).await
-}
-
-async fn send(client: &ApiClient, method: Method, path: &str, body: Option<Value>) -> Result<Value, CliError> {
-    let request = ApiRequest {
-        path,
-        body: body.map(|body| (JSON, body)),
-        ..ApiRequest::default()
-    };
-    Ok(client.send(method, request).await?.body)
 }
 
 #[cfg(test)]

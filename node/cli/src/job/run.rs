@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use node_api::job_spec::{FirmwareActionSpec, JobMessageSpec, JobMethodSpec, JobTwinSpec};
 use node_api::json_numbers;
-use reqwest::Method;
-use serde_json::{json, Map, Value};
+use serde::Serialize;
+use serde_json::{Map, Value};
 
-use super::{display, document, ids, send, watch, PATH};
+use super::{display, document, ids, watch};
 use crate::device::{client, json_object, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::OutputMode;
@@ -116,36 +117,46 @@ fn message_text(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
+fn to_json(action: impl Serialize) -> Value {
+    serde_json::to_value(action).expect("an action consists of JSON values")
+}
+
 impl JobActionArgs {
     /// The specified actions, in the format of the `do` key.
     fn actions(&self) -> Map<String, Value> {
         let mut actions = Map::new();
         let mut add = |name: &str, value: Option<Value>| actions.extend(value.map(|value| (name.to_owned(), value)));
         match (&self.desired, &self.tags) {
-            (Some(desired), Some(tags)) => add("twin", Some(json!({ "desired": desired, "tags": tags }))),
+            (Some(desired), Some(tags)) => add(
+                "twin",
+                Some(to_json(JobTwinSpec {
+                    tags: Some(tags.clone()),
+                    desired: Some(desired.clone()),
+                })),
+            ),
             (desired, tags) => {
                 add("desired", desired.clone());
                 add("tags", tags.clone());
             }
         }
-        add(
-            "method",
-            self.method.as_ref().map(|name| match &self.payload {
-                Some(payload) => json!({ "name": name, "payload": payload }),
-                None => json!({ "name": name }),
-            }),
-        );
-        add(
-            "message",
-            self.message
-                .as_ref()
-                .map(|text| json!({ "body": json_message(text).unwrap_or_else(|| text.as_str().into()) })),
-        );
-        let firmware = self.firmware.as_ref().zip(self.version.as_ref());
-        add(
-            "firmware",
-            firmware.map(|(artifact, version)| json!({ "artifact": artifact, "version": version })),
-        );
+        let method = self.method.as_ref().map(|name| JobMethodSpec {
+            name: name.clone(),
+            payload: self.payload.clone(),
+            timeout: None,
+        });
+        add("method", method.map(to_json));
+        let message = self.message.as_ref().map(|text| JobMessageSpec {
+            body: json_message(text).unwrap_or_else(|| text.as_str().into()),
+            ..JobMessageSpec::default()
+        });
+        add("message", message.map(to_json));
+        let firmware = self.firmware.clone().zip(self.version.clone());
+        let firmware = firmware.map(|(artifact, version)| FirmwareActionSpec {
+            artifact,
+            version,
+            ..FirmwareActionSpec::default()
+        });
+        add("firmware", firmware.map(to_json));
         add(
             "status",
             self.status.map(|status| match status {
@@ -165,24 +176,22 @@ impl JobRunArgs {
         let job = self.job()?;
         let client = client(&self.target)?.with_deadline(DEADLINE);
         if self.dry_run {
-            // The node reads every device that the job addresses.
-            let path = format!("{PATH}?dry_run=true&timeout_ms=60000");
+            // The node reads every device that the job targets.
             let client = client.with_deadline(std::time::Duration::from_secs(65));
-            let preview = send(&client, Method::POST, &path, Some(job)).await?;
+            let preview = client.dry_run_job(&job).await?;
             display::dry_run(output, &preview);
             return Ok(Exit::Success as u8);
         }
-        let created = send(&client, Method::POST, PATH, Some(job)).await?;
-        let id = created["id"].as_str().unwrap_or_default();
+        let created = client.create_job(&job).await?;
         if self.watch {
-            return watch::watch(&client, id, output).await;
+            return watch::watch(&client, &created.body.id, output).await;
         }
         display::created(output, &created);
         Ok(Exit::Success as u8)
     }
 
     /// Builds the job from the file, with options overriding its keys.
-    fn job(&self) -> Result<Value, CliError> {
+    fn job(&self) -> Result<Map<String, Value>, CliError> {
         let mut job = match &self.file {
             Some(file) => document::read(file, &document::job())?,
             None => Map::new(),
@@ -221,7 +230,7 @@ impl JobRunArgs {
             let name = self.file.as_deref().and_then(stem).unwrap_or_else(|| title(&job["do"]));
             job.insert("name".into(), name.into());
         }
-        Ok(job.into())
+        Ok(job)
     }
 }
 

@@ -5,7 +5,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::mpsc::{channel, Receiver};
 
 use clap::Parser;
-use serde_json::json;
+use node_api::jobs::JobView;
+use serde_json::{json, Value};
 
 use super::*;
 
@@ -64,8 +65,26 @@ async fn job(address: SocketAddr, arguments: &[&str]) -> Result<u8, CliError> {
     run(line.command, Format::Table).await
 }
 
+/// Adds the required fields that `job` lacks, under the names that released nodes send.
+fn complete(job: Value) -> Value {
+    let mut all = json!({
+        "id": "j-1", "name": "n", "state": "running", "why": "", "created_at": "T", "until": "T", "ended_at": null,
+        "by": "Ada", "do": {}, "addressed": 2, "unknown": 0, "open": 1.0, "counts": {}, "reasons": {}, "waves": [],
+    });
+    let Value::Object(fields) = job else {
+        panic!("{job} is not an object")
+    };
+    all.as_object_mut().expect("an object").extend(fields);
+    all
+}
+
+/// A job with these fields, and defaults for the others.
+pub(super) fn job_view(fields: Value) -> JobView {
+    serde_json::from_value(complete(fields)).expect("a job")
+}
+
 fn running(state: &str, done: u64) -> Value {
-    json!({"id": "j-1", "name": "n", "state": state, "addressed": 2, "counts": {"done": done, "missed": 2 - done}})
+    complete(json!({"state": state, "counts": {"done": done, "missed": 2 - done}}))
 }
 
 #[actix_rt::test]
@@ -167,7 +186,8 @@ async fn watch_exit_code_reflects_device_results() {
 
 #[actix_rt::test]
 async fn all_devices_are_read_page_by_page() {
-    let page = |next: Value| json!({"items": [{"device": "a", "state": "missed", "why": "offline"}], "next": next});
+    let row = json!({"device": "a", "state": "missed", "why": "offline", "since": "T", "detail": "", "receipt": "r"});
+    let page = |next: Value| json!({"items": [row], "next": next});
     let (address, requests) = mock_node(vec![(200, page(json!("c 2"))), (200, page(Value::Null))]);
     job(
         address,

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use node_api::client::ApiClient;
-use serde_json::Value;
+use node_api::jobs::JobView;
 
-use super::{display, escape, PATH};
+use super::display;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
@@ -17,13 +17,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// # Errors
 /// Fails if the job does not exist or the token lacks permission. Unreachable nodes are retried.
 pub async fn watch(client: &ApiClient, id: &str, output: OutputMode) -> Result<u8, CliError> {
-    let path = format!("{PATH}/{}?partial=true", escape(id));
     let mut progress = ProgressLine::new();
     loop {
-        match client.get(&path).await.map_err(CliError::from) {
+        match client.job(id).await.map_err(CliError::from) {
             Ok(response) if is_finished(&response.body) => {
                 drop(progress);
-                display::job(output, &response.body);
+                display::job(output, &response);
                 return Ok(exit_code(&response.body) as u8);
             }
             Ok(response) => progress.set_status(&display::progress_line(&response.body)),
@@ -41,27 +40,20 @@ pub async fn watch(client: &ApiClient, id: &str, output: OutputMode) -> Result<u
 }
 
 /// A stopped job is not finished while executions are in progress. Partial counts are inconclusive.
-fn is_finished(job: &Value) -> bool {
-    match job["state"].as_str() {
-        _ if job["partial"] == true => false,
-        Some("ended") => true,
-        Some("stopped") => ["waiting", "sent", "working"]
-            .iter()
-            .all(|state| count(job, state) == 0),
+fn is_finished(job: &JobView) -> bool {
+    match job.state.as_str() {
+        _ if job.partial => false,
+        "ended" => true,
+        "stopped" => ["waiting", "sent", "working"].iter().all(|state| job.count(state) == 0),
         _ => false,
     }
 }
 
-fn exit_code(job: &Value) -> Exit {
-    let totals = ["addressed", "unknown"].map(|key| job[key].as_u64().unwrap_or(0));
-    match count(job, "done") == totals.iter().sum::<u64>() {
+fn exit_code(job: &JobView) -> Exit {
+    match job.count("done") == job.targeted + job.unknown {
         true => Exit::Success,
         false => Exit::Violation,
     }
-}
-
-fn count(job: &Value, state: &str) -> u64 {
-    job["counts"][state].as_u64().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -69,6 +61,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::job::tests::job_view;
 
     #[test]
     fn a_job_succeeds_when_every_device_is_done() {
@@ -80,12 +73,13 @@ mod tests {
             ("stopped", json!({ "done": 1, "working": 1 }), false, Exit::Violation),
             ("stopped", json!({ "done": 1, "cancelled": 1 }), true, Exit::Violation),
         ] {
-            let job = json!({ "state": state, "addressed": 2, "counts": counts });
-            assert_eq!((is_finished(&job), exit_code(&job)), (is_ended, exit), "{job}");
+            let job = job_view(json!({ "state": state, "addressed": 2, "counts": counts }));
+            assert_eq!((is_finished(&job), exit_code(&job)), (is_ended, exit), "{job:?}");
         }
-        let partial = json!({ "state": "ended", "partial": true, "addressed": 2, "counts": { "done": 2 } });
+        let partial = job_view(json!({ "state": "ended", "partial": true, "addressed": 2, "counts": { "done": 2 } }));
         assert!(!is_finished(&partial));
-        let with_unknown_id = json!({ "state": "ended", "addressed": 2, "unknown": 1, "counts": { "done": 2 } });
+        let with_unknown_id =
+            job_view(json!({ "state": "ended", "addressed": 2, "unknown": 1, "counts": { "done": 2 } }));
         assert_eq!(exit_code(&with_unknown_id), Exit::Violation);
     }
 }

@@ -6,15 +6,13 @@ mod number;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
+use node_api::tables::TableView;
 use serde_json::json;
 
-use super::device::{call, escape, show_rows, ClusterTarget, JSON};
+use super::device::{client, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 use super::value_parsers;
-
-const PATH: &str = "/api/v1/tables";
 
 #[derive(Args, Clone, Debug)]
 pub struct TableNameArgs {
@@ -55,7 +53,6 @@ pub enum TableCommand {
 /// # Errors
 /// Returns the failure with its exit code.
 pub async fn run(command: TableCommand, output: OutputMode) -> Result<(), CliError> {
-    let path = |name: &str| format!("{PATH}/{}", escape(name));
     match command {
         TableCommand::Put { name, file, target } => {
             let rows = file::read(&file).map_err(|error| {
@@ -65,27 +62,30 @@ pub async fn run(command: TableCommand, output: OutputMode) -> Result<(), CliErr
                 output::warn(&warning);
             }
             let count = rows.as_array().map_or(1, Vec::len);
-            let response = call(&target, Method::PUT, &path(&name), vec![], Some((JSON, rows))).await?;
+            let response = client(&target)?.put_table(&name, &rows).await?;
             match output {
-                OutputMode::Json => output::json(&response.body),
+                OutputMode::Json => output::json(&response.raw),
                 OutputMode::Table => output::line(&format!(
                     "table {name} has {count} rows; rules refer to them as ref.{name}.COLUMN"
                 )),
             }
         }
         TableCommand::List(target) => {
-            let response = call(&target, Method::GET, PATH, vec![], None).await?;
+            let response = client(&target)?.list_tables().await?;
             match output {
-                OutputMode::Json => output::json(&response.body),
-                OutputMode::Table => show_rows(&response.body, &["name", "bytes", "updated_at", "by"], None),
+                OutputMode::Json => output::json(&response.raw),
+                OutputMode::Table => {
+                    let rows = response.body.items.into_iter().map(row);
+                    output::table(&["name", "bytes", "updated_at", "by"], rows.collect());
+                }
             }
         }
         TableCommand::Show(one) => {
-            let response = call(&one.target, Method::GET, &path(&one.name), vec![], None).await?;
-            output::json(&response.body);
+            let response = client(&one.target)?.table_rows(&one.name).await?;
+            output::json(&response.raw);
         }
         TableCommand::Delete(one) => {
-            call(&one.target, Method::DELETE, &path(&one.name), vec![], None).await?;
+            client(&one.target)?.delete_table(&one.name).await?;
             match output {
                 OutputMode::Json => output::json(&json!({ "deleted": one.name })),
                 OutputMode::Table => output::line(&format!("table {} is deleted", one.name)),
@@ -93,4 +93,8 @@ pub async fn run(command: TableCommand, output: OutputMode) -> Result<(), CliErr
         }
     }
     Ok(())
+}
+
+fn row(table: TableView) -> Vec<String> {
+    vec![table.name, table.bytes.to_string(), table.updated_at, table.by]
 }

@@ -18,14 +18,16 @@ use cluster::catalog::jobs::{JobStage, JobTallies};
 use cluster::catalog::plan::{condition, JobTarget};
 use cluster::catalog::JobRecord;
 use futures::{StreamExt as _, TryStreamExt as _};
+use node_api::artifacts::LinkView;
+use node_api::job_spec::JobSpec;
+use node_api::jobs::{
+    ExecutionListParams, JobCreateParams, JobDryRun, JobExecutionList, JobGetParams, JobList, JobListParams,
+    JobRetryBody, JobView,
+};
 use node_base::clock;
-use node_jobs::{amounts, required_permission, ImageLinkInfo, InvalidJob, JobSpec};
-use serde::Deserialize;
+use node_jobs::{amounts, plan_job, required_permission, ImageLinkInfo, InvalidJob};
 use serde_json::Value;
 use tokio::time::Instant;
-use utoipa::{IntoParams, ToSchema};
-
-pub use view::{JobDryRun, JobExecutionList, JobList, JobView};
 
 use super::artifacts;
 use super::body::{HttpRequestBody, JSON};
@@ -45,32 +47,20 @@ const CONCURRENT_READS: usize = 64;
 /// How long partial counts wait for a shard. Longer than a leader election.
 const PARTIAL_DEADLINE: Duration = Duration::from_secs(3);
 
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct CreateParams {
-    /// If true, no job is created, and the response shows which devices it would target.
-    #[serde(default)]
-    dry_run: bool,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
-
-#[utoipa::path(post, path = "/api/v1/jobs", tag = "jobs", operation_id = "createJob", params(CreateParams),
+#[utoipa::path(post, path = "/api/v1/jobs", tag = "jobs", operation_id = "createJob", params(JobCreateParams),
     request_body = JobSpec,
     responses((status = 201, description = "The job has started", body = JobView),
         (status = 200, description = "With `dry_run`: the devices that the job would target", body = JobDryRun),
         (status = 409, description = "The tenant already has 64 running jobs, or a node runs an older version")))]
 pub async fn create(context: HttpRequestContext, payload: web::Payload) -> Result<HttpResponse, HttpProblem> {
     let body = super::large_body::job(&context, payload).await?;
-    let params: CreateParams = params(&context.request)?;
+    let params: JobCreateParams = params(&context.request)?;
     let input: JobSpec = body.exact_object(&[JSON])?;
     let link = |id, until| match artifacts::link(&context, id, until) {
-        Ok(artifacts::LinkView { url, size, .. }) => Ok(ImageLinkInfo { url, size }),
+        Ok(LinkView { url, size, .. }) => Ok(ImageLinkInfo { url, size }),
         Err(problem) => Err(InvalidJob::Image(problem.detail)),
     };
-    let job = input.read(context.tenant, clock::now(), &link)?;
+    let job = plan_job(input, context.tenant, clock::now(), &link)?;
     authorize_work(&context, &job.plan.work)?;
     if params.dry_run {
         return Ok(HttpResponse::Ok().json(run_dry_run(&context, &job).await?));
@@ -113,9 +103,13 @@ async fn created_response(context: &HttpRequestContext, job: CreateJob) -> Resul
 }
 
 async fn run_dry_run(context: &HttpRequestContext, job: &CreateJob) -> Result<JobDryRun, HttpProblem> {
-    let mut report = JobDryRun::default();
+    let mut report = JobDryRun {
+        unknown_count: Some(0),
+        ..JobDryRun::default()
+    };
     let mut count = |view: &DeviceView| {
-        report.addressed += 1;
+        report.targeted += 1;
+        report.addressed = report.targeted;
         report.unreachable_now += u64::from(!view.connection.as_ref().is_some_and(|c| c.connected));
         if report.sample.len() < SAMPLE {
             report.sample.push(view.id.to_string());
@@ -133,7 +127,7 @@ async fn run_dry_run(context: &HttpRequestContext, job: &CreateJob) -> Result<Jo
                 None => {}
             }
         }
-        (report.unknown, report.unknown_count) = (unknown, unknown_count);
+        (report.unknown, report.unknown_count) = (unknown, Some(unknown_count));
         return Ok(report);
     };
     let filter = condition(text).map_err(|error| HttpProblem::new(ProblemKind::BadFilter, error))?;
@@ -243,32 +237,26 @@ async fn views(
         (true, true) => None,
     };
     let views = views.map(|((id, job), tally)| {
-        let mut view = JobView::new(*id, job, tally);
+        let mut view = view::from_record(*id, job, tally);
         if let Some(reason) = hold.filter(|_| matches!(job.stage, JobStage::Addressing | JobStage::Running)) {
-            (view.state, view.why) = ("held", reason.to_owned());
+            view.state = "held".to_owned();
+            view::set_reason(&mut view, reason.to_owned());
         }
         if job.is_paused_by(restore) && job.stage != JobStage::Paused {
-            (view.state, view.why) = ("paused", super::restore::JOB_PAUSED.to_owned());
+            view.state = "paused".to_owned();
+            view::set_reason(&mut view, super::restore::JOB_PAUSED.to_owned());
         }
-        view.mark_partial(job, tally, &counted);
+        view::mark_partial(&mut view, job, tally, &counted);
         view
     });
     Ok(views.collect())
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub struct GetParams {
-    /// `true`: while a shard is unavailable, answer with the counts of the other shards instead of 503.
-    #[serde(default)]
-    partial: bool,
-}
-
 #[utoipa::path(get, path = "/api/v1/jobs/{id}", tag = "jobs", operation_id = "getJob",
-    params(("id" = String, Path, description = "Job id, such as `j-17`"), GetParams),
+    params(("id" = String, Path, description = "Job id, such as `j-17`"), JobGetParams),
     responses((status = 200, description = "The job and its device counts by state", body = JobView)))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
-    let GetParams { partial } = params(&context.request)?;
+    let JobGetParams { partial } = params(&context.request)?;
     let (id, job) = find(&context, &id).await?;
     let stage = job.stage;
     let mut views = views(&context, vec![(id, job)], partial).await.map_err(|mut problem| {
@@ -278,22 +266,6 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
         problem
     })?;
     Ok(HttpResponse::Ok().json(views.pop().ok_or_else(|| not_found(&id.to_string()))?))
-}
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct JobListParams {
-    /// 1..=1000, default 20.
-    limit: Option<String>,
-    /// The `next` value of the previous page.
-    cursor: Option<String>,
-    /// `true`: while a shard is unavailable, answer with the counts of the other shards instead of 503.
-    #[serde(default)]
-    partial: bool,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
 }
 
 #[utoipa::path(get, path = "/api/v1/jobs", tag = "jobs", operation_id = "listJobs", params(JobListParams),
@@ -318,23 +290,6 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     Ok(HttpResponse::Ok().json(JobList { items, next }))
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct ExecutionListParams {
-    /// Comma-separated states, such as `missed,failed`.
-    state: Option<String>,
-    /// Comma-separated reasons, such as `offline`.
-    why: Option<String>,
-    /// 1..=1000, default 100.
-    limit: Option<String>,
-    /// The `next` value of the previous page, with the same states and reasons.
-    cursor: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
-
 #[utoipa::path(get, path = "/api/v1/jobs/{id}/devices", tag = "jobs", operation_id = "listJobDevices",
     params(("id" = String, Path, description = "Job id, such as `j-17`"), ExecutionListParams),
     responses((status = 200, description = "The job's execution on each device, ordered by device id", body = JobExecutionList)))]
@@ -356,7 +311,7 @@ pub async fn devices(context: HttpRequestContext, id: web::Path<String>) -> Resu
     let page = context.app.backend.job_executions(query, context.remaining());
     let page = context.finish(page, AccessKind::Read).await?;
     Ok(HttpResponse::Ok().json(JobExecutionList {
-        items: page.executions.into_iter().map(Into::into).collect(),
+        items: page.executions.into_iter().map(view::execution).collect(),
         next: page.next.map(|id| id.to_string()),
     }))
 }
@@ -465,18 +420,6 @@ fn with_new_link(context: &HttpRequestContext, work: JobAction, until: Timestamp
     })
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = RetryGiven)]
-pub struct JobRetryBody {
-    /// States of the devices to retry: `missed`, `refused`, `failed`, `cancelled` or `done`. Default: all except
-    /// `done`.
-    #[serde(default)]
-    states: Vec<String>,
-    /// Deadline of the new job. Default: `7d`.
-    until: Option<String>,
-}
-
 #[utoipa::path(post, path = "/api/v1/jobs/{id}/retry", tag = "jobs", operation_id = "retryJob",
     params(("id" = String, Path, description = "Job id, such as `j-17`")), request_body = JobRetryBody,
     responses((status = 201, description = "A new job that targets exactly those devices", body = JobView),
@@ -488,10 +431,7 @@ pub async fn retry(
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
     let input: JobRetryBody = match body.bytes.is_empty() {
-        true => JobRetryBody {
-            states: Vec::new(),
-            until: None,
-        },
+        true => JobRetryBody::default(),
         false => body.object(&[JSON])?,
     };
     let (original, record) = find(&context, &id).await?;

@@ -13,9 +13,9 @@ use futures::{stream, StreamExt as _};
 use node_backend::{Backend, DeviceApi};
 use node_base::clock::now;
 use node_base::rfc3339;
-use node_base::view::alarm::AlarmNotification;
 use node_config::destinations::{Destination, DestinationTarget, WebhookFormat};
 use node_kafka::records::RecordOrigin;
+use node_live::alarm::AlarmNotification;
 use node_live::record::to_json;
 use serde_json::{json, Value};
 
