@@ -16,4 +16,3 @@ pub mod random;
 pub mod rfc3339;
 pub mod signals;
 pub mod version;
-pub mod view;

@@ -10,22 +10,28 @@ mod target;
 mod watch;
 
 pub(super) use keys::DeviceKeySlot;
-pub(super) use paging::{list, PageRange};
+pub(super) use node_api::client::{device_path, escape, query, PageRange};
+pub(super) use paging::list;
 pub use target::{client, ClusterTarget};
 pub use watch::format_event;
 
+use actors::device::RegistrationStatus;
+use actors::id::DeviceId;
 use clap::{Args, Subcommand, ValueEnum};
 use node_api::client::{ApiRequest, ApiResponse};
+use node_api::devices::DeviceUpdateBody;
 use node_api::json_numbers;
+use node_api::telemetry::{TelemetryItem, TelemetryList, TelemetryParams};
+use node_api::twins::TwinUpdateBody;
 use reqwest::Method;
+use serde_json::value::RawValue;
 use serde_json::{json, Value};
 
-use super::failure::CliError;
+use super::failure::{CliError, Exit};
 use super::messages;
 use super::output::{self, Format, OutputMode};
 
 pub(super) const JSON: &str = "application/json";
-const MERGE_PATCH: &str = "application/merge-patch+json";
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum StatusArg {
@@ -33,11 +39,11 @@ pub enum StatusArg {
     Disabled,
 }
 
-impl StatusArg {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Enabled => "enabled",
-            Self::Disabled => "disabled",
+impl From<StatusArg> for RegistrationStatus {
+    fn from(status: StatusArg) -> Self {
+        match status {
+            StatusArg::Enabled => Self::Enabled,
+            StatusArg::Disabled => Self::Disabled,
         }
     }
 }
@@ -195,15 +201,14 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
     };
     match command {
         DeviceCommand::Create { one, status, gateway } => {
-            let headers = vec![("if-none-match", "*".to_owned())];
-            let body = Some((JSON, json!({ "status": status.name(), "gateway": gateway })));
-            let response = call(&one.target, Method::PUT, &device_path(&one.id, ""), headers, body).await?;
-            show_device(output, &response.body);
+            let client = client(&one.target)?;
+            let body = DeviceUpdateBody {
+                status: Some(status.into()),
+                gateway: Some(parse_gateway(gateway)?),
+            };
+            show_device(output, &client.create_device(&one.id, &body).await?.raw);
         }
-        DeviceCommand::Show(one) => {
-            let response = call(&one.target, Method::GET, &device_path(&one.id, ""), vec![], None).await?;
-            show_device(output, &response.body);
-        }
+        DeviceCommand::Show(one) => show_device(output, &client(&one.target)?.device(&one.id).await?.raw),
         DeviceCommand::List(list) => list.run(format).await?,
         DeviceCommand::Update {
             device,
@@ -211,21 +216,20 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
             gateway,
             no_gateway,
         } => {
-            let mut patch = serde_json::Map::new();
-            patch.extend(status.map(|status| ("status".to_owned(), status.name().into())));
-            if gateway.is_some() || no_gateway {
-                patch.insert("gateway".to_owned(), gateway.into());
-            }
-            update(device, Value::Object(patch), output).await?;
+            let gateway = parse_gateway(gateway)?;
+            let patch = DeviceUpdateBody {
+                status: status.map(Into::into),
+                gateway: (gateway.is_some() || no_gateway).then_some(gateway),
+            };
+            update(device, patch, output).await?;
         }
-        DeviceCommand::Enable(device) => update(device, json!({ "status": "enabled" }), output).await?,
-        DeviceCommand::Disable(device) => update(device, json!({ "status": "disabled" }), output).await?,
+        DeviceCommand::Enable(device) => update(device, status_patch(RegistrationStatus::Enabled), output).await?,
+        DeviceCommand::Disable(device) => update(device, status_patch(RegistrationStatus::Disabled), output).await?,
         DeviceCommand::Delete {
             device: ConditionalDeviceArgs { one, etag },
             erase,
         } => {
-            let path = device_path(&one.id, if erase { "?erase=true" } else { "" });
-            let response = call(&one.target, Method::DELETE, &path, if_match(etag), None).await?;
+            let response = client(&one.target)?.delete_device(&one.id, erase, etag).await?;
             let from = if erase { ", also from every backup" } else { "" };
             match output {
                 OutputMode::Table => output::line(&format!("device {} is deleted{from}", one.id)),
@@ -241,17 +245,21 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
             etag,
             overrides,
         } => {
-            let mut patch = serde_json::Map::new();
-            patch.extend(desired.map(|value| ("desired".to_owned(), value)));
-            patch.extend(tags.map(|value| ("tags".to_owned(), value)));
-            let response = if patch.is_empty() {
-                call(&one.target, Method::GET, &device_path(&one.id, "/twin"), vec![], None).await?
+            let client = client(&one.target)?;
+            if desired.is_none() && tags.is_none() {
+                show_twin(&one.id, &client.twin(&one.id).await?, output);
             } else {
-                let path = device_path(&one.id, if overrides { "/twin?override=true" } else { "/twin" });
-                let body = Some((MERGE_PATCH, Value::Object(patch)));
-                call(&one.target, Method::PATCH, &path, if_match(etag), body).await?
-            };
-            show_twin(&one.id, &response, output);
+                let patch = TwinUpdateBody {
+                    tags: tags.as_ref().map(raw_json),
+                    desired: desired.as_ref().map(raw_json),
+                    reported: None,
+                };
+                show_twin(
+                    &one.id,
+                    &client.patch_twin(&one.id, &patch, overrides, etag).await?,
+                    output,
+                );
+            }
         }
         DeviceCommand::Keys(keys) => keys.run(output).await?,
         DeviceCommand::Token(token) => token.run(output).await?,
@@ -264,14 +272,13 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
             to,
             limit,
         } => {
-            let range = PageRange {
-                cursor: "after_seq",
-                from: after_seq.map(|seq| seq.to_string()),
-                limit,
+            let params = TelemetryParams {
+                after_seq: after_seq.map(|seq| seq.to_string()),
+                from,
+                to,
+                ..TelemetryParams::default()
             };
-            let times = [("from", from), ("to", to)];
-            let page = list(&one.target, &device_path(&one.id, "/telemetry"), &times, range).await?;
-            show_telemetry(output, &page);
+            show_telemetry(output, &client(&one.target)?.telemetry(&one.id, params, limit).await?);
         }
         DeviceCommand::Rejected(rejected) => rejected.run(output).await?,
         DeviceCommand::Series(series) => series.run(format).await?,
@@ -281,29 +288,39 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
     Ok(())
 }
 
-async fn update(device: ConditionalDeviceArgs, patch: Value, output: OutputMode) -> Result<(), CliError> {
+fn parse_gateway(gateway: Option<String>) -> Result<Option<DeviceId>, CliError> {
+    let parse = |text: String| {
+        DeviceId::parse(&text).map_err(|error| {
+            CliError::new(Exit::BadInput, format!("{text:?} is not a valid device id"))
+                .because(error)
+                .advise("pass the id of the gateway device with --gateway")
+        })
+    };
+    gateway.map(parse).transpose()
+}
+
+fn status_patch(status: RegistrationStatus) -> DeviceUpdateBody {
+    DeviceUpdateBody {
+        status: Some(status),
+        gateway: None,
+    }
+}
+
+async fn update(device: ConditionalDeviceArgs, patch: DeviceUpdateBody, output: OutputMode) -> Result<(), CliError> {
     let ConditionalDeviceArgs { one, etag } = device;
-    let body = Some((MERGE_PATCH, patch));
-    let response = call(
-        &one.target,
-        Method::PATCH,
-        &device_path(&one.id, ""),
-        if_match(etag),
-        body,
-    )
-    .await?;
-    show_device(output, &response.body);
+    let response = client(&one.target)?.update_device(&one.id, &patch, etag).await?;
+    show_device(output, &response.raw);
     Ok(())
 }
 
-fn show_twin(id: &str, response: &ApiResponse, output: OutputMode) {
+fn show_twin<T>(id: &str, response: &ApiResponse<T>, output: OutputMode) {
     if output == OutputMode::Table {
         if let Some(etag) = &response.etag {
             output::line(&format!("twin of {id}, etag {etag}"));
         }
     }
     // The twin is printed as JSON in both output formats.
-    output::json(&response.body);
+    output::json(&response.raw);
 }
 
 pub(super) async fn call(
@@ -314,44 +331,6 @@ pub(super) async fn call(
     body: Option<(&'static str, Value)>,
 ) -> Result<ApiResponse, CliError> {
     Ok(client(target)?.send(method, ApiRequest { path, headers, body }).await?)
-}
-
-pub(super) fn device_path(id: &str, suffix: &str) -> String {
-    // URL normalization would remove these path segments.
-    let mark = if matches!(id, "." | "..") { "~" } else { "" };
-    format!("/api/v1/devices/{mark}{}{suffix}", escape(id))
-}
-
-pub(super) fn query(pairs: &[(&str, Option<String>)]) -> String {
-    let params = pairs
-        .iter()
-        .filter_map(|(name, value)| Some(format!("{name}={}", escape(value.as_ref()?))));
-    let params: Vec<String> = params.collect();
-    if params.is_empty() {
-        String::new()
-    } else {
-        format!("?{}", params.join("&"))
-    }
-}
-
-/// Percent-encodes everything but RFC 3986's unreserved characters.
-pub(super) fn escape(text: &str) -> String {
-    let escape = |byte: u8| match byte {
-        b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    };
-    text.bytes().map(escape).collect()
-}
-
-fn if_match(etag: Option<String>) -> Vec<(&'static str, String)> {
-    let quoted = |etag: String| {
-        if etag == "*" || etag.starts_with('"') {
-            etag
-        } else {
-            format!("\"{etag}\"")
-        }
-    };
-    etag.map(|etag| ("if-match", quoted(etag))).into_iter().collect()
 }
 
 pub(super) fn json_object(text: &str) -> Result<Value, String> {
@@ -388,18 +367,36 @@ pub(super) fn show_next(page: &Value) {
     }
 }
 
-fn show_telemetry(output: OutputMode, page: &Value) {
+fn show_telemetry(output: OutputMode, page: &ApiResponse<TelemetryList>) {
     if output == OutputMode::Json {
-        return output::json(page);
+        return output::json(&page.raw);
     }
-    show_rows(
-        page,
-        &["seq", "enqueued_at", "stream", "content_type"],
-        Some(("/body", "body")),
-    );
-    if let Some(next) = page.get("next").filter(|next| !next.is_null()) {
+    let row = |item: &TelemetryItem| {
+        vec![
+            item.seq.to_string(),
+            item.enqueued_at.clone(),
+            item.stream.clone(),
+            item.content_type.clone().unwrap_or_default(),
+            display_payload(item.body.as_deref(), item.body_base64.as_deref()),
+        ]
+    };
+    let header = ["seq", "enqueued_at", "stream", "content_type", "body"];
+    output::table(&header, page.body.items.iter().map(row).collect());
+    if let Some(next) = page.body.next {
         output::line(&format!("more results: continue with --after-seq {next}"));
     }
+}
+
+/// Formats a payload that is either JSON or base64.
+pub(super) fn display_payload(json: Option<&RawValue>, base64: Option<&str>) -> String {
+    match json {
+        Some(json) => display_value(&serde_json::from_str(json.get()).unwrap_or_default()),
+        None => base64.unwrap_or_default().to_owned(),
+    }
+}
+
+fn raw_json(value: &Value) -> Box<RawValue> {
+    serde_json::value::to_raw_value(value).expect("a JSON value always serializes")
 }
 
 pub(super) fn show_rows(page: &Value, columns: &[&str], last: Option<(&str, &str)>) {
@@ -428,36 +425,5 @@ pub(super) fn display_value(value: &Value) -> String {
         Value::String(text) => text.clone(),
         Value::Null => String::new(),
         other => other.to_string(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn device_ids_are_escaped_in_paths() {
-        assert_eq!(device_path("a-1", ""), "/api/v1/devices/a-1");
-        assert_eq!(
-            device_path("a:b@c,d;e!f(g)'h$i*j%k=l", "/twin"),
-            "/api/v1/devices/a%3Ab%40c%2Cd%3Be%21f%28g%29%27h%24i%2Aj%25k%3Dl/twin"
-        );
-        assert_eq!(query(&[("a", None)]), "");
-        assert_eq!(
-            query(&[
-                ("from", Some("2026-01-01T00:00:00+01:00".into())),
-                ("b", None),
-                ("limit", Some("1".into()))
-            ]),
-            "?from=2026-01-01T00%3A00%3A00%2B01%3A00&limit=1"
-        );
-    }
-
-    #[test]
-    fn etags_are_quoted_once() {
-        assert_eq!(if_match(Some("3".into())), [("if-match", "\"3\"".to_owned())]);
-        assert_eq!(if_match(Some("\"3\"".into())), [("if-match", "\"3\"".to_owned())]);
-        assert_eq!(if_match(Some("*".into())), [("if-match", "*".to_owned())]);
-        assert!(if_match(None).is_empty());
     }
 }

@@ -1,15 +1,20 @@
 //! `holdfast device send` and `holdfast device messages`: manage a device's message queue over the HTTP API.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use actors::wire::duration;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use clap::{Args, ValueEnum};
-use reqwest::Method;
-use serde_json::{json, Map, Value};
+use node_api::client::{ApiClient, ApiResponse};
+use node_api::messages::{
+    FeedbackItem, FeedbackList, MessageBody, MessageItem, MessageList, MessageStored, ReplayBody,
+};
+use node_api::telemetry::PropertyValues;
+use serde_json::json;
 
-use super::device::{call, device_path, escape, query, show_rows, DeviceArgs, JSON};
+use super::device::{client, display_payload, show_device, DeviceArgs, JSON};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 
@@ -109,45 +114,41 @@ pub async fn send(send: SendMessageArgs, output: OutputMode) -> Result<(), CliEr
     };
     let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_ok();
     let content_type = send.content_type.or(is_json.then(|| JSON.to_owned()));
-    let mut body = Map::new();
-    // Sent as bytes so that the device receives the payload unchanged.
-    body.insert("payload_base64".into(), STANDARD.encode(bytes).into());
-    body.extend(content_type.map(|text| ("content_type".to_owned(), text.into())));
-    body.extend(send.ttl.map(|secs| ("ttl_secs".to_owned(), secs.into())));
-    body.extend(send.message_id.map(|id| ("message_id".to_owned(), id.into())));
-    body.insert("properties".into(), group_properties(send.properties));
-    let path = device_path(&send.one.id, "/messages");
-    let body = Some((JSON, Value::Object(body)));
-    let response = call(&send.one.target, Method::POST, &path, vec![], body).await?.body;
-    show_stored(output, &response);
+    let body = MessageBody {
+        payload: None,
+        // Sent as bytes so that the device receives the payload unchanged.
+        payload_base64: Some(STANDARD.encode(bytes)),
+        properties: group_properties(send.properties),
+        content_type,
+        ttl_secs: send.ttl,
+        message_id: send.message_id,
+    };
+    show_stored(
+        output,
+        &client(&send.one.target)?.send_message(&send.one.id, &body).await?,
+    );
     Ok(())
 }
 
 /// Groups property values into one array per name.
-fn group_properties(properties: Vec<(String, String)>) -> Value {
-    let mut object = Map::new();
+fn group_properties(properties: Vec<(String, String)>) -> BTreeMap<String, PropertyValues> {
+    let mut groups = BTreeMap::<String, Vec<String>>::new();
     for (name, value) in properties {
-        let values = object.entry(name).or_insert_with(|| json!([]));
-        if let Value::Array(values) = values {
-            values.push(value.into());
-        }
+        groups.entry(name).or_default().push(value);
     }
-    Value::Object(object)
+    groups
+        .into_iter()
+        .map(|(name, values)| (name, PropertyValues::Many(values)))
+        .collect()
 }
 
-fn show_stored(output: OutputMode, response: &Value) {
+fn show_stored(output: OutputMode, response: &ApiResponse<MessageStored>) {
     if output == OutputMode::Json {
-        return output::json(response);
+        return output::json(&response.raw);
     }
-    let text = |name: &str| {
-        response
-            .get(name)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-            .to_owned()
-    };
-    let (id, expires) = (text("id"), text("expires_at"));
-    output::line(&match (text("state").as_str(), response.get("repeated").is_some()) {
+    let stored = &response.body;
+    let (id, expires) = (&stored.id, stored.expires_at.as_deref().unwrap_or_default());
+    output::line(&match (stored.state.as_str(), stored.repeated) {
         ("queued", false) => format!("message {id} is queued until {expires}"),
         ("queued", true) => format!("message {id} was already queued, until {expires}"),
         _ => format!("message {id} was queued earlier and has completed: see `messages … feedback`"),
@@ -157,30 +158,51 @@ fn show_stored(output: OutputMode, response: &Value) {
 /// # Errors
 /// Returns the failure with its exit code.
 pub async fn queue(queue: MessageQueueArgs, output: OutputMode) -> Result<(), CliError> {
+    let (device, limit, cursor) = (queue.id.as_str(), queue.limit, queue.cursor);
+    // Created after the arguments are checked, so that a usage error is reported first.
+    let connect = || client(&queue.target);
     match queue.action {
-        MessageQueueAction::List => page(&queue, "", output).await,
-        MessageQueueAction::DeadLetters => page(&queue, "/dead", output).await,
-        MessageQueueAction::Feedback => page(&queue, "/feedback", output).await,
+        MessageQueueAction::List => show_page(
+            output,
+            connect()?.queued_messages(device, limit, cursor).await?,
+            show_queue,
+        ),
+        MessageQueueAction::DeadLetters => show_page(
+            output,
+            connect()?.dead_messages(device, limit, cursor).await?,
+            show_dead_letters,
+        ),
+        MessageQueueAction::Feedback => show_page(
+            output,
+            connect()?.message_feedback(device, limit, cursor).await?,
+            show_feedback,
+        ),
         MessageQueueAction::Show => {
             let id = required_message_id(&queue)?;
-            let response = call(&queue.target, Method::GET, &path(&queue, "", Some(id)), vec![], None).await?;
-            super::device::show_device(output, &response.body);
-            Ok(())
+            show_device(output, &connect()?.message(device, id).await?.raw);
         }
-        MessageQueueAction::Purge => delete_messages(&queue, "", output).await,
-        MessageQueueAction::Drop => delete_messages(&queue, "/dead", output).await,
-        MessageQueueAction::Replay if queue.all => replay_all(&queue, output).await,
-        MessageQueueAction::Replay => {
-            let response = replay(&queue, required_message_id(&queue)?).await?;
-            show_stored(output, &response);
-            Ok(())
+        MessageQueueAction::Purge => {
+            let id = selected_message_id(&queue)?;
+            let response = connect()?.purge_messages(device, id).await?;
+            match output {
+                OutputMode::Json => output::json(&response.raw),
+                OutputMode::Table => output::line(&format!("{} purged; `replay` requeues them", response.body.purged)),
+            }
         }
+        MessageQueueAction::Drop => {
+            let id = selected_message_id(&queue)?;
+            let response = connect()?.drop_dead_messages(device, id).await?;
+            match output {
+                OutputMode::Json => output::json(&response.raw),
+                OutputMode::Table => output::line(&format!("{} dropped", response.body.dropped)),
+            }
+        }
+        MessageQueueAction::Replay => match selected_message_id(&queue)? {
+            Some(id) => show_stored(output, &replay(&connect()?, &queue, id).await?),
+            None => replay_all(&connect()?, &queue, output).await?,
+        },
     }
-}
-
-fn path(queue: &MessageQueueArgs, list: &str, message_id: Option<&str>) -> String {
-    let message = message_id.map(|id| format!("/{}", escape(id))).unwrap_or_default();
-    device_path(&queue.id, &format!("/messages{list}{message}"))
+    Ok(())
 }
 
 fn required_message_id(queue: &MessageQueueArgs) -> Result<&str, CliError> {
@@ -190,69 +212,85 @@ fn required_message_id(queue: &MessageQueueArgs) -> Result<&str, CliError> {
     })
 }
 
-async fn page(queue: &MessageQueueArgs, list: &str, output: OutputMode) -> Result<(), CliError> {
-    let parameters = query(&[
-        ("limit", Some(queue.limit.to_string())),
-        ("cursor", queue.cursor.map(|cursor| cursor.to_string())),
-    ]);
-    let path = format!("{}{parameters}", path(queue, list, None));
-    let page = call(&queue.target, Method::GET, &path, vec![], None).await?.body;
+/// The message id, or `None` for all messages.
+fn selected_message_id(queue: &MessageQueueArgs) -> Result<Option<&str>, CliError> {
+    match queue.all {
+        true => Ok(None),
+        false => required_message_id(queue).map(Some),
+    }
+}
+
+/// Prints a page. `show_table` prints its rows and returns the cursor of the next page.
+fn show_page<T>(output: OutputMode, page: ApiResponse<T>, show_table: fn(T) -> Option<u64>) {
     if output == OutputMode::Json {
-        output::json(&page);
-        return Ok(());
+        return output::json(&page.raw);
     }
-    let payload = Some(("/payload", "payload"));
-    match queue.action {
-        MessageQueueAction::Feedback => {
-            show_rows(&page, &["seq", "message_id", "outcome", "delivery_count", "at"], None)
-        }
-        MessageQueueAction::DeadLetters => show_rows(
-            &page,
-            &["id", "reason", "delivery_count", "enqueued_at", "dead_at"],
-            payload,
-        ),
-        _ => show_rows(
-            &page,
-            &["id", "state", "delivery_count", "enqueued_at", "expires_at"],
-            payload,
-        ),
-    }
-    if let Some(next) = page.get("next").filter(|next| !next.is_null()) {
+    if let Some(next) = show_table(page.body) {
         output::line(&format!("more results: continue with --cursor {next}"));
     }
-    Ok(())
 }
 
-async fn delete_messages(queue: &MessageQueueArgs, list: &str, output: OutputMode) -> Result<(), CliError> {
-    let id = if queue.all {
-        None
-    } else {
-        Some(required_message_id(queue)?)
+fn show_queue(page: MessageList) -> Option<u64> {
+    let row = |item: MessageItem| {
+        vec![
+            item.id,
+            item.state,
+            item.delivery_count.to_string(),
+            item.enqueued_at,
+            item.expires_at.unwrap_or_default(),
+            display_payload(item.payload.as_deref(), item.payload_base64.as_deref()),
+        ]
     };
-    let response = call(&queue.target, Method::DELETE, &path(queue, list, id), vec![], None).await?;
-    let count = |name: &str| response.body.get(name).and_then(Value::as_u64);
-    match (output, count("purged"), count("dropped")) {
-        (OutputMode::Json, ..) => output::json(&response.body),
-        (_, Some(purged), _) => output::line(&format!("{purged} purged; `replay` requeues them")),
-        (_, _, dropped) => output::line(&format!("{} dropped", dropped.unwrap_or(0))),
-    }
-    Ok(())
+    let header = ["id", "state", "delivery_count", "enqueued_at", "expires_at", "payload"];
+    output::table(&header, page.items.into_iter().map(row).collect());
+    page.next
 }
 
-async fn replay(queue: &MessageQueueArgs, id: &str) -> Result<Value, CliError> {
-    let body = queue.ttl.map(|secs| (JSON, json!({ "ttl_secs": secs })));
-    let path = format!("{}/replay", path(queue, "/dead", Some(id)));
-    Ok(call(&queue.target, Method::POST, &path, vec![], body).await?.body)
+fn show_dead_letters(page: MessageList) -> Option<u64> {
+    let row = |item: MessageItem| {
+        vec![
+            item.id,
+            item.reason.unwrap_or_default(),
+            item.delivery_count.to_string(),
+            item.enqueued_at,
+            item.dead_at.unwrap_or_default(),
+            display_payload(item.payload.as_deref(), item.payload_base64.as_deref()),
+        ]
+    };
+    let header = ["id", "reason", "delivery_count", "enqueued_at", "dead_at", "payload"];
+    output::table(&header, page.items.into_iter().map(row).collect());
+    page.next
+}
+
+fn show_feedback(page: FeedbackList) -> Option<u64> {
+    let row = |item: FeedbackItem| {
+        vec![
+            item.seq.to_string(),
+            item.message_id,
+            item.outcome,
+            item.delivery_count.to_string(),
+            item.at,
+        ]
+    };
+    let header = ["seq", "message_id", "outcome", "delivery_count", "at"];
+    output::table(&header, page.items.into_iter().map(row).collect());
+    page.next
+}
+
+async fn replay(
+    client: &ApiClient,
+    queue: &MessageQueueArgs,
+    id: &str,
+) -> Result<ApiResponse<MessageStored>, CliError> {
+    let body = queue.ttl.map(|secs| ReplayBody { ttl_secs: Some(secs) });
+    Ok(client.replay_message(&queue.id, id, body.as_ref()).await?)
 }
 
 /// Replays the dead letters that exist at the start, in their original queue order.
-async fn replay_all(queue: &MessageQueueArgs, output: OutputMode) -> Result<(), CliError> {
-    let list = format!("{}?limit=1000", path(queue, "/dead", None));
-    let page = call(&queue.target, Method::GET, &list, vec![], None).await?.body;
-    let items = page.get("items").and_then(Value::as_array).cloned().unwrap_or_default();
+async fn replay_all(client: &ApiClient, queue: &MessageQueueArgs, output: OutputMode) -> Result<(), CliError> {
     let mut replayed = Vec::new();
-    for id in items.iter().filter_map(|item| item.get("id").and_then(Value::as_str)) {
-        replayed.push(replay(queue, id).await?);
+    for item in client.dead_messages(&queue.id, 1000, None).await?.body.items {
+        replayed.push(replay(client, queue, &item.id).await?.raw);
     }
     match output {
         OutputMode::Json => output::json(&json!({ "items": replayed })),

@@ -7,9 +7,8 @@ use actors::id::DeviceKey;
 use actors::ports::{CallError, CallReply};
 use base64::Engine as _;
 use cluster::catalog::token;
+use node_api::credentials::{CredentialsBody, RotateBody, RotatedKey};
 use node_base::random;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::{unexpected_reply, HttpRequestContext};
@@ -20,46 +19,6 @@ use super::respond::receipt;
 
 /// Length of a generated key in bytes.
 const KEY_BYTES: usize = 32;
-
-/// Credentials of a device, by kind.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[serde(tag = "type", rename_all = "lowercase", deny_unknown_fields)]
-pub enum CredentialsBody {
-    /// No credentials. In production mode, such a device is rejected.
-    None {},
-    /// Symmetric keys, each 16 to 64 bytes in base64. A key omitted from a PUT is generated.
-    Keys {
-        #[serde(default)]
-        primary_key: Option<String>,
-        #[serde(default)]
-        secondary_key: Option<String>,
-    },
-    /// SHA-1 or SHA-256 of a certificate's DER encoding, in hexadecimal.
-    Thumbprints {
-        #[serde(default)]
-        primary_thumbprint: Option<String>,
-        #[serde(default)]
-        secondary_thumbprint: Option<String>,
-    },
-    /// A certificate for the device's id, issued by a CA that the nodes trust for devices.
-    Authority {},
-}
-
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RotateBody {
-    /// The key to replace. The other key stays valid.
-    #[serde(rename = "key")]
-    pub(super) which: RotatedKey,
-}
-
-#[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-#[schema(as = Which)]
-pub enum RotatedKey {
-    Primary,
-    Secondary,
-}
 
 #[utoipa::path(get, path = "/api/v1/devices/{id}/credentials", tag = "devices", operation_id = "getCredentials",
     params(("id" = String, Path, description = "Device id")),

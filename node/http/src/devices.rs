@@ -3,15 +3,14 @@
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
 use actors::device::Refusal;
-use actors::device::{Command, CommandResponse, DeviceView, Precondition, RegistrationStatus, TwinView};
+use actors::device::{Command, CommandResponse, DeviceView, Precondition, TwinView};
 use actors::expr::Expr;
 use actors::id::{DeviceId, DeviceKey, ShardId};
 use actors::level::Level;
 use actors::ports::{CallError, CallReply};
 use cluster::api::{DevicePage, DeviceQuery, FoundPage};
+use node_api::devices::{ConnectionState, DeleteParams, DeviceResource, DeviceUpdateBody, TelemetryState};
 use node_base::rfc3339;
-use serde::{Deserialize, Deserializer, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::body::{HttpRequestBody, JSON, MERGE_PATCH};
 use super::context::{params, unexpected_reply, HttpRequestContext};
@@ -23,129 +22,40 @@ use super::{backups, cursor};
 /// Default page size.
 const LIMIT_DEFAULT: u32 = 100;
 
-/// The writable fields of a device.
-#[derive(Debug, Default, Deserialize, Serialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = DeviceBody)]
-pub struct DeviceUpdateBody {
-    /// Defaults to `enabled` in a PUT; unchanged if omitted from a PATCH.
-    #[serde(default)]
-    #[schema(value_type = Option<DeviceStatus>)]
-    pub status: Option<RegistrationStatus>,
-    /// The gateway device that may act for this device. Null, or omitting it from a PUT, means none.
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
-    pub gateway: Option<Option<DeviceId>>,
-}
-
-/// Distinguishes null, which clears the field, from an omitted field, which leaves it unchanged.
-fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<DeviceId>>, D::Error> {
-    Option::<DeviceId>::deserialize(deserializer).map(Some)
-}
-
-#[derive(Debug, Clone, Copy, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum DeviceStatus {
-    Enabled,
-    Disabled,
-}
-
-/// A registered device.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Device)]
-pub struct DeviceResource {
-    pub id: String,
-    #[schema(value_type = DeviceStatus)]
-    pub status: RegistrationStatus,
-    /// Version of the registration; send it quoted in `If-Match`. Device activity does not change it.
-    pub etag: String,
-    /// Number of events that the device has ever had.
-    pub version: u64,
-    pub shard: u16,
-    /// RFC 3339 with milliseconds in UTC, like all timestamps in this API.
-    pub created_at: String,
-    pub updated_at: String,
-    /// Whether the device was registered automatically by its first connection.
-    pub automatic: bool,
-    /// The gateway device that may act for this device, or null.
-    pub gateway: Option<String>,
-    /// How the device authenticates: `none`, `keys`, `thumbprints` or `authority`.
-    pub credentials: &'static str,
-    /// The enrollment group through which the device registered itself; null if it was registered otherwise.
-    pub enrollment: Option<String>,
-    pub connection: ConnectionState,
-    pub telemetry: TelemetryState,
-    pub twin_version: u64,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct ConnectionState {
-    /// `connected` or `disconnected`.
-    pub state: &'static str,
-    /// The node that holds, or last held, the connection.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub node: Option<u64>,
-    /// When `state` last changed; absent for a device that never connected.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub since: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub protocol: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub generation: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub keep_alive_secs: Option<u16>,
-    /// The gateway device through which the device is connected; absent for a direct connection.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub via: Option<String>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct TelemetryState {
-    /// Seq of the oldest retained row.
-    pub first_seq: u64,
-    /// Seq of the newest row; 0 before the first.
-    pub last_seq: u64,
-    pub last_at: Option<String>,
-}
-
-impl DeviceResource {
-    pub fn new(view: &DeviceView, shard: ShardId) -> Self {
-        Self {
-            id: view.id.to_string(),
-            status: view.status,
-            etag: view.etag.to_string(),
-            version: view.version,
-            shard: shard.0,
-            created_at: rfc3339::text(view.created_at),
-            updated_at: rfc3339::text(view.updated_at),
-            automatic: view.automatic,
-            gateway: view.gateway.as_ref().map(ToString::to_string),
-            credentials: view.credentials.name(),
-            enrollment: view.enrolled.as_ref().map(|enrolled| enrolled.group.clone()),
-            connection: ConnectionState::new(view),
-            telemetry: TelemetryState {
-                first_seq: view.first_seq,
-                last_seq: view.last_seq,
-                last_at: view.last_telemetry_at.map(rfc3339::text),
-            },
-            twin_version: view.twin_version,
-        }
+pub(super) fn device_resource(view: &DeviceView, shard: ShardId) -> DeviceResource {
+    DeviceResource {
+        id: view.id.to_string(),
+        status: view.status,
+        etag: view.etag.to_string(),
+        version: view.version,
+        shard: shard.0,
+        created_at: rfc3339::text(view.created_at),
+        updated_at: rfc3339::text(view.updated_at),
+        automatic: view.automatic,
+        gateway: view.gateway.as_ref().map(ToString::to_string),
+        credentials: view.credentials.name().to_owned(),
+        enrollment: view.enrolled.as_ref().map(|enrolled| enrolled.group.clone()),
+        connection: connection_state(view),
+        telemetry: TelemetryState {
+            first_seq: view.first_seq,
+            last_seq: view.last_seq,
+            last_at: view.last_telemetry_at.map(rfc3339::text),
+        },
+        twin_version: view.twin_version,
     }
 }
 
-impl ConnectionState {
-    fn new(view: &DeviceView) -> Self {
-        let connection = view.connection.as_ref();
-        let connected = connection.is_some_and(|c| c.connected);
-        Self {
-            state: if connected { "connected" } else { "disconnected" },
-            node: connection.map(|c| c.gateway.node),
-            since: connection.map(|c| rfc3339::text(c.since)),
-            protocol: connection.map(|c| protocol_name(c.protocol)),
-            generation: connection.map(|c| c.generation),
-            keep_alive_secs: connection.map(|c| c.keep_alive_secs),
-            via: connection.and_then(|c| c.via.as_ref()).map(ToString::to_string),
-        }
+fn connection_state(view: &DeviceView) -> ConnectionState {
+    let connection = view.connection.as_ref();
+    let connected = connection.is_some_and(|c| c.connected);
+    ConnectionState {
+        state: if connected { "connected" } else { "disconnected" }.to_owned(),
+        node: connection.map(|c| c.gateway.node),
+        since: connection.map(|c| rfc3339::text(c.since)),
+        protocol: connection.map(|c| protocol_name(c.protocol)),
+        generation: connection.map(|c| c.generation),
+        keep_alive_secs: connection.map(|c| c.keep_alive_secs),
+        via: connection.and_then(|c| c.via.as_ref()).map(ToString::to_string),
     }
 }
 
@@ -308,19 +218,6 @@ pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Resul
     Ok(response.finish())
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct DeleteParams {
-    /// If true, also exclude the device from all restores. The response is sent once the backup store has recorded the
-    /// erasure. Idempotent.
-    #[serde(default)]
-    erase: bool,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
-
 fn device_response(
     context: &HttpRequestContext,
     device: &DeviceKey,
@@ -332,7 +229,7 @@ fn device_response(
     };
     receipt(&mut response, reply.receipt);
     response.insert_header((ETAG, etag::text(view.etag)));
-    Ok(response.json(DeviceResource::new(view, context.app.backend.shard_of(device))))
+    Ok(response.json(device_resource(view, context.app.backend.shard_of(device))))
 }
 
 /// Returns the page of matching devices after the cursor.

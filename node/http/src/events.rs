@@ -16,12 +16,12 @@ use actix_web::web::Bytes;
 use actix_web::{web, HttpRequest, HttpResponse};
 use actix_ws::{CloseCode, CloseReason, Message, Session};
 use futures::StreamExt as _;
+use node_api::events::EventParams;
 use node_live::hub::{HubLimits, LiveHub, StopLiveHub};
 use node_live::session::{LiveOutput, LiveSession, LiveSubscribeError, KEEP_ALIVE};
 use node_live::source::LiveSource;
 use node_live::{InvalidLiveFilter, LiveCursor, LiveFilter};
 use tokio::sync::Notify;
-use utoipa::IntoParams;
 
 use super::auth;
 use super::context::HttpRequestContext;
@@ -67,25 +67,6 @@ impl LiveEdge {
     pub fn stop(&self) {
         self.arbiter.stop();
     }
-}
-
-/// Selects the events to receive. Lists are comma-separated, and a parameter may be repeated.
-#[derive(IntoParams)]
-#[into_params(parameter_in = Query)]
-#[allow(dead_code)] // parsed manually, because parameters may repeat
-pub struct EventParams {
-    /// Device ids, or id prefixes followed by `*`. Default: all.
-    devices: Option<String>,
-    /// Only telemetry of these streams; `default` is the unnamed stream.
-    streams: Option<String>,
-    /// `telemetry`, `twin`, `session`, `registration`, `message`. Default: all. Markers (`failover`, `gap`, `missed`)
-    /// are always sent.
-    kinds: Option<String>,
-    /// A condition on the event's JSON, such as `body.temperature > 30`.
-    #[param(rename = "where")]
-    condition: Option<String>,
-    /// Resume after the event with this cursor, like `Last-Event-ID`.
-    after: Option<String>,
 }
 
 #[utoipa::path(get, path = "/api/v1/events", tag = "events", operation_id = "watchEvents",

@@ -15,17 +15,16 @@ use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use cluster::api::TelemetryQuery;
 use cluster::quota::{billable_messages, Meter, QuotaKind};
+use node_api::telemetry::{BatchItem, BatchOutcome, BatchStored, TelemetryStored};
 use node_base::rfc3339;
-use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use utoipa::ToSchema;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::{unexpected_reply, HttpAppState, HttpRequestContext};
 use super::device_auth;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::receipt;
-use super::telemetry::{id_header, message, record_ingest_metrics, TelemetryStored};
+use super::telemetry::{id_header, message, record_ingest_metrics};
 
 /// Marks a response that repeats the result of an earlier request with the same key.
 pub const REPLAYED_HEADER: &str = "Idempotency-Replayed";
@@ -144,53 +143,6 @@ async fn check_matches_stored(
     }
 }
 
-/// One message of a batch. Exactly one of `body` and `body_base64` is required.
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct BatchItem {
-    /// Any JSON value; stored verbatim.
-    #[schema(value_type = Option<serde_json::Value>)]
-    body: Option<Box<RawValue>>,
-    body_base64: Option<String>,
-    #[serde(default)]
-    stream: String,
-    /// Defaults to `application/json` for a `body`.
-    content_type: Option<String>,
-    #[serde(default)]
-    #[schema(value_type = Object)]
-    properties: std::collections::BTreeMap<String, String>,
-    /// RFC 3339, or milliseconds since the Unix epoch as a string or number.
-    #[serde(default, deserialize_with = "time_text")]
-    device_time: Option<String>,
-    /// Defaults to the request's `Idempotency-Key` followed by the message's index in the batch.
-    message_id: Option<String>,
-}
-
-/// The result of a batch.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct BatchStored {
-    /// In the order of the request.
-    pub items: Vec<BatchOutcome>,
-    pub stored: usize,
-    /// Number of messages that were already stored under the same message id.
-    pub repeated: usize,
-    pub refused: usize,
-}
-
-/// The result of one message, as if it had been sent alone.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct BatchOutcome {
-    /// 201 if stored, 200 for a duplicate, or 400 if rejected.
-    pub status: u16,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub seq: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub receipt: Option<String>,
-    /// The reason for the rejection.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-}
-
 #[utoipa::path(post, path = "/api/v1/devices/{id}/telemetry/batch", tag = "telemetry", operation_id = "postTelemetryBatch",
     params(("id" = String, Path, description = "Device id"),
         ("Idempotency-Key" = Option<String>, Header, description = "Identifies the batch, so that a retry is stored \
@@ -300,21 +252,6 @@ fn items(body: &HttpRequestBody) -> Result<Vec<Box<RawValue>>, HttpProblem> {
         )
         .with("max_items", BATCH_MAX as u64)),
     }
-}
-
-/// Deserializes a timestamp from a string or a number.
-fn time_text<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(untagged, expecting = "device_time must be a string or a whole number")]
-    enum Time {
-        Text(String),
-        Number(u64),
-    }
-    let input = Option::<Time>::deserialize(input)?;
-    Ok(input.map(|time| match time {
-        Time::Text(text) => text,
-        Time::Number(number) => number.to_string(),
-    }))
 }
 
 fn null() -> Box<RawValue> {

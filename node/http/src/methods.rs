@@ -7,10 +7,9 @@ use actors::audit::AuditOrigin;
 use actors::id::DeviceKey;
 use actors::wire::topic::is_method_name;
 use cluster::api::METHOD_BYTES_MAX;
-use serde::{Deserialize, Serialize};
+use node_api::methods::{MethodRequest, MethodResponse};
 use serde_json::json;
 use serde_json::value::RawValue;
-use utoipa::ToSchema;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
@@ -18,26 +17,6 @@ use super::problem::{HttpProblem, ProblemKind};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 1..=300_000;
-
-/// Arguments of a method call. Both fields and the body itself are optional.
-#[derive(Debug, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct MethodRequest {
-    /// Any JSON value, at most 128 KiB. Default: null.
-    #[schema(value_type = Option<Value>)]
-    payload: Option<Box<RawValue>>,
-    /// Response timeout in milliseconds: 1..=300000, default 30000.
-    timeout_ms: Option<u64>,
-}
-
-/// The device's response.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct MethodResponse {
-    /// Status set by the device; by convention, 200 means success.
-    pub status: i32,
-    #[schema(value_type = Value)]
-    pub payload: Box<RawValue>,
-}
 
 #[utoipa::path(post, path = "/api/v1/devices/{id}/methods/{name}", tag = "methods", operation_id = "invokeMethod",
     params(("id" = String, Path, description = "Device id"),

@@ -11,6 +11,7 @@ use base64::Engine as _;
 use cluster::admin::{AdminRequest, ReadPolicy, StoredPolicy};
 use cluster::catalog::policy::WhichKey;
 use cluster::catalog::{AccessPolicy, PolicyChange};
+use node_api::credentials::{RotateBody, RotatedKey};
 use node_api::policies::{NewPolicy, PolicyList, PolicySecrets, PolicyView};
 use node_auth::access::permission::{Permission, Permissions};
 use node_auth::access::right::{permitted, Right};
@@ -18,7 +19,7 @@ use node_base::rfc3339;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
-use super::credentials::{key, new_key, RotateBody, RotatedKey};
+use super::credentials::{key, new_key};
 use super::membership::admin;
 use super::problem::{HttpProblem, ProblemKind};
 

@@ -1,6 +1,5 @@
 //! Device queries: list devices by condition with selected fields, and count them.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actix_web::HttpResponse;
@@ -10,110 +9,21 @@ use actors::id::DeviceKey;
 use actors::level::Level;
 use actors::wire::receipt::{InvalidReceipt, Receipt};
 use cluster::api::{CountQuery, DeviceCount, ReceiptState, GROUP_BY_MAX};
-use serde::{Deserialize, Serialize};
+use node_api::query::{
+    DeviceCountGroup, DeviceCountView, DeviceListItems, DeviceListParams, DeviceListView, QueryBody, SelectedFields,
+};
 use serde_json::value::RawValue;
-use utoipa::{IntoParams, ToSchema};
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::{params, HttpRequestContext};
-use super::devices::{self, DeviceResource};
+use super::devices;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, LIMIT_MAX};
-use super::selection::{FieldSelection, SelectedFields};
+use super::selection::FieldSelection;
 use super::{cursor, filter};
 
 /// Interval for polling a write that has not been applied yet.
 const RECEIPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Parameters of a device list.
-#[derive(Debug, Default, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct DeviceListParams {
-    /// A condition, such as `tags.site = 'north' AND connected`; see the expression reference.
-    #[serde(rename = "where")]
-    #[param(rename = "where")]
-    condition: Option<String>,
-    /// Terms joined by `and`: `status=enabled|disabled`, `connected=true|false`, `id=prefix*`,
-    /// `gateway=id`, `enrollment=id`.
-    filter: Option<String>,
-    /// Comma-separated field names, such as `id,connected,tags.site`. Items contain only these fields.
-    select: Option<String>,
-    /// A receipt. The response will reflect that write.
-    after: Option<String>,
-    /// 1..=1000, default 100.
-    limit: Option<String>,
-    /// The `next` value of the previous page, with the same conditions.
-    cursor: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
-
-/// One page of devices, ordered by id.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = DeviceList)]
-pub struct DeviceListView {
-    /// With `select`, objects of the selected fields.
-    #[schema(value_type = Vec<DeviceResource>)]
-    items: DeviceListItems,
-    /// The `cursor` for the next page; null on the last page.
-    next: Option<String>,
-    /// For each shard in order, the index of the last log entry that the page reflects. Empty during an upgrade from
-    /// 0.1.
-    as_of: Vec<u64>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(untagged)]
-enum DeviceListItems {
-    Devices(Vec<DeviceResource>),
-    Selected(Vec<SelectedFields>),
-}
-
-/// A query over all devices.
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct QueryBody {
-    /// A condition. Default: all devices.
-    #[serde(rename = "where")]
-    condition: Option<String>,
-    /// Same as the parameter of `GET /api/v1/devices`.
-    filter: Option<String>,
-    /// Up to three fields to group the count by, such as `tags.site`.
-    #[serde(default)]
-    by: Vec<String>,
-    /// Defaults to true if `by` is given. If false, the response is a list like that of `GET /api/v1/devices`.
-    count: Option<bool>,
-    /// `select`, `after`, `limit` and `cursor` work like the parameters of `GET /api/v1/devices`.
-    select: Option<String>,
-    after: Option<String>,
-    limit: Option<u32>,
-    cursor: Option<String>,
-}
-
-/// A device count.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Count)]
-pub struct DeviceCountView {
-    count: u64,
-    /// One object per group, such as `{"tags.site":"north","count":3}`, largest first. A missing value is null.
-    #[schema(value_type = Option<Vec<Object>>)]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    groups: Option<Vec<DeviceCountGroup>>,
-    /// Number of devices outside the 1,000 returned groups, or with values of more than 256 bytes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    others: Option<u64>,
-    /// Same as in a device list.
-    as_of: Vec<u64>,
-}
-
-#[derive(Debug, Serialize)]
-struct DeviceCountGroup {
-    #[serde(flatten)]
-    values: BTreeMap<String, Box<RawValue>>,
-    count: u64,
-}
 
 #[utoipa::path(get, path = "/api/v1/devices", tag = "devices", operation_id = "listDevices", params(DeviceListParams),
     responses((status = 200, description = "One page of devices, ordered by id", body = DeviceListView)))]
@@ -159,7 +69,7 @@ pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<
         .collect::<Result<Vec<_>, _>>()?;
     wait_for_receipt(&context, body.after.as_deref()).await?;
     let tally = count(&context, filter, by.clone()).await?;
-    Ok(HttpResponse::Ok().json(DeviceCountView::new(&by, tally)))
+    Ok(HttpResponse::Ok().json(count_view(&by, tally)))
 }
 
 async fn page(context: &HttpRequestContext, params: &DeviceListParams) -> Result<HttpResponse, HttpProblem> {
@@ -178,7 +88,7 @@ async fn page(context: &HttpRequestContext, params: &DeviceListParams) -> Result
         None => {
             let device = |view: &DeviceView| {
                 let key = DeviceKey::new(context.tenant, view.id.clone());
-                DeviceResource::new(view, context.app.backend.shard_of(&key))
+                devices::device_resource(view, context.app.backend.shard_of(&key))
             };
             DeviceListItems::Devices(page.devices.iter().map(|found| device(&found.view)).collect())
         }
@@ -304,27 +214,27 @@ pub(super) async fn count(
     }
 }
 
-impl DeviceCountView {
-    fn new(by: &[FieldPath], tally: DeviceCount) -> Self {
-        let grouped: u64 = tally.groups.values().sum();
-        let group = |(labels, count): (Vec<String>, u64)| {
-            let values = by.iter().zip(labels);
-            let values =
-                values.filter_map(|(name, label)| Some((name.to_string(), RawValue::from_string(label).ok()?)));
-            DeviceCountGroup {
-                values: values.collect(),
-                count,
-            }
-        };
-        let mut groups: Vec<DeviceCountGroup> = tally.groups.into_iter().map(group).collect();
-        // The sort is stable, so groups of equal size stay ordered by value.
-        groups.sort_by_key(|group| std::cmp::Reverse(group.count));
-        let is_grouped = !by.is_empty();
-        Self {
-            count: tally.total,
-            groups: is_grouped.then_some(groups),
-            others: is_grouped.then_some(tally.total - grouped),
-            as_of: tally.as_of,
+fn count_view(by: &[FieldPath], tally: DeviceCount) -> DeviceCountView {
+    let grouped: u64 = tally.groups.values().sum();
+    let group = |(labels, count): (Vec<String>, u64)| {
+        let values = by.iter().zip(labels);
+        let values = values.filter_map(|(name, label)| {
+            let value = RawValue::from_string(label).ok()?;
+            Some((name.to_string(), SelectedFields::Value(Some(value))))
+        });
+        DeviceCountGroup {
+            values: values.collect(),
+            count,
         }
+    };
+    let mut groups: Vec<DeviceCountGroup> = tally.groups.into_iter().map(group).collect();
+    // The sort is stable, so groups of equal size stay ordered by value.
+    groups.sort_by_key(|group| std::cmp::Reverse(group.count));
+    let is_grouped = !by.is_empty();
+    DeviceCountView {
+        count: tally.total,
+        groups: is_grouped.then_some(groups),
+        others: is_grouped.then_some(tally.total - grouped),
+        as_of: tally.as_of,
     }
 }

@@ -6,56 +6,23 @@ use actors::level::Level;
 use actors::time::Timestamp;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
+use node_api::rejections::{RejectedMessageItem, RejectedMessageList, RejectionsCleared};
 use node_base::rfc3339;
-use serde::Serialize;
-use serde_json::json;
-use utoipa::ToSchema;
 
 use super::context::{unexpected_reply, HttpRequestContext};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
-#[derive(Serialize, ToSchema)]
-pub struct RejectedMessageList {
-    /// The most recent rejected messages, oldest first.
-    items: Vec<RejectedMessageItem>,
-    /// Number of rejections since the list was last cleared, including evicted ones.
-    total: u64,
-}
-
-#[derive(Serialize, ToSchema)]
-pub struct RejectedMessageItem {
-    /// Sequence number, starting at 1 when the list was last cleared.
-    number: u64,
-    at: String,
-    /// The first 256 bytes of the topic.
-    topic: String,
-    /// Such as `unknown_topic` or `packet_too_large`.
-    reason: String,
-    /// The rule or limit that the message violated.
-    detail: String,
-    /// 1 if the device received a PUBACK.
-    qos: u8,
-    /// Size of the complete payload.
-    payload_bytes: u64,
-    /// The first 256 bytes as text; bytes that are not UTF-8 are replaced.
-    payload_start: String,
-    /// The same bytes in base64.
-    payload_start_base64: String,
-}
-
-impl RejectedMessageItem {
-    fn new(number: u64, (at, message): (Timestamp, RejectedMessage)) -> Self {
-        Self {
-            number,
-            at: rfc3339::text(at),
-            topic: message.topic,
-            reason: message.reason,
-            detail: message.detail,
-            qos: message.acknowledged.into(),
-            payload_bytes: message.payload_bytes,
-            payload_start: String::from_utf8_lossy(&message.payload_start).into_owned(),
-            payload_start_base64: STANDARD.encode(&message.payload_start),
-        }
+fn rejected_item(number: u64, (at, message): (Timestamp, RejectedMessage)) -> RejectedMessageItem {
+    RejectedMessageItem {
+        number,
+        at: rfc3339::text(at),
+        topic: message.topic,
+        reason: message.reason,
+        detail: message.detail,
+        qos: message.acknowledged.into(),
+        payload_bytes: message.payload_bytes,
+        payload_start: String::from_utf8_lossy(&message.payload_start).into_owned(),
+        payload_start_base64: STANDARD.encode(&message.payload_start),
     }
 }
 
@@ -66,7 +33,7 @@ pub async fn list(context: HttpRequestContext, id: web::Path<String>) -> Result<
     let RejectionLog { total, recent, .. } = call(&context, &id, RejectionCommand::Read, AccessKind::Read).await?;
     let numbers = total.saturating_sub(recent.len() as u64) + 1..;
     let items = numbers.zip(recent);
-    let items = items.map(|(number, record)| RejectedMessageItem::new(number, record));
+    let items = items.map(|(number, record)| rejected_item(number, record));
     Ok(HttpResponse::Ok().json(RejectedMessageList {
         items: items.collect(),
         total,
@@ -78,7 +45,9 @@ pub async fn list(context: HttpRequestContext, id: web::Path<String>) -> Result<
     responses((status = 200, description = "The list is empty: {\"cleared\": 3}", body = Value)))]
 pub async fn clear(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let before = call(&context, &id, RejectionCommand::Clear, AccessKind::Write).await?;
-    Ok(HttpResponse::Ok().json(json!({ "cleared": before.recent.len() })))
+    Ok(HttpResponse::Ok().json(RejectionsCleared {
+        cleared: before.recent.len(),
+    }))
 }
 
 async fn call(

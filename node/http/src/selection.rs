@@ -5,7 +5,7 @@ use std::convert::Infallible;
 
 use actors::device::{DeviceView, TwinView};
 use actors::expr::{DeviceFacts, ExprDialect, ExprParseError, FieldPath, NameRoot};
-use serde::Serialize;
+use node_api::query::SelectedFields;
 use serde_json::value::RawValue;
 use serde_json::Value;
 
@@ -14,14 +14,6 @@ const FIELDS_MAX: usize = 64;
 
 #[derive(Debug)]
 pub struct FieldSelection(Vec<FieldPath>);
-
-/// The selected fields of a device. Numbers keep their original text.
-#[derive(Debug, Serialize)]
-#[serde(untagged)]
-pub enum SelectedFields {
-    Value(Option<Box<RawValue>>),
-    Object(BTreeMap<String, SelectedFields>),
-}
 
 impl FieldSelection {
     /// Parses a field list. The id is always included, so that items can be identified.

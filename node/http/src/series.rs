@@ -13,10 +13,9 @@ use actors::time::Timestamp;
 use actors::wire::duration;
 use cluster::api::TelemetryQuery;
 use futures::stream::{StreamExt as _, TryStreamExt as _};
+use node_api::series::{SeriesList, SeriesParams, SeriesPoint, SeriesView};
 use node_base::clock::now;
 use node_base::rfc3339;
-use serde::Serialize;
-use utoipa::{IntoParams, ToSchema};
 
 use self::aggregator::{BucketPlan, GapFill, Point, POINTS_MAX};
 use self::builder::SeriesBuilder;
@@ -37,74 +36,6 @@ const PAGE_ROWS: u32 = 1_000;
 const CLOCK_AHEAD: Duration = Duration::from_secs(5 * 60);
 const POINTS_DEFAULT: u64 = 300;
 const PERIOD_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// The aggregates of one interval.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct SeriesPoint {
-    /// Start of the interval.
-    at: String,
-    /// Number of values in the interval; 0 for a point added by `fill`.
-    count: u64,
-    avg: f64,
-    min: f64,
-    max: f64,
-    first: f64,
-    last: f64,
-}
-
-/// The series of one value of one device.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct SeriesView {
-    device: String,
-    value: String,
-    points: Vec<SeriesPoint>,
-    /// Number of messages in which the value is not a number.
-    not_numbers: u64,
-    /// With `time`: number of messages that have the value but were skipped because their timestamp is invalid.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    unreadable_times: Option<u64>,
-    /// Why the series is empty or incomplete, such as a misspelled value.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    hint: Option<String>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-pub struct SeriesList {
-    from: String,
-    to: String,
-    /// Length of each interval.
-    step: String,
-    series: Vec<SeriesView>,
-}
-
-/// Parameters of a series query. `device` and `value` may be repeated.
-#[derive(IntoParams)]
-#[into_params(parameter_in = Query)]
-#[allow(dead_code)] // parsed manually, because parameters may repeat
-pub struct SeriesParams {
-    /// Device id; up to 50.
-    device: Vec<String>,
-    /// Path of a number in the message, such as `body.t`; up to 10. Default: `body`.
-    value: Option<Vec<String>>,
-    /// Start time: RFC 3339, milliseconds since the Unix epoch, or relative, such as `-7d`. Default: `-24h`.
-    from: Option<String>,
-    /// End time, in the same formats. Default: now.
-    to: Option<String>,
-    /// Length of each interval, such as `5m`. Default: derived from `points`.
-    step: Option<String>,
-    /// Maximum number of points per series, 1..=5000, default 300.
-    points: Option<String>,
-    /// How to fill empty intervals: `none` (the default), `previous` or `linear`.
-    fill: Option<String>,
-    /// Only messages of this stream.
-    stream: Option<String>,
-    /// The time of each value: `stored` (the default), `device`, or a field of the message such as `body.ts`.
-    time: Option<String>,
-    /// With `time`: read only messages stored at most this long after `to`. Default: all.
-    late: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    timeout_ms: Option<String>,
-}
 
 struct SeriesQuery {
     devices: Vec<DeviceKey>,
@@ -139,17 +70,15 @@ pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProble
     }))
 }
 
-impl From<&Point> for SeriesPoint {
-    fn from(point: &Point) -> Self {
-        Self {
-            at: rfc3339::text(point.at),
-            count: point.count(),
-            avg: point.of.avg,
-            min: point.of.min,
-            max: point.of.max,
-            first: point.of.first,
-            last: point.of.last,
-        }
+fn series_point(point: &Point) -> SeriesPoint {
+    SeriesPoint {
+        at: rfc3339::text(point.at),
+        count: point.count(),
+        avg: point.of.avg,
+        min: point.of.min,
+        max: point.of.max,
+        first: point.of.first,
+        last: point.of.last,
     }
 }
 

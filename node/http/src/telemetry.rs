@@ -7,11 +7,10 @@ use actors::device::{check_telemetry, CommandResponse, TelemetryMessage};
 use actors::event_time::{self, AZURE_TIME_PROPERTY};
 use actors::ports::{CallError, CallReply};
 use cluster::api::{TelemetryPage, TelemetryQuery, TelemetryRow};
+use node_api::telemetry::{TelemetryList, TelemetryParams};
 use node_base::observe::metrics::names;
 use node_base::rfc3339;
-use node_base::view::telemetry::TelemetryItem;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use node_live::telemetry::telemetry_item;
 
 use super::body::HttpRequestBody;
 use super::context::{params, HttpRequestContext};
@@ -30,65 +29,25 @@ const AZURE_TIME_HEADERS: [&str; 2] = [AZURE_TIME_PROPERTY, "iothub-app-iothub-c
 /// Header names ignore case, so properties sent this way have lower-case names.
 pub const PROPERTY_PREFIX: &str = "x-holdfast-property-";
 
-/// One page of telemetry, ordered by seq.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct TelemetryList {
-    pub items: Vec<TelemetryItem>,
-    /// `after_seq` for the next page; null on the last page.
-    pub next: Option<u64>,
-}
-
-/// Acknowledgement of a stored message, new or duplicate.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct TelemetryStored {
-    /// Null for a duplicate of a message whose sequence number is no longer known.
-    pub seq: Option<u64>,
-    /// Null for a duplicate of a message that is no longer retained.
-    pub receipt: Option<String>,
-    /// The message id is a duplicate; the message was not stored again.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub repeated: bool,
-}
-
-/// Filters for reading telemetry.
-#[derive(Debug, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub struct TelemetryParams {
-    /// Rows with a greater seq. Default 0.
-    after_seq: Option<String>,
-    /// Rows enqueued at or after this time: RFC 3339, or milliseconds since 1970.
-    from: Option<String>,
-    /// Rows enqueued before this time.
-    to: Option<String>,
-    /// 1..=1000, default 100. A page also ends at 4 MiB of payload.
-    limit: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
-    #[serde(rename = "timeout_ms")]
-    _timeout_ms: Option<String>,
-}
-
-impl TelemetryParams {
-    fn query(&self) -> Result<TelemetryQuery, HttpProblem> {
-        let time = |name, text: Option<&str>| {
-            let expected = "RFC 3339 (with + written as %2B) or milliseconds since 1970";
-            text.map(|text| rfc3339::parse(text).ok_or_else(|| bad_param(name, text, expected)))
-                .transpose()
-        };
-        let query = TelemetryQuery {
-            after_seq: number("after_seq", self.after_seq.as_deref())?.unwrap_or(0),
-            from: time("from", self.from.as_deref())?,
-            to: time("to", self.to.as_deref())?,
-            limit: limit(self.limit.as_deref(), LIMIT_DEFAULT)?,
-        };
-        match (query.from, query.to) {
-            (Some(from), Some(to)) if from > to => Err(HttpProblem::new(
-                ProblemKind::BadParameter,
-                "from is later than to; swap them",
-            )
-            .with("parameter", "from")),
-            _ => Ok(query),
-        }
+fn telemetry_query(params: &TelemetryParams) -> Result<TelemetryQuery, HttpProblem> {
+    let time = |name, text: Option<&str>| {
+        let expected = "RFC 3339 (with + written as %2B) or milliseconds since 1970";
+        text.map(|text| rfc3339::parse(text).ok_or_else(|| bad_param(name, text, expected)))
+            .transpose()
+    };
+    let query = TelemetryQuery {
+        after_seq: number("after_seq", params.after_seq.as_deref())?.unwrap_or(0),
+        from: time("from", params.from.as_deref())?,
+        to: time("to", params.to.as_deref())?,
+        limit: limit(params.limit.as_deref(), LIMIT_DEFAULT)?,
+    };
+    match (query.from, query.to) {
+        (Some(from), Some(to)) if from > to => Err(HttpProblem::new(
+            ProblemKind::BadParameter,
+            "from is later than to; swap them",
+        )
+        .with("parameter", "from")),
+        _ => Ok(query),
     }
 }
 
@@ -97,12 +56,12 @@ impl TelemetryParams {
     responses((status = 200, description = "Rows ordered by seq", body = TelemetryList)))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
-    let query = params::<TelemetryParams>(&context.request)?.query()?;
+    let query = telemetry_query(&params::<TelemetryParams>(&context.request)?)?;
     context.reserve_page().await?;
     let page = context.app.backend.telemetry(&device, query, context.remaining());
     let page = truncate_page(context.finish(page, AccessKind::Read).await?, PAGE_BYTES_MAX);
     Ok(HttpResponse::Ok().json(TelemetryList {
-        items: page.rows.into_iter().map(TelemetryItem::new).collect(),
+        items: page.rows.into_iter().map(telemetry_item).collect(),
         next: page.next,
     }))
 }

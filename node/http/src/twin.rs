@@ -6,10 +6,9 @@ use actors::device::{
     Command, CommandResponse, SectionView, SectionWrite, TwinMatch, TwinSection, TwinView, WriteMode, WriteOrigin,
 };
 use actors::id::DeviceKey;
+use node_api::twins::{OverrideParam, SectionTimes, SectionVersions, TwinResponse, TwinUpdateBody, TwinWritten};
 use node_base::rfc3339;
-use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
-use utoipa::ToSchema;
 
 use super::body::{HttpRequestBody, JSON, MERGE_PATCH};
 use super::context::{unexpected_reply, HttpRequestContext};
@@ -17,97 +16,30 @@ use super::etag::{self, IfMatchHeader};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, receipt};
 
-/// The sections to write. `reported` is written only by the device and is rejected here.
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = TwinBody)]
-pub struct TwinUpdateBody {
-    #[serde(default, deserialize_with = "given")]
-    #[schema(value_type = Object, required = false)]
-    tags: Option<Box<RawValue>>,
-    #[serde(default, deserialize_with = "given")]
-    #[schema(value_type = Object, required = false)]
-    desired: Option<Box<RawValue>>,
-    #[serde(default, deserialize_with = "given")]
-    #[schema(value_type = Object, required = false, read_only)]
-    reported: Option<Box<RawValue>>,
-}
-
-/// Preserves an explicit `null`, which is invalid, as distinct from an omitted section.
-fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
-    Box::<RawValue>::deserialize(deserializer).map(Some)
-}
-
-/// The twin of a device.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Twin)]
-pub struct TwinResponse {
-    pub id: String,
-    /// Incremented on every change of any section; the ETag of the twin.
-    pub version: u64,
-    #[schema(value_type = Object)]
-    pub tags: Box<RawValue>,
-    #[schema(value_type = Object)]
-    pub desired: Box<RawValue>,
-    #[schema(value_type = Object)]
-    pub reported: Box<RawValue>,
-    pub versions: SectionVersions,
-    pub updated_at: SectionTimes,
-}
-
-/// The ETag of each section.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct SectionVersions {
-    pub tags: u64,
-    pub desired: u64,
-    pub reported: u64,
-}
-
-/// When each section last changed; null before its first change.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct SectionTimes {
-    pub tags: Option<String>,
-    pub desired: Option<String>,
-    pub reported: Option<String>,
-}
-
-/// Result of a twin update.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct TwinWritten {
-    pub id: String,
-    /// Version of the entire twin.
-    pub version: u64,
-    pub versions: SectionVersions,
-}
-
-impl SectionVersions {
-    fn new([tags, desired, reported]: [u64; 3]) -> Self {
-        Self {
-            tags,
-            desired,
-            reported,
-        }
+fn section_versions([tags, desired, reported]: [u64; 3]) -> SectionVersions {
+    SectionVersions {
+        tags,
+        desired,
+        reported,
     }
 }
 
-impl TwinResponse {
-    fn new(view: &TwinView) -> Result<Self, HttpProblem> {
-        let [tags, desired, reported] = &view.sections;
-        let time = |section: &SectionView| section.updated_at.map(rfc3339::text);
-        Ok(Self {
-            id: view.id.to_string(),
-            version: view.twin_version,
-            tags: document(tags)?,
-            desired: document(desired)?,
-            reported: document(reported)?,
-            versions: SectionVersions::new([tags.version, desired.version, reported.version]),
-            updated_at: SectionTimes {
-                tags: time(tags),
-                desired: time(desired),
-                reported: time(reported),
-            },
-        })
-    }
+fn twin_response(view: &TwinView) -> Result<TwinResponse, HttpProblem> {
+    let [tags, desired, reported] = &view.sections;
+    let time = |section: &SectionView| section.updated_at.map(rfc3339::text);
+    Ok(TwinResponse {
+        id: view.id.to_string(),
+        version: view.twin_version,
+        tags: document(tags)?,
+        desired: document(desired)?,
+        reported: document(reported)?,
+        versions: section_versions([tags.version, desired.version, reported.version]),
+        updated_at: SectionTimes {
+            tags: time(tags),
+            desired: time(desired),
+            reported: time(reported),
+        },
+    })
 }
 
 fn document(section: &SectionView) -> Result<Box<RawValue>, HttpProblem> {
@@ -140,7 +72,7 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
     if etag::is_not_modified(context.headers(), view.twin_version) {
         return Ok(HttpResponse::NotModified().insert_header(tag).finish());
     }
-    Ok(HttpResponse::Ok().insert_header(tag).json(TwinResponse::new(&view)?))
+    Ok(HttpResponse::Ok().insert_header(tag).json(twin_response(&view)?))
 }
 
 #[utoipa::path(patch, path = "/api/v1/devices/{id}/twin", tag = "twin", operation_id = "patchTwin",
@@ -215,12 +147,6 @@ fn condition(
     })
 }
 
-#[derive(Deserialize)]
-struct OverrideParam {
-    #[serde(rename = "override")]
-    overrides: Option<String>,
-}
-
 /// With `override=true`, the write may also change properties that a configuration manages.
 fn origin(context: &HttpRequestContext) -> Result<WriteOrigin, HttpProblem> {
     let query = web::Query::<OverrideParam>::from_query(context.request.query_string());
@@ -250,7 +176,7 @@ async fn update(
     let written = TwinWritten {
         id: device.device.to_string(),
         version: twin_version,
-        versions: SectionVersions::new(versions),
+        versions: section_versions(versions),
     };
     let mut response = HttpResponse::Ok();
     receipt(&mut response, reply.receipt);

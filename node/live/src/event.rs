@@ -9,14 +9,15 @@ use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
 use cluster::api::{LiveEntry, LiveItem, TelemetryRow};
 use node_api::alarms::AlarmItem;
+use node_api::telemetry::TelemetryItem;
 use node_base::rfc3339;
-use node_base::view::telemetry::TelemetryItem;
 use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::alarm::alarm_item;
 use super::cursor::EventPosition;
+use super::telemetry::telemetry_item;
 
 macro_rules! kinds {
     ($( $kind:ident $name:literal; )*) => {
@@ -248,7 +249,7 @@ impl CommittedEvent<'_> {
     }
 
     fn telemetry(&self, recorded: &TelemetryRecorded) -> TelemetryItem {
-        TelemetryItem::new(TelemetryRow {
+        telemetry_item(TelemetryRow {
             seq: recorded.seq,
             enqueued_at: self.at,
             receipt: Receipt {

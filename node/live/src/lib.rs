@@ -17,6 +17,7 @@ mod outbox;
 pub mod record;
 pub mod session;
 pub mod source;
+pub mod telemetry;
 #[cfg(test)]
 mod tests;
 

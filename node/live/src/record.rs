@@ -8,12 +8,13 @@ use actors::feed::{DecodedFeedRecord, TelemetryRecord};
 use actors::id::{DeviceKey, ShardId, TenantId};
 use actors::wire::receipt::Receipt;
 use cluster::api::TelemetryRow;
+use node_api::telemetry::TelemetryItem;
 use node_base::rfc3339;
-use node_base::view::telemetry::TelemetryItem;
 use serde::Serialize;
 
 use super::cursor::EventPosition;
 use super::event::CommittedEvent;
+use super::telemetry::telemetry_item;
 
 /// Prefix of the headers that Holdfast sets.
 const RESERVED_PREFIX: &str = "hf-";
@@ -60,7 +61,7 @@ pub fn to_json(shard: ShardId, tenant: TenantId, record: &DecodedFeedRecord) -> 
                 index: sent.index,
                 term: sent.term,
                 time: rfc3339::text(sent.at),
-                item: TelemetryItem::new(TelemetryRow {
+                item: telemetry_item(TelemetryRow {
                     seq: sent.seq,
                     enqueued_at: sent.at,
                     receipt: Receipt {

@@ -28,3 +28,26 @@ pub fn escape(text: &str) -> String {
     };
     text.bytes().map(escape).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn device_ids_are_escaped_in_paths() {
+        assert_eq!(device_path("a-1", ""), "/api/v1/devices/a-1");
+        assert_eq!(
+            device_path("a:b@c,d;e!f(g)'h$i*j%k=l", "/twin"),
+            "/api/v1/devices/a%3Ab%40c%2Cd%3Be%21f%28g%29%27h%24i%2Aj%25k%3Dl/twin"
+        );
+        assert_eq!(query(&[("a", None)]), "");
+        assert_eq!(
+            query(&[
+                ("from", Some("2026-01-01T00:00:00+01:00".into())),
+                ("b", None),
+                ("limit", Some("1".into()))
+            ]),
+            "?from=2026-01-01T00%3A00%3A00%2B01%3A00&limit=1"
+        );
+    }
+}

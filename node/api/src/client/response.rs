@@ -46,12 +46,19 @@ impl ApiResponse {
             Err(_) => Value::String(text.to_owned()),
         };
         Self {
+            original: matches!(quoted, Cow::Owned(_)).then(|| text.to_owned()),
+            ..Self::from_json(status, raw)
+        }
+    }
+
+    pub(super) fn from_json(status: u16, raw: Value) -> Self {
+        Self {
             status,
             etag: None,
             receipt: None,
             body: raw.clone(),
             raw,
-            original: matches!(quoted, Cow::Owned(_)).then(|| text.to_owned()),
+            original: None,
         }
     }
 

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
-use node_api::client::ApiRequest;
-use reqwest::Method;
-use serde_json::{json, Value};
+use node_api::methods::MethodRequest;
+use serde_json::Value;
 
-use super::{client, device_path, display_value, escape, DeviceArgs, JSON};
+use super::{client, display_payload, raw_json, DeviceArgs};
 use crate::failure::CliError;
 use crate::output::{self, OutputMode};
 
@@ -39,20 +38,20 @@ impl InvokeArgs {
     /// Returns the failure with its exit code.
     pub async fn run(self, output: OutputMode) -> Result<(), CliError> {
         let timeout_ms = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
-        let body = json!({ "payload": self.payload, "timeout_ms": timeout_ms });
-        let path = device_path(&self.one.id, &format!("/methods/{}", escape(&self.name)));
-        let client = client(&self.one.target)?.with_deadline(self.timeout + GRACE);
-        let request = ApiRequest {
-            path: &path,
-            body: Some((JSON, body)),
-            ..ApiRequest::default()
+        let body = MethodRequest {
+            payload: self.payload.as_ref().map(raw_json),
+            timeout_ms: Some(timeout_ms),
         };
-        let response = client.send(Method::POST, request).await?;
+        let client = client(&self.one.target)?.with_deadline(self.timeout + GRACE);
+        let response = client.invoke_method(&self.one.id, &self.name, &body).await?;
         match output {
-            OutputMode::Json => output::json(&response.body),
+            OutputMode::Json => output::json(&response.raw),
             OutputMode::Table => {
-                let part = |name| response.body.get(name).map(display_value).unwrap_or_default();
-                output::table(&["status", "payload"], vec![vec![part("status"), part("payload")]]);
+                let payload = display_payload(Some(&*response.body.payload), None);
+                output::table(
+                    &["status", "payload"],
+                    vec![vec![response.body.status.to_string(), payload]],
+                );
             }
         }
         Ok(())

@@ -6,11 +6,12 @@ use actors::device::SecretKey;
 use actors::time::Timestamp;
 use base64::Engine as _;
 use clap::{Args, ValueEnum};
+use node_api::client::escape;
+use node_api::credentials::{CredentialsBody, RotateBody, RotatedKey};
 use node_base::rfc3339;
-use reqwest::Method;
-use serde_json::{json, Value};
+use serde_json::json;
 
-use super::{call, device_path, escape, show_device, DeviceArgs, JSON};
+use super::{client, show_device, DeviceArgs};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
@@ -26,6 +27,16 @@ impl DeviceKeySlot {
             Self::Primary => "primary",
             Self::Secondary => "secondary",
         }
+    }
+}
+
+impl From<DeviceKeySlot> for RotateBody {
+    fn from(slot: DeviceKeySlot) -> Self {
+        let which = match slot {
+            DeviceKeySlot::Primary => RotatedKey::Primary,
+            DeviceKeySlot::Secondary => RotatedKey::Secondary,
+        };
+        Self { which }
     }
 }
 
@@ -60,28 +71,24 @@ impl DeviceKeysArgs {
     /// # Errors
     /// Returns the failure with its exit code.
     pub async fn run(self, output: OutputMode) -> Result<(), CliError> {
-        let path = device_path(&self.one.id, "/credentials");
-        let target = &self.one.target;
-        let response = match (self.change()?, self.rotate) {
-            (Some(body), _) => call(target, Method::PUT, &path, vec![], Some((JSON, body))).await?,
-            (None, Some(slot)) => {
-                let body = json!({ "key": slot.name() });
-                let path = format!("{path}/rotate");
-                call(target, Method::POST, &path, vec![], Some((JSON, body))).await?
-            }
-            (None, None) => call(target, Method::GET, &path, vec![], None).await?,
+        let change = self.change()?;
+        let (client, id) = (client(&self.one.target)?, &self.one.id);
+        let response = match (change, self.rotate) {
+            (Some(body), _) => client.put_device_credentials(id, &body).await?,
+            (None, Some(slot)) => client.rotate_device_key(id, &RotateBody::from(slot)).await?,
+            (None, None) => client.device_credentials(id).await?,
         };
-        show_device(output, &response.body);
+        show_device(output, &response.raw);
         Ok(())
     }
 
-    fn change(&self) -> Result<Option<Value>, CliError> {
+    fn change(&self) -> Result<Option<CredentialsBody>, CliError> {
         let thumbprints = match self.thumbprint.as_slice() {
             [] => None,
-            [primary] => Some(json!({ "type": "thumbprints", "primary_thumbprint": primary })),
-            [primary, secondary] => {
-                Some(json!({ "type": "thumbprints", "primary_thumbprint": primary, "secondary_thumbprint": secondary }))
-            }
+            [primary] | [primary, _] => Some(CredentialsBody::Thumbprints {
+                primary_thumbprint: Some(primary.clone()),
+                secondary_thumbprint: self.thumbprint.get(1).cloned(),
+            }),
             more => {
                 let message = format!(
                     "{} thumbprints were given, but a device can have at most two",
@@ -90,9 +97,12 @@ impl DeviceKeysArgs {
                 return Err(CliError::new(Exit::Usage, message).advise("pass --thumbprint once or twice"));
             }
         };
-        let generated = self.make.then(|| json!({ "type": "keys" }));
-        let authority = self.authority.then(|| json!({ "type": "authority" }));
-        let none = self.none.then(|| json!({ "type": "none" }));
+        let generated = self.make.then_some(CredentialsBody::Keys {
+            primary_key: None,
+            secondary_key: None,
+        });
+        let authority = self.authority.then_some(CredentialsBody::Authority {});
+        let none = self.none.then_some(CredentialsBody::None {});
         Ok(thumbprints.or(generated).or(authority).or(none))
     }
 }
@@ -121,10 +131,11 @@ impl DeviceTokenArgs {
     /// # Errors
     /// Returns the failure with its exit code.
     pub async fn run(self, output: OutputMode) -> Result<(), CliError> {
-        let path = device_path(&self.one.id, "/credentials");
-        let response = call(&self.one.target, Method::GET, &path, vec![], None).await?;
-        let name = format!("{}_key", self.key.name());
-        let key = response.body.get(&name).and_then(Value::as_str);
+        let keys = client(&self.one.target)?.device_credentials(&self.one.id).await?.body;
+        let key = match self.key {
+            DeviceKeySlot::Primary => keys.primary_key,
+            DeviceKeySlot::Secondary => keys.secondary_key,
+        };
         let key = key.and_then(|text| base64::engine::general_purpose::STANDARD.decode(text).ok());
         let Some(key) = key.map(SecretKey) else {
             return Err(

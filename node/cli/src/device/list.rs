@@ -1,11 +1,16 @@
 //! `holdfast device list`: lists or counts devices, optionally filtered and with selected fields.
 
+use actors::device::RegistrationStatus;
 use actors::expr::{ExprDialect, FieldPath, NameRoot};
 use clap::Args;
-use reqwest::Method;
-use serde_json::{json, Value};
+use node_api::client::{ApiResponse, ClientError};
+use node_api::devices::DeviceResource;
+use node_api::query::{
+    DeviceCountGroup, DeviceCountView, DeviceListItems, DeviceListParams, DeviceListView, QueryBody, SelectedFields,
+};
+use serde_json::Value;
 
-use super::{call, display_value, list, show_next, show_rows, ClusterTarget, PageRange, JSON};
+use super::{client, display_value, ClusterTarget};
 use crate::csv;
 use crate::failure::CliError;
 use crate::output::{self, Format};
@@ -58,35 +63,45 @@ impl DeviceListArgs {
         let select = self.select.as_deref();
         let page = self.page(select, self.cursor.clone(), self.limit.unwrap_or(100));
         let page = page.await?;
-        match (format, select) {
-            (Format::Json, _) => output::json(&page),
-            (_, None) => {
-                let columns = ["id", "status", "etag", "version", "shard"];
-                show_rows(&page, &columns, Some(("/connection/state", "connection")));
-                show_next(&page);
-            }
-            (_, Some(select)) => {
-                let table = selected(select, &page);
+        if format == Format::Json {
+            output::json(&page.raw);
+            return Ok(());
+        }
+        match (select, page.body.items) {
+            (Some(select), items) => {
+                let table = selected(select, &items);
                 output::table(&table.header(), table.shown());
-                show_next(&page);
             }
+            (None, DeviceListItems::Devices(devices)) => {
+                let header = ["id", "status", "etag", "version", "shard", "connection"];
+                output::table(&header, devices.into_iter().map(device_row).collect());
+            }
+            (None, DeviceListItems::Selected(_)) => {
+                let reason = "the items of the list are not devices".to_owned();
+                return Err(ClientError::UnexpectedBody { reason }.into());
+            }
+        }
+        if let Some(cursor) = page.body.next {
+            output::line(&format!("more results: continue with --cursor {cursor}"));
         }
         Ok(())
     }
 
-    async fn page(&self, select: Option<&str>, from: Option<String>, limit: u32) -> Result<Value, CliError> {
-        let filters = [
-            ("where", self.condition.clone()),
-            ("filter", self.filter.clone()),
-            ("select", select.map(str::to_owned)),
-            ("after", self.after.clone()),
-        ];
-        let range = PageRange {
-            cursor: "cursor",
-            from,
-            limit,
+    async fn page(
+        &self,
+        select: Option<&str>,
+        cursor: Option<String>,
+        limit: u32,
+    ) -> Result<ApiResponse<DeviceListView>, CliError> {
+        let params = DeviceListParams {
+            condition: self.condition.clone(),
+            filter: self.filter.clone(),
+            select: select.map(str::to_owned),
+            after: self.after.clone(),
+            cursor,
+            ..DeviceListParams::default()
         };
-        list(&self.target, "/api/v1/devices", &filters, range).await
+        Ok(client(&self.target)?.list_devices(params, limit).await?)
     }
 
     /// Prints each page as it arrives.
@@ -98,10 +113,10 @@ impl DeviceListArgs {
             let page = self
                 .page(Some(select), from.take(), self.limit.unwrap_or(PAGE_ROWS))
                 .await?;
-            let table = selected(select, &page);
+            let table = selected(select, &page.body.items);
             table.print_csv(is_first);
             is_first = false;
-            from = page["next"].as_str().map(str::to_owned);
+            from = page.body.next;
             match (&from, self.limit) {
                 (None, _) => return Ok(()),
                 (Some(next), Some(_)) => {
@@ -114,21 +129,18 @@ impl DeviceListArgs {
     }
 
     async fn print_count(self, format: Format) -> Result<(), CliError> {
-        let mut query = json!({"count": true, "by": self.by});
-        for (name, value) in [
-            ("where", self.condition),
-            ("filter", self.filter),
-            ("after", self.after),
-        ] {
-            if let Some(value) = value {
-                query[name] = value.into();
-            }
-        }
-        let response = call(&self.target, Method::POST, "/api/v1/query", vec![], Some((JSON, query)));
-        let response = response.await?.body;
-        let table = groups(&self.by, &response);
+        let query = QueryBody {
+            condition: self.condition,
+            filter: self.filter,
+            by: self.by,
+            count: Some(true),
+            after: self.after,
+            ..QueryBody::default()
+        };
+        let response = client(&self.target)?.count_devices(&query).await?;
+        let table = groups(&query.by, &response.body);
         match format {
-            Format::Json => output::json(&response),
+            Format::Json => output::json(&response.raw),
             Format::Table => output::table(&table.header(), table.shown()),
             Format::Csv => table.print_csv(true),
         }
@@ -159,8 +171,23 @@ impl DeviceTable {
     }
 }
 
+fn device_row(device: DeviceResource) -> Vec<String> {
+    let status = match device.status {
+        RegistrationStatus::Enabled => "enabled",
+        RegistrationStatus::Disabled => "disabled",
+    };
+    vec![
+        device.id,
+        status.to_owned(),
+        device.etag,
+        device.version.to_string(),
+        device.shard.to_string(),
+        device.connection.state,
+    ]
+}
+
 /// One column per selected field. The id comes first unless it is selected explicitly.
-fn selected(select: &str, page: &Value) -> DeviceTable {
+fn selected(select: &str, items: &DeviceListItems) -> DeviceTable {
     // The server has already rejected an invalid selection.
     let mut names = FieldPath::parse_list(select, ExprDialect::Device).unwrap_or_default();
     if !names.iter().any(|name| name.root == NameRoot::Id) {
@@ -175,39 +202,50 @@ fn selected(select: &str, page: &Value) -> DeviceTable {
         let found = name.steps.iter().try_fold(root?, |value, step| value.get(step));
         found.cloned()
     };
-    let row = |item: &Value| names.iter().map(|name| cell(item, name).unwrap_or_default()).collect();
-    let items = page["items"].as_array().into_iter().flatten();
+    let row = |item: Value| names.iter().map(|name| cell(&item, name).unwrap_or_default()).collect();
+    let items: &[SelectedFields] = match items {
+        DeviceListItems::Selected(items) => items,
+        DeviceListItems::Devices(_) => &[],
+    };
     DeviceTable {
         header: names.iter().map(ToString::to_string).collect(),
-        rows: items.map(row).collect(),
+        rows: items.iter().map(SelectedFields::to_json).map(row).collect(),
     }
 }
 
 /// One row per group, followed by a row for the remaining devices; without groups, only the count.
-fn groups(by: &[String], response: &Value) -> DeviceTable {
-    let Some(groups) = response["groups"].as_array() else {
+fn groups(by: &[String], response: &DeviceCountView) -> DeviceTable {
+    let Some(groups) = &response.groups else {
         return DeviceTable {
             header: vec!["count".into()],
-            rows: vec![vec![response["count"].clone()]],
+            rows: vec![vec![Value::from(response.count)]],
         };
     };
     let names = by
         .iter()
         .flat_map(|name| FieldPath::parse_list(name, ExprDialect::Device).unwrap_or_default());
-    let names: Vec<String> = names.map(|name| name.to_string()).chain(["count".into()]).collect();
-    let row = |group: &Value| names.iter().map(|name| group[name.as_str()].clone()).collect();
+    let mut names: Vec<String> = names.map(|name| name.to_string()).collect();
+    let row = |group: &DeviceCountGroup| {
+        let values = names
+            .iter()
+            .map(|name| group.values.get(name).map(SelectedFields::to_json).unwrap_or_default());
+        values.chain([Value::from(group.count)]).collect()
+    };
     let mut rows: Vec<Vec<Value>> = groups.iter().map(row).collect();
-    if response["others"].as_u64().is_some_and(|others| others > 0) {
+    if let Some(others @ 1..) = response.others {
         let mut row = vec![Value::from("(others)")];
-        row.resize(names.len() - 1, Value::Null);
-        row.push(response["others"].clone());
+        row.resize(names.len(), Value::Null);
+        row.push(Value::from(others));
         rows.push(row);
     }
+    names.push("count".into());
     DeviceTable { header: names, rows }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
     #[test]
@@ -216,19 +254,20 @@ mod tests {
             {"id": "a", "tags": {"site": "north", "floor-2": null}},
             {"id": "b", "tags": {"site": null, "floor-2": {"x": 1}}},
         ]});
-        let table = selected("tags.site, tags.\"floor-2\"", &page);
+        let page: DeviceListView = from_value(page).unwrap();
+        let table = selected("tags.site, tags.\"floor-2\"", &page.items);
         assert_eq!(table.header, ["id", "tags.site", "tags.\"floor-2\""]);
         assert_eq!(table.shown(), [["a", "north", ""], ["b", "", "{\"x\":1}"]]);
     }
 
     #[test]
     fn groups_are_rows_and_the_count_is_the_last_column() {
-        let one = groups(&[], &json!({"count": 7}));
+        let one = groups(&[], &from_value(json!({"count": 7, "as_of": []})).unwrap());
         assert_eq!((one.header(), one.shown()), (vec!["count"], vec![vec!["7".to_owned()]]));
-        let response = json!({"count": 9, "others": 2, "groups": [
+        let response = json!({"count": 9, "others": 2, "as_of": [], "groups": [
             {"status": "enabled", "count": 4, "tags.site": "north"}, {"status": "enabled", "count": 3, "tags.site": null},
         ]});
-        let table = groups(&["tags.site".into(), "status".into()], &response);
+        let table = groups(&["tags.site".into(), "status".into()], &from_value(response).unwrap());
         assert_eq!(table.header, ["tags.site", "status", "count"]);
         assert_eq!(
             table.shown(),

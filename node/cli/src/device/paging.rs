@@ -1,77 +1,17 @@
-//! Pagination for list endpoints. A node scans a limited number of rows per page, so a page can be short or empty
-//! although more matches follow.
+//! Untyped pagination for list endpoints.
 
-use reqwest::Method;
+use node_api::client::PageRange;
 use serde_json::Value;
 
-use super::{call, query, ClusterTarget};
+use super::{client, ClusterTarget};
 use crate::failure::CliError;
 
-/// Start position and number of items to fetch.
-pub struct PageRange<'a> {
-    /// Name of the cursor query parameter.
-    pub cursor: &'a str,
-    pub from: Option<String>,
-    pub limit: u32,
-}
-
 /// Fetches up to the requested number of items and merges them into one page.
-///
-/// # Errors
-/// Fails if no node responds or the request is rejected.
 pub async fn list(
     target: &ClusterTarget,
     path: &str,
     filters: &[(&str, Option<String>)],
     range: PageRange<'_>,
 ) -> Result<Value, CliError> {
-    let mut merged: Option<Value> = None;
-    let mut from = range.from;
-    let mut remaining = range.limit as usize;
-    loop {
-        let page_params = [(range.cursor, from), ("limit", Some(remaining.to_string()))];
-        let pairs: Vec<_> = filters.iter().cloned().chain(page_params).collect();
-        let page = call(target, Method::GET, &format!("{path}{}", query(&pairs)), vec![], None).await?;
-        let page = page.body;
-        from = match &page["next"] {
-            Value::Null => None,
-            Value::String(text) => Some(text.clone()),
-            next => Some(next.to_string()),
-        };
-        remaining = remaining.saturating_sub(page["items"].as_array().map_or(0, Vec::len));
-        let all = match merged.take() {
-            None => page,
-            Some(before) => merge_pages(before, page),
-        };
-        if from.is_none() || remaining == 0 {
-            return Ok(all);
-        }
-        merged = Some(all);
-    }
-}
-
-fn merge_pages(mut before: Value, mut page: Value) -> Value {
-    if let (Some(items), Some(more)) = (before["items"].as_array_mut(), page["items"].as_array_mut()) {
-        items.append(more);
-    }
-    before["next"] = page["next"].take();
-    before
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn merged_page_keeps_last_cursor() {
-        let first = json!({"items": [1], "next": 7});
-        let merged = merge_pages(first, json!({"items": [2, 3], "next": 9}));
-        assert_eq!(merged, json!({"items": [1, 2, 3], "next": 9}));
-        assert_eq!(
-            merge_pages(merged, json!({"items": [], "next": null}))["next"],
-            Value::Null
-        );
-    }
+    Ok(client(target)?.get_pages(path, filters, range).await?.body)
 }

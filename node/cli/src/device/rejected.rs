@@ -1,9 +1,9 @@
 //! `holdfast device rejected`: the messages of a device that were permanently rejected.
 
 use clap::Args;
-use reqwest::Method;
+use node_api::rejections::RejectedMessageItem;
 
-use super::{call, device_path, show_rows, DeviceArgs};
+use super::{client, DeviceArgs};
 use crate::failure::CliError;
 use crate::output::{self, OutputMode};
 
@@ -21,23 +21,37 @@ pub struct RejectedArgs {
 
 impl RejectedArgs {
     pub async fn run(self, output: OutputMode) -> Result<(), CliError> {
-        let method = if self.clear { Method::DELETE } else { Method::GET };
-        let path = device_path(&self.one.id, "/rejected");
-        let body = call(&self.one.target, method, &path, vec![], None).await?.body;
+        let (client, id) = (client(&self.one.target)?, &self.one.id);
+        if self.clear {
+            let response = client.clear_rejected_messages(id).await?;
+            match output {
+                OutputMode::Json => output::json(&response.raw),
+                OutputMode::Table => output::line(&format!("records deleted: {}", response.body.cleared)),
+            }
+            return Ok(());
+        }
+        let response = client.rejected_messages(id).await?;
+        let (total, items) = (response.body.total, response.body.items);
         if output == OutputMode::Json {
-            output::json(&body);
-        } else if self.clear {
-            output::line(&format!("records deleted: {}", body["cleared"]));
-        } else if body["total"] == 0 {
-            output::line(&format!("device {} has no rejected messages", self.one.id));
+            output::json(&response.raw);
+        } else if total == 0 {
+            output::line(&format!("device {id} has no rejected messages"));
         } else {
-            show_rows(&body, &COLUMNS, None);
-            let shown = body["items"].as_array().map_or(0, Vec::len);
-            output::line(&format!(
-                "rejected in total: {}; shown: the last {shown}",
-                body["total"]
-            ));
+            let shown = items.len();
+            output::table(&COLUMNS, items.into_iter().map(row).collect());
+            output::line(&format!("rejected in total: {total}; shown: the last {shown}"));
         }
         Ok(())
     }
+}
+
+fn row(item: RejectedMessageItem) -> Vec<String> {
+    vec![
+        item.at,
+        item.topic,
+        item.reason,
+        item.detail,
+        item.payload_bytes.to_string(),
+        item.payload_start,
+    ]
 }

@@ -1,10 +1,10 @@
 //! `holdfast device series`: aggregates numeric telemetry over time (average, minimum, maximum).
 
 use clap::{Args, ValueEnum};
-use reqwest::Method;
+use node_api::series::{SeriesList, SeriesParams, SeriesView};
 use serde_json::Value;
 
-use super::{call, display_value, escape, query, ClusterTarget};
+use super::{client, display_value, ClusterTarget};
 use crate::csv;
 use crate::failure::CliError;
 use crate::output::{self, Format};
@@ -68,23 +68,23 @@ impl SeriesArgs {
             SeriesFillArg::Linear => "linear",
         };
         let points = self.step.is_none().then(|| self.points.to_string());
-        let params = query(&[
-            ("value", Some(self.value)),
-            ("from", Some(self.from)),
-            ("to", self.to),
-            ("step", self.step),
-            ("points", points),
-            ("fill", Some(fill.to_owned())),
-            ("stream", self.stream),
-            ("time", self.time),
-            ("late", self.late),
-        ]);
-        let devices: Vec<String> = self.ids.iter().map(|id| format!("device={}", escape(id))).collect();
-        let path = format!("/api/v1/telemetry-series{params}&{}", devices.join("&"));
-        let response = call(&self.target, Method::GET, &path, vec![], None).await?.body;
-        let rows = rows(&response);
+        let params = SeriesParams {
+            device: self.ids,
+            value: Some(vec![self.value]),
+            from: Some(self.from),
+            to: self.to,
+            step: self.step,
+            points,
+            fill: Some(fill.to_owned()),
+            stream: self.stream,
+            time: self.time,
+            late: self.late,
+            timeout_ms: None,
+        };
+        let response = client(&self.target)?.telemetry_series(params).await?;
+        let rows = rows(&response.body);
         match format {
-            Format::Json => output::json(&response),
+            Format::Json => output::json(&response.raw),
             Format::Csv => {
                 output::text(&csv::header(COLUMNS));
                 rows.iter().for_each(|row| output::text(&csv::line(row)));
@@ -97,12 +97,17 @@ impl SeriesArgs {
                 );
             }
         }
-        for series in response["series"].as_array().into_iter().flatten() {
-            let (device, value) = (display_value(&series["device"]), display_value(&series["value"]));
-            if let Some(hint) = series["hint"].as_str() {
+        for series in &response.body.series {
+            let SeriesView {
+                device,
+                value,
+                not_numbers: count,
+                ..
+            } = series;
+            if let Some(hint) = &series.hint {
                 output::warn(&format!("{device}: {hint}"));
             }
-            if let Some(count @ 1..) = series["not_numbers"].as_u64() {
+            if *count > 0 {
                 output::warn(&format!("{device}: {value} is not a number in {count} messages"));
             }
         }
@@ -121,17 +126,16 @@ fn format_rounded(value: &Value) -> String {
     }
 }
 
-fn rows(response: &Value) -> Vec<Vec<Value>> {
-    let all = response["series"].as_array().into_iter().flatten();
-    let rows = all.flat_map(|series| {
-        let points = series["points"].as_array().into_iter().flatten();
-        points.map(|point| {
-            let cell = |name: &&str| match *name {
-                "device" | "value" => series[*name].clone(),
-                name => point[name].clone(),
-            };
-            COLUMNS.iter().map(cell).collect()
-        })
-    });
-    rows.collect()
+/// One row per point, in the order of [`COLUMNS`].
+fn rows(list: &SeriesList) -> Vec<Vec<Value>> {
+    let mut rows = Vec::new();
+    for series in &list.series {
+        for point in &series.points {
+            let mut row = Vec::from([&series.device, &series.value, &point.at].map(|text| Value::from(text.as_str())));
+            row.push(Value::from(point.count));
+            row.extend([point.avg, point.min, point.max, point.first, point.last].map(Value::from));
+            rows.push(row);
+        }
+    }
+    rows
 }

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
+use node_api::events::{EventParams, EventSummary};
+use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{client, display_value, query, ClusterTarget};
+use super::{client, display_value, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
@@ -54,15 +56,13 @@ impl DeviceWatchArgs {
         let client = client(&self.target)?;
         let bases = client.endpoints().len();
         let ids = (!self.ids.is_empty()).then(|| self.ids.join(","));
-        let path = format!(
-            "/api/v1/events{}",
-            query(&[
-                ("devices", ids),
-                ("kinds", self.kinds.clone()),
-                ("streams", self.streams.clone()),
-                ("where", self.condition.clone())
-            ])
-        );
+        let params = EventParams {
+            devices: ids,
+            streams: self.streams.clone(),
+            kinds: self.kinds.clone(),
+            condition: self.condition.clone(),
+            after: None,
+        };
         let mut feed = EventStreamPrinter {
             output,
             cursor: self.after.clone(),
@@ -72,7 +72,7 @@ impl DeviceWatchArgs {
         let (mut attempt, mut failures) = (0, 0);
         loop {
             match client
-                .open(attempt % bases, &path, feed.cursor.as_deref())
+                .open_events(attempt % bases, &params, feed.cursor.as_deref())
                 .await
                 .map_err(CliError::from)
             {
@@ -153,29 +153,40 @@ impl EventStreamPrinter {
 
 /// Formats an event as one line: time, device, kind, then the fields specific to that kind.
 pub fn format_event(event: &Value) -> String {
-    let part = |name: &str| event.get(name).map(display_value).unwrap_or_default();
-    let head = format!("{:24}  {:20}  {:12}", part("time"), part("device"), part("kind"));
-    let event_fields = [
-        "seq",
-        "stream",
-        "section",
-        "section_version",
-        "change",
-        "status",
-        "cause",
-        "body",
-        "body_base64",
-    ];
-    let stream_fields = ["shard", "term", "leader", "count", "reason"];
-    let names = match event.get("device") {
-        Some(_) => event_fields.as_slice(),
-        None => stream_fields.as_slice(),
+    let Ok(event) = EventSummary::deserialize(event) else {
+        return event.to_string();
     };
-    let tail: Vec<String> = names
-        .iter()
-        .filter_map(|name| Some((*name, event.get(*name)?)))
-        .filter(|(_, value)| !value.is_null() && *value != "")
-        .map(|(name, value)| format!("{name}={}", display_value(value)))
+    let (time, device) = (event.time.as_deref(), event.device.as_deref());
+    let head = format!(
+        "{:24}  {:20}  {:12}",
+        time.unwrap_or_default(),
+        device.unwrap_or_default(),
+        event.kind
+    );
+    let number = |value: Option<u64>| value.map(|value| value.to_string());
+    let fields = match event.device.is_some() {
+        true => vec![
+            ("seq", number(event.seq)),
+            ("stream", event.stream),
+            ("section", event.section),
+            ("section_version", number(event.section_version)),
+            ("change", event.change),
+            ("status", event.status),
+            ("cause", event.cause),
+            ("body", event.body.as_ref().map(display_value)),
+            ("body_base64", event.body_base64),
+        ],
+        false => vec![
+            ("shard", number(event.shard.map(u64::from))),
+            ("term", number(event.term)),
+            ("leader", number(event.leader)),
+            ("count", number(event.count)),
+            ("reason", event.reason),
+        ],
+    };
+    let tail: Vec<String> = fields
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!("{name}={}", value.filter(|value| !value.is_empty())?)))
         .collect();
     format!("{head}  {}", tail.join(" "))
 }

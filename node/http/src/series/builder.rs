@@ -6,10 +6,11 @@ use actors::event_time::TimeError;
 use actors::expr::{self, lookup};
 use actors::time::Timestamp;
 use cluster::api::TelemetryRow;
+use node_api::series::SeriesView;
 use serde_json::Value;
 
 use super::aggregator::SeriesAggregator;
-use super::{SeriesPoint, SeriesQuery, SeriesView};
+use super::{series_point, SeriesQuery};
 
 /// Number of messages sampled for the field names that a hint suggests.
 const SAMPLED_MESSAGES_MAX: u64 = 20;
@@ -106,7 +107,7 @@ impl<'a> SeriesBuilder<'a> {
             hint: self.hint(&name.to_string(), &value),
             not_numbers: value.not_numbers,
             unreadable_times: query.time.as_ref().map(|_| value.unreadable_times),
-            points: value.series.points(query.fill).iter().map(SeriesPoint::from).collect(),
+            points: value.series.points(query.fill).iter().map(series_point).collect(),
         });
         views.collect()
     }

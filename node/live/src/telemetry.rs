@@ -1,72 +1,34 @@
-//! The JSON representation of a telemetry message in the HTTP API and live events.
+//! Converts stored messages to their JSON representation in the HTTP API and live events.
 
 use std::collections::BTreeMap;
 
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use cluster::api::TelemetryRow;
-use serde::Serialize;
+use node_api::telemetry::{PropertyValues, TelemetryItem};
+use node_base::rfc3339;
 use serde_json::value::RawValue;
 use serde_json::Value;
-use utoipa::ToSchema;
-
-use crate::rfc3339;
 
 /// Payloads that nest deeper are shown as base64.
 const BODY_DEPTH_MAX: usize = 64;
 
-/// A stored telemetry message. Exactly one of `body` and `body_base64` is present.
-#[derive(Debug, Serialize, ToSchema)]
-pub struct TelemetryItem {
-    /// Sequence number in commit order, starting at 1 and without gaps.
-    pub seq: u64,
-    pub enqueued_at: String,
-    /// Empty for the default stream.
-    pub stream: String,
-    /// Each value is a string, or an array of strings if the name was repeated.
-    #[schema(value_type = Object)]
-    pub properties: BTreeMap<String, Property>,
-    pub content_type: Option<String>,
-    /// The original payload if it is JSON (by content type, or because it parses), at most 64 levels deep and with
-    /// numbers that fit 64 bits.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Value>)]
-    pub body: Option<Box<RawValue>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub body_base64: Option<String>,
-    /// The message's position in its shard's log.
-    pub receipt: String,
-    pub device_time: Option<String>,
-    pub message_id: Option<String>,
-    /// Whether this is the MQTT will message of a lost connection.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub will: bool,
-}
-
-#[derive(Debug, PartialEq, Eq, Serialize)]
-#[serde(untagged)]
-pub enum Property {
-    Once(String),
-    Often(Vec<String>),
-}
-impl TelemetryItem {
-    pub fn new(row: TelemetryRow) -> Self {
-        let telemetry = row.telemetry;
-        let body = json_body(telemetry.content_type.as_deref(), &telemetry.body);
-        let body_base64 = body.is_none().then(|| STANDARD.encode(&telemetry.body));
-        Self {
-            seq: row.seq,
-            enqueued_at: rfc3339::text(row.enqueued_at),
-            stream: telemetry.stream,
-            properties: properties_object(telemetry.properties),
-            content_type: telemetry.content_type,
-            body,
-            body_base64,
-            receipt: row.receipt.to_string(),
-            device_time: telemetry.device_time.map(rfc3339::text),
-            message_id: telemetry.message_id,
-            will: row.will,
-        }
+pub fn telemetry_item(row: TelemetryRow) -> TelemetryItem {
+    let telemetry = row.telemetry;
+    let body = json_body(telemetry.content_type.as_deref(), &telemetry.body);
+    let body_base64 = body.is_none().then(|| STANDARD.encode(&telemetry.body));
+    TelemetryItem {
+        seq: row.seq,
+        enqueued_at: rfc3339::text(row.enqueued_at),
+        stream: telemetry.stream,
+        properties: properties_object(telemetry.properties),
+        content_type: telemetry.content_type,
+        body,
+        body_base64,
+        receipt: row.receipt.to_string(),
+        device_time: telemetry.device_time.map(rfc3339::text),
+        message_id: telemetry.message_id,
+        will: row.will,
     }
 }
 
@@ -92,23 +54,24 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-pub fn properties_object(properties: Vec<(String, String)>) -> BTreeMap<String, Property> {
+pub fn properties_object(properties: Vec<(String, String)>) -> BTreeMap<String, PropertyValues> {
     let mut object = BTreeMap::new();
     for (name, value) in properties {
         let entry = match object.remove(&name) {
-            None => Property::Once(value),
-            Some(Property::Once(first)) => Property::Often(vec![first, value]),
-            Some(Property::Often(mut values)) => {
+            None => PropertyValues::One(value),
+            Some(PropertyValues::One(first)) => PropertyValues::Many(vec![first, value]),
+            Some(PropertyValues::Many(mut values)) => {
                 values.push(value);
-                Property::Often(values)
+                PropertyValues::Many(values)
             }
         };
         object.insert(name, entry);
     }
     object
 }
+
 /// Whether a content type denotes JSON.
-pub fn is_json_type(content_type: &str) -> bool {
+fn is_json_type(content_type: &str) -> bool {
     let essence = content_type
         .split(';')
         .next()

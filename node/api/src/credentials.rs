@@ -1,0 +1,52 @@
+//! Credentials of a device: symmetric keys, certificate thumbprints or CA-signed certificates.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Credentials of a device, by kind.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "type", rename_all = "lowercase", deny_unknown_fields)]
+pub enum CredentialsBody {
+    /// No credentials. In production mode, such a device is rejected.
+    None {},
+    /// Symmetric keys, each 16 to 64 bytes in base64. A key omitted from a PUT is generated.
+    Keys {
+        #[serde(default)]
+        primary_key: Option<String>,
+        #[serde(default)]
+        secondary_key: Option<String>,
+    },
+    /// SHA-1 or SHA-256 of a certificate's DER encoding, in hexadecimal.
+    Thumbprints {
+        #[serde(default)]
+        primary_thumbprint: Option<String>,
+        #[serde(default)]
+        secondary_thumbprint: Option<String>,
+    },
+    /// A certificate for the device's id, issued by a CA that the nodes trust for devices.
+    Authority {},
+}
+
+/// The keys in a [`CredentialsBody`] response. Unlike that type, it accepts the kinds and fields of newer nodes.
+#[derive(Clone, Debug, Deserialize)]
+pub struct DeviceKeysView {
+    /// In base64; `None` unless the device authenticates with keys.
+    pub primary_key: Option<String>,
+    pub secondary_key: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RotateBody {
+    /// The key to replace. The other key stays valid.
+    #[serde(rename = "key")]
+    pub which: RotatedKey,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[schema(as = Which)]
+pub enum RotatedKey {
+    Primary,
+    Secondary,
+}

@@ -1,0 +1,103 @@
+//! The device registry.
+
+use actors::device::RegistrationStatus;
+use actors::id::DeviceId;
+use serde::{Deserialize, Deserializer, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+/// The writable fields of a device.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = DeviceBody)]
+pub struct DeviceUpdateBody {
+    /// Defaults to `enabled` in a PUT; unchanged if omitted from a PATCH.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<DeviceStatus>)]
+    pub status: Option<RegistrationStatus>,
+    /// The gateway device that may act for this device. Null, or omitting it from a PUT, means none.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub gateway: Option<Option<DeviceId>>,
+}
+
+/// Distinguishes null, which clears the field, from an omitted field, which leaves it unchanged.
+fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<DeviceId>>, D::Error> {
+    Option::<DeviceId>::deserialize(deserializer).map(Some)
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DeviceStatus {
+    Enabled,
+    Disabled,
+}
+
+/// A registered device.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = Device)]
+pub struct DeviceResource {
+    pub id: String,
+    #[schema(value_type = DeviceStatus)]
+    pub status: RegistrationStatus,
+    /// Version of the registration; send it quoted in `If-Match`. Device activity does not change it.
+    pub etag: String,
+    /// Number of events that the device has ever had.
+    pub version: u64,
+    pub shard: u16,
+    /// RFC 3339 with milliseconds in UTC, like all timestamps in this API.
+    pub created_at: String,
+    pub updated_at: String,
+    /// Whether the device was registered automatically by its first connection.
+    pub automatic: bool,
+    /// The gateway device that may act for this device, or null.
+    pub gateway: Option<String>,
+    /// How the device authenticates: `none`, `keys`, `thumbprints` or `authority`.
+    pub credentials: String,
+    /// The enrollment group through which the device registered itself; null if it was registered otherwise.
+    pub enrollment: Option<String>,
+    pub connection: ConnectionState,
+    pub telemetry: TelemetryState,
+    pub twin_version: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ConnectionState {
+    /// `connected` or `disconnected`.
+    pub state: String,
+    /// The node that holds, or last held, the connection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<u64>,
+    /// When `state` last changed; absent for a device that never connected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub generation: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_alive_secs: Option<u16>,
+    /// The gateway device through which the device is connected; absent for a direct connection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub via: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct TelemetryState {
+    /// Seq of the oldest retained row.
+    pub first_seq: u64,
+    /// Seq of the newest row; 0 before the first.
+    pub last_seq: u64,
+    pub last_at: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct DeleteParams {
+    /// If true, also exclude the device from all restores. The response is sent once the backup store has recorded the
+    /// erasure. Idempotent.
+    #[serde(default)]
+    pub erase: bool,
+    /// Deadline in milliseconds, 100..=60000.
+    pub timeout_ms: Option<String>,
+}

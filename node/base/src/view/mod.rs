@@ -1,3 +1,0 @@
-//! HTTP API types shared by the server and its clients.
-
-pub mod telemetry;
