@@ -441,6 +441,23 @@ fn every_file_has_a_module_comment() {
     }
 }
 
+/// The limit applies to test code too.
+#[test]
+fn no_file_exceeds_the_line_limit() {
+    const LINES_MAX: usize = 800;
+    let files = CRATES.iter().flat_map(|name| sources(&root().join(name)));
+    let too_long: Vec<String> = files
+        .map(|(path, text)| (path, text.lines().count()))
+        .filter(|(_, lines)| *lines > LINES_MAX)
+        .map(|(path, lines)| format!("{}: {lines} lines", path.display()))
+        .collect();
+    assert!(
+        too_long.is_empty(),
+        "split these files into modules of at most {LINES_MAX} lines:\n{}",
+        too_long.join("\n")
+    );
+}
+
 /// Lists the files below `dir` with one of these endings, excluding build output.
 fn files(dir: &Path, endings: &[&str]) -> Vec<PathBuf> {
     let mut found = Vec::new();
@@ -581,7 +598,7 @@ fn no_todo_or_debug_macros() {
     }
 }
 
-/// Every test referenced in `attacks.md` exists, and every test in `client_attacks.rs` is referenced there.
+/// Every test referenced in `attacks.md` exists, and every test in `client_attacks/` is referenced there.
 #[test]
 fn attack_list_references_existing_tests() {
     let page = fs::read_to_string(root().join("docs/reference/attacks.md")).unwrap();
@@ -595,6 +612,8 @@ fn attack_list_references_existing_tests() {
                 .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
         })
         .collect();
+    let own = sources(&root().join("tests/tests/client_attacks"));
+    let own: String = own.into_iter().map(|(_, text)| text).collect();
     for (file, test) in &named {
         let candidates = match file.ends_with(".rs") {
             true => vec![(*file).to_owned()],
@@ -604,10 +623,12 @@ fn attack_list_references_existing_tests() {
             .iter()
             .filter_map(|location| fs::read_to_string(root().join(location)).ok());
         let definition = format!("fn {test}(");
-        let found = texts.into_iter().any(|text| text.contains(&definition));
+        let found = match *file {
+            "client_attacks" => own.contains(&definition),
+            _ => texts.into_iter().any(|text| text.contains(&definition)),
+        };
         assert!(found, "attacks.md references {file}::{test}, which does not exist");
     }
-    let own = fs::read_to_string(root().join("tests/tests/client_attacks.rs")).unwrap();
     for (at, _) in own.match_indices("#[test]\nfn ") {
         let test = own[at + "#[test]\nfn ".len()..].split('(').next().unwrap();
         assert!(

@@ -6,6 +6,7 @@ mod mqtt_bad_input;
 mod mqtt_faults;
 mod mqtt_gateway;
 mod mqtt_identity;
+mod mqtt_limits;
 mod mqtt_messages;
 mod mqtt_pieces;
 mod mqtt_refusals;
