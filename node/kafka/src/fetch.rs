@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::connection::KafkaClient;
 use super::error::KafkaErrorCode;
+use super::parse::{self, FetchRequest, FetchRequestPartition, TopicPartitions};
 use super::records::{self, RecordOrigin};
 use super::wire::{KafkaReader, KafkaWriter, MalformedKafkaRequest};
 
@@ -41,19 +42,18 @@ pub async fn fetch(
     version: i16,
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
-    let (_replica, wait_ms, bytes_min, bytes_max, _isolation) =
-        (reader.i32()?, reader.i32()?, reader.i32()?, reader.i32()?, reader.i8()?);
-    if version >= 7 {
-        // Fetch sessions are not supported: every request lists all its partitions.
-        reader.i32()?;
-        reader.i32()?;
-    }
-    let topics = reader.list(|reader| {
-        let name = reader.text()?;
+    let FetchRequest {
+        wait_ms,
+        bytes_min,
+        bytes_max,
+        topics,
+    } = parse::fetch(version, reader)?;
+    let topics = topics.into_iter().map(|(name, partitions)| {
         let topic = FeedTopic::from_name(&name);
-        let partitions = reader.list(|reader| partition(client, version, topic, reader))?;
-        Ok((name, partitions))
-    })?;
+        let partitions = partitions.iter().map(|requested| partition(client, topic, requested));
+        (name, partitions.collect())
+    });
+    let topics: TopicPartitions<PartitionFetch> = topics.collect();
     let wait = Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0)).min(WAIT_MAX);
     let max_bytes = usize::try_from(bytes_max).unwrap_or(0).min(RESPONSE_BYTES_MAX);
     let partitions: Vec<&PartitionFetch> = topics.iter().flat_map(|(_, partitions)| partitions).collect();
@@ -84,22 +84,10 @@ pub async fn fetch(
     Ok(out)
 }
 
-fn partition(
-    client: &KafkaClient,
-    version: i16,
-    topic: Option<FeedTopic>,
-    reader: &mut KafkaReader<'_>,
-) -> Result<PartitionFetch, MalformedKafkaRequest> {
-    let index = reader.i32()?;
-    if version >= 9 {
-        reader.i32()?;
-    }
-    let from = reader.i64()?;
-    if version >= 5 {
-        reader.i64()?;
-    }
-    let bytes_max = u64::try_from(reader.i32()?).unwrap_or(0);
-    let from = u64::try_from(from).unwrap_or(u64::MAX);
+fn partition(client: &KafkaClient, topic: Option<FeedTopic>, requested: &FetchRequestPartition) -> PartitionFetch {
+    let index = requested.index;
+    let bytes_max = u64::try_from(requested.bytes_max).unwrap_or(0);
+    let from = u64::try_from(requested.offset).unwrap_or(u64::MAX);
     let query = client.shard(index).zip(topic).map(|(shard, topic)| FeedQuery {
         shard,
         feed: client.feed(topic),
@@ -107,7 +95,7 @@ fn partition(
         bytes_max: bytes_max.max(1),
         wait_ms: 0,
     });
-    Ok(PartitionFetch { index, query, from })
+    PartitionFetch { index, query, from }
 }
 
 /// Returns one page per partition, once they total `min_bytes` or `wait` has elapsed.

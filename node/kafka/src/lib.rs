@@ -13,6 +13,7 @@ mod error;
 mod fetch;
 mod groups;
 mod offsets;
+mod parse;
 mod produce;
 pub mod records;
 pub mod server;

@@ -14,6 +14,7 @@ use node_auth::access::operation::Operation;
 use super::connection::KafkaClient;
 use super::error::KafkaErrorCode;
 use super::groups::MemberIdentity;
+use super::parse::{self, OffsetCommitRequest};
 use super::wire::{KafkaReader, KafkaWriter, MalformedKafkaRequest};
 
 pub const DEADLINE: Duration = Duration::from_secs(5);
@@ -26,21 +27,7 @@ pub async fn list(
     version: i16,
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
-    reader.i32()?;
-    if version >= 2 {
-        reader.i8()?;
-    }
-    let topics = reader.list(|reader| {
-        let name = reader.text()?;
-        let partitions = reader.list(|reader| {
-            let index = reader.i32()?;
-            if version >= 4 {
-                reader.i32()?;
-            }
-            Ok((index, reader.i64()?))
-        })?;
-        Ok((name, partitions))
-    })?;
+    let topics = parse::list_offsets(version, reader)?;
     client.check_partition_count(topics.iter().map(|(_, partitions)| partitions.len()).sum())?;
     let mut out = KafkaWriter::default();
     if version >= 2 {
@@ -129,29 +116,12 @@ pub async fn commit(
     version: i16,
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
-    let name = reader.text()?;
-    let (generation, member) = (reader.i32()?, reader.text()?);
-    if version <= 4 {
-        reader.i64()?;
-    }
-    let instance = if version >= 7 { reader.text_or_none()? } else { None };
-    let topics = reader.list(|reader| {
-        let name = reader.text()?;
-        let partitions = reader.list(|reader| {
-            let (index, offset) = (reader.i32()?, reader.i64()?);
-            if version >= 6 {
-                reader.i32()?;
-            }
-            Ok((index, offset, reader.text_or_none()?.unwrap_or_default()))
-        })?;
-        Ok((name, partitions))
-    })?;
-    let group = client.group(name);
-    let identity = MemberIdentity {
-        generation,
-        member,
-        instance,
-    };
+    let OffsetCommitRequest {
+        group,
+        identity,
+        topics,
+    } = parse::offset_commit(version, reader)?;
+    let group = client.group(group);
     let mut cursors: BTreeMap<FeedPartition, FeedCursor> = BTreeMap::new();
     let mut codes = BTreeMap::new();
     for (name, partitions) in &topics {
@@ -289,8 +259,7 @@ pub async fn fetch(
     version: i16,
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
-    let name = reader.text()?;
-    let requested = reader.list_or_none(|reader| Ok((reader.text()?, reader.list(KafkaReader::i32)?)))?;
+    let (name, requested) = parse::offset_fetch(reader)?;
     let found = client.shared.backend.feed_group(client.group(name), DEADLINE).await;
     let code = found
         .as_ref()

@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::error::KafkaErrorCode;
+use crate::parse;
 use crate::wire::KafkaReader;
 
 pub const MEMBERS_MAX: usize = 256;
@@ -451,14 +452,10 @@ impl JoinGroupRequest {
         self.protocols.iter().any(|(name, _)| name == protocol)
     }
 
-    /// Every version of the consumer protocol's metadata begins with its version and the subscribed topics.
+    /// The subscribed topics; none if the metadata is malformed.
     fn topics(&self, protocol: &str) -> Vec<FeedTopic> {
         let metadata = self.metadata(protocol);
-        let mut reader = KafkaReader::new(&metadata);
-        let names = reader
-            .i16()
-            .and_then(|_| reader.list(KafkaReader::text))
-            .unwrap_or_default();
+        let names = parse::subscription(&mut KafkaReader::new(&metadata)).unwrap_or_default();
         names.iter().filter_map(|name| FeedTopic::from_name(name)).collect()
     }
 

@@ -1,20 +1,15 @@
-//! Decodes consumer group requests and encodes their responses.
-
-use std::time::Duration;
+//! Handles consumer group requests and encodes their responses.
 
 use cluster::api::FeedGroupKey;
 use node_auth::access::operation::Operation;
 
-use super::group::{JoinGroupRequest, JoinGroupResponse, KafkaGroupDescription, MemberIdentity};
+use super::group::{JoinGroupRequest, JoinGroupResponse, KafkaGroupDescription};
 use crate::brokers::broker_id;
 use crate::connection::KafkaClient;
 use crate::error::KafkaErrorCode;
 use crate::offsets::DEADLINE;
+use crate::parse;
 use crate::wire::{KafkaReader, KafkaWriter, MalformedKafkaRequest};
-
-fn millis(reader: &mut KafkaReader<'_>) -> Result<Duration, MalformedKafkaRequest> {
-    Ok(Duration::from_millis(u64::try_from(reader.i32()?).unwrap_or(0)))
-}
 
 /// Starts a response, with the throttle time from version `throttle_since` on.
 fn start_response(version: i16, throttle_since: i16) -> KafkaWriter {
@@ -31,8 +26,8 @@ pub async fn find(
     version: i16,
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
-    let key = client.group(reader.text()?);
-    let is_group = version == 0 || reader.i8()? == 0;
+    let (name, is_group) = parse::find_coordinator(version, reader)?;
+    let key = client.group(name);
     let shared = &client.shared;
     let brokers = shared.brokers.all(client.listener).await;
     let leader = shared.brokers.leader(shared.backend.shard_of_group(&key), &brokers);
@@ -70,17 +65,12 @@ pub async fn join(
     version: i16,
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
-    let key = client.group(reader.text()?);
-    let session = millis(reader)?;
+    let (name, join) = parse::join_group(version, reader)?;
+    let key = client.group(name);
     let join = JoinGroupRequest {
-        session,
-        rebalance: if version >= 1 { millis(reader)? } else { session },
-        member: reader.text()?,
-        instance: if version >= 5 { reader.text_or_none()? } else { None },
-        protocol_type: reader.text()?,
-        protocols: reader.list(|reader| Ok((reader.text()?, reader.bytes()?)))?,
         client: client.name.borrow().clone(),
         host: client.peer.ip().to_string(),
+        ..join
     };
     let member = join.member.clone();
     let failed = |code: KafkaErrorCode| JoinGroupResponse {
@@ -112,23 +102,14 @@ pub async fn join(
     Ok(out)
 }
 
-fn member_identity(reader: &mut KafkaReader<'_>, has_instance: bool) -> Result<MemberIdentity, MalformedKafkaRequest> {
-    Ok(MemberIdentity {
-        generation: reader.i32()?,
-        member: reader.text()?,
-        instance: if has_instance { reader.text_or_none()? } else { None },
-    })
-}
-
 pub async fn sync(
     client: &KafkaClient,
     version: i16,
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
-    let key = client.group(reader.text()?);
-    let claim = member_identity(reader, version >= 3)?;
-    let assignments = reader.list(|reader| Ok((reader.text()?, reader.bytes()?)))?;
-    let synced = match client.shared.groups.sync(&key, &claim, assignments) {
+    let request = parse::sync_group(version, reader)?;
+    let key = client.group(request.group);
+    let synced = match client.shared.groups.sync(&key, &request.identity, request.assignments) {
         Ok(response) => response.await.unwrap_or(Err(KafkaErrorCode::NotCoordinator)),
         Err(code) => Err(code),
     };
@@ -143,8 +124,8 @@ pub fn heartbeat(
     version: i16,
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
-    let key = client.group(reader.text()?);
-    let claim = member_identity(reader, version >= 3)?;
+    let (name, claim) = parse::heartbeat(version, reader)?;
+    let key = client.group(name);
     let mut out = start_response(version, 1);
     out.i16(client.shared.groups.heartbeat(&key, &claim) as i16);
     Ok(out)
@@ -155,14 +136,16 @@ pub fn leave(
     version: i16,
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
-    let key = client.group(reader.text()?);
+    let (name, members) = parse::leave_group(version, reader)?;
+    let key = client.group(name);
     let groups = &client.shared.groups;
     let mut out = start_response(version, 1);
     if version < 3 {
-        out.i16(groups.leave(&key, &reader.text()?, None) as i16);
+        for (member, _) in members {
+            out.i16(groups.leave(&key, &member, None) as i16);
+        }
         return Ok(out);
     }
-    let members = reader.list(|reader| Ok((reader.text()?, reader.text_or_none()?)))?;
     out.i16(0);
     out.list(members, |out, (member, instance)| {
         let code = groups.leave(&key, &member, instance.as_deref());
