@@ -107,12 +107,18 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
     }
     let snapshot = directory.clone();
     let events = serve::LifecycleHooks {
-        serving: Some(Box::new(move |_| {
+        serving: Some(Box::new(move |_| match output {
+            // Printed on this thread, so that the token is in the output by the time `/readyz` succeeds.
+            OutputMode::Json => {
+                output::json(&serde_json::to_value(&snapshot.file).expect("plain data serializes to JSON"))
+            }
             // Fetch the link on another thread, because this one runs the node that serves the request.
-            std::thread::spawn(move || {
-                let link = (output == OutputMode::Table).then(|| console::local_link_blocking(&snapshot));
-                print_endpoints(&snapshot, link.flatten().as_deref(), output);
-            });
+            OutputMode::Table => {
+                std::thread::spawn(move || {
+                    let link = console::local_link_blocking(&snapshot);
+                    print_endpoints(&snapshot, link.as_deref());
+                });
+            }
         })),
     };
     // Printed before the listeners start, so that the token is in the output by the time `/readyz` succeeds.
@@ -160,12 +166,9 @@ fn current_process() -> Option<(u32, u64)> {
     find_by_pid(std::process::id()).map(|me| (me.pid, me.started))
 }
 
-fn print_endpoints(directory: &ClusterDirectory, console: Option<&str>, output: OutputMode) {
+fn print_endpoints(directory: &ClusterDirectory, console: Option<&str>) {
     let file = &directory.file;
     let node = &file.nodes[0];
-    if output == OutputMode::Json {
-        return output::json(&serde_json::to_value(file).expect("plain data serializes to JSON"));
-    }
     let (host, port, dir) = (node.mqtt.ip(), node.mqtt.port(), directory.path.display());
     let (mut devices, mut operators) = (String::new(), String::new());
     if let (Some(tls), Some(ca)) = (&node.tls, &file.ca) {

@@ -3,7 +3,8 @@
 #![allow(clippy::disallowed_methods)] // real processes
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Stdio;
 
@@ -233,6 +234,42 @@ fn dev_serves_immediately_and_cleans_up() {
     lines.read_to_string(&mut output).expect("readable");
     assert_eq!(dev.wait().expect("ended").code(), Some(0));
     assert_eq!(fs::read_dir(temporary.path()).expect("listed").count(), 0);
+}
+
+/// Scripts wait for `/readyz` and then read the token from the output.
+#[test]
+fn dev_prints_json_before_it_is_ready() {
+    let temporary = tempfile::tempdir().expect("temp dir");
+    let (data, stdout) = (temporary.path().join("data"), temporary.path().join("stdout"));
+    let (base, listeners) = free_base_port(10);
+    drop(listeners);
+    let mut dev = holdfast()
+        .args([
+            "dev",
+            "--output",
+            "json",
+            "--data",
+            text(&data),
+            "--base-port",
+            &base.to_string(),
+        ])
+        .stdout(fs::File::create(&stdout).expect("created"))
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("started");
+    let is_ready = || -> std::io::Result<bool> {
+        let mut stream = TcpStream::connect(("127.0.0.1", base + 1))?;
+        stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+        let mut status = String::new();
+        BufReader::new(stream).read_line(&mut status)?;
+        Ok(status.starts_with("HTTP/1.1 200"))
+    };
+    eventually(|| is_ready().unwrap_or(false) || dev.try_wait().is_ok_and(|exit| exit.is_some()));
+    let printed = fs::read_to_string(&stdout).expect("readable");
+    dev.kill().expect("killed");
+    dev.wait().expect("ended");
+    let printed: Value = serde_json::from_str(&printed).expect("the output is one JSON document");
+    assert!(printed["token"].is_string(), "{printed}");
 }
 
 fn is_running(pid: Pid) -> bool {

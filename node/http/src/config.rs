@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -99,6 +100,8 @@ pub struct HttpConfig {
     pub destination_test: Option<DestinationTest>,
     /// Seals the tokens stored in browser cookies. Default: derived from an empty cluster secret.
     pub seal: Arc<SessionCookieCipher>,
+    /// While this is set, `/readyz` fails; other requests are served. Default: not set.
+    pub starting: Arc<AtomicBool>,
 }
 
 /// The HTTP/1.1 over TLS listener. Its connections count towards `connections_max`.
@@ -149,6 +152,7 @@ impl HttpConfig {
             destinations: Arc::default(),
             destination_test: None,
             seal: Arc::new(SessionCookieCipher::derived_from(&ClusterSecret(Vec::new()))),
+            starting: Arc::default(),
         }
     }
 

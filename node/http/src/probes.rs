@@ -31,6 +31,9 @@ pub async fn readyz(request: HttpRequest, app: web::Data<HttpAppState>) -> Resul
             false => issue.says,
         });
     }
+    if reasons.is_empty() && app.config.starting.load(Ordering::Acquire) {
+        reasons.push("the node is starting".to_owned());
+    }
     reasons.dedup();
     if reasons.is_empty() {
         return Ok(HttpResponse::Ok().content_type("text/plain").body("ready\n"));

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::panic::{catch_unwind, AssertUnwindSafe};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -49,7 +49,7 @@ pub type ServingCallback = Box<dyn FnOnce(&NodeConfig)>;
 /// Lifecycle callbacks for the caller.
 #[derive(Default)]
 pub struct LifecycleHooks {
-    /// Called once, when the node is serving.
+    /// Called once, when the node is serving. `/readyz` fails until it returns.
     pub serving: Option<ServingCallback>,
 }
 
@@ -139,6 +139,7 @@ async fn serve(
     let backups = backup::start(&config, &cluster);
     root_key::record_location(&config, &cluster);
     let images = listeners::images(&config, &cluster);
+    let is_hook_pending = Arc::new(AtomicBool::new(events.serving.is_some()));
     let listeners = tls::start(control).and_then(|tls| {
         edges(
             control,
@@ -146,6 +147,7 @@ async fn serve(
             registry,
             (metrics.clone(), backups.clone()),
             (tls.as_ref(), authority, images.clone()),
+            is_hook_pending.clone(),
         )
     });
     let (gateway, http, servers) = match listeners {
@@ -176,7 +178,7 @@ async fn serve(
         }
         reason = cluster.fatal() => return Err(ServeError::Fatal(reason)),
         reason = key_mismatch => return Err(ServeError::ConfigMismatch(reason)),
-        () = wait_for_stop(stop, &cluster, &config, events) => {}
+        () = wait_for_stop(stop, &cluster, &config, events, &is_hook_pending) => {}
     }
     notify::stopping();
     servers.stop();
@@ -228,7 +230,13 @@ fn watch_memory(cluster: Cluster, control: &Control) {
 }
 
 /// Runs the serving callback, then waits for the stop signal.
-async fn wait_for_stop(stop: impl Future<Output = ()>, cluster: &Cluster, config: &NodeConfig, events: LifecycleHooks) {
+async fn wait_for_stop(
+    stop: impl Future<Output = ()>,
+    cluster: &Cluster,
+    config: &NodeConfig,
+    events: LifecycleHooks,
+    is_hook_pending: &AtomicBool,
+) {
     let mut stop = std::pin::pin!(stop);
     if let Some(serving) = events.serving {
         tokio::select! {
@@ -237,6 +245,7 @@ async fn wait_for_stop(stop: impl Future<Output = ()>, cluster: &Cluster, config
                     warn!("some shards have no leader yet");
                 }
                 serving(config);
+                is_hook_pending.store(false, Ordering::Release);
             }
             () = &mut stop => return,
         }
@@ -269,6 +278,7 @@ fn edges(
     registry: Arc<Registry>,
     (metrics, backups): (MetricsExporter, Option<Arc<BackupService>>),
     (tls, authority, images): (Option<&Arc<ServerTls>>, DeviceTrustStore, Arc<ImageServer>),
+    starting: Arc<AtomicBool>,
 ) -> Result<(MqttGateway, HttpServer, ProtocolServers), ServeError> {
     let config = control.start();
     let listen = |what, addr| move |source| ServeError::Listen { what, addr, source };
@@ -302,6 +312,7 @@ fn edges(
         limiters,
         audit,
         registrar,
+        starting,
         origin: backup::origin(config, cluster),
         backups,
         images: Some(images),
