@@ -3,27 +3,23 @@
 mod invoke;
 mod keys;
 mod list;
-mod paging;
 mod rejected;
 mod series;
 mod target;
 mod watch;
 
 pub(super) use keys::DeviceKeySlot;
-pub(super) use node_api::client::{device_path, escape, query, PageRange};
-pub(super) use paging::list;
 pub use target::{client, ClusterTarget};
 pub use watch::format_event;
 
 use actors::device::RegistrationStatus;
 use actors::id::DeviceId;
 use clap::{Args, Subcommand, ValueEnum};
-use node_api::client::{ApiRequest, ApiResponse};
+use node_api::client::ApiResponse;
 use node_api::devices::DeviceUpdateBody;
 use node_api::json_numbers;
 use node_api::telemetry::{TelemetryItem, TelemetryList, TelemetryParams};
 use node_api::twins::TwinUpdateBody;
-use reqwest::Method;
 use serde_json::value::RawValue;
 use serde_json::{json, Value};
 
@@ -323,16 +319,6 @@ fn show_twin<T>(id: &str, response: &ApiResponse<T>, output: OutputMode) {
     output::json(&response.raw);
 }
 
-pub(super) async fn call(
-    target: &ClusterTarget,
-    method: Method,
-    path: &str,
-    headers: Vec<(&'static str, String)>,
-    body: Option<(&'static str, Value)>,
-) -> Result<ApiResponse, CliError> {
-    Ok(client(target)?.send(method, ApiRequest { path, headers, body }).await?)
-}
-
 pub(super) fn json_object(text: &str) -> Result<Value, String> {
     match serde_json::from_str(text) {
         Ok(Value::Object(_)) if json_numbers::quote_inexact(text) != text => {
@@ -355,16 +341,6 @@ pub(super) fn show_device(output: OutputMode, device: &Value) {
         .iter()
         .map(|(name, value)| vec![name.clone(), display_value(value)]);
     output::table(&["field", "value"], rows.collect());
-}
-
-/// Prints the cursor of the next page, if there is one.
-pub(super) fn show_next(page: &Value) {
-    let cursor = ["next", "cursor"]
-        .iter()
-        .find_map(|name| page.get(*name).and_then(Value::as_str));
-    if let Some(cursor) = cursor {
-        output::line(&format!("more results: continue with --cursor {cursor}"));
-    }
 }
 
 fn show_telemetry(output: OutputMode, page: &ApiResponse<TelemetryList>) {
@@ -395,28 +371,8 @@ pub(super) fn display_payload(json: Option<&RawValue>, base64: Option<&str>) -> 
     }
 }
 
-fn raw_json(value: &Value) -> Box<RawValue> {
+pub(super) fn raw_json(value: &Value) -> Box<RawValue> {
     serde_json::value::to_raw_value(value).expect("a JSON value always serializes")
-}
-
-pub(super) fn show_rows(page: &Value, columns: &[&str], last: Option<(&str, &str)>) {
-    let items = page.get("items").and_then(Value::as_array).cloned().unwrap_or_default();
-    let row = |item: &Value| {
-        let mut cells: Vec<String> = columns
-            .iter()
-            .map(|name| item.get(*name).map(display_value).unwrap_or_default())
-            .collect();
-        let body = last.map(|(pointer, _)| {
-            item.pointer(pointer)
-                .or_else(|| item.get("body_base64"))
-                .or_else(|| item.get("payload_base64"))
-                .map(display_value)
-        });
-        cells.extend(body.map(Option::unwrap_or_default));
-        cells
-    };
-    let header: Vec<&str> = columns.iter().copied().chain(last.map(|(_, name)| name)).collect();
-    output::table(&header, items.iter().map(row).collect());
 }
 
 /// Formats strings without quotes and other values as JSON.

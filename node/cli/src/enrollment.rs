@@ -3,14 +3,11 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use node_api::enrollments::{
-    EnrollmentGroupBody, EnrollmentGroupView, RegistrationParams, RegistrationRecord, ReprovisionMode,
-};
+use node_api::enrollments::{EnrollmentGroupBody, EnrollmentGroupView, RegistrationRecord, ReprovisionMode};
 use node_auth::tls;
-use serde_json::value::{to_raw_value, RawValue};
 use serde_json::{json, Value};
 
-use super::device::{client, json_object, show_device, ClusterTarget};
+use super::device::{client, json_object, raw_json, show_device, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 
@@ -135,52 +132,22 @@ pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), C
             }
         }
         EnrollmentCommand::Registrations { group, limit, cursor } => {
-            registrations(&group, limit, cursor, output).await?;
+            let client = client(&group.target)?;
+            let page = client.list_enrollment_registrations(&group.id, cursor, limit).await?;
+            match output {
+                OutputMode::Json => output::json(&page.raw),
+                OutputMode::Table => {
+                    let head = ["device", "status", "first_at", "last_at", "credentials"];
+                    output::table(&head, page.body.items.into_iter().map(registration_row).collect());
+                    output::next_page(page.body.next.as_deref());
+                }
+            }
         }
         EnrollmentCommand::Delete(group) => {
             client(&group.target)?.delete_enrollment_group(&group.id).await?;
             match output {
                 OutputMode::Table => output::line(&format!("enrollment group {} is deleted", group.id)),
                 OutputMode::Json => output::json(&json!({"id": group.id, "deleted": true})),
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Prints up to `limit` registrations. A node scans a limited number of devices per request, so a page can be short
-/// although more registrations follow.
-async fn registrations(
-    group: &EnrollmentGroupArgs,
-    limit: u32,
-    mut cursor: Option<String>,
-    output: OutputMode,
-) -> Result<(), CliError> {
-    let client = client(&group.target)?;
-    let (mut records, mut raw_records) = (Vec::new(), Vec::new());
-    let mut remaining = limit as usize;
-    loop {
-        let params = RegistrationParams {
-            limit: Some(remaining.to_string()),
-            cursor,
-            timeout_ms: None,
-        };
-        let page = client.list_enrollment_registrations(&group.id, &params).await?;
-        remaining = remaining.saturating_sub(page.body.items.len());
-        raw_records.extend_from_slice(page.raw_items());
-        records.extend(page.body.items);
-        cursor = page.body.next;
-        if cursor.is_none() || remaining == 0 {
-            break;
-        }
-    }
-    match output {
-        OutputMode::Json => output::json(&json!({ "items": raw_records, "next": cursor })),
-        OutputMode::Table => {
-            let head = ["device", "status", "first_at", "last_at", "credentials"];
-            output::table(&head, records.into_iter().map(registration_row).collect());
-            if let Some(cursor) = cursor {
-                output::line(&format!("more results: continue with --cursor {cursor}"));
             }
         }
     }
@@ -198,10 +165,6 @@ fn authorities(files: &[PathBuf]) -> Result<Vec<String>, CliError> {
         texts.extend(found.iter().map(|der| tls::pem(der)));
     }
     Ok(texts)
-}
-
-fn raw_json(document: &Value) -> Box<RawValue> {
-    to_raw_value(document).expect("a JSON value always serializes")
 }
 
 fn group_row(group: EnrollmentGroupView) -> Vec<String> {

@@ -6,10 +6,12 @@ use std::path::{Path, PathBuf};
 
 use actors::wire::text;
 use clap::{Args, Subcommand, ValueEnum};
-use reqwest::Method;
-use serde_json::{json, Map, Value};
+use node_api::client::ApiResponse;
+use node_api::credentials::RotateBody;
+use node_api::policies::{NewPolicy, PolicyView};
+use serde_json::json;
 
-use super::device::{call, escape, ClusterTarget, DeviceKeySlot, JSON};
+use super::device::{client, ClusterTarget, DeviceKeySlot};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 
@@ -81,51 +83,60 @@ pub struct PolicyNameArgs {
     target: ClusterTarget,
 }
 
-const PATH: &str = "/api/v1/policies";
+/// The connection string to print.
+#[derive(Clone, Copy)]
+enum ConnectionStringKind {
+    Primary,
+    Secondary,
+    EventHub,
+}
 
 /// # Errors
 /// Returns the failure with its exit code.
 pub async fn run(command: PolicyCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         PolicyCommand::Create { one, rights, keys } => {
-            let mut body = Map::new();
-            if !rights.is_empty() {
-                let names = rights.iter().map(name_of).collect::<Vec<_>>();
-                body.insert("rights".into(), json!(names));
-            }
+            let mut policy = NewPolicy {
+                rights: rights.iter().map(name_of).collect(),
+                ..NewPolicy::default()
+            };
             if let Some(file) = keys {
                 let [primary, secondary] = read_keys(&file)?;
-                body.insert("primary_key".into(), json!(primary));
-                body.insert("secondary_key".into(), json!(secondary));
+                policy.primary_key = Some(primary);
+                policy.secondary_key = Some(secondary);
             }
-            let body = Some((JSON, Value::Object(body)));
-            let created = call(&one.target, Method::PUT, &path(&one.name, ""), vec![], body).await?;
-            let which = DeviceKeySlot::Primary;
-            print_connection_string(&created.body, (which, connection_string(which)), output);
+            let created = client(&one.target)?.create_policy(&one.name, &policy).await?;
+            print_connection_string(&created, ConnectionStringKind::Primary, output)?;
         }
         PolicyCommand::List(target) => {
-            let body = call(&target, Method::GET, PATH, vec![], None).await?.body;
+            let policies = client(&target)?.list_policies().await?;
             match output {
-                OutputMode::Json => output::json(&body),
-                OutputMode::Table => list(&body),
+                OutputMode::Json => output::json(&policies.raw),
+                OutputMode::Table => {
+                    let rows = policies.body.items.into_iter().map(row);
+                    output::table(&["policy", "rights", "created by", "keys updated"], rows.collect());
+                }
             }
         }
         PolicyCommand::Show { one, event_hub } => {
-            let shown = call(&one.target, Method::GET, &path(&one.name, "/keys"), vec![], None).await?;
-            let string = if event_hub {
-                "event_hub_connection_string"
-            } else {
-                connection_string(DeviceKeySlot::Primary)
+            let policy = client(&one.target)?.get_policy_keys(&one.name).await?;
+            let kind = match event_hub {
+                true => ConnectionStringKind::EventHub,
+                false => ConnectionStringKind::Primary,
             };
-            print_connection_string(&shown.body, (DeviceKeySlot::Primary, string), output);
+            print_connection_string(&policy, kind, output)?;
         }
         PolicyCommand::Rotate { one, which } => {
-            let body = Some((JSON, json!({ "key": which.name() })));
-            let changed = call(&one.target, Method::POST, &path(&one.name, "/rotate"), vec![], body).await?;
-            print_connection_string(&changed.body, (which, connection_string(which)), output);
+            let kind = match which {
+                DeviceKeySlot::Primary => ConnectionStringKind::Primary,
+                DeviceKeySlot::Secondary => ConnectionStringKind::Secondary,
+            };
+            let key = RotateBody::from(which);
+            let rotated = client(&one.target)?.rotate_policy_key(&one.name, &key).await?;
+            print_connection_string(&rotated, kind, output)?;
         }
         PolicyCommand::Delete(one) => {
-            call(&one.target, Method::DELETE, &path(&one.name, ""), vec![], None).await?;
+            client(&one.target)?.delete_policy(&one.name).await?;
             match output {
                 OutputMode::Json => output::json(&json!({ "name": one.name, "deleted": true })),
                 OutputMode::Table => output::line(&format!(
@@ -143,55 +154,44 @@ fn name_of(right: &RightArg) -> String {
     value.get_name().to_owned()
 }
 
-fn path(name: &str, suffix: &str) -> String {
-    format!("{PATH}/{}{suffix}", escape(name))
-}
-
-fn connection_string(which: DeviceKeySlot) -> &'static str {
-    match which {
-        DeviceKeySlot::Primary => "connection_string",
-        DeviceKeySlot::Secondary => "secondary_connection_string",
-    }
-}
-
 /// Prints only the connection string to stdout, so that it can be piped. The rights go to stderr.
-fn print_connection_string(policy: &Value, (which, string): (DeviceKeySlot, &str), output: OutputMode) {
+fn print_connection_string(
+    response: &ApiResponse<PolicyView>,
+    kind: ConnectionStringKind,
+    output: OutputMode,
+) -> Result<(), CliError> {
     if output == OutputMode::Json {
-        return output::json(policy);
+        output::json(&response.raw);
+        return Ok(());
     }
-    match policy[string].as_str() {
-        Some(string) => output::line(string),
+    let policy = &response.body;
+    let Some(secrets) = &policy.secrets else {
+        let summary = format!("the node returned policy {} without its keys", policy.name);
+        return Err(CliError::new(Exit::Internal, summary));
+    };
+    let (connection_string, key) = match kind {
+        ConnectionStringKind::Primary => (&secrets.connection_string, &secrets.primary_key),
+        ConnectionStringKind::Secondary => (&secrets.secondary_connection_string, &secrets.secondary_key),
+        ConnectionStringKind::EventHub => (&secrets.event_hub_connection_string, &secrets.primary_key),
+    };
+    match connection_string {
+        Some(connection_string) => output::line(connection_string),
         None => {
-            let key = format!("{}_key", which.name());
-            output::line(policy[key.as_str()].as_str().unwrap_or_default());
+            output::line(key);
             output::warn("this hub has no host name yet: set azure.hub_hosts, or the tenant's host");
         }
     }
-    let rights = policy["rights"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str);
-    let rights = rights.collect::<Vec<_>>().join(", ");
-    output::warn(&format!(
-        "policy {}: {rights}",
-        policy["name"].as_str().unwrap_or_default()
-    ));
+    output::warn(&format!("policy {}: {}", policy.name, policy.rights.join(", ")));
+    Ok(())
 }
 
-fn list(body: &Value) {
-    let items = body["items"].as_array().cloned().unwrap_or_default();
-    let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
-    let row = |item: &Value| {
-        let rights = item["rights"].as_array().into_iter().flatten().map(text);
-        let rights = rights.collect::<Vec<_>>().join(" ");
-        let rest = ["created_by", "updated_at"].map(|name| text(&item[name]));
-        [&[text(&item["name"]), rights], &rest[..]].concat()
-    };
-    output::table(
-        &["policy", "rights", "created by", "keys updated"],
-        items.iter().map(row).collect(),
-    );
+fn row(policy: PolicyView) -> Vec<String> {
+    vec![
+        policy.name,
+        policy.rights.join(" "),
+        policy.created_by,
+        policy.updated_at,
+    ]
 }
 
 /// Maximum number of bytes read from a key file.

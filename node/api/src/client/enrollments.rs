@@ -2,10 +2,8 @@
 
 use reqwest::Method;
 
-use super::{escape, json_body, query, ApiClient, ApiRequest, ApiResponse, ClientError};
-use crate::enrollments::{
-    EnrollmentGroupBody, EnrollmentGroupList, EnrollmentGroupView, RegistrationList, RegistrationParams,
-};
+use super::{escape, json_body, ApiClient, ApiRequest, ApiResponse, ClientError, PageRange};
+use crate::enrollments::{EnrollmentGroupBody, EnrollmentGroupList, EnrollmentGroupView, RegistrationList};
 
 const PATH: &str = "/api/v1/enrollments";
 
@@ -40,18 +38,20 @@ impl ApiClient {
         self.send_as(Method::DELETE, &path(id), None::<&()>).await
     }
 
-    /// Returns one page of the devices that registered through a group.
+    /// Returns up to `limit` devices that registered through a group, continuing at `cursor`.
     pub async fn list_enrollment_registrations(
         &self,
         id: &str,
-        params: &RegistrationParams,
+        cursor: Option<String>,
+        limit: u32,
     ) -> Result<ApiResponse<RegistrationList>, ClientError> {
-        let query = query(&[
-            ("cursor", params.cursor.clone()),
-            ("limit", params.limit.clone()),
-            ("timeout_ms", params.timeout_ms.clone()),
-        ]);
-        self.get_as(&format!("{}/registrations{query}", path(id))).await
+        let path = format!("{}/registrations", path(id));
+        let range = PageRange {
+            cursor: "cursor",
+            from: cursor,
+            limit,
+        };
+        self.get_pages(&path, &[], range).await?.parse()
     }
 }
 

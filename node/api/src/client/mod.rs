@@ -22,6 +22,7 @@ mod messages;
 mod node;
 mod paging;
 mod path;
+mod policies;
 mod response;
 mod restore;
 mod rewrap;

@@ -9,12 +9,12 @@ use actors::device::jobs::ManagedPath;
 use actors::device::{DeviceCredentials, DeviceRegistration, DeviceState, KeyOwner, KeyProtection, TwinSection};
 use actors::id::DeviceKey;
 use base64::Engine as _;
-use node_api::client::{check_status, ApiClient, ApiRequest, ApiResponse};
+use node_api::client::{check_status, device_path, ApiClient, ApiRequest, ApiResponse};
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{json, Value};
 
-use crate::device::{device_path, JSON};
+use crate::device::JSON;
 use crate::failure::{CliError, Exit};
 
 /// Backoff before retrying a request when the cluster is overloaded or has no leader. All requests are idempotent.

@@ -21,15 +21,6 @@ pub enum DeviceKeySlot {
     Secondary,
 }
 
-impl DeviceKeySlot {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Primary => "primary",
-            Self::Secondary => "secondary",
-        }
-    }
-}
-
 impl From<DeviceKeySlot> for RotateBody {
     fn from(slot: DeviceKeySlot) -> Self {
         let which = match slot {
