@@ -9,6 +9,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // benchmarks use the real clock
 
 mod args;
+mod bulk;
 mod comparison;
 mod consumers;
 mod failover;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use actors::wire::cluster::{self, LocalClusterFile, NodeEntry};
 use chaos::process::{with_argument_below, ProcessHandle};
-use serde::Deserialize;
+use node_api::client::ApiClient;
 use tempfile::TempDir;
 
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
@@ -20,18 +20,7 @@ use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 /// `cluster up` and `cluster start` have shorter deadlines of their own.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(150);
 const POLL: Duration = Duration::from_millis(20);
-
-#[derive(Debug, Deserialize)]
-struct LeadershipResponse {
-    shards: Vec<ShardLeaderEntry>,
-}
-
-#[derive(Debug, Deserialize)]
-struct ShardLeaderEntry {
-    id: u16,
-    leader: Option<u64>,
-    term: u64,
-}
+const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 
 /// A running cluster. Dropping it kills the nodes.
 pub struct LocalCluster {
@@ -39,7 +28,7 @@ pub struct LocalCluster {
     dir: PathBuf,
     /// `None` if the directory is kept.
     _temporary: Option<TempDir>,
-    http: reqwest::Client,
+    clients: Vec<ApiClient>,
     runtime: tokio::runtime::Runtime,
     launcher: &'static dyn ClusterLauncher,
     env: Vec<(&'static str, String)>,
@@ -92,7 +81,7 @@ impl LocalCluster {
             file: LocalClusterFile::default(),
             dir: dir.join("cluster"),
             _temporary: temporary,
-            http: client()?,
+            clients: Vec::new(),
             runtime: runtime()?,
             launcher,
             env: plan.env,
@@ -132,8 +121,19 @@ impl LocalCluster {
         &self.runtime
     }
 
-    pub fn client(&self) -> &reqwest::Client {
-        &self.http
+    /// One API client per node, in the order of `file.nodes`. Use them on [`Self::runtime`].
+    pub fn clients(&self) -> &[ApiClient] {
+        &self.clients
+    }
+
+    /// Creates an API client that contacts only `node`.
+    ///
+    /// # Errors
+    /// Fails if the HTTP client cannot be built.
+    pub fn new_client(&self, node: &NodeEntry, deadline: Duration) -> Result<ApiClient, HarnessError> {
+        let client = ApiClient::new(vec![format!("http://{}", node.http)], &self.file.token);
+        let client = client.map_err(|e| HarnessError::new(format!("node {}", node.id), e))?;
+        Ok(client.with_deadline(deadline))
     }
 
     /// # Errors
@@ -183,23 +183,20 @@ impl LocalCluster {
     /// Fails if no node responds.
     pub fn leaders(&self) -> Result<Vec<u64>, HarnessError> {
         let mut last = String::new();
-        for node in self
-            .file
-            .nodes
-            .iter()
-            .filter(|node| node.pid.and_then(|pid| ProcessHandle::from_pid(pid).ok()).is_some())
-        {
-            match self.get::<LeadershipResponse>(node, "/api/v1/cluster") {
+        let is_running = |node: &NodeEntry| node.pid.is_some_and(|pid| ProcessHandle::from_pid(pid).is_ok());
+        let nodes = self.file.nodes.iter().zip(&self.clients);
+        for (_, client) in nodes.filter(|(node, _)| is_running(node)) {
+            match self.runtime.block_on(client.cluster()) {
                 Ok(status) => {
                     let mut leaders = vec![0; usize::from(self.file.shards)];
-                    for shard in status.shards {
+                    for shard in status.body.shards {
                         if let Some(slot) = leaders.get_mut(usize::from(shard.id)) {
                             *slot = shard.leader.unwrap_or(0);
                         }
                     }
                     return Ok(leaders);
                 }
-                Err(error) => last = error,
+                Err(error) => last = error.to_string(),
             }
         }
         Err(HarnessError::new("failed to query shard leaders", last))
@@ -211,10 +208,10 @@ impl LocalCluster {
     /// Fails if no node responds.
     pub fn terms(&self) -> Result<u64, HarnessError> {
         let mut last = String::new();
-        for node in &self.file.nodes {
-            match self.get::<LeadershipResponse>(node, "/api/v1/cluster") {
-                Ok(status) => return Ok(status.shards.iter().map(|shard| shard.term).sum()),
-                Err(error) => last = error,
+        for client in &self.clients {
+            match self.runtime.block_on(client.cluster()) {
+                Ok(status) => return Ok(status.body.shards.iter().map(|shard| shard.term).sum()),
+                Err(error) => last = error.to_string(),
             }
         }
         Err(HarnessError::new("failed to query shard terms", last))
@@ -240,16 +237,12 @@ impl LocalCluster {
 
     /// Sum of a Prometheus counter over all nodes; `None` when no node has it.
     pub fn counter(&self, name: &str) -> Option<f64> {
-        let text = |node: &NodeEntry| {
-            let request = self
-                .http
-                .get(format!("http://{}/metrics", node.http))
-                .bearer_auth(&self.file.token);
-            self.runtime.block_on(async { request.send().await?.text().await }).ok()
+        let text = |client: &ApiClient| {
+            let response = self.runtime.block_on(client.get("/metrics")).ok()?;
+            Some(response.parse::<String>().ok()?.body)
         };
         let values: Vec<f64> = self
-            .file
-            .nodes
+            .clients
             .iter()
             .filter_map(text)
             .flat_map(|text| counter_values(&text, name))
@@ -273,22 +266,18 @@ impl LocalCluster {
         let file = self.dir.join(cluster::FILE);
         let bytes = fs::read(&file).map_err(|e| HarnessError::new(file.display(), e))?;
         self.file = serde_json::from_slice(&bytes).map_err(|e| HarnessError::new(file.display(), e))?;
+        let clients = self
+            .file
+            .nodes
+            .iter()
+            .map(|node| self.new_client(node, REQUEST_DEADLINE));
+        self.clients = clients.collect::<Result<_, _>>()?;
         Ok(())
     }
 
     fn node(&self, id: u64) -> Result<&NodeEntry, HarnessError> {
         let found = self.file.nodes.iter().find(|node| node.id == id);
         found.ok_or_else(|| HarnessError::Failed(format!("there is no node {id}")))
-    }
-
-    fn get<T: serde::de::DeserializeOwned>(&self, node: &NodeEntry, path: &str) -> Result<T, String> {
-        let request = self
-            .http
-            .get(format!("http://{}{path}", node.http))
-            .bearer_auth(&self.file.token);
-        self.runtime
-            .block_on(async { request.send().await?.error_for_status()?.json().await })
-            .map_err(|e| e.to_string())
     }
 
     fn command(&self, arguments: &[&str]) -> Result<(), HarnessError> {
@@ -372,14 +361,6 @@ fn tail(log: &Path) -> String {
     let text = fs::read_to_string(log).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(20)..].join("\n")
-}
-
-fn client() -> Result<reqwest::Client, HarnessError> {
-    let built = reqwest::Client::builder()
-        .timeout(Duration::from_secs(10))
-        .no_proxy()
-        .build();
-    built.map_err(|e| HarnessError::new("failed to create the HTTP client", e))
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, HarnessError> {

@@ -4,11 +4,9 @@
 //! for these devices on every replica. Two clusters that differ only in the passivation timeout give the cost of an
 //! active device.
 
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::bulk::register;
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::idle::SETTLING;
@@ -16,10 +14,6 @@ use crate::local_cluster::LocalCluster;
 use crate::report::{BenchReport, MeasuredSystem};
 use crate::{log_progress, BenchArgs};
 
-/// Requests in flight while registering.
-const CONCURRENT_REQUESTS: usize = 128;
-/// Attempts per device. Retrying is safe: a 429 or 503 means that nothing was applied.
-const ATTEMPTS_MAX: u32 = 20;
 const ACTIVE_GAUGE: &str = "holdfast_devices_active";
 const PASSIVATE_DEADLINE: Duration = Duration::from_secs(60);
 /// Connections and devices that warm up pools and buffers before the first reading.
@@ -143,66 +137,4 @@ fn wait_passive(cluster: &LocalCluster, interrupt: &Interrupt) -> Result<Option<
         }
         interrupt.sleep(Duration::from_millis(500))?;
     }
-}
-
-/// Registers `{prefix}-1` to `{prefix}-{count}` over HTTP, spread over all nodes.
-///
-/// # Errors
-/// A registration failed after several attempts, or the user interrupted.
-pub fn register(cluster: &LocalCluster, prefix: &str, count: u32, interrupt: &Interrupt) -> Result<(), HarnessError> {
-    let prefix = prefix.to_owned();
-    send_each(cluster, count, interrupt, move |client, node, number| {
-        let url = format!("http://{node}/api/v1/devices/{prefix}-{number}");
-        client.put(url).json(&serde_json::json!({}))
-    })
-}
-
-/// Sends requests 1 to `count` concurrently, spread over all nodes.
-///
-/// # Errors
-/// A request failed after several attempts, or the user interrupted.
-pub fn send_each(
-    cluster: &LocalCluster,
-    count: u32,
-    interrupt: &Interrupt,
-    request: impl Fn(&reqwest::Client, SocketAddr, u32) -> reqwest::RequestBuilder + Clone + Send + 'static,
-) -> Result<(), HarnessError> {
-    let next = Arc::new(AtomicU32::new(1));
-    cluster.runtime().block_on(async {
-        let mut senders = tokio::task::JoinSet::new();
-        for sender in 0..CONCURRENT_REQUESTS {
-            let (next, nodes, client) = (next.clone(), cluster.http(), cluster.client().clone());
-            let (token, interrupt, request) = (cluster.file.token.clone(), interrupt.clone(), request.clone());
-            senders.spawn(async move {
-                loop {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number > count {
-                        return Ok(());
-                    }
-                    interrupt.check()?;
-                    let mut last = String::new();
-                    let mut done = false;
-                    for attempt in 0..ATTEMPTS_MAX {
-                        let node = nodes[(sender + attempt as usize) % nodes.len()];
-                        match request(&client, node, number).bearer_auth(&token).send().await {
-                            Ok(response) if response.status().is_success() => done = true,
-                            Ok(response) => last = response.status().to_string(),
-                            Err(error) => last = error.to_string(),
-                        }
-                        if done {
-                            break;
-                        }
-                        tokio::time::sleep(Duration::from_millis(50)).await;
-                    }
-                    if !done {
-                        return Err(HarnessError::new(format!("request {number} of {count}"), last));
-                    }
-                }
-            });
-        }
-        while let Some(result) = senders.join_next().await {
-            result.map_err(|e| HarnessError::new("sending requests", e))??;
-        }
-        Ok(())
-    })
 }

@@ -8,8 +8,11 @@ use std::time::{Duration, Instant};
 
 use bytestring::ByteString;
 use futures::{SinkExt as _, StreamExt as _};
+use node_api::client::ApiClient;
+use node_api::messages::MessageBody;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::v3::{Codec, Connect, Packet};
+use serde_json::value::{to_raw_value, RawValue};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_util::codec::Framed;
@@ -85,17 +88,15 @@ async fn run(
     cluster: &LocalCluster,
     concurrency: usize,
 ) -> Result<Vec<MessageLatency>, HarnessError> {
-    let (mqtt, http) = (cluster.mqtt(), cluster.http());
+    let (mqtt, clients) = (cluster.mqtt(), cluster.clients());
     let workers = (0..concurrency).map(|worker| {
         let id = format!("messages-{concurrency}-{worker}");
         // Send through one node and receive through another.
-        let (gateway, http_node) = (mqtt[worker % mqtt.len()], http[(worker + 1) % http.len()]);
-        let token = cluster.file.token.clone();
-        let payload = "x".repeat(args.payload as usize);
+        let (gateway, client) = (mqtt[worker % mqtt.len()], &clients[(worker + 1) % clients.len()]);
+        let payload = to_raw_value(&"x".repeat(args.payload as usize)).expect("a string serializes");
         async move {
             let mut device = ReceivingDevice::connect(gateway, &id).await?;
-            let url = format!("http://{http_node}/api/v1/devices/{id}/messages");
-            run_worker(&mut device, &url, (&token, &payload), MESSAGES / concurrency).await
+            run_worker(client, (&id, &mut device), &payload, MESSAGES / concurrency).await
         }
     });
     let samples = futures::future::try_join_all(workers).await?;
@@ -103,23 +104,28 @@ async fn run(
 }
 
 async fn run_worker(
-    device: &mut ReceivingDevice,
-    url: &str,
-    (token, payload): (&str, &str),
+    client: &ApiClient,
+    (device_id, device): (&str, &mut ReceivingDevice),
+    payload: &RawValue,
     count: usize,
 ) -> Result<Vec<MessageLatency>, HarnessError> {
-    let http = reqwest::Client::new();
     let failed = |label: String| HarnessError::new("a message", label);
     let mut samples = Vec::with_capacity(count);
     for number in 0..count {
         let id = format!("m{number}");
-        let body = serde_json::json!({ "payload": payload, "message_id": id }).to_string();
-        let request = http.post(url).bearer_auth(token).body(body);
+        let body = MessageBody {
+            payload: Some(payload.to_owned()),
+            message_id: Some(id.clone()),
+            ..MessageBody::default()
+        };
         let started = Instant::now();
-        let response = request.send().await.map_err(|e| failed(e.to_string()))?;
+        let response = client
+            .send_message(device_id, &body)
+            .await
+            .map_err(|e| failed(e.to_string()))?;
         let answered = started.elapsed();
-        if response.status().as_u16() != 201 {
-            return Err(failed(format!("unexpected status {}", response.status())));
+        if response.status != 201 {
+            return Err(failed(format!("unexpected status {}", response.status)));
         }
         let arrived = device
             .arrival_of(&id)

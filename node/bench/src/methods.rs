@@ -3,9 +3,13 @@
 //! Devices respond immediately, so only the path is measured. One caller measures latency and several measure
 //! throughput; they share the machine with three nodes and the devices.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
+
+use node_api::client::ApiClient;
+use node_api::methods::MethodRequest;
+use serde::{Deserialize, Serialize};
+use serde_json::value::to_raw_value;
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{HarnessError, Interrupt};
@@ -21,13 +25,16 @@ const PREFIX: &str = "method";
 const DRAIN: Duration = Duration::from_secs(5);
 
 /// Sends method calls to the cluster.
-#[derive(Clone)]
-struct MethodCaller {
-    client: reqwest::Client,
-    bases: Arc<Vec<String>>,
-    token: String,
+struct MethodCaller<'a> {
+    clients: &'a [ApiClient],
     /// Call counter, for round-robin over devices and nodes.
-    next: Arc<AtomicU64>,
+    next: AtomicUsize,
+}
+
+/// The argument of a call, which the device returns.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct EchoPayload {
+    n: usize,
 }
 
 pub fn measure(
@@ -43,10 +50,8 @@ pub fn measure(
     })?;
     fleet.wait_connected(interrupt)?;
     let target = MethodCaller {
-        client: cluster.client().clone(),
-        bases: Arc::new(cluster.http().iter().map(|http| format!("http://{http}")).collect()),
-        token: cluster.file.token.clone(),
-        next: Arc::default(),
+        clients: cluster.clients(),
+        next: AtomicUsize::new(0),
     };
     let runtime = cluster.runtime();
     for _ in 0..WARM_UP {
@@ -67,7 +72,7 @@ pub fn measure(
 }
 
 /// Runs `callers` concurrent loops of sequential calls and returns the sorted latencies in milliseconds.
-async fn round(target: &MethodCaller, callers: usize, time: Duration) -> Result<Vec<f64>, HarnessError> {
+async fn round(target: &MethodCaller<'_>, callers: usize, time: Duration) -> Result<Vec<f64>, HarnessError> {
     let end = Instant::now() + time;
     let caller = || async {
         let mut times = Vec::new();
@@ -90,29 +95,23 @@ fn percentile(sorted: &[f64], quantile: f64) -> f64 {
     sorted.get(rank - 1).copied().unwrap_or(f64::NAN)
 }
 
-impl MethodCaller {
+impl MethodCaller<'_> {
     async fn call(&self) -> Result<(), HarnessError> {
-        let count = self.next.fetch_add(1, Ordering::Relaxed) as usize;
-        let (base, device) = (&self.bases[count % self.bases.len()], count % DEVICES + 1);
-        let url = format!("{base}/api/v1/devices/{PREFIX}-{device}/methods/echo");
-        let call = self
-            .client
-            .post(url)
-            .bearer_auth(&self.token)
-            .json(&serde_json::json!({ "payload": { "n": count } }));
-        let failed = |e: reqwest::Error| HarnessError::new("a method call", e);
-        let response: serde_json::Value = call
-            .send()
-            .await
-            .and_then(reqwest::Response::error_for_status)
-            .map_err(failed)?
-            .json()
-            .await
-            .map_err(failed)?;
-        match response["payload"]["n"] == count {
-            true => Ok(()),
-            false => Err(HarnessError::Failed(format!(
-                "call {count} returned an unexpected response: {response}"
+        let count = self.next.fetch_add(1, Ordering::Relaxed);
+        let client = &self.clients[count % self.clients.len()];
+        let device = format!("{PREFIX}-{}", count % DEVICES + 1);
+        let sent = EchoPayload { n: count };
+        let request = MethodRequest {
+            payload: Some(to_raw_value(&sent).expect("a number serializes")),
+            timeout_ms: None,
+        };
+        let response = client.invoke_method(&device, "echo", &request).await;
+        let response = response.map_err(|e| HarnessError::new("a method call", e))?;
+        match serde_json::from_str::<EchoPayload>(response.body.payload.get()) {
+            Ok(echoed) if echoed == sent => Ok(()),
+            _ => Err(HarnessError::Failed(format!(
+                "call {count} returned an unexpected response: {}",
+                response.raw
             ))),
         }
     }

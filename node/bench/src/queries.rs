@@ -5,13 +5,18 @@
 
 use std::time::{Duration, Instant};
 
+use node_api::client::ApiClient;
+use node_api::query::{DeviceCountView, DeviceListItems, DeviceListView, QueryBody};
+use node_api::twins::TwinUpdateBody;
+use serde::de::DeserializeOwned;
+use serde_json::value::to_raw_value;
 use serde_json::{json, Value};
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
 use crate::report::{BenchReport, MeasuredSystem};
-use crate::{log_progress, memory, BenchArgs};
+use crate::{bulk, log_progress, BenchArgs};
 
 const PREFIX: &str = "asked";
 /// One in this many devices matches the query.
@@ -22,7 +27,7 @@ const WINDOW: u16 = 32;
 /// Interval between the starts of two queries.
 const QUERY_INTERVAL: Duration = Duration::from_secs(2);
 const DRAIN: Duration = Duration::from_secs(10);
-const DEADLINE: &str = "60000";
+const DEADLINE: Duration = Duration::from_secs(60);
 /// Targets for one million devices.
 const QUERY_SECS_MAX: f64 = 2.0;
 const P99_RATIO_MAX: f64 = 1.3;
@@ -35,15 +40,16 @@ pub fn measure(
 ) -> Result<(), HarnessError> {
     let devices = args.question_devices;
     log_progress(&format!("queries: registering {devices} devices"));
-    memory::register(cluster, PREFIX, devices, interrupt)?;
-    memory::send_each(cluster, devices, interrupt, |client, node, number| {
-        let url = format!("http://{node}/api/v1/devices/{PREFIX}-{number}/twin");
-        client.patch(url).json(&twin(number))
+    bulk::register(cluster, PREFIX, devices, interrupt)?;
+    bulk::send_each(cluster, devices, interrupt, async |client, number| {
+        let (id, patch) = (format!("{PREFIX}-{number}"), twin(number));
+        client.patch_twin(&id, &patch, false, None).await.map(drop)
     })?;
+    let runner = QueryRunner::new(cluster, devices)?;
     let (mut found, mut counted) = (Vec::new(), Vec::new());
     for _ in 0..args.repetitions {
-        found.push(find(cluster, devices, interrupt)?.as_secs_f64());
-        counted.push(count(cluster, devices)?.as_secs_f64());
+        found.push(runner.find(interrupt)?.as_secs_f64());
+        counted.push(runner.count()?.as_secs_f64());
     }
     let name = format!("queries, {devices} devices");
     report
@@ -60,12 +66,12 @@ pub fn measure(
         "s",
         &counted,
     );
-    measure_under_load(args, cluster, report, interrupt)
+    measure_under_load(args, &runner, report, interrupt)
 }
 
 fn measure_under_load(
     args: &BenchArgs,
-    cluster: &LocalCluster,
+    runner: &QueryRunner<'_>,
     report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
@@ -76,7 +82,7 @@ fn measure_under_load(
     let fleet = BenchFleet::start(&FleetSpec {
         payload_bytes: args.payload,
         threads: args.threads,
-        ..FleetSpec::new(cluster.mqtt(), "publishing", args.devices, load)
+        ..FleetSpec::new(runner.cluster.mqtt(), "publishing", args.devices, load)
     })?;
     fleet.wait_publishing(interrupt)?;
     interrupt.sleep(args.warm_up)?;
@@ -87,7 +93,7 @@ fn measure_under_load(
         let middle_us = fleet.now_us();
         let end = Instant::now() + args.time;
         while Instant::now() < end {
-            let elapsed = find(cluster, args.question_devices, interrupt)?;
+            let elapsed = runner.find(interrupt)?;
             found.push(elapsed.as_secs_f64());
             interrupt.sleep(
                 QUERY_INTERVAL
@@ -131,69 +137,95 @@ fn measure_under_load(
 }
 
 /// About 300 bytes of tags and as many of desired properties.
-fn twin(number: u32) -> Value {
-    json!({
-        "tags": {
-            "batch": format!("b{}", number % ONE_IN), "site": format!("site-{}", number % 17), "floor": number % 9,
-            "customer": format!("customer {}", number % 4_099), "kind": "pump", "owner": "facilities@example.com",
-            "address": {"street": "Example Street 17", "city": "Example City", "country": "DE"},
-            "installed": "2026-03-01T08:00:00Z", "contract": format!("C-{number:09}"), "timezone": "Europe/Berlin",
-        },
-        "desired": {
-            "interval": 30, "unit": "celsius", "thresholds": {"low": -20.5, "high": 85.0, "hysteresis": 0.5},
-            "firmware": {"version": "2.4.1", "url": "https://example.com/firmware/pump/2.4.1/image.bin"},
-            "logging": {"level": "info", "remote": false}, "network": {"ntp": "pool.example.com", "dns": "192.0.2.53"},
-        },
-    })
+fn twin(number: u32) -> TwinUpdateBody {
+    let tags = json!({
+        "batch": format!("b{}", number % ONE_IN), "site": format!("site-{}", number % 17), "floor": number % 9,
+        "customer": format!("customer {}", number % 4_099), "kind": "pump", "owner": "facilities@example.com",
+        "address": {"street": "Example Street 17", "city": "Example City", "country": "DE"},
+        "installed": "2026-03-01T08:00:00Z", "contract": format!("C-{number:09}"), "timezone": "Europe/Berlin",
+    });
+    let desired = json!({
+        "interval": 30, "unit": "celsius", "thresholds": {"low": -20.5, "high": 85.0, "hysteresis": 0.5},
+        "firmware": {"version": "2.4.1", "url": "https://example.com/firmware/pump/2.4.1/image.bin"},
+        "logging": {"level": "info", "remote": false}, "network": {"ntp": "pool.example.com", "dns": "192.0.2.53"},
+    });
+    let section = |value: Value| Some(to_raw_value(&value).expect("a JSON value serializes"));
+    TwinUpdateBody {
+        tags: section(tags),
+        desired: section(desired),
+        reported: None,
+    }
 }
 
-/// Pages through all results and checks that every matching device was found.
-fn find(cluster: &LocalCluster, devices: u32, interrupt: &Interrupt) -> Result<Duration, HarnessError> {
-    let started = Instant::now();
-    let (mut found, mut cursor) = (0, String::new());
-    loop {
-        interrupt.check()?;
-        let body = json!({"where": "tags.batch = 'b7'", "limit": 1000, "cursor": cursor});
-        let page = query(cluster, &body)?;
-        found += page["items"].as_array().map_or(0, Vec::len);
-        match page["next"].as_str() {
-            Some(next) => next.clone_into(&mut cursor),
-            None => break,
+/// Times queries at the first node and checks their results.
+struct QueryRunner<'a> {
+    cluster: &'a LocalCluster,
+    client: ApiClient,
+    /// Number of tagged devices.
+    devices: u32,
+}
+
+impl<'a> QueryRunner<'a> {
+    fn new(cluster: &'a LocalCluster, devices: u32) -> Result<Self, HarnessError> {
+        let client = cluster.new_client(&cluster.file.nodes[0], DEADLINE)?;
+        Ok(Self {
+            cluster,
+            client,
+            devices,
+        })
+    }
+
+    /// Pages through all results and checks that every matching device was found.
+    fn find(&self, interrupt: &Interrupt) -> Result<Duration, HarnessError> {
+        let started = Instant::now();
+        let mut body = QueryBody {
+            condition: Some("tags.batch = 'b7'".to_owned()),
+            limit: Some(1_000),
+            ..QueryBody::default()
+        };
+        let mut found = 0;
+        loop {
+            interrupt.check()?;
+            let page: DeviceListView = self.query(&body)?;
+            found += match page.items {
+                DeviceListItems::Devices(items) => items.len(),
+                DeviceListItems::Selected(items) => items.len(),
+            };
+            body.cursor = page.next;
+            if body.cursor.is_none() {
+                break;
+            }
+        }
+        let expected = (1..=self.devices).filter(|number| number % ONE_IN == 7).count();
+        match found == expected {
+            true => Ok(started.elapsed()),
+            false => Err(HarnessError::Failed(format!(
+                "{found} devices were found instead of {expected}"
+            ))),
         }
     }
-    let expected = (1..=devices).filter(|number| number % ONE_IN == 7).count();
-    match found == expected {
-        true => Ok(started.elapsed()),
-        false => Err(HarnessError::Failed(format!(
-            "{found} devices were found instead of {expected}"
-        ))),
-    }
-}
 
-fn count(cluster: &LocalCluster, devices: u32) -> Result<Duration, HarnessError> {
-    let started = Instant::now();
-    let response = query(cluster, &json!({"where": "tags.kind = 'pump'", "by": ["tags.site"]}))?;
-    match response["count"] == devices {
-        true => Ok(started.elapsed()),
-        false => Err(HarnessError::Failed(format!(
-            "{} devices were counted instead of {devices}",
-            response["count"]
-        ))),
+    fn count(&self) -> Result<Duration, HarnessError> {
+        let started = Instant::now();
+        let DeviceCountView { count, .. } = self.query(&QueryBody {
+            condition: Some("tags.kind = 'pump'".to_owned()),
+            by: vec!["tags.site".to_owned()],
+            ..QueryBody::default()
+        })?;
+        match count == u64::from(self.devices) {
+            true => Ok(started.elapsed()),
+            false => Err(HarnessError::Failed(format!(
+                "{count} devices were counted instead of {}",
+                self.devices
+            ))),
+        }
     }
-}
 
-fn query(cluster: &LocalCluster, body: &Value) -> Result<Value, HarnessError> {
-    let request = cluster
-        .client()
-        .post(format!(
-            "http://{}/api/v1/query?timeout_ms={DEADLINE}",
-            cluster.http()[0]
-        ))
-        .bearer_auth(&cluster.file.token)
-        .timeout(Duration::from_secs(60))
-        .json(body);
-    cluster
-        .runtime()
-        .block_on(async { request.send().await?.error_for_status()?.json().await })
-        .map_err(|error| HarnessError::new("a query", error))
+    fn query<T: DeserializeOwned>(&self, body: &QueryBody) -> Result<T, HarnessError> {
+        let response = self
+            .cluster
+            .runtime()
+            .block_on(self.client.query_devices::<T>(body, DEADLINE));
+        Ok(response.map_err(|error| HarnessError::new("a query", error))?.body)
+    }
 }

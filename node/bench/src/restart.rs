@@ -9,7 +9,7 @@ use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
 use crate::report::{BenchReport, MeasuredSystem};
-use crate::{log_progress, memory, BenchArgs};
+use crate::{bulk, log_progress, BenchArgs};
 
 /// Payload size in bytes. Large messages fill the disk with little CPU.
 const FILL_PAYLOAD: u32 = 16 * 1024;
@@ -31,7 +31,7 @@ pub fn measure(
         args.restart_devices, args.restart_bytes
     ));
     let mut cluster = LocalCluster::up(launcher, args.plan(), interrupt)?;
-    memory::register(&cluster, "reg", args.restart_devices, interrupt)?;
+    bulk::register(&cluster, "reg", args.restart_devices, interrupt)?;
     let stored = fill(&cluster, args.restart_bytes, interrupt)?;
     log_progress(&format!("restart: kill -9 of all nodes with {stored} messages stored"));
     for process in cluster.processes()? {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use chaos::process::ProcessHandle;
-use serde_json::{json, Value};
+use serde_json::{Map, Value};
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{HarnessError, Interrupt};
@@ -21,18 +21,27 @@ const OTHERS: usize = 10;
 const THRESHOLD_MAX: f64 = 1.15;
 const OTHERS_MAX: f64 = 1.2;
 
+/// A rule's name and definition.
+type NamedRule = (String, Map<String, Value>);
+
 pub fn measure(
     args: &BenchArgs,
     cluster: &LocalCluster,
     report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
-    let threshold = ("bench-threshold".to_owned(), json!({ "raise": "body.v > 1000000000" }));
+    let threshold = (
+        "bench-threshold".to_owned(),
+        definition(&[("raise", "body.v > 1000000000")]),
+    );
     let others = (0..OTHERS).map(|number| {
-        let rule = json!({ "where": format!("stream = 'other-{number}'"), "raise": "body.v > 0" });
-        (format!("bench-{number}"), rule)
+        let stream = format!("stream = 'other-{number}'");
+        (
+            format!("bench-{number}"),
+            definition(&[("where", stream.as_str()), ("raise", "body.v > 0")]),
+        )
     });
-    let sets: [Vec<(String, Value)>; 3] = [Vec::new(), vec![threshold], others.collect()];
+    let sets: [Vec<NamedRule>; 3] = [Vec::new(), vec![threshold], others.collect()];
     log_progress("rules: maximum load");
     let fleet = BenchFleet::start(&FleetSpec {
         payload_bytes: args.payload,
@@ -87,20 +96,22 @@ pub fn measure(
     Ok(())
 }
 
+fn definition(fields: &[(&str, &str)]) -> Map<String, Value> {
+    fields
+        .iter()
+        .map(|&(key, text)| (key.to_owned(), Value::from(text)))
+        .collect()
+}
+
 /// Creates or deletes the rules.
-fn set_rules(cluster: &LocalCluster, rules: &[(String, Value)], is_present: bool) -> Result<(), HarnessError> {
+fn set_rules(cluster: &LocalCluster, rules: &[NamedRule], is_present: bool) -> Result<(), HarnessError> {
+    let (runtime, client) = (cluster.runtime(), &cluster.clients()[0]);
     for (name, rule) in rules {
-        let url = format!("http://{}/api/v1/rules/{name}", cluster.http()[0]);
-        let client = cluster.client();
-        let request = match is_present {
-            true => client.put(url).json(rule),
-            false => client.delete(url),
+        let changed = match is_present {
+            true => runtime.block_on(client.put_rule(name, rule)).map(drop),
+            false => runtime.block_on(client.delete_rule(name)).map(drop),
         };
-        let request = request.bearer_auth(&cluster.file.token);
-        let response = cluster
-            .runtime()
-            .block_on(async { request.send().await?.error_for_status() });
-        response.map_err(|error| HarnessError::new("failed to change a rule", error))?;
+        changed.map_err(|error| HarnessError::new("failed to change a rule", error))?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
 use crate::report::{BenchReport, MeasuredSystem};
-use crate::{log_progress, memory, BenchArgs};
+use crate::{bulk, log_progress, BenchArgs};
 
 /// Registered devices in the baseline cluster.
 const FEW: u32 = 1_000;
@@ -38,7 +38,7 @@ pub fn measure(
     let mut cluster = LocalCluster::up(launcher, args.plan(), interrupt)?;
     log_progress(&format!("scale: registering {} devices", args.scale_devices));
     let started = Instant::now();
-    memory::register(&cluster, "reg", args.scale_devices, interrupt)?;
+    bulk::register(&cluster, "reg", args.scale_devices, interrupt)?;
     let registered = f64::from(args.scale_devices) / started.elapsed().as_secs_f64();
     report.add(
         MeasuredSystem::Holdfast,

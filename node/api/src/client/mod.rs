@@ -23,6 +23,7 @@ mod node;
 mod paging;
 mod path;
 mod policies;
+mod queries;
 mod response;
 mod restore;
 mod rewrap;
