@@ -56,7 +56,8 @@ package: build ## write a tarball, a .deb package and checksums to dist/
 names: setup ## add the current public names to the compatibility lists in tests/names/
 	HOLDFAST_BLESS=1 $(TESTS) --only tests::public_names
 
-docs: setup ## regenerate the CLI, configuration and metrics references in docs/reference/
+docs: setup ## regenerate the CLI, configuration, metrics and OpenAPI references in docs/reference/
+	HOLDFAST_BLESS=1 $(TESTS) --only node/http
 	HOLDFAST_BLESS=1 $(TESTS) --only node/cli
 
 demo: build ## run three nodes under load, kill one (kill -9) and verify the data

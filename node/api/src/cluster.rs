@@ -108,10 +108,9 @@ pub struct ClusterNodeView {
     /// Whether the node should receive devices, as reported by its `/readyz`.
     #[schema(value_type = bool, required = true)]
     pub ready: Option<bool>,
-    /// Reasons why the node is unhealthy, each with `reason`, `says`, `detail`, `may_lead`, and `devices` (`welcome`;
-    /// `elsewhere` if other nodes are preferred; or `no`).
+    /// Reasons why the node is unhealthy.
     #[serde(default)]
-    #[schema(value_type = Vec<Object>, required = true)]
+    #[schema(required = true)]
     pub unfit: Vec<NodeHealthIssueView>,
 }
 

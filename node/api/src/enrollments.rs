@@ -78,7 +78,6 @@ pub struct EnrollmentGroupView {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[schema(as = GroupList)]
 pub struct EnrollmentGroupList {
     /// Ordered by id, including secrets.
     pub items: Vec<EnrollmentGroupView>,

@@ -26,7 +26,7 @@ pub struct HealthIssue {
 }
 
 /// A reason why a node is unhealthy, as the node itself reports it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeHealthIssueView {
     /// Identifier of the reason, such as `disk_stalled`.
     pub reason: String,
@@ -35,7 +35,7 @@ pub struct NodeHealthIssueView {
     /// Details for operators, which may name files and peers. May be empty.
     pub detail: String,
     pub may_lead: bool,
-    /// Whether devices should be sent to the node: `welcome`, `elsewhere` or `no`.
+    /// Whether devices should be sent to the node: `welcome`, `elsewhere` (other nodes are preferred) or `no`.
     pub devices: String,
 }
 

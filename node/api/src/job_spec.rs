@@ -6,6 +6,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
+/// A condition on devices, or `true` for all devices.
+// Used only for the OpenAPI schema. `node/jobs` validates the value.
+#[derive(Debug, Serialize, ToSchema)]
+#[serde(untagged)]
+pub enum JobCondition {
+    Expression(String),
+    All(bool),
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = JobGiven)]
@@ -14,7 +23,7 @@ pub struct JobSpec {
     pub name: String,
     /// Condition that selects devices, as in device queries; `true` selects all. Mutually exclusive with `devices`.
     #[serde(rename = "where")]
-    #[schema(value_type = Option<String>)]
+    #[schema(value_type = Option<JobCondition>)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub condition: Option<Value>,
     /// Device IDs, at most 100,000.

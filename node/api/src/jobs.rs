@@ -7,6 +7,7 @@ use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
 use crate::alias::field_aliases;
+use crate::job_spec::JobCondition;
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(remote = "Self")]
@@ -25,7 +26,7 @@ pub struct JobView {
     pub ended_at: Option<String>,
     pub by: String,
     #[serde(rename = "where", skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
+    #[schema(value_type = Option<JobCondition>)]
     pub condition: Option<Value>,
     #[serde(rename = "do")]
     #[schema(value_type = Object)]

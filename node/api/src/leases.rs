@@ -10,13 +10,26 @@ pub struct LeasesView {
     /// Whether this node allows fault injection (`chaos.allow_drills`).
     pub allowed: bool,
     pub node: Option<u64>,
-    /// Active leases, each with `id`, `kind`, `fault`, `seed`, `expires_in_ms` and `hits` (the number of times the
-    /// fault was triggered).
-    #[schema(value_type = Vec<Object>)]
+    /// Active leases.
+    #[schema(value_type = Vec<LeaseListItem>)]
     pub leases: Vec<Value>,
     /// The last 64 ended leases, oldest first. They also have `reason` (`healed` or `expired`) and `ended_ms_ago`.
     #[schema(value_type = Vec<Object>)]
     pub past: Vec<Value>,
+}
+
+/// An active lease in a list.
+// Mirrors `cluster::faults::LeaseView`; used only for the OpenAPI schema.
+#[derive(Debug, ToSchema)]
+pub struct LeaseListItem {
+    pub id: String,
+    pub kind: String,
+    #[schema(value_type = Object)]
+    pub fault: Value,
+    pub seed: u64,
+    pub expires_in_ms: u64,
+    /// Number of times the fault was triggered.
+    pub hits: u64,
 }
 
 /// A fault and its duration.

@@ -206,6 +206,23 @@ mod tests {
         serde_json::from_str(text()).unwrap()
     }
 
+    /// The console's types are generated from the committed document. `HOLDFAST_BLESS=1` (`make docs`) rewrites it.
+    #[test]
+    fn committed_document_matches_the_code() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/openapi.json");
+        let generated = json();
+        if std::env::var_os("HOLDFAST_BLESS").is_some() {
+            std::fs::write(path, format!("{generated:#}\n")).unwrap();
+        }
+        let committed: Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+        // `assert_eq!` would print both documents.
+        let is_current = committed == generated;
+        assert!(
+            is_current,
+            "docs/reference/openapi.json is out of date; run `make docs`"
+        );
+    }
+
     #[test]
     fn documented_operations_match_routes() {
         let registered: BTreeSet<_> = API
