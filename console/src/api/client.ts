@@ -2,6 +2,7 @@
 
 import { tenant } from '../route';
 import { parseResponse } from './json';
+import type { ProblemBody } from './types';
 
 /** An API error response (RFC 9457) or a network failure. */
 export class Problem extends Error {
@@ -72,7 +73,7 @@ export async function send(apiRequest: ApiRequest, signal?: AbortSignal): Promis
 async function parseProblem(response: Response): Promise<Problem> {
   const text = await response.text();
   try {
-    const details = JSON.parse(text) as { type?: string; detail?: string };
+    const details = JSON.parse(text) as Partial<ProblemBody>;
     const kind = details.type?.split(':').pop() ?? 'refused';
     return new Problem(response.status, kind, details.detail ?? text);
   } catch {

@@ -1,11 +1,11 @@
 /** Counts for confirmations and for the home page, queried over the whole tenant. */
 
 import { request, requestWithTimeout } from './client';
-import type { Alarm, Page } from './types';
+import type { Alarm, DeviceCount, Page } from './types';
 
 /** The number of devices that match an expression; without one, of all devices. */
 export async function countDevices(where?: string): Promise<number> {
-  return (await request<{ count: number }>({ method: 'POST', path: '/api/v1/query', body: { where, count: true } })).body.count;
+  return (await request<DeviceCount>({ method: 'POST', path: '/api/v1/query', body: { where, count: true } })).body.count;
 }
 
 /** Most urgent first. */

@@ -6,18 +6,7 @@ import type { ApiRequest, Problem } from './client';
 import { request } from './client';
 import { follow } from './events';
 import { asProblem } from './hooks';
-import type { Device, LiveEvent } from './types';
-
-interface Records {
-  items: { number: number; event: LiveEvent }[];
-  next: number | null;
-}
-
-interface Partition {
-  shard: number;
-  oldest: number;
-  end: number;
-}
+import type { Device, Feed, FeedRecords, LiveEvent } from './types';
 
 /** Number of recent records to scan. The shard's feed contains the changes of many devices. */
 const SCAN_RECORDS = 5_000;
@@ -27,17 +16,17 @@ type DeviceRef = Pick<Device, 'id' | 'shard'>;
 
 async function loadHistory({ id, shard }: DeviceRef, kind: string, signal: AbortSignal): Promise<LiveEvent[]> {
   const path = '/api/v1/feeds/changes';
-  const { body } = await request<{ parts: Partition[] }>({ path }, signal);
+  const { body } = await request<Feed>({ path }, signal);
   const part = body.parts.find((part) => part.shard === shard);
   if (!part) return [];
   const found: LiveEvent[] = [];
   let next: number | null = Math.max(part.oldest, part.end - SCAN_RECORDS);
   while (next !== null && next < part.end) {
     const apiRequest: ApiRequest = { path: `${path}/${shard}`, query: { after: next } };
-    const { body: page } = await request<Records>(apiRequest, signal);
+    const { body: page } = await request<FeedRecords>(apiRequest, signal);
     found.push(...page.items.map(({ event }) => event).filter((event) => event.device === id && event.kind === kind));
     if (page.next === next) break;
-    next = page.next;
+    next = page.next ?? null;
   }
   return found;
 }

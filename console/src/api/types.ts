@@ -1,4 +1,6 @@
-/** The API response fields that the console uses. See `/openapi.json` for the complete schemas. */
+/** API types: aliases of the schemas that `npm run generate` derives from the OpenAPI document, and the types that it lacks. */
+
+import type { components } from '../../generated/openapi';
 
 /** A number that keeps its source text; see `json.ts`. */
 export interface RawNumber {
@@ -8,425 +10,68 @@ export interface RawNumber {
 export type Json = null | boolean | number | RawNumber | string | Json[] | { [name: string]: Json };
 export type JsonObject = Record<string, Json>;
 
+/** The generator types free-form values as `unknown`. In a parsed response they are `Json`. */
+type WithJson<T> = unknown extends T ? Json : { [Name in keyof T]: WithJson<T[Name]> };
+type Schemas = WithJson<components['schemas']>;
+
+export type Alarm = Schemas['AlarmView'];
+export type ApiToken = Schemas['ApiTokenView'];
+export type AuditRecord = Schemas['RecordView'];
+export type Backups = Schemas['BackupView'];
+export type Cluster = Schemas['ClusterView'];
+export type ClusterHistory = Schemas['HistoryView'];
+export type DeadLetter = Schemas['RouteDeadLetter'];
+export type DeadLetterPage = Schemas['RouteDeadLetterList'];
+export type Deliveries = Schemas['DeliveryList'];
+export type Delivery = Schemas['DeliveryView'];
+export type Destination = Schemas['DestinationView'];
+export type DestinationFailures = Schemas['DestinationFailureList'];
+export type DestinationTest = Schemas['DestinationTestResult'];
+export type Device = Schemas['Device'];
+export type DeviceCredentials = Schemas['CredentialsBody'];
+export type DrillRun = Schemas['Run'];
+export type Drills = Schemas['DrillList'];
+export type Enrollment = Schemas['Group'];
+export type Feed = Schemas['FeedView'];
+export type Job = Schemas['JobView'];
+export type JobDryRun = Schemas['Rehearsal'];
+export type JobExecution = Schemas['ShareView'];
+export type Leases = Schemas['LeasesView'];
+export type Message = Schemas['MessageItem'];
+export type MethodResponse = Schemas['MethodResponse'];
+export type Node = Schemas['NodeView'];
+export type NodeHistory = Schemas['NodeHistoryView'];
+export type Policy = Schemas['PolicyView'];
+export type ProblemBody = Schemas['Problem'];
+export type RejectedMessages = Schemas['RejectedMessageList'];
+export type RestoreState = Schemas['RestoreView'];
+export type RouteStatus = Schemas['RouteView'];
+export type RuleTestResult = Schemas['TrialView'];
+export type SeriesList = Schemas['SeriesList'];
+export type Session = Schemas['SessionView'];
+export type Shard = Schemas['ShardView'];
+export type Telemetry = Schemas['TelemetryItem'];
+export type Tenant = Schemas['TenantView'];
+export type Twin = Schemas['Twin'];
+export type UnevaluatedReadings = Schemas['UnevaluatedView'];
+
+export type Section = keyof Twin['versions'];
+
+/** The members that all lists with a text cursor have in common. */
 export interface Page<T> {
   items: T[];
   next?: string | null;
 }
 
-export interface Session {
-  who: string;
-  name: string;
-  role: string | null;
-  permissions: string[];
-  /** Set if the token is restricted to one tenant. */
-  tenant: string | null;
-  version: string;
-  until: string | null;
-}
+// The types below refine members that are free-form objects in the OpenAPI document.
 
-export interface HealthIssue {
-  serious: boolean;
-  what: string;
-  advice: string;
-  since?: string | null;
-}
+/** The other members of a group are named after the `by` paths of the query. */
+export type DeviceCount = Omit<Schemas['Count'], 'groups'> & { groups?: (JsonObject & { count: number })[] | null };
+export type DrillRunDetail = Omit<Schemas['RunDetail'], 'result'> & { result?: Report | null };
+export type FeedRecords = Omit<Schemas['FeedRecords'], 'items'> & { items: (Schemas['FeedRecord'] & { event: LiveEvent })[] };
+export type Rule = Schemas['RuleView'] & { severity?: string; about?: string; raise?: string; silent?: string; mode?: string };
 
-export interface UnhealthyCondition {
-  reason: string;
-  detail?: string;
-  may_lead?: boolean;
-}
-
-export interface Node {
-  id: number;
-  zone: string;
-  state: string;
-  version: string;
-  mqtt: string;
-  http: string;
-  peer: string;
-  leads: number;
-  replicas: number;
-  ready: boolean;
-  fault: string | null;
-  unfit: UnhealthyCondition[];
-}
-
-export interface Shard {
-  id: number;
-  leader: number | null;
-  term: number;
-  voters: number[];
-  learners: number[];
-  target: number[];
-  applied: number;
-  lag: [node: number, entries: number][];
-  fault: string | null;
-}
-
-export interface Move {
-  shard: number | null;
-  add: number[];
-  remove: number[];
-  state: string;
-}
-
-export interface Cluster {
-  cluster_id: string;
-  answered_by: number;
-  replication: number;
-  healthy: boolean;
-  health_issues: HealthIssue[];
-  nodes: Node[];
-  shards: Shard[];
-  catalog: Shard;
-  moves: Move[];
-  rebalance: { replicas_total: number; replicas_done: number; seconds_left: number | null } | null;
-}
-
-export interface NodeHistory {
-  id: number;
-  reachable: boolean;
-  at: string[];
-  connections: number[];
-  messages_per_sec: number[];
-  refused_per_sec: number[];
-  commit_p99_ms: (number | null)[];
-  cpu: number[];
-  memory_bytes: number[];
-}
-
-export interface Device {
-  id: string;
-  status: 'enabled' | 'disabled';
-  version: number;
-  shard: number;
-  etag: string;
-  automatic: boolean;
-  credentials: string;
-  gateway: string | null;
-  enrollment: string | null;
-  created_at: string;
-  updated_at: string;
-  connection: {
-    state: string;
-    since?: string | null;
-    node?: number | null;
-    protocol?: string | null;
-    via?: string | null;
-    keep_alive_secs?: number | null;
-  };
-  telemetry: { first_seq: number; last_seq: number; last_at: string | null };
-}
-
-export type Section = 'tags' | 'desired' | 'reported';
-
-export interface Twin {
-  id: string;
-  version: number;
-  versions: Record<Section, number>;
-  updated_at: Partial<Record<Section, string | null>>;
-  tags: JsonObject;
-  desired: JsonObject;
-  reported: JsonObject;
-}
-
-export interface Telemetry {
-  seq: number;
-  stream: string;
-  enqueued_at: string;
-  device_time?: string | null;
-  content_type?: string | null;
-  body?: Json;
-  body_base64?: string;
-}
-
-export interface SeriesPoint {
-  at: string;
-  count: number;
-  avg: number;
-  min: number;
-  max: number;
-}
-
-export interface Series {
-  device: string;
-  value: string;
-  points: SeriesPoint[];
-  not_numbers: number;
-}
-
-export interface Message {
-  id: string;
-  message_id: string;
-  state: string;
-  enqueued_at: string;
-  expires_at?: string | null;
-  dead_at?: string | null;
-  delivery_count: number;
-  reason?: string | null;
-  payload?: Json;
-  payload_base64?: string | null;
-}
-
-export interface Alarm {
-  id: string;
-  rule: string;
-  device: string;
-  group?: string | null;
-  severity: string;
-  state: string;
-  since: string;
-  raised_at?: string | null;
-  ended_at?: string | null;
-  snoozed_until?: string | null;
-  acknowledged_by?: string | null;
-  shadow?: boolean;
-  values: JsonObject;
-  steps: { at: string; change: string; by: string; note: string }[];
-}
-
-export interface RouteStatus {
-  name: string;
-  feed: string;
-  where: string | null;
-  to: string;
-  behind: number | null;
-  sent: number;
-  missed: number;
-  refused: number;
-  unevaluated: number;
-  dead_letters: number | null;
-  dead_letters_dropped: number | null;
-  last_success_at: string | null;
-  last_error: string | null;
-}
-
-export interface DeadLetter {
-  id: string;
-  device: string;
-  rejected_at: string;
-  reason: string;
-  replaying: boolean;
-  event?: unknown;
-}
-
-export interface DeadLetterPage {
-  items: DeadLetter[];
-  next: string | null;
-  total: number;
-  dropped: number;
-}
-
-export interface Rule {
-  name: string;
-  updated_at: string;
-  by: string;
-  severity?: string;
-  about?: string;
-  raise?: string;
-  silent?: string;
-  mode?: string;
-  watch?: { open_alarms: number; late_messages: number; set_aside_on: number[]; unevaluated?: UnevaluatedReadings[] };
-  [key: string]: unknown;
-}
-
-/** Readings that a rule could not evaluate for one reason, with an example. */
-export interface UnevaluatedReadings {
-  reason: string;
-  count: number;
-  device: string;
-  detail: string;
-}
-
-export interface RuleTestResult {
-  unevaluated?: UnevaluatedReadings[];
-  alarms: number;
-  devices: number;
-  messages: number;
-  cost_us: number;
-  is_complete: boolean;
-  never_seen: string[];
-  from: string;
-  to: string;
-  items: { device: string; raised_at: string; ended_at: string | null; values: JsonObject }[];
-}
-
-export interface Job {
-  id: string;
-  name: string;
-  state: string;
-  why: string;
-  by: string;
-  created_at: string;
-  ended_at: string | null;
-  until: string;
-  addressed: number;
-  /** The counts leave out the devices of some shards. */
-  partial: boolean;
-  /** Listed ids that are not registered. */
-  unknown: number;
-  open: number;
-  counts: Record<string, number>;
-  reasons: Record<string, number>;
-  where?: string | true;
-  do: JsonObject;
-  waves: { share: number; min: number; rate_per_min: number | null; opened_at: string | null }[];
-}
-
-export interface JobExecution {
-  device: string;
-  state: string;
-  why: string;
-  since: string;
-  detail: string;
-}
-
-export interface Destination {
-  name: string;
-  kind: string;
-  format: string | null;
-  state: string;
-  last_error: string | null;
-}
-
-export interface DestinationFailures {
-  items: { tenant: string; destination: string; route: string | null; error: string }[];
-  complete: boolean;
-}
-
-export interface DestinationTest {
-  delivered: boolean;
-  error: string | null;
-}
-
-export interface Delivery {
-  id: string;
-  device: string;
-  rule: string;
-  change: string;
-  to: string;
-  state: string;
-  since: string;
-  died_at?: string | null;
-  reason?: string | null;
-}
-
-export interface AuditRecord {
-  chain: string;
-  seq: number;
-  at: string;
-  kind: string;
-  who: string;
-  name: string;
-  from: string;
-  node: number;
-  what: string;
-  object: string;
-  before?: JsonObject | null;
-  after?: JsonObject | null;
-  count: number;
-}
-
-export interface Drill {
-  at: string;
-  passed: boolean;
-  problems: string[];
-}
-
-export interface Backups {
-  depot?: string | null;
-  oldest?: string | null;
-  restorable?: string | null;
-  continuous_since?: string | null;
-  problems?: { kind: string; message: string; advice: string }[];
-  age_seconds?: number | null;
-  interval_seconds: number;
-  waiting_bytes: number;
-  last_drill?: Drill | null;
-  last_passed?: Drill | null;
-  drill_overdue?: boolean;
-  trouble?: { error: string; since: string } | null;
-  bases?: { done: number; total: number; since: string } | null;
-}
-
-export interface ApiToken {
-  id: string;
-  name: string;
-  tenant: string | null;
-  role: string;
-  state: string;
-  created_at: string;
-  created_by: string;
-  expires_at: string;
-  token?: string;
-}
-
-export interface Tenant {
-  name: string;
-  enabled: boolean;
-  hosts: string[];
-  id_scope: string | null;
-  etag: string;
-  quota: Record<string, number | null>;
-  use: { devices: number; connections: number; messages_per_sec: number };
-}
-
-export interface Policy {
-  name: string;
-  rights: string[];
-  created_at: string;
-  primary_key?: string;
-  secondary_key?: string;
-  connection_string?: string | null;
-}
-
-export interface Enrollment {
-  id: string;
-  primary_key?: string;
-  secondary_key?: string;
-  authorities?: string[];
-  enabled: boolean;
-  quarantine: boolean;
-  reprovision: string;
-  desired: JsonObject;
-  tags: JsonObject;
-  etag: string;
-}
-
-export interface Leases {
-  allowed: boolean;
-  leases: { id: string; kind?: string; expires_in_ms?: number; hits?: number }[];
-}
-
-export interface ShippedDrill {
-  name: string;
-  title: string;
-  teaches: string;
-  anywhere: boolean;
-}
-
-export interface Drills {
-  allowed: boolean;
-  this_cluster: boolean;
-  items: ShippedDrill[];
-}
-
-export interface DrillRun {
-  id: number;
-  drill: string;
-  on: 'own' | 'this';
-  brief: boolean;
-  by: string;
-  started_at: string;
-  state: 'running' | 'stopping' | 'stopped' | 'ended';
-  verdict: string | null;
-  /** Returned for a single run, omitted in lists. */
-  lines?: string[];
-  result?: Report | null;
-}
-
-export interface DrillFault {
+interface DrillFault {
   id: string;
   kind: string;
   nodes: number[];
@@ -453,6 +98,7 @@ export interface Report {
   audit?: { lost: { messages: number } } | null;
 }
 
+/** An event of the live stream or of a feed. */
 export interface LiveEvent {
   kind: string;
   device?: string;

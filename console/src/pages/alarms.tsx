@@ -7,7 +7,7 @@ import { request, shellQuote } from '../api/client';
 import { SEVERITIES } from '../api/counts';
 import { useQuery } from '../api/hooks';
 import { usePages } from '../api/pages';
-import type { Alarm, Delivery } from '../api/types';
+import type { Alarm, Deliveries, Delivery } from '../api/types';
 import { short } from '../format';
 import { replace, to, useQueryParam } from '../route';
 import { usePermissions } from '../session';
@@ -220,7 +220,7 @@ export function AlarmView({ id }: { id: string }) {
 
 function Deliveries() {
   const can = usePermissions();
-  const { body, problem, refresh } = useQuery<{ items: Delivery[] }>({ path: '/api/v1/deliveries', query: { limit: 200 } }, 10_000);
+  const { body, problem, refresh } = useQuery<Deliveries>({ path: '/api/v1/deliveries', query: { limit: 200 } }, 10_000);
   if (!body || body.items.length === 0) return <ErrorMessage problem={problem} />;
   const path = (delivery: Delivery) => `/api/v1/deliveries/${encodeURIComponent(delivery.id)}`;
   return (

@@ -28,7 +28,7 @@ export function Backups() {
               Requests to the backup location started failing <RelativeTime at={body.trouble.since} />: {body.trouble.error}
             </p>
           )}
-          {body.problems?.map((found) => (
+          {body.problems.map((found) => (
             <p key={found.message} className="error" role="alert">
               Problem: {found.message}; {found.advice}.
             </p>

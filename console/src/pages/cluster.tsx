@@ -2,7 +2,7 @@
 
 import { request } from '../api/client';
 import { useQuery } from '../api/hooks';
-import type { Cluster as ClusterStatus, Node, NodeHistory, Shard } from '../api/types';
+import type { Cluster as ClusterStatus, ClusterHistory, Node, Shard } from '../api/types';
 import { consoles } from '../consoles';
 import { count, plural, span } from '../format';
 import { usePermissions } from '../session';
@@ -18,7 +18,7 @@ const TONES: Record<string, Tone> = { up: 'good', draining: 'warn', drained: 'wa
 export function Cluster() {
   const apiRequest = { path: '/api/v1/cluster' };
   const { body, problem, refresh } = useQuery<ClusterStatus>(apiRequest, POLL_MS);
-  const history = useQuery<{ nodes: NodeHistory[] }>({ path: '/api/v1/cluster/history' }, HISTORY_MS);
+  const history = useQuery<ClusterHistory>({ path: '/api/v1/cluster/history' }, HISTORY_MS);
   const connections = (id: number) => history.body?.nodes.find((node) => node.id === id)?.connections.at(-1);
   const zones = Map.groupBy(body?.nodes ?? [], ({ zone }) => zone);
   return (

@@ -4,7 +4,7 @@ import { useState } from 'react';
 
 import { request } from '../api/client';
 import { useQuery } from '../api/hooks';
-import type { Destination, DestinationFailures, DestinationTest } from '../api/types';
+import type { Destination, DestinationFailures, DestinationTest, Page } from '../api/types';
 import { usePermissions } from '../session';
 import { Action, Badge, ErrorMessage, Panel } from '../ui/basics';
 import { Table } from '../ui/table';
@@ -23,7 +23,7 @@ export interface DestinationHealth {
 export function useDestinationHealth(every: number): DestinationHealth {
   const canReadCluster = usePermissions()('cluster:read');
   const all = useQuery<DestinationFailures>(canReadCluster ? { path: '/api/v1/cluster/destination-failures' } : null, every);
-  const own = useQuery<{ items: Destination[] }>(canReadCluster ? null : { path: PATH }, every);
+  const own = useQuery<Page<Destination>>(canReadCluster ? null : { path: PATH }, every);
   const errors = new Map<string, string>();
   for (const { tenant, destination, error } of all.body?.items ?? []) errors.set(`${destination} (tenant ${tenant})`, error);
   const listed = own.body?.items ?? [];
@@ -60,7 +60,7 @@ function State({ state }: Destination) {
 
 export function Destinations() {
   const mayTest = usePermissions()('messages:write');
-  const { body, problem } = useQuery<{ items: Destination[] }>({ path: PATH }, 10_000);
+  const { body, problem } = useQuery<Page<Destination>>({ path: PATH }, 10_000);
   if (!body || body.items.length === 0) return <ErrorMessage problem={problem} />;
   return (
     <Panel title="Destinations">

@@ -6,7 +6,7 @@ import type { ApiRequest } from '../api/client';
 import { shellQuote } from '../api/client';
 import { useDraft, useQuery } from '../api/hooks';
 import { usePages } from '../api/pages';
-import type { JsonObject } from '../api/types';
+import type { DeviceCount, JsonObject } from '../api/types';
 import { count, plural, short } from '../format';
 import { joinList, to, useQueryParam } from '../route';
 import { usePermissions } from '../session';
@@ -93,12 +93,6 @@ export function Devices() {
   );
 }
 
-interface CountResult {
-  count: number;
-  others?: number;
-  groups?: (JsonObject & { count: number })[];
-}
-
 interface CountsProps {
   where: string;
   by: string;
@@ -115,7 +109,7 @@ function Counts({ where, by, set, selected, isApplied, isDue }: CountsProps) {
   if (isDue && !hasStarted) setStarted(true);
   const can = usePermissions();
   const body = { ...(where && { where }), ...(by ? { by: [by] } : { count: true }) };
-  const counted = useQuery<CountResult>(hasStarted ? { method: 'POST', path: '/api/v1/query', body } : null);
+  const counted = useQuery<DeviceCount>(hasStarted ? { method: 'POST', path: '/api/v1/query', body } : null);
   const groups = useMemo(
     () => [...(counted.body?.groups ?? [])].sort((a, b) => b.count - a.count),
     [counted.body],

@@ -3,7 +3,7 @@
 import { useMemo } from 'react';
 
 import { useQuery } from '../api/hooks';
-import type { NodeHistory } from '../api/types';
+import type { ClusterHistory, NodeHistory } from '../api/types';
 import { dateTime } from '../format';
 import { Empty } from '../ui/basics';
 import { Chart } from '../ui/chart';
@@ -47,7 +47,7 @@ function aggregate(nodes: NodeHistory[]) {
 }
 
 export function History() {
-  const { body, problem } = useQuery<{ nodes: NodeHistory[] }>({ path: '/api/v1/cluster/history' }, STEP_MS);
+  const { body, problem } = useQuery<ClusterHistory>({ path: '/api/v1/cluster/history' }, STEP_MS);
   const { at, connected, messages, latency } = useMemo(() => aggregate(body?.nodes ?? []), [body]);
   const unreachable = body?.nodes.filter(({ reachable }) => !reachable) ?? [];
   return (

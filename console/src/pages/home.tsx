@@ -78,7 +78,7 @@ function Status({ cluster, alarms }: { cluster: QueryResult<Cluster>; alarms: Qu
   const summary = found.map(({ text }) => text).join(', ');
   const healthyText = isLoading ? 'Loading …' : cluster.body ? 'No cluster problems and no open alarms.' : 'No open alarms.';
   const { health_issues: issues = [], nodes = [], shards = [] } = cluster.body ?? {};
-  const led = shards.filter((shard) => shard.leader !== null).length;
+  const led = shards.filter((shard) => typeof shard.leader === 'number').length;
   return (
     <section className={`verdict ${tone}`} aria-label="State">
       <p className="sentence" role="status">
@@ -159,11 +159,11 @@ function AlarmPanel({ alarms: { body, problem } }: { alarms: QueryResult<OpenAla
 }
 
 /** Whether the job is paused or held. Running jobs need no operator action. */
-export const needsOperator = (job: Job) => job.ended_at === null && (job.state === 'paused' || job.state === 'held');
+export const needsOperator = (job: Job) => !job.ended_at && (job.state === 'paused' || job.state === 'held');
 
 function WaitingJobs() {
   const { body, problem } = useQuery<Page<Job>>({ path: '/api/v1/jobs', query: { limit: JOBS_MAX, partial: true } }, SLOW_POLL_MS);
-  const open = (body?.items ?? []).filter((job) => job.ended_at === null);
+  const open = (body?.items ?? []).filter((job) => !job.ended_at);
   const waiting = open.filter(needsOperator);
   const runs = open.length - waiting.length;
   return (
@@ -203,7 +203,7 @@ function Backup() {
           ) : (
             <Badge tone="bad">No restore point</Badge>
           )}{' '}
-          {(body.trouble || !!body.problems?.length) && <Badge tone="bad">Backup problem</Badge>}
+          {(body.trouble || body.problems.length > 0) && <Badge tone="bad">Backup problem</Badge>}
         </p>
       )}
     </Panel>

@@ -6,7 +6,7 @@ import type { ApiRequest } from '../api/client';
 import { request, shellQuote } from '../api/client';
 import { useAction, useDebounced, useDraft, useQuery } from '../api/hooks';
 import { parseOrText, rejectRounded } from '../api/json';
-import type { Job } from '../api/types';
+import type { Job, JobDryRun } from '../api/types';
 import { count, plural } from '../format';
 import { replace, splitList, to, useQueryParam } from '../route';
 import type { Confirmation } from '../ui/basics';
@@ -37,14 +37,6 @@ const DRY_RUN = { method: 'POST', path: PATH, query: { dry_run: true, timeout_ms
 const PREVIEW = { name: 'preview', do: { tags: { preview: true } } };
 const IDS_SHOWN = 10;
 
-interface DryRun {
-  addressed: number;
-  unreachable_now: number;
-  sample: string[];
-  unknown: string[];
-  unknown_count: number;
-}
-
 function operationBody(operation: Operation, text: string): Record<string, unknown> {
   switch (operation) {
     case 'desired':
@@ -61,7 +53,7 @@ function operationBody(operation: Operation, text: string): Record<string, unkno
 
 const ids = (shown: string[], total: number) => shown.slice(0, IDS_SHOWN).join(', ') + (total > IDS_SHOWN ? ' …' : '');
 
-const Targets = ({ dryRun: { addressed, unreachable_now, sample, unknown, unknown_count } }: { dryRun: DryRun }) => (
+const Targets = ({ dryRun: { addressed, unreachable_now, sample, unknown, unknown_count } }: { dryRun: JobDryRun }) => (
   <>
     <strong>{plural(addressed, 'device')}</strong>
     {addressed > 0 && `, ${count(unreachable_now)} of them offline: ${ids(sample, addressed)}`}
@@ -89,12 +81,12 @@ export function NewJob() {
   const apiRequest: ApiRequest = { method: 'POST', path: PATH, body };
 
   const isSettled = useDebounced(where) === where;
-  const preview = useQuery<DryRun>(hasTarget && isSettled ? { ...DRY_RUN, body: { ...PREVIEW, ...target } } : null);
+  const preview = useQuery<JobDryRun>(hasTarget && isSettled ? { ...DRY_RUN, body: { ...PREVIEW, ...target } } : null);
 
   // Counts again: the preview may be old, or not finished.
   const review = useAction(async () => {
     rejectRounded(body);
-    const { body: dryRun } = await request<DryRun>({ ...DRY_RUN, body });
+    const { body: dryRun } = await request<JobDryRun>({ ...DRY_RUN, body });
     if (dryRun.addressed === 0) throw new Error('No devices match.');
     setConfirmation({
       label: `Start on ${plural(dryRun.addressed, 'device')}`,

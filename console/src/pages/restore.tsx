@@ -2,17 +2,10 @@
 
 import { request } from '../api/client';
 import { useQuery } from '../api/hooks';
-import type { Page, Tenant } from '../api/types';
+import type { Page, RestoreState, Tenant } from '../api/types';
 import { dateTime, plural } from '../format';
 import { usePermissions } from '../session';
 import { Action, Panel } from '../ui/basics';
-
-interface RestoreState {
-  paused: boolean;
-  restored_to: string | null;
-  resumed_at: string | null;
-  missing_artifacts: { tenant: string; artifact: string; name: string }[];
-}
 
 /** A failed count does not block the action. */
 async function resumeConfirmation(): Promise<string> {

@@ -13,11 +13,11 @@ import { Table } from '../ui/table';
 
 const REFRESH_MS = 5_000;
 
-const figure = (value: number | null) => value?.toLocaleString() ?? 'unknown';
+const figure = (value: number | null | undefined) => value?.toLocaleString() ?? 'unknown';
 
 function State({ route }: { route: RouteStatus }) {
   if (route.last_error) return <Badge tone="bad">down</Badge>;
-  if (route.behind === null || route.dead_letters === null) return <Badge>unknown</Badge>;
+  if (typeof route.behind !== 'number' || typeof route.dead_letters !== 'number') return <Badge>unknown</Badge>;
   return route.dead_letters ? <Badge tone="warn">dead letters</Badge> : <Badge tone="good">ok</Badge>;
 }
 

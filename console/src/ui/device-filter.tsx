@@ -7,7 +7,7 @@ import { request } from '../api/client';
 import type { Draft } from '../api/hooks';
 import { useDraft } from '../api/hooks';
 import { isObject } from '../api/json';
-import type { Json, JsonObject, Page } from '../api/types';
+import type { DeviceCount, Json, JsonObject, Page } from '../api/types';
 import { tenant } from '../route';
 
 interface Props {
@@ -87,8 +87,7 @@ async function valuesOf(path: string): Promise<Suggestion[]> {
 }
 
 async function countedBy(path: string): Promise<Suggestion[]> {
-  type Groups = { groups?: (JsonObject & { count: number })[] };
-  const { body } = await request<Groups>({ method: 'POST', path: '/api/v1/query', body: { by: [path] } });
+  const { body } = await request<DeviceCount>({ method: 'POST', path: '/api/v1/query', body: { by: [path] } });
   return (body.groups ?? [])
     .filter((group) => group[path] !== null)
     .sort((a, b) => b.count - a.count)

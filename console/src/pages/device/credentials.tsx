@@ -3,16 +3,8 @@
 import { useState } from 'react';
 
 import { encodeSegment, request, shellQuote } from '../../api/client';
-import type { Device } from '../../api/types';
+import type { Device, DeviceCredentials } from '../../api/types';
 import { Action, Copy, Empty, Panel, PropertyList, RequestCommands } from '../../ui/basics';
-
-interface DeviceCredentials {
-  type: string;
-  primary_key?: string;
-  secondary_key?: string;
-  primary_thumbprint?: string;
-  secondary_thumbprint?: string;
-}
 
 const KINDS: Record<string, string> = {
   keys: 'symmetric keys',
@@ -30,7 +22,7 @@ export function Credentials({ device: { id, credentials } }: { device: Device })
   const rotate = async (key: string) =>
     setLoaded((await request<DeviceCredentials>({ method: 'POST', path: `${path}/rotate`, body: { key } })).body);
   const type = loaded?.type ?? credentials;
-  const secrets = Object.entries(loaded ?? {}).filter(([name]) => name !== 'type') as [string, string | null][];
+  const secrets = Object.entries<string | null>(loaded ?? {}).filter(([name]) => name !== 'type');
   return (
     <Panel title="Credentials">
       <p>Authentication: {KINDS[type] ?? type}.</p>

@@ -6,13 +6,11 @@ import type { ApiRequest } from '../../api/client';
 import { encodeSegment, request, shellQuote } from '../../api/client';
 import { useAction } from '../../api/hooks';
 import { parseField, parseOrText } from '../../api/json';
-import type { Device, Json } from '../../api/types';
+import type { Device, MethodResponse } from '../../api/types';
 import { Badge, Empty, ErrorMessage, Field, Panel, RequestCommands } from '../../ui/basics';
 
-interface MethodResult {
+interface MethodResult extends MethodResponse {
   name: string;
-  status: number;
-  payload: Json;
 }
 
 export function Methods({ device: { id, connection } }: { device: Device }) {
@@ -28,7 +26,7 @@ export function Methods({ device: { id, connection } }: { device: Device }) {
     setResult(undefined);
     // A typo must not reach the device as a string.
     if (text.trim()) parseField('The payload', text);
-    const { body } = await request<{ status: number; payload: Json }>(apiRequest);
+    const { body } = await request<MethodResponse>(apiRequest);
     setResult({ name, ...body });
   });
   return (

@@ -2,6 +2,7 @@
 
 import { encodeSegment, request } from '../../api/client';
 import { useQuery } from '../../api/hooks';
+import type { RejectedMessages } from '../../api/types';
 import { plural } from '../../format';
 import { usePermissions } from '../../session';
 import { Action, ErrorMessage, Panel, RelativeTime } from '../../ui/basics';
@@ -9,20 +10,10 @@ import { emptyText, Table } from '../../ui/table';
 
 const REFRESH_MS = 3_000;
 
-interface RejectedMessage {
-  number: number;
-  at: string;
-  topic: string;
-  reason: string;
-  detail: string;
-  payload_bytes: number;
-  payload_start: string;
-}
-
 export function RejectedMessages({ id }: { id: string }) {
   const can = usePermissions();
   const path = `/api/v1/devices/${encodeSegment(id)}/rejected`;
-  const list = useQuery<{ items: RejectedMessage[]; total: number }>({ path }, REFRESH_MS);
+  const list = useQuery<RejectedMessages>({ path }, REFRESH_MS);
   const total = list.body?.total ?? 0;
   return (
     <>

@@ -6,7 +6,7 @@ import { encodeSegment, shellQuote } from '../../api/client';
 import { follow } from '../../api/events';
 import { useQuery } from '../../api/hooks';
 import { isNumber } from '../../api/json';
-import type { Device, Json, Page, Series, Telemetry as Message } from '../../api/types';
+import type { Device, Json, LiveEvent, Page, SeriesList, Telemetry as Message } from '../../api/types';
 import { dateTime, short } from '../../format';
 import { useQueryParam } from '../../route';
 import { Empty, ErrorMessage, Panel, RequestCommands, Select } from '../../ui/basics';
@@ -48,7 +48,7 @@ export function Telemetry({ device }: { device: Device }) {
   const values = (value ? value.split(',') : known).slice(0, LINES_MAX);
   const query = { device: id, value: values, from: span, points: POINTS, time };
   const apiRequest = { path: '/api/v1/telemetry-series', query };
-  const series = useQuery<{ series: Series[] }>(values.length > 0 ? apiRequest : null, span.endsWith('d') || span === '-24h' ? SLOW_POLL_MS : POLL_MS);
+  const series = useQuery<SeriesList>(values.length > 0 ? apiRequest : null, span.endsWith('d') || span === '-24h' ? SLOW_POLL_MS : POLL_MS);
   const command = `holdfast device series ${shellQuote(id)} --value ${shellQuote(values.join(','))} --from ${span}${time === 'stored' ? '' : ` --time ${shellQuote(time)}`}`;
   return (
     <>
@@ -115,6 +115,8 @@ const latest = (id: string, last: number) => ({
   query: { after_seq: Math.max(0, last - MESSAGES), limit: MESSAGES },
 });
 
+const isMessage = (event: LiveEvent): event is LiveEvent & Message => event.kind === 'telemetry' && event.seq !== undefined;
+
 /** The latest stored messages, merged with the live stream. */
 function useLatest({ id, telemetry }: Device) {
   const [last] = useState(telemetry.last_seq);
@@ -130,7 +132,7 @@ function useLatest({ id, telemetry }: Device) {
       setLive((before) => [...before, ...batch].slice(-MESSAGES));
     }, BATCH_MS);
     void follow({ devices: id, kinds: 'telemetry' }, controller.signal, (event) => {
-      if (event.seq !== undefined) waiting = [...waiting, event as unknown as Message].slice(-MESSAGES);
+      if (isMessage(event)) waiting = [...waiting, event].slice(-MESSAGES);
     });
     return () => {
       controller.abort();

@@ -49,9 +49,9 @@ export function Faults() {
         id={({ id }) => id}
         empty={emptyText({ problem, isLoading }, 'No active faults.')}
         columns={[
-          { title: 'Fault', cell: ({ id, kind }) => `${kind ?? ''} (${id})` },
-          { title: 'Expires in', cell: ({ expires_in_ms }) => span(expires_in_ms ?? 0) },
-          { title: 'Hits', cell: ({ hits }) => count(hits ?? 0), isNumeric: true },
+          { title: 'Fault', cell: ({ id, kind }) => `${kind} (${id})` },
+          { title: 'Expires in', cell: ({ expires_in_ms }) => span(expires_in_ms) },
+          { title: 'Hits', cell: ({ hits }) => count(hits), isNumeric: true },
           {
             title: 'Actions',
             cell: ({ id }) =>

@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from 'react';
 
 import { encodeSegment, request } from '../../api/client';
 import { useQuery } from '../../api/hooks';
-import type { DrillRun } from '../../api/types';
+import type { DrillRun, DrillRunDetail } from '../../api/types';
 import { usePermissions } from '../../session';
 import { Action, Badge, Empty, Panel, PropertyList, RelativeTime, View } from '../../ui/basics';
 import { ReportView, Verdict } from './report';
@@ -30,7 +30,7 @@ export function RunView({ id }: { id: string }) {
   const can = usePermissions();
   const [isFinished, setFinished] = useState(false);
   const apiRequest = { path: `${RUNS}/${encodeSegment(id)}` };
-  const { body: run, problem, refresh } = useQuery<DrillRun>(apiRequest, isFinished ? undefined : POLL_MS);
+  const { body: run, problem, refresh } = useQuery<DrillRunDetail>(apiRequest, isFinished ? undefined : POLL_MS);
   if (run && !isRunning(run) && !isFinished) setFinished(true);
   return (
     <View
@@ -61,7 +61,7 @@ export function RunView({ id }: { id: string }) {
             </Panel>
           )}
           <Panel title="Output">
-            <DrillOutput lines={run.lines ?? []} />
+            <DrillOutput lines={run.lines} />
           </Panel>
         </>
       )}
