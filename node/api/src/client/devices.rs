@@ -2,6 +2,7 @@
 
 use reqwest::Method;
 use serde::Serialize;
+use serde_json::Value;
 
 use super::{device_path, escape, json_body, ApiClient, ApiRequest, ApiResponse, ClientError, PageRange};
 use crate::credentials::{CredentialsBody, DeviceKeysView, RotateBody};
@@ -26,6 +27,15 @@ impl ApiClient {
             body: Some(json_body(body)?),
         };
         self.send(Method::PUT, request).await?.parse()
+    }
+
+    /// Registers a device, or replaces its registration.
+    pub async fn put_device(
+        &self,
+        id: &str,
+        body: &DeviceUpdateBody,
+    ) -> Result<ApiResponse<DeviceResource>, ClientError> {
+        self.send_as(Method::PUT, &device_path(id, ""), Some(body)).await
     }
 
     /// Reads the registration and connection state of a device.
@@ -100,6 +110,30 @@ impl ApiClient {
     ) -> Result<ApiResponse<TwinWritten>, ClientError> {
         let path = device_path(id, if overrides { "/twin?override=true" } else { "/twin" });
         self.merge_patch(&path, patch, etag).await?.parse()
+    }
+
+    /// Replaces the tags of a twin.
+    pub async fn put_tags(&self, id: &str, tags: &Value) -> Result<ApiResponse<TwinWritten>, ClientError> {
+        self.send_as(Method::PUT, &device_path(id, "/twin/tags"), Some(tags))
+            .await
+    }
+
+    /// Replaces the desired properties. With `overrides`, settings that a configuration manages may change.
+    pub async fn put_desired(
+        &self,
+        id: &str,
+        desired: &Value,
+        overrides: bool,
+    ) -> Result<ApiResponse<TwinWritten>, ClientError> {
+        let path = device_path(
+            id,
+            if overrides {
+                "/twin/desired?override=true"
+            } else {
+                "/twin/desired"
+            },
+        );
+        self.send_as(Method::PUT, &path, Some(desired)).await
     }
 
     /// Reads the credentials of a device, including its secrets.

@@ -3,18 +3,21 @@
 //! A deleted device gets its registration and credentials back. An existing device keeps its current ones, because its
 //! keys may have been rotated deliberately. Settings that configurations currently manage are not changed.
 
+use std::future::Future;
 use std::time::Duration;
 
 use actors::device::jobs::ManagedPath;
-use actors::device::{DeviceCredentials, DeviceRegistration, DeviceState, KeyOwner, KeyProtection, TwinSection};
+use actors::device::{
+    DeviceCredentials, DeviceRegistration, DeviceState, KeyOwner, KeyProtection, RegistrationStatus, TwinSection,
+};
 use actors::id::DeviceKey;
 use base64::Engine as _;
-use node_api::client::{check_status, device_path, ApiClient, ApiRequest, ApiResponse};
-use reqwest::Method;
-use serde::Deserialize;
+use node_api::client::{ApiClient, ClientError};
+use node_api::configurations::SettingView;
+use node_api::credentials::CredentialsBody;
+use node_api::devices::DeviceUpdateBody;
 use serde_json::{json, Value};
 
-use crate::device::JSON;
 use crate::failure::{CliError, Exit};
 
 /// Backoff before retrying a request when the cluster is overloaded or has no leader. All requests are idempotent.
@@ -60,14 +63,6 @@ impl DeviceRestoreOutcome {
     }
 }
 
-/// One entry of `GET /api/v1/devices/{id}/configurations`.
-#[derive(Deserialize)]
-struct ManagedSettingEntry {
-    path: String,
-    value: Value,
-    overridden: bool,
-}
-
 struct DeviceApi<'a> {
     cluster: &'a ApiClient,
     id: &'a str,
@@ -90,8 +85,9 @@ pub async fn write(
         }
     }
     // Tags first: they decide which configurations apply.
-    let tags = api.send(Method::PUT, "/twin/tags", Some(document(state, TwinSection::Tags)));
-    outcome.record("tags", tags.await);
+    let tags = document(state, TwinSection::Tags);
+    let written = with_retry(|| cluster.put_tags(id, &tags)).await;
+    outcome.record("tags", written.map_err(CliError::from));
     let desired = api
         .put_desired(state)
         .await
@@ -109,66 +105,57 @@ impl DeviceApi<'_> {
         registration: &DeviceRegistration,
         keys: Result<KeyProtection, CliError>,
     ) -> Result<bool, CliError> {
-        let found = self.send_with_retry(&Method::GET, "", None).await?;
-        if found.status != 404 {
-            let device = check_status(found, &Method::GET, &device_path(self.id, ""))?.body;
-            let is_recreated = device["created_at"] != node_base::rfc3339::text(registration.created_at);
-            if !(is_recreated && device["status"] == "disabled" && device["credentials"] == "none") {
-                return Ok(false);
+        match with_retry(|| self.cluster.device(self.id)).await {
+            Ok(response) => {
+                let device = response.body;
+                let is_recreated = device.created_at != node_base::rfc3339::text(registration.created_at);
+                if !(is_recreated && device.status == RegistrationStatus::Disabled && device.credentials == "none") {
+                    return Ok(false);
+                }
             }
+            Err(error) if error.status() == Some(404) => {}
+            Err(error) => return Err(error.into()),
         }
         let credentials = credentials_body(registration.credentials.as_deref(), key, keys?)?;
-        let body = json!({ "status": "disabled", "gateway": registration.gateway });
-        self.send(Method::PUT, "", Some(body)).await?;
-        self.send(Method::PUT, "/credentials", Some(credentials)).await?;
-        let body = json!({ "status": registration.status, "gateway": registration.gateway });
-        self.send(Method::PUT, "", Some(body)).await?;
+        let with_status = |status| DeviceUpdateBody {
+            status: Some(status),
+            gateway: Some(registration.gateway.clone()),
+        };
+        let (disabled, restored) = (
+            with_status(RegistrationStatus::Disabled),
+            with_status(registration.status),
+        );
+        with_retry(|| self.cluster.put_device(self.id, &disabled)).await?;
+        with_retry(|| self.cluster.put_device_credentials(self.id, &credentials)).await?;
+        with_retry(|| self.cluster.put_device(self.id, &restored)).await?;
         Ok(true)
     }
 
     /// Writes the desired properties and returns the paths that configurations prevented from being restored.
     async fn put_desired(&self, state: &DeviceState) -> Result<Vec<String>, CliError> {
-        let mut explained = self.send(Method::GET, "/configurations", None).await?.body;
-        let settings: Vec<ManagedSettingEntry> = serde_json::from_value(explained["settings"].take())
-            .map_err(|error| CliError::new(Exit::Internal, "unexpected list of managed settings").because(error))?;
+        let explained = with_retry(|| self.cluster.explain_configurations(self.id)).await?;
         let merged = merge(
             document(state, TwinSection::Desired),
             &state.executions().held,
-            &settings,
+            &explained.body.settings,
         );
-        let suffix = match merged.overrides {
-            true => "/twin/desired?override=true",
-            false => "/twin/desired",
-        };
-        self.send(Method::PUT, suffix, Some(merged.desired)).await?;
+        with_retry(|| self.cluster.put_desired(self.id, &merged.desired, merged.overrides)).await?;
         Ok(merged.managed_paths)
     }
+}
 
-    async fn send(&self, method: Method, suffix: &str, body: Option<Value>) -> Result<ApiResponse, CliError> {
-        let response = self.send_with_retry(&method, suffix, body).await?;
-        Ok(check_status(response, &method, &device_path(self.id, suffix))?)
-    }
-
-    async fn send_with_retry(
-        &self,
-        method: &Method,
-        suffix: &str,
-        body: Option<Value>,
-    ) -> Result<ApiResponse, CliError> {
-        let path = device_path(self.id, suffix);
-        let request = ApiRequest {
-            path: &path,
-            body: body.map(|body| (JSON, body)),
-            ..ApiRequest::default()
-        };
-        for pause in RETRY_DELAYS {
-            match self.cluster.send_unchecked(method, request.clone()).await {
-                Ok(answer) if !matches!(answer.status, 429 | 503 | 504) => return Ok(answer),
-                _ => tokio::time::sleep(pause).await,
-            }
+/// Repeats a request while no node responds, or the cluster is overloaded or has no leader.
+async fn with_retry<T, F>(request: impl Fn() -> F) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    for delay in RETRY_DELAYS {
+        match request().await {
+            Err(error) if matches!(error.status(), None | Some(429 | 503 | 504)) => tokio::time::sleep(delay).await,
+            result => return result,
         }
-        Ok(self.cluster.send_unchecked(method, request).await?)
     }
+    request().await
 }
 
 fn document(state: &DeviceState, section: TwinSection) -> Value {
@@ -185,7 +172,7 @@ struct MergedDesired {
 
 /// Returns the backup's `desired` with the values that configurations set at backup time replaced by those they set
 /// now. Overrides in the backup are restored and later ones are removed.
-fn merge(backup: Value, at_backup: &[ManagedPath], current: &[ManagedSettingEntry]) -> MergedDesired {
+fn merge(backup: Value, at_backup: &[ManagedPath], current: &[SettingView]) -> MergedDesired {
     let mut merged = MergedDesired {
         desired: backup.clone(),
         overrides: false,
@@ -241,9 +228,9 @@ fn credentials_body(
     credentials: Option<&DeviceCredentials>,
     device: &DeviceKey,
     care: KeyProtection,
-) -> Result<Value, CliError> {
+) -> Result<CredentialsBody, CliError> {
     let Some(credentials) = credentials else {
-        return Ok(json!({ "type": "none" }));
+        return Ok(CredentialsBody::None {});
     };
     let plain = credentials.map_keys(|key| care.to_plaintext(key, &KeyOwner::Device(device)));
     let plain = plain.map_err(|refusal| {
@@ -257,15 +244,15 @@ fn credentials_body(
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let base64 = |bytes: &[u8]| base64::engine::general_purpose::STANDARD.encode(bytes);
     Ok(match plain {
-        DeviceCredentials::Keys { primary, secondary } => {
-            json!({ "type": "keys", "primary_key": base64(&primary.0), "secondary_key": base64(&secondary.0) })
-        }
-        DeviceCredentials::Thumbprints { primary, secondary } => json!({
-            "type": "thumbprints",
-            "primary_thumbprint": primary.map(|thumbprint| hex(&thumbprint.0)),
-            "secondary_thumbprint": secondary.map(|thumbprint| hex(&thumbprint.0)),
-        }),
-        DeviceCredentials::Authority => json!({ "type": "authority" }),
+        DeviceCredentials::Keys { primary, secondary } => CredentialsBody::Keys {
+            primary_key: Some(base64(&primary.0)),
+            secondary_key: Some(base64(&secondary.0)),
+        },
+        DeviceCredentials::Thumbprints { primary, secondary } => CredentialsBody::Thumbprints {
+            primary_thumbprint: primary.map(|thumbprint| hex(&thumbprint.0)),
+            secondary_thumbprint: secondary.map(|thumbprint| hex(&thumbprint.0)),
+        },
+        DeviceCredentials::Authority => CredentialsBody::Authority {},
     })
 }
 
@@ -281,11 +268,14 @@ mod tests {
         }
     }
 
-    fn setting(path: &str, value: Value, overridden: bool) -> ManagedSettingEntry {
+    fn setting(path: &str, value: Value, overridden: bool) -> SettingView {
         let path = path.to_owned();
-        ManagedSettingEntry {
+        SettingView {
             path,
             value,
+            from: "north".to_owned(),
+            priority: 0,
+            over: Vec::new(),
             overridden,
         }
     }

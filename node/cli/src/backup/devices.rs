@@ -13,6 +13,7 @@ use clap::Args;
 use cluster::services::backup::GroupReplay;
 use futures::{stream, StreamExt as _};
 use node_api::client::ApiClient;
+use node_api::query::DeviceListParams;
 use node_auth::keys::Keyring;
 use node_backup::restore::{BackupRestoreRequest, ShardReader};
 use node_base::rfc3339;
@@ -84,7 +85,7 @@ pub async fn run(
     let tenant_name = tenant_name(&cluster, target.tenant.as_deref()).await?;
     let cluster = cluster.for_tenant(Some(tenant_name.clone()));
     // Check access first, so that an unreachable cluster or an invalid token is reported once instead of per device.
-    cluster.get("/api/v1/devices?limit=1").await?;
+    cluster.list_devices(DeviceListParams::default(), 1).await?;
     let running = match selection.allow_unrelated_backup {
         true => None,
         false => Some(super::lineage::backup_name(&cluster).await?),
