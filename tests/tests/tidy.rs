@@ -426,6 +426,69 @@ fn only_shard_map_maps_keys_and_enumerates_shards() {
     assert!(wrong.is_empty(), "use actors::id::ShardMap in:\n{}", wrong.join("\n"));
 }
 
+/// Returns whether a line reads a document by a literal key. Assignments, which build the CLI's own output, and
+/// requests such as `client.get("/readyz")` are not lookups.
+fn has_string_key_lookup(line: &str) -> bool {
+    let indexes = line.match_indices("[\"").any(|(at, _)| {
+        let is_index = line[..at].ends_with(|c: char| c.is_alphanumeric() || "_)]?".contains(c));
+        is_index && !line[at..].contains("\"] = ")
+    });
+    let line = line.replace(".get(\"/", "");
+    indexes
+        || [".get(\"", ".get_mut(\"", ".pointer(", ".pointer_mut("]
+            .iter()
+            .any(|call| line.contains(call))
+}
+
+#[test]
+fn lookup_rule_recognizes_string_keys() {
+    for (line, expected) in [
+        (r#"let count = response.raw["count"].as_u64();"#, true),
+        (r#"if items[0]["state"] == "done" {"#, true),
+        (r#"page.get("next")"#, true),
+        ("item.pointer(path)", true),
+        (r#"document["node"]["id"] = value(1);"#, false),
+        (r#"output::table(&["id", "state"], vec![vec!["a"]]);"#, false),
+        (r#"client.get("/readyz").await"#, false),
+    ] {
+        assert_eq!(has_string_key_lookup(line), expected, "{line}");
+    }
+}
+
+/// A lookup by key compiles after the field is renamed, and then reads a missing field as empty or 0 (ADR 0085).
+#[test]
+fn cli_reads_responses_as_types() {
+    // These files read documents that are not API responses.
+    const ALLOWED: [&str; 6] = [
+        "chaos/run.rs",                 // the workload of a drill file
+        "cluster/directory.rs",         // node.toml
+        "cluster/invite_production.rs", // node.toml
+        "cluster/rejoin.rs",            // node.toml
+        "job/ids.rs",                   // the user's file of device ids
+        "job/run.rs",                   // the user's job document
+    ];
+    let src = root().join("node/cli/src");
+    let (mut wrong, mut unused) = (Vec::new(), BTreeSet::from(ALLOWED));
+    for (path, text) in sources(&src) {
+        let path = path.strip_prefix(&src).unwrap();
+        if is_for_tests(path) {
+            continue;
+        }
+        let (name, code) = (path.to_str().unwrap(), code(&text));
+        // Test modules and fixtures are at the end of a file; `mod tests;` may be at its start.
+        let code = code.replace("#[cfg(test)]\nmod tests;", "\n");
+        let lines = code.split("\n#[cfg(test)]\n").next().unwrap().lines();
+        for (index, line) in lines.enumerate().filter(|(_, line)| has_string_key_lookup(line)) {
+            unused.remove(name);
+            if !ALLOWED.contains(&name) {
+                wrong.push(format!("{name}:{}: {}", index + 1, line.trim()));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "use the types of node-api in:\n{}", wrong.join("\n"));
+    assert!(unused.is_empty(), "remove {unused:?} from the allowed files");
+}
+
 #[test]
 fn every_file_has_a_module_comment() {
     for name in CRATES {

@@ -27,8 +27,6 @@ use super::failure::{CliError, Exit};
 use super::messages;
 use super::output::{self, Format, OutputMode};
 
-pub(super) const JSON: &str = "application/json";
-
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum StatusArg {
     Enabled,

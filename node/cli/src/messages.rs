@@ -14,7 +14,7 @@ use node_api::messages::{
 use node_api::telemetry::PropertyValues;
 use serde_json::json;
 
-use super::device::{client, display_payload, show_device, DeviceArgs, JSON};
+use super::device::{client, display_payload, show_device, DeviceArgs};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 
@@ -113,7 +113,7 @@ pub async fn send(send: SendMessageArgs, output: OutputMode) -> Result<(), CliEr
         (None, text) => text.unwrap_or_default().into_bytes(),
     };
     let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_ok();
-    let content_type = send.content_type.or(is_json.then(|| JSON.to_owned()));
+    let content_type = send.content_type.or(is_json.then(|| "application/json".to_owned()));
     let body = MessageBody {
         payload: None,
         // Sent as bytes so that the device receives the payload unchanged.

@@ -48,9 +48,10 @@ use serde_json::Value;
 
 use self::error::{describe_error, is_tls_failure};
 pub use self::error::{root_cause, ClientError, ErrorResponse, TransportFailure};
-pub use self::paging::PageRange;
+use self::paging::PageRange;
 pub use self::path::{device_path, escape, query};
-pub use self::response::{check_status, ApiResponse};
+use self::response::check_status;
+pub use self::response::ApiResponse;
 use crate::TENANT_HEADER;
 
 /// Request timeout; longer than the node's own.
@@ -309,11 +310,11 @@ impl ApiClient {
         }))
     }
 
-    /// Like [`Self::send`], but returns error responses for the caller to handle.
+    /// Returns the first response of any node, whatever its status.
     ///
     /// # Errors
     /// No node responded.
-    pub async fn send_unchecked(&self, method: &Method, request: ApiRequest<'_>) -> Result<ApiResponse, ClientError> {
+    async fn send_unchecked(&self, method: &Method, request: ApiRequest<'_>) -> Result<ApiResponse, ClientError> {
         let mut errors = Vec::new();
         let mut cause = TransportFailure::NoResponse;
         for node in &self.endpoints {

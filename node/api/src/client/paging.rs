@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{query, ApiClient, ApiResponse, ClientError};
 
 /// Start position and number of items to fetch.
-pub struct PageRange<'a> {
+pub(super) struct PageRange<'a> {
     /// Name of the cursor query parameter.
     pub cursor: &'a str,
     pub from: Option<String>,
@@ -18,7 +18,7 @@ impl ApiClient {
     ///
     /// # Errors
     /// As [`Self::get`].
-    pub async fn get_pages(
+    pub(super) async fn get_pages(
         &self,
         path: &str,
         filters: &[(&str, Option<String>)],

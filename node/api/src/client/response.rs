@@ -84,11 +84,6 @@ impl ApiResponse {
         })
     }
 
-    /// Whether the response is a problem of the given type.
-    pub fn is(&self, name: &str) -> bool {
-        self.problem().is_some_and(|problem| problem.name() == name)
-    }
-
     fn problem(&self) -> Option<ProblemBody> {
         // Serde would also accept an array as a struct.
         self.raw.as_object()?;
@@ -107,7 +102,7 @@ impl<T> ApiResponse<T> {
 ///
 /// # Errors
 /// The status is not 2xx.
-pub fn check_status(response: ApiResponse, method: &Method, path: &str) -> Result<ApiResponse, ClientError> {
+pub(super) fn check_status(response: ApiResponse, method: &Method, path: &str) -> Result<ApiResponse, ClientError> {
     if (200..300).contains(&response.status) {
         return Ok(response);
     }

@@ -8,6 +8,7 @@ use std::time::SystemTime;
 
 use flate2::write::GzEncoder;
 use flate2::Compression;
+use serde::Serialize;
 use serde_json::{json, Value};
 
 use super::redact::Redactor;
@@ -24,9 +25,16 @@ pub struct Archive {
     root: String,
     redactor: Redactor,
     files: Vec<Value>,
-    missing: Vec<Value>,
+    missing: Vec<MissingItem>,
     bytes: u64,
     finished: bool,
+}
+
+/// An item that was not collected, as listed in the manifest.
+#[derive(Debug, Serialize)]
+pub struct MissingItem {
+    pub what: String,
+    pub why: String,
 }
 
 /// Result of a finished archive.
@@ -34,7 +42,7 @@ pub struct ArchiveSummary {
     pub file: PathBuf,
     pub bytes: u64,
     pub files: usize,
-    pub missing: Vec<Value>,
+    pub missing: Vec<MissingItem>,
 }
 
 impl Archive {
@@ -91,7 +99,10 @@ impl Archive {
 
     /// Records an item that could not be collected.
     pub fn record_missing(&mut self, item: &str, reason: impl std::fmt::Display) {
-        self.missing.push(json!({ "what": item, "why": reason.to_string() }));
+        self.missing.push(MissingItem {
+            what: item.to_owned(),
+            why: reason.to_string(),
+        });
     }
 
     fn append(&mut self, path: &str, bytes: &[u8]) -> Result<(), CliError> {
@@ -111,7 +122,7 @@ impl Archive {
     /// Fails on a disk error (74) and removes the partial file.
     pub fn finish(mut self, mut metadata: Value) -> Result<ArchiveSummary, CliError> {
         metadata["files"] = Value::Array(self.files.clone());
-        metadata["missing"] = Value::Array(self.missing.clone());
+        metadata["missing"] = json!(self.missing);
         let manifest = self.redactor.clean(format!("{metadata:#}\n").as_bytes());
         self.append("manifest.json", &manifest)?;
         let failed = |e: std::io::Error| CliError::disk(format!("cannot write {}", self.file.display()), &e);

@@ -167,11 +167,7 @@ fn report(output: OutputMode, summary: &archive::ArchiveSummary) {
         summary.bytes.div_ceil(1024)
     ));
     for missing in &summary.missing {
-        output::warn(&format!(
-            "not collected: {} ({})",
-            missing["what"].as_str().unwrap_or_default(),
-            missing["why"].as_str().unwrap_or_default()
-        ));
+        output::warn(&format!("not collected: {} ({})", missing.what, missing.why));
     }
 }
 
