@@ -205,7 +205,7 @@ def main() -> None:
     parser.add_argument("--ca", help="use TLS, and trust the authority in this file")
     parser.add_argument("--password-file", type=Path, help="contains the output of `holdfast device token ID`")
     parser.add_argument("--version", default="1.0.0", help="factory version")
-    parser.add_argument("--self-test", help="program that is given a new image at boot; failure rolls it back")
+    parser.add_argument("--self-test", help="command that checks a new image at boot; failure rolls the image back")
     parser.add_argument("--report-every", type=float, default=60, metavar="SECS")
     parser.add_argument("--sleep", type=float, default=0, metavar="SECS", help="disconnect between reports")
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
