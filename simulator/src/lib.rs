@@ -14,7 +14,7 @@ pub mod leak_detection;
 pub mod payloads;
 pub mod plan;
 pub mod profiles;
-mod protocol;
+pub mod protocol;
 pub mod report;
 pub mod run;
 pub mod scenario;

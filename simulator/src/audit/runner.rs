@@ -12,7 +12,7 @@ use super::restored::{self, RestoreEvent};
 use super::source::{AuditSource, AuditedDevice, FinalTwin, CLOCK_SKEW_US};
 use super::telemetry::TelemetryChecker;
 use super::twin::{self, FinalSection};
-use crate::history::{self, HistoryPartEnd, HistoryReadError, HistorySegmentHeader, HistoryWriter};
+use crate::history::{self, HistoryPartEnd, HistoryReadError, HistoryRecord, HistorySegmentHeader, HistoryWriter};
 use crate::plan::LoadPlan;
 use crate::run::api::SimApiError;
 
@@ -256,10 +256,66 @@ async fn check_subject(
 ) -> Result<AuditFindings, AuditError> {
     ledger.sort_and_merge();
     let (id, _) = input.plan.roster.subject_id(&input.plan.loaded, subject);
-    let device_ref = AuditedDevice {
+    let device = AuditedDevice {
         tenant: input.plan.tenant(input.plan.roster.fleet_of_subject(subject)),
         id: &id,
     };
+    let scope = AuditScope {
+        runs: input.runs,
+        restored: input.restored,
+        read: input.read,
+        is_complete,
+        is_final,
+    };
+    let mut findings = compare_device(&scope, source, device, &ledger).await?;
+    if is_final {
+        check_desired_delivery(input, subject, &device.to_string(), &ledger, &mut findings);
+    }
+    Ok(findings)
+}
+
+/// Audits the telemetry and the twin of one device, given all its records of a finished run.
+///
+/// # Errors
+/// Fails if the cluster cannot be read.
+pub async fn audit_device(
+    source: &impl AuditSource,
+    device: AuditedDevice<'_>,
+    run: u32,
+    records: impl Iterator<Item = &HistoryRecord>,
+) -> Result<AuditFindings, AuditError> {
+    let mut ledger = SubjectLedger::default();
+    records.for_each(|record| ledger.add(record, run));
+    ledger.sort_and_merge();
+    let scope = AuditScope {
+        runs: &[run],
+        restored: &[],
+        read: &AtomicU64::default(),
+        is_complete: true,
+        is_final: true,
+    };
+    compare_device(&scope, source, device, &ledger).await
+}
+
+/// The part of the history that a ledger covers.
+struct AuditScope<'a> {
+    runs: &'a [u32],
+    restored: &'a [RestoreEvent],
+    /// Messages read back so far.
+    read: &'a AtomicU64,
+    /// The history contains every operation.
+    is_complete: bool,
+    /// The run has ended, so final states are checked too.
+    is_final: bool,
+}
+
+/// Compares a device's ledger with its stored messages and its twin.
+async fn compare_device(
+    scope: &AuditScope<'_>,
+    source: &impl AuditSource,
+    device_ref: AuditedDevice<'_>,
+    ledger: &SubjectLedger,
+) -> Result<AuditFindings, AuditError> {
     let registration = source.registration(device_ref).await?;
     let first_retained_seq = registration.map_or(1, |registration| registration.first_seq);
     let acked = ledger.messages.iter().filter(|message| message.has_flag(ACKED));
@@ -269,17 +325,17 @@ async fn check_subject(
     let is_deleted = first_acked_us.is_some_and(|at_us| {
         registration.is_none_or(|registration| registration.created_us > at_us.saturating_add(CLOCK_SKEW_US))
     });
-    let first_seq = match is_final {
+    let first_seq = match scope.is_final {
         true => first_retained_seq,
         false => ledger.first_seq().unwrap_or(1).max(first_retained_seq),
     };
     let name = device_ref.to_string();
     let mut comparison =
-        TelemetryChecker::new(&name, &ledger, input.runs, is_complete, first_seq).restored(input.restored);
+        TelemetryChecker::new(&name, ledger, scope.runs, scope.is_complete, first_seq).restored(scope.restored);
     let mut after = first_seq - 1;
     while registration.is_some() && !ledger.messages.is_empty() {
         let page = source.telemetry(device_ref, after).await?;
-        input.read.fetch_add(page.len() as u64, Ordering::Relaxed);
+        scope.read.fetch_add(page.len() as u64, Ordering::Relaxed);
         page.iter().for_each(|stored| comparison.stored(stored));
         match page.last() {
             // Stop if the page does not advance, to avoid an infinite loop.
@@ -296,7 +352,7 @@ async fn check_subject(
         .iter()
         .chain(&ledger.reported)
         .any(|op| twin::is_write(op.kind));
-    let twins = match is_final && wrote {
+    let twins = match scope.is_final && wrote {
         // Treat the twin of a deleted device as empty.
         true => Some(source.twins(device_ref).await?.unwrap_or(EMPTY_TWIN)),
         false => None,
@@ -307,10 +363,7 @@ async fn check_subject(
     ];
     for (section, ops, last) in sections {
         twin::check(&name, section, ops, last, &mut findings);
-        restored::check((&name, section), ops, last, input.restored, &mut findings);
-    }
-    if is_final {
-        check_desired_delivery(input, subject, &name, &ledger, &mut findings);
+        restored::check((&name, section), ops, last, scope.restored, &mut findings);
     }
     Ok(findings)
 }

@@ -17,7 +17,7 @@ mod framing;
 mod in_flight;
 pub mod ingest;
 mod offline_periods;
-mod packet;
+pub mod packet;
 pub mod preflight;
 mod receiving;
 mod roots;
