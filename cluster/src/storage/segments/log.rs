@@ -3,10 +3,9 @@
 //! It does not interpret entries or decide when they are purged.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -16,7 +15,7 @@ use actors::id::ShardId;
 use bytes::Bytes;
 
 use super::batch::EntryLocation;
-use super::files;
+use super::files::{LogDirectory, SegmentDirectory, SegmentFile};
 use super::overlay::{self, PendingOverlay};
 use super::queue::{LogQueueState, LogWriteQueue};
 use super::recover::{self, RecoveredLog};
@@ -63,7 +62,7 @@ pub struct SegmentLog {
     salt: u32,
     faults: Option<Arc<dyn DiskFaults>>,
     writer: Mutex<Option<JoinHandle<()>>>,
-    _shredder: SegmentDeleter,
+    shredder: Option<SegmentDeleter>,
 }
 
 impl SegmentLog {
@@ -78,36 +77,54 @@ impl SegmentLog {
             source,
         };
         fs::create_dir_all(dir.join(SPENT)).map_err(disk)?;
-        let found = recover::recover(dir, options.salt)?;
-        if found.is_none() && options.must_exist {
-            return Err(StorageOpenError::Corrupt {
-                dir: dir.to_owned(),
-                reason: "its files are missing".into(),
-            });
-        }
-        let is_new = found.is_none();
-        let mut writer = writer(dir, &options, found.unwrap_or_default(), fatal).map_err(disk)?;
-        if is_new {
-            writer.roll().map_err(disk)?;
-        }
-        let queue = writer.queue.clone();
-        let shredder = SegmentDeleter::start(dir).map_err(disk)?;
+        let (mut log, writer) = Self::open_in(Arc::new(LogDirectory(dir.to_owned())), options, fatal)?;
+        log.shredder = Some(SegmentDeleter::start(dir).map_err(disk)?);
         let thread = std::thread::Builder::new()
             .name("log-writer".into())
             .spawn(move || writer.run())
             .map_err(disk)?;
-        Ok(Self {
-            queue,
+        log.writer = Mutex::new(Some(thread));
+        Ok(log)
+    }
+
+    /// Like [`Self::open`], but starts no thread: the caller must run the writer.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_in(
+        dir: Arc<dyn SegmentDirectory>,
+        options: LogOptions,
+        fatal: LogFailureHandler,
+    ) -> Result<(Self, SegmentWriter), StorageOpenError> {
+        let disk = |source| StorageOpenError::Disk {
+            dir: dir.path().to_owned(),
+            source,
+        };
+        let found = recover::recover(&*dir, options.salt)?;
+        if found.is_none() && options.must_exist {
+            return Err(StorageOpenError::Corrupt {
+                dir: dir.path().to_owned(),
+                reason: "its files are missing".into(),
+            });
+        }
+        let is_new = found.is_none();
+        let mut writer = writer(dir.clone(), &options, found.unwrap_or_default(), fatal).map_err(disk)?;
+        if is_new {
+            writer.roll().map_err(disk)?;
+        }
+        let log = Self {
+            queue: writer.queue.clone(),
             salt: options.salt,
             faults: options.faults,
-            writer: Mutex::new(Some(thread)),
-            _shredder: shredder,
-        })
+            writer: Mutex::default(),
+            shredder: None,
+        };
+        Ok((log, writer))
     }
 }
 
 fn writer(
-    dir: &Path,
+    dir: Arc<dyn SegmentDirectory>,
     options: &LogOptions,
     found: RecoveredLog,
     fatal: LogFailureHandler,
@@ -115,13 +132,13 @@ fn writer(
     let end = found.end;
     let queue = LogWriteQueue::new(found);
     let mut last = None;
-    for segment in files::segments(dir)? {
-        let file = Arc::new(files::open(dir, segment)?);
+    for segment in dir.segments()? {
+        let file = dir.open(segment)?;
         last = Some(file.clone());
         queue.lock().files.insert(segment, file);
     }
     Ok(SegmentWriter {
-        dir: dir.to_owned(),
+        dir,
         queue: Arc::new(queue),
         fatal: fatal.into(),
         faults: options.faults.clone(),
@@ -135,6 +152,7 @@ fn writer(
         synced: end.up_to,
         to_relocate: RelocationQueue::new(),
         buffer: Vec::new(),
+        has_reported_failure: false,
     })
 }
 
@@ -201,7 +219,7 @@ impl LogStore for SegmentLog {
                 (state.files.clone(), state.durable.up_to)
             };
             let checked = recover::check(&files, durable, self.salt);
-            let oldest = |files: &BTreeMap<u32, Arc<File>>| files.keys().next().copied();
+            let oldest = |files: &BTreeMap<u32, Arc<dyn SegmentFile>>| files.keys().next().copied();
             // The oldest segment may be recycled during the check; retry in that case.
             if checked.is_ok() || oldest(&files) == oldest(&self.queue.lock().files) {
                 return checked;
@@ -262,7 +280,7 @@ impl Drop for SegmentLog {
 }
 
 /// Locations of written entries, with their segment files.
-struct LocatedEntries(Vec<(u64, EntryLocation, Arc<File>)>);
+struct LocatedEntries(Vec<(u64, EntryLocation, Arc<dyn SegmentFile>)>);
 
 impl LocatedEntries {
     fn of(state: &LogQueueState, shard: ShardId, range: Range<u64>, bytes_max: usize) -> Self {
@@ -275,7 +293,7 @@ impl LocatedEntries {
     fn read(&self, shard: ShardId) -> io::Result<Vec<(u64, Bytes)>> {
         let read = self.0.iter().map(|(index, location, file)| {
             let mut sealed = vec![0; location.len as usize];
-            file.read_exact_at(&mut sealed, location.at.offset.into())
+            file.read_at(&mut sealed, location.at.offset.into())
                 .map_err(unreadable)?;
             sealed::open_raw(&sealed).map_err(|error| overlay::corrupt_entry(shard, *index, &error))?;
             Ok((*index, Bytes::from(sealed).slice(sealed::OVERHEAD..)))

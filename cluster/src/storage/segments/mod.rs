@@ -14,4 +14,6 @@ mod roll;
 mod shredder;
 mod writer;
 
+pub use files::{SegmentDirectory, SegmentFile};
 pub use log::{LogOptions, SegmentLog};
+pub use writer::{LogFailureHandler, SegmentWriter};

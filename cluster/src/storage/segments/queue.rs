@@ -4,15 +4,16 @@
 //! Submitters block while the queue is full.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::File;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::thread::ThreadId;
 use std::time::Duration;
 
 use actors::id::ShardId;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::batch::LogMark;
+use super::files::SegmentFile;
 use super::index::SegmentIndex;
 use super::recover::RecoveredLog;
 use crate::storage::extent::LogExtent;
@@ -45,7 +46,7 @@ pub struct LogQueueState {
     /// Index of the written entries.
     pub index: SegmentIndex,
     /// The current segments. A file removed from this map may be overwritten.
-    pub files: BTreeMap<u32, Arc<File>>,
+    pub files: BTreeMap<u32, Arc<dyn SegmentFile>>,
     /// The point up to which the log is durable.
     pub durable: LogMark,
     /// The reason for a permanent failure. Set once.
@@ -64,6 +65,10 @@ impl LogQueueState {
         all.filter(|op| op.shard() == shard).cloned().collect()
     }
 
+    fn has_batch(&self) -> bool {
+        !self.waiting.is_empty() && (self.due || self.closing)
+    }
+
     fn is_full(&self) -> bool {
         self.waiting.len() >= OPS_MAX || self.waiting_bytes >= BYTES_MAX
     }
@@ -73,6 +78,8 @@ impl LogQueueState {
 pub struct LogWriteQueue {
     state: Mutex<LogQueueState>,
     work: Condvar,
+    /// Replaces `work` if the writer is a task.
+    task_work: OnceLock<Notify>,
     not_full: Condvar,
     writer: OnceLock<ThreadId>,
 }
@@ -129,7 +136,14 @@ impl LogWriteQueue {
             return;
         }
         drop(state);
-        self.work.notify_one();
+        self.notify_writer();
+    }
+
+    fn notify_writer(&self) {
+        match self.task_work.get() {
+            Some(work) => work.notify_one(),
+            None => self.work.notify_one(),
+        }
     }
 
     /// Blocks until there is a batch of operations to write. Returns `None` once the store is closed and drained, and
@@ -137,7 +151,7 @@ impl LogWriteQueue {
     pub fn take(&self, idle_timeout: Option<Duration>) -> Option<Vec<QueuedLogOp>> {
         self.writer.get_or_init(|| std::thread::current().id());
         let mut state = self.lock();
-        while state.waiting.is_empty() || !state.due && !state.closing {
+        while !state.has_batch() {
             if state.closing {
                 return None;
             }
@@ -153,6 +167,36 @@ impl LogWriteQueue {
                 return Some(Vec::new());
             }
         }
+        Some(self.take_batch(state))
+    }
+
+    /// Like [`Self::take`], for a writer that is a task.
+    pub async fn take_async(&self, idle_timeout: Option<Duration>) -> Option<Vec<QueuedLogOp>> {
+        self.writer.get_or_init(|| std::thread::current().id());
+        let work = self.task_work.get_or_init(Notify::new);
+        let mut is_idle = false;
+        loop {
+            {
+                let mut state = self.lock();
+                if state.has_batch() {
+                    return Some(self.take_batch(state));
+                }
+                if state.closing {
+                    return None;
+                }
+                if is_idle {
+                    state.writing_since = Some(Instant::now());
+                    return Some(Vec::new());
+                }
+            }
+            match idle_timeout {
+                Some(timeout) => is_idle = tokio::time::timeout(timeout, work.notified()).await.is_err(),
+                None => work.notified().await,
+            }
+        }
+    }
+
+    fn take_batch(&self, mut state: MutexGuard<'_, LogQueueState>) -> Vec<QueuedLogOp> {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while batch.len() < BATCH_OPS_MAX && bytes < BATCH_BYTES_MAX {
@@ -167,7 +211,7 @@ impl LogWriteQueue {
         state.writing_since = Some(Instant::now());
         drop(state);
         self.not_full.notify_all();
-        Some(batch)
+        batch
     }
 
     /// Closes the queue and returns the operations that will not be written.
@@ -182,7 +226,7 @@ impl LogWriteQueue {
 
     pub fn close(&self) {
         self.lock().closing = true;
-        self.work.notify_all();
+        self.notify_writer();
         self.not_full.notify_all();
     }
 }

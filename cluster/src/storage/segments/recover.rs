@@ -4,20 +4,15 @@
 //! declares it durable. Otherwise it was never acknowledged and is truncated.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::sync::Arc;
 
-use nix::fcntl::{posix_fadvise, PosixFadviseAdvice};
-
 use super::batch::{self, DecodedWrite, LogMark, SegmentPosition, PAGE};
+use super::files::{SegmentDirectory, SegmentFile};
 use super::index::SegmentIndex;
-use super::{files, overlay};
+use super::overlay;
 use crate::fatal::is_corruption;
 use crate::storage::corruption_detection::unreadable;
-use crate::storage::file::sync_dir;
 use crate::storage::StorageOpenError;
 
 /// The log state reconstructed by recovery.
@@ -32,20 +27,20 @@ pub struct RecoveredLog {
 ///
 /// # Errors
 /// `Corrupt` if durable data cannot be read; nothing was changed.
-pub fn recover(dir: &Path, salt: u32) -> Result<Option<RecoveredLog>, StorageOpenError> {
+pub fn recover(dir: &dyn SegmentDirectory, salt: u32) -> Result<Option<RecoveredLog>, StorageOpenError> {
     let disk = |source| StorageOpenError::Disk {
-        dir: dir.to_owned(),
+        dir: dir.path().to_owned(),
         source,
     };
     let corrupt = |reason: io::Error| StorageOpenError::Corrupt {
-        dir: dir.to_owned(),
+        dir: dir.path().to_owned(),
         reason: reason.to_string(),
     };
-    let segments = files::segments(dir).map_err(disk)?;
+    let segments = dir.segments().map_err(disk)?;
     let Some(first) = segments.first() else { return Ok(None) };
     let mut scan = RecoveryScan::new(*first, salt);
     for segment in &segments {
-        let bytes = fs::read(files::path(dir, *segment)).map_err(unreadable);
+        let bytes = dir.read(*segment).map_err(unreadable);
         let bytes = bytes.map_err(|error| match is_corruption(&error) {
             true => corrupt(error),
             false => disk(error),
@@ -61,7 +56,7 @@ pub fn recover(dir: &Path, salt: u32) -> Result<Option<RecoveredLog>, StorageOpe
 ///
 /// # Errors
 /// `InvalidData` if data before that position cannot be read.
-pub fn check(files: &BTreeMap<u32, Arc<File>>, synced: SegmentPosition, salt: u32) -> io::Result<()> {
+pub fn check(files: &BTreeMap<u32, Arc<dyn SegmentFile>>, synced: SegmentPosition, salt: u32) -> io::Result<()> {
     let Some(first) = files.keys().next() else {
         return Ok(());
     };
@@ -70,23 +65,15 @@ pub fn check(files: &BTreeMap<u32, Arc<File>>, synced: SegmentPosition, salt: u3
     for (segment, file) in files.range(..=synced.segment) {
         let len = match *segment == synced.segment {
             true => u64::from(synced.offset),
-            false => file.metadata()?.len(),
+            false => file.size()?,
         };
-        drop_page_cache(file, len);
+        file.drop_page_cache(len);
         let mut bytes = vec![0; len as usize];
-        file.read_exact_at(&mut bytes, 0).map_err(unreadable)?;
+        file.read_at(&mut bytes, 0).map_err(unreadable)?;
         scan.segment(*segment, &bytes);
     }
     scan.lost |= scan.recovered.end.up_to < synced;
     scan.ensure_no_loss()
-}
-
-/// Evicts the file's clean pages from the page cache, so that the next read comes from disk. Best effort.
-fn drop_page_cache(file: &File, len: u64) {
-    let advice = PosixFadviseAdvice::POSIX_FADV_DONTNEED;
-    if let Err(error) = posix_fadvise(file, 0, len as libc::off_t, advice) {
-        tracing::debug!(%error, "failed to drop the page cache; verifying the log from memory");
-    }
 }
 
 struct RecoveryScan {
@@ -164,31 +151,31 @@ impl RecoveryScan {
     }
 
     /// Erases everything after the end that could pass as a write, and makes the rest durable.
-    fn truncate_tail(&self, dir: &Path, segments: &[u32]) -> io::Result<()> {
+    fn truncate_tail(&self, dir: &dyn SegmentDirectory, segments: &[u32]) -> io::Result<()> {
         let last = self.recovered.end.up_to.segment;
-        let file = files::open(dir, last)?;
-        self.rewrite_unconfirmed_tail(&file)?;
+        let file = dir.open(last)?;
+        self.rewrite_unconfirmed_tail(&*file)?;
         for at in self.stale.iter().filter(|at| at.segment == last) {
-            file.write_all_at(&[0; PAGE], at.offset.into())?;
+            file.write_at(&[0; PAGE], at.offset.into())?;
         }
         for unused in segments.iter().filter(|segment| **segment > last) {
-            fs::remove_file(files::path(dir, *unused))?;
+            dir.remove(*unused)?;
         }
-        file.sync_all()?;
-        sync_dir(dir)
+        file.sync()?;
+        dir.sync()
     }
 
     /// Rewrites the tail that no later write declares durable. After a failed sync, the kernel still serves the pages
     /// it could not write, and later syncs do not retry them.
-    fn rewrite_unconfirmed_tail(&self, last: &File) -> io::Result<()> {
+    fn rewrite_unconfirmed_tail(&self, last: &dyn SegmentFile) -> io::Result<()> {
         let end = self.recovered.end.up_to;
         let from = match self.confirmed_durable.segment == end.segment {
             true => self.confirmed_durable.offset,
             false => 0,
         };
         let mut bytes = vec![0; (end.offset - from) as usize];
-        last.read_exact_at(&mut bytes, from.into())?;
-        last.write_all_at(&bytes, from.into())
+        last.read_at(&mut bytes, from.into())?;
+        last.write_at(&bytes, from.into())
     }
 }
 

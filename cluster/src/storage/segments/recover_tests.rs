@@ -1,10 +1,12 @@
 //! Tests that recovery distinguishes corruption from torn writes.
 
+use std::fs;
 use std::sync::mpsc;
 
 use actors::id::ShardId;
 use bytes::Bytes;
 
+use super::super::files::{self, LogDirectory};
 use super::*;
 use crate::storage::segments::{LogOptions, SegmentLog};
 use crate::storage::{LogOp, LogRecord, LogStore};
@@ -149,7 +151,7 @@ fn concurrent_writes_are_not_reported_as_corrupt() {
     let mut bytes = segment.bytes.clone();
     bytes[segment.offsets[1] + 20] ^= 1;
     fs::write(files::path(dir.path(), 1), bytes).unwrap();
-    let files = BTreeMap::from([(1, Arc::new(files::open(dir.path(), 1).unwrap()))]);
+    let files = BTreeMap::from([(1, LogDirectory(dir.path().into()).open(1).unwrap())]);
     let checked = |offsets: usize| {
         let offset = segment.offsets[offsets] as u32;
         check(&files, SegmentPosition { segment: 1, offset }, SALT)
@@ -167,7 +169,7 @@ fn unconfirmed_tail_is_rewritten() {
     fs::write(&file, &segment.bytes).unwrap();
     let long_ago = std::time::SystemTime::UNIX_EPOCH;
     files::open(dir.path(), 1).unwrap().set_modified(long_ago).unwrap();
-    recover(dir.path(), SALT).unwrap();
+    recover(&LogDirectory(dir.path().into()), SALT).unwrap();
     assert_ne!(fs::metadata(&file).unwrap().modified().unwrap(), long_ago);
     assert_eq!(fs::read(&file).unwrap(), segment.bytes);
 }
@@ -181,7 +183,7 @@ fn truncated_writes_do_not_reappear() {
     let mut bytes = segment.bytes.clone();
     bytes[segment.offsets[1] + 20] ^= 1;
     fs::write(&file, bytes).unwrap();
-    let found = recover(dir.path(), SALT).unwrap().unwrap();
+    let found = recover(&LogDirectory(dir.path().into()), SALT).unwrap().unwrap();
     assert_eq!(found.end.up_to.offset as usize, segment.offsets[1]);
     // Fill the gap with the original write.
     let original = &segment.bytes[segment.offsets[1]..segment.offsets[2]];
@@ -189,6 +191,6 @@ fn truncated_writes_do_not_reappear() {
         .unwrap()
         .write_all_at(original, segment.offsets[1] as u64)
         .unwrap();
-    let found = recover(dir.path(), SALT).unwrap().unwrap();
+    let found = recover(&LogDirectory(dir.path().into()), SALT).unwrap().unwrap();
     assert_eq!(found.end.up_to.offset as usize, segment.offsets[2]);
 }

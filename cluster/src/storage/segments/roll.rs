@@ -6,21 +6,16 @@
 //! are few or when there are too many segments.
 
 use std::collections::VecDeque;
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::sync::Arc;
 
 use actors::id::ShardId;
 
 use super::batch::{SegmentBatch, SegmentPosition};
-use super::files::{self, SEGMENT_BYTES};
+use super::files::SegmentFile;
 use super::queue::LogQueueState;
-use super::shredder::SPENT;
 use super::writer::SegmentWriter;
 use crate::storage::corruption_detection::unreadable;
-use crate::storage::file::sync_dir;
 use crate::storage::{disk_space, sealed};
 
 /// Entries, by shard and index, to relocate from the oldest segment.
@@ -30,8 +25,8 @@ pub type RelocationQueue = VecDeque<(ShardId, u64)>;
 const SPARE_MAX: usize = 2;
 /// Number of segments allowed beyond twice the live data before the oldest is compacted.
 const SEGMENT_SLACK: u64 = 4;
-/// A segment with at most this many live bytes is always compacted.
-const COMPACT_BYTES_MAX: u64 = 2 << 20;
+/// A segment is always compacted if at most one part in this many is live.
+const COMPACT_DIVISOR: u64 = 16;
 /// Bytes of entries relocated per write.
 const RELOCATE_BYTES_PER_WRITE: usize = 128 << 10;
 
@@ -40,13 +35,13 @@ impl SegmentWriter {
     /// older segments for them.
     pub(super) fn roll(&mut self) -> io::Result<()> {
         if let Some(file) = &self.file {
-            file.sync_data().map_err(disk_space::permanent)?;
+            file.sync().map_err(disk_space::permanent)?;
             self.synced = self.end.up_to;
         }
         let segment = self.end.up_to.segment + 1;
         let file = self.next_file(segment)?;
         // Make the new name durable before writing. Under the old name, the new contents would look corrupt.
-        sync_dir(&self.dir).map_err(disk_space::permanent)?;
+        self.dir.sync().map_err(disk_space::permanent)?;
         let previous = (self.file.replace(file.clone()), self.end);
         self.end.up_to = SegmentPosition { segment, offset: 0 };
         let mut head = SegmentBatch::new(Vec::new(), self.end.up_to);
@@ -57,28 +52,29 @@ impl SegmentWriter {
         }
         let mut state = self.queue.lock();
         state.files.insert(segment, file);
-        self.to_relocate = entries_to_relocate(&state);
+        self.to_relocate = entries_to_relocate(&state, self.dir.segment_bytes() as u64);
         Ok(())
     }
 
-    fn next_file(&self, segment: u32) -> io::Result<Arc<File>> {
+    fn next_file(&self, segment: u32) -> io::Result<Arc<dyn SegmentFile>> {
         let mut obsolete_prefix = obsolete_segments(&self.queue.lock());
         let next = obsolete_prefix.pop();
         // Oldest first, so that the remaining segments never have a gap.
         for old in obsolete_prefix {
-            self.retire_segment(old, &self.dir.join(SPENT).join(format!("{old}")))?;
+            self.dir.discard(old)?;
+            self.forget_segment(old);
         }
-        match next {
-            Some(old) => self.retire_segment(old, &files::path(&self.dir, segment)),
-            None => Ok(Arc::new(files::create(&self.dir, segment)?)),
-        }
+        let Some(old) = next else {
+            return self.dir.create(segment);
+        };
+        self.dir.rename(old, segment)?;
+        Ok(self.forget_segment(old))
     }
 
-    /// Renames a segment's file for reuse or deletion. If that fails, the segment remains part of the log.
-    fn retire_segment(&self, segment: u32, to: &Path) -> io::Result<Arc<File>> {
-        fs::rename(files::path(&self.dir, segment), to)?;
+    /// Removes a segment from the log, once its file has been renamed or discarded.
+    fn forget_segment(&self, segment: u32) -> Arc<dyn SegmentFile> {
         let file = self.queue.lock().files.remove(&segment);
-        Ok(file.expect("only the writer removes segments"))
+        file.expect("only the writer removes segments")
     }
 
     /// Relocates some entries of the oldest segment into `batch`. Returns whether there were any.
@@ -97,7 +93,7 @@ impl SegmentWriter {
             // Truncated or purged meanwhile.
             let Some((location, file)) = found else { continue };
             let mut sealed = vec![0; location.len as usize];
-            file.read_exact_at(&mut sealed, location.at.offset.into())
+            file.read_at(&mut sealed, location.at.offset.into())
                 .map_err(unreadable)?;
             // Verify first: corrupt data must not get a new checksum while its old location is overwritten.
             sealed::open_raw(&sealed)?;
@@ -122,13 +118,13 @@ fn obsolete_segments(state: &LogQueueState) -> Vec<u32> {
 
 /// Returns the entries to relocate from the oldest segment: all of them if there are too many segments or they are
 /// small, otherwise none.
-fn entries_to_relocate(state: &LogQueueState) -> RelocationQueue {
+fn entries_to_relocate(state: &LogQueueState, segment_bytes: u64) -> RelocationQueue {
     let Some((oldest, _)) = state.files.first_key_value() else {
         return RelocationQueue::new();
     };
-    let filled = state.index.live().div_ceil(SEGMENT_BYTES as u64);
+    let filled = state.index.live().div_ceil(segment_bytes);
     let too_many = state.files.len() as u64 > SEGMENT_SLACK + 2 * filled;
-    let is_mostly_dead = state.files.len() > 2 && state.index.live_in(*oldest) <= COMPACT_BYTES_MAX;
+    let is_mostly_dead = state.files.len() > 2 && state.index.live_in(*oldest) <= segment_bytes / COMPACT_DIVISOR;
     match too_many || is_mostly_dead {
         true => state.index.entries_in(*oldest).into(),
         false => RelocationQueue::new(),

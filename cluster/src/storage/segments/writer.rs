@@ -4,15 +4,12 @@
 //! immediately. The first failure is permanent, because a second fsync after a failed one may report success for
 //! dropped pages. The exception is a full disk, where the write is retried.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::batch::{self, LogMark, SegmentBatch, SegmentChange, SegmentPosition};
-use super::files::SEGMENT_BYTES;
+use super::files::{SegmentDirectory, SegmentFile};
 use super::queue::{LogWriteQueue, QueuedLogOp};
 use super::roll::RelocationQueue;
 use crate::fatal::{FatalError, OnFatal};
@@ -27,25 +24,27 @@ const WRITE_FAILED: &str = "log write failed";
 /// Capacity of the write buffer retained between writes. Larger writes are rare.
 const BUFFER_RETAINED_BYTES: usize = 1 << 20;
 
+/// Writes the queued operations of a [`super::SegmentLog`].
 pub struct SegmentWriter {
-    pub dir: PathBuf,
-    pub queue: Arc<LogWriteQueue>,
-    pub fatal: OnFatal,
-    pub faults: Option<Arc<dyn DiskFaults>>,
-    pub has_space: HasSpace,
-    pub probe_interval: Option<Duration>,
-    pub skip_fsync: bool,
-    pub skip_vote_fsync: bool,
-    pub salt: u32,
+    pub(super) dir: Arc<dyn SegmentDirectory>,
+    pub(super) queue: Arc<LogWriteQueue>,
+    pub(super) fatal: OnFatal,
+    pub(super) faults: Option<Arc<dyn DiskFaults>>,
+    pub(super) has_space: HasSpace,
+    pub(super) probe_interval: Option<Duration>,
+    pub(super) skip_fsync: bool,
+    pub(super) skip_vote_fsync: bool,
+    pub(super) salt: u32,
     /// The current segment; `None` before the first one is created.
-    pub file: Option<Arc<File>>,
+    pub(super) file: Option<Arc<dyn SegmentFile>>,
     /// The position of the next write and the total number of changes.
-    pub end: LogMark,
+    pub(super) end: LogMark,
     /// The durable position, which the next write records in its header.
-    pub synced: SegmentPosition,
+    pub(super) synced: SegmentPosition,
     /// Entries to relocate so that an old segment can be recycled.
-    pub to_relocate: RelocationQueue,
-    pub buffer: Vec<u8>,
+    pub(super) to_relocate: RelocationQueue,
+    pub(super) buffer: Vec<u8>,
+    pub(super) has_reported_failure: bool,
 }
 
 #[derive(Default)]
@@ -56,36 +55,57 @@ pub(super) struct WriteOutcome {
 }
 
 impl SegmentWriter {
-    pub fn run(mut self) {
+    /// Writes on the calling thread until the log is closed.
+    pub(super) fn run(mut self) {
         let guard = FailOnPanic {
             queue: self.queue.clone(),
             fatal: self.fatal.clone(),
         };
-        let mut announced = false;
         while let Some(items) = self.queue.take(self.probe_interval) {
-            let outcome = match items.is_empty() {
-                true => self.probe().map(|()| WriteOutcome::default()),
-                false => self.write_when_space_available(&items),
-            };
-            let fatal_error = outcome
-                .as_ref()
-                .err()
-                .map(|error| FatalError::from_error(WRITE_FAILED, error));
-            let failure = self.publish(&items, outcome);
-            if let (Some(fatal), false) = (fatal_error, announced) {
-                announced = true;
-                (self.fatal)(fatal);
-            }
-            for item in items {
-                (item.done)(
-                    failure
-                        .as_ref()
-                        .map_or(Ok(()), |reason| Err(io::Error::other(reason.clone()))),
-                );
-            }
+            let outcome = self.execute(&items);
+            self.complete(items, outcome);
         }
         self.final_sync();
         drop(guard);
+    }
+
+    /// Writes as a task until the log is closed, for a [`SegmentDirectory`] whose calls return before their I/O has
+    /// completed. `io_completed` waits for the calls made so far.
+    pub async fn run_async(mut self, mut io_completed: impl AsyncFnMut()) {
+        while let Some(items) = self.queue.take_async(self.probe_interval).await {
+            let outcome = self.execute(&items);
+            io_completed().await;
+            self.complete(items, outcome);
+        }
+        // No final sync: it would report the log as durable before the I/O has completed.
+    }
+
+    /// Writes `items`, or probes the disk if there are none.
+    fn execute(&mut self, items: &[QueuedLogOp]) -> io::Result<WriteOutcome> {
+        match items.is_empty() {
+            true => self.probe().map(|()| WriteOutcome::default()),
+            false => self.write_when_space_available(items),
+        }
+    }
+
+    /// Publishes the outcome of a write and calls its completions.
+    fn complete(&mut self, items: Vec<QueuedLogOp>, outcome: io::Result<WriteOutcome>) {
+        let fatal_error = outcome
+            .as_ref()
+            .err()
+            .map(|error| FatalError::from_error(WRITE_FAILED, error));
+        let failure = self.publish(&items, outcome);
+        if let (Some(fatal), false) = (fatal_error, self.has_reported_failure) {
+            self.has_reported_failure = true;
+            (self.fatal)(fatal);
+        }
+        for item in items {
+            (item.done)(
+                failure
+                    .as_ref()
+                    .map_or(Ok(()), |reason| Err(io::Error::other(reason.clone()))),
+            );
+        }
     }
 
     /// Rewrites the last byte of the log with its own value and syncs it. That reaches the device, which an fsync
@@ -98,15 +118,15 @@ impl SegmentWriter {
         let has_failed = self.queue.lock().failed.is_some();
         let mut byte = [0];
         // A full disk is reported as its own health issue, and the scrub reports unreadable sectors.
-        if has_failed || !(self.has_space)() || file.read_exact_at(&mut byte, offset).is_err() {
+        if has_failed || !(self.has_space)() || file.read_at(&mut byte, offset).is_err() {
             return Ok(());
         }
         let faults = self.faults.as_ref().filter(|faults| faults.is_active());
         let rewrite = || -> io::Result<()> {
             faults.map_or(Ok(()), |faults| faults.before_write())?;
-            file.write_all_at(&byte, offset)?;
+            file.write_at(&byte, offset)?;
             faults.map_or(Ok(()), |faults| faults.before_sync())?;
-            file.sync_data().map_err(disk_space::permanent)
+            file.sync().map_err(disk_space::permanent)
         };
         match rewrite() {
             Err(error) if disk_space::is_full(&error) => Ok(()),
@@ -119,7 +139,7 @@ impl SegmentWriter {
         let Some(file) = self.file.as_ref().filter(|_| self.queue.lock().failed.is_none()) else {
             return;
         };
-        match file.sync_data() {
+        match file.sync() {
             Ok(()) => self.queue.lock().durable = self.end,
             Err(error) => tracing::warn!(%error, "failed to sync the log's last commit hints"),
         }
@@ -170,7 +190,7 @@ impl SegmentWriter {
                 .iter()
                 .map(|item| batch::encoded_size_max(&item.op))
                 .sum::<usize>();
-        if self.end.up_to.offset as usize + required > SEGMENT_BYTES {
+        if self.end.up_to.offset as usize + required > self.dir.segment_bytes() {
             self.roll()?;
         }
         let mut batch = SegmentBatch::new(std::mem::take(&mut self.buffer), self.end.up_to);
@@ -202,12 +222,12 @@ impl SegmentWriter {
         if let Some(faults) = faults {
             faults.before_write()?;
         }
-        file.write_all_at(&bytes, self.end.up_to.offset.into())?;
+        file.write_at(&bytes, self.end.up_to.offset.into())?;
         if sync {
             if let Some(faults) = faults {
                 faults.before_sync()?;
             }
-            file.sync_data().map_err(disk_space::permanent)?;
+            file.sync().map_err(disk_space::permanent)?;
         }
         let took_us = watch.micros();
         self.end.up_to.offset += bytes.len() as u32;
