@@ -2,17 +2,28 @@
 //! only the jobs that are sent to it.
 
 use std::io;
-use std::sync::mpsc::{sync_channel, SyncSender};
 use std::sync::Mutex;
 use std::thread::JoinHandle;
+
+use tokio::sync::mpsc::{channel, Receiver, Sender};
 
 /// Maximum number of queued jobs. Further jobs are rejected, and their callers retry later.
 const JOBS_MAX: usize = 256;
 
-type BackgroundJob = Box<dyn FnOnce() + Send>;
+/// Nice value of a low-priority worker.
+const LOW_PRIORITY_NICE: i32 = 10;
+
+pub type BackgroundJob = Box<dyn FnOnce() + Send>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WorkerPriority {
+    Normal,
+    /// Yields the CPU to device traffic.
+    Low,
+}
 
 pub struct BackgroundWorker {
-    tx: Mutex<Option<SyncSender<BackgroundJob>>>,
+    tx: Mutex<Option<Sender<BackgroundJob>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -20,9 +31,9 @@ impl BackgroundWorker {
     /// # Errors
     /// Fails if the thread cannot be spawned.
     pub fn start(name: &str) -> io::Result<Self> {
-        let (tx, rx) = sync_channel::<BackgroundJob>(JOBS_MAX);
+        let (worker, mut jobs) = Self::without_thread();
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-            while let Ok(job) = rx.recv() {
+            while let Some(job) = jobs.blocking_recv() {
                 // A panicking job must not stop the others; its caller sees a dropped reply.
                 if std::panic::catch_unwind(std::panic::AssertUnwindSafe(job)).is_err() {
                     tracing::error!("a background job panicked");
@@ -30,9 +41,29 @@ impl BackgroundWorker {
             }
         })?;
         Ok(Self {
-            tx: Mutex::new(Some(tx)),
             thread: Mutex::new(Some(thread)),
+            ..worker
         })
+    }
+
+    /// Creates a worker whose jobs the caller must run, in order.
+    pub fn without_thread() -> (Self, Receiver<BackgroundJob>) {
+        let (tx, jobs) = channel(JOBS_MAX);
+        let worker = Self {
+            tx: Mutex::new(Some(tx)),
+            thread: Mutex::default(),
+        };
+        (worker, jobs)
+    }
+
+    /// Lowers the scheduling priority of the worker's thread.
+    pub(crate) fn lower_priority(&self) {
+        self.run(|| {
+            if let Err(error) = rustix::process::nice(LOW_PRIORITY_NICE) {
+                let thread = std::thread::current();
+                tracing::warn!(%error, thread = thread.name(), "failed to lower the priority of a thread");
+            }
+        });
     }
 
     /// Queues a job and returns whether it was accepted. A full or stopped queue drops the job.

@@ -12,6 +12,9 @@ use crate::address::NodeAddress;
 use crate::transport::tls::PeerTls;
 pub use crate::transport::ClusterSecret;
 
+/// The value of [`ClusterConfig::log_entries_retained`] in production.
+pub const LOG_ENTRIES_RETAINED: u64 = 500;
+
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
     /// Random seed for this process, from which ids, nonces and timers are derived.
@@ -57,6 +60,8 @@ pub struct ClusterConfig {
     pub block_cache_bytes: usize,
     /// Maximum time before applied state is flushed to disk; the log is retained until then. 1 s..=10 min.
     pub flush_interval: Duration,
+    /// Log entries that each group retains below its flushed state, for slightly lagging followers.
+    pub log_entries_retained: u64,
     /// Interval between scrubs of all stored data. 1 min..=30 days.
     pub scrub_interval: Duration,
     /// Skips fsync of the log. Exists only to show that the power-cut test detects this.

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use actors::device::Command;
 
 use crate::storage::fault::DiskFaults;
-use crate::storage::reserve::{disk_free, disk_size, DiskLevel, DiskReserve, DiskWatermarks};
+use crate::storage::reserve::{DiskLevel, DiskReserve, DiskSpace, DiskWatermarks, FileSystemSpace};
 
 /// Error message for rejected writes.
 pub const DISK_FULL_MESSAGE: &str = "the disk is nearly full; free some space";
@@ -25,6 +25,7 @@ const LOG_HEADROOM: u64 = 8 << 20;
 
 pub struct DiskGuard {
     dir: PathBuf,
+    space: Arc<dyn DiskSpace>,
     /// Injected faults, which can simulate a full disk.
     faults: Option<Arc<dyn DiskFaults>>,
     watermarks: DiskWatermarks,
@@ -64,8 +65,8 @@ impl ReleaseDelay {
 
 impl DiskGuard {
     /// Allocates the reserve if there is enough space.
-    pub fn new(dir: PathBuf, faults: Option<Arc<dyn DiskFaults>>) -> Self {
-        let mut guard = Self::without_reserve(dir);
+    pub fn new(dir: PathBuf, space: Arc<dyn DiskSpace>, faults: Option<Arc<dyn DiskFaults>>) -> Self {
+        let mut guard = Self::without_reserve(dir, space);
         guard.faults = faults;
         {
             let state = guard.state.get_mut().unwrap_or_else(PoisonError::into_inner);
@@ -78,20 +79,23 @@ impl DiskGuard {
 
     /// Creates a guard without a reserve, for a node that does not write.
     pub fn read_only(dir: PathBuf) -> Self {
-        let guard = Self::without_reserve(dir);
+        let guard = Self::without_reserve(dir, Arc::new(FileSystemSpace));
         guard.poll(0);
         guard
     }
 
-    fn without_reserve(dir: PathBuf) -> Self {
+    fn without_reserve(dir: PathBuf, space: Arc<dyn DiskSpace>) -> Self {
         let state = ReserveState {
             reserve: None,
             allocated: false,
             release_delay: ReleaseDelay::default(),
         };
         Self {
-            watermarks: disk_size(&dir).map_or_else(|_| DiskWatermarks::default(), DiskWatermarks::for_disk_of),
+            watermarks: space
+                .size(&dir)
+                .map_or_else(|_| DiskWatermarks::default(), DiskWatermarks::for_disk_of),
             dir,
+            space,
             faults: None,
             level: AtomicU8::new(0),
             pending: AtomicU64::new(0),
@@ -170,7 +174,7 @@ impl DiskGuard {
         if self.faults.as_ref().is_some_and(|faults| faults.simulates_full_disk()) {
             return 0;
         }
-        disk_free(&self.dir).unwrap_or(0)
+        self.space.free(&self.dir).unwrap_or(0)
     }
 
     /// Whether the current disk level permits the command.

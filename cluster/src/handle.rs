@@ -575,6 +575,18 @@ impl Cluster {
         self.running.router.leader(shard)
     }
 
+    /// The groups in which this node's replica considers itself the leader, with their terms.
+    pub fn leaderships(&self) -> Vec<(ShardId, u64)> {
+        let roles = self
+            .running
+            .peers
+            .groups()
+            .into_iter()
+            .map(|group| (group.shard, group.role()));
+        let led = roles.filter(|(_, role)| role.leading);
+        led.map(|(shard, role)| (shard, role.term)).collect()
+    }
+
     /// Whether this node is connected to the catalog leader and has its recent changes. The known leader alone is not
     /// enough: a learner reports a dead leader until it learns of the next one.
     pub fn is_connected_to_catalog(&self) -> bool {

@@ -15,14 +15,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::background::BackgroundWorker;
 use crate::catalog::images::IMAGE_BYTES_MAX;
 use crate::disk::DiskGuard;
+use crate::env::{NodeEnv, SystemEnv, WorkerPriority};
 use crate::storage::images::{ImageFiles, PartialImage};
 
 /// Maximum concurrent uploads per node.
 pub const UPLOADS_MAX: usize = 4;
 /// Write buffer size.
 const BLOCK_BYTES: usize = 1 << 20;
-/// Nice value of the writer thread.
-const NICE: i32 = 10;
 
 type CompleteImages = Mutex<BTreeMap<ImageId, u64>>;
 
@@ -67,33 +66,27 @@ impl ImageStore {
     /// # Errors
     /// See [`Self::open`].
     pub fn standalone(dir: &Path) -> io::Result<Self> {
-        Self::open(Some(dir), Arc::new(DiskGuard::read_only(dir.to_owned())))
+        Self::open(&SystemEnv, Some(dir), Arc::new(DiskGuard::read_only(dir.to_owned())))
     }
 
     /// # Errors
     /// Fails if the directory is unusable or a thread cannot be started.
-    pub(crate) fn open(data_dir: Option<&Path>, disk: Arc<DiskGuard>) -> io::Result<Self> {
+    pub(crate) fn open(env: &dyn NodeEnv, data_dir: Option<&Path>, disk: Arc<DiskGuard>) -> io::Result<Self> {
         let (files, complete) = match data_dir.map(ImageFiles::open).transpose()? {
             Some((files, complete)) => (Some(files), complete),
             None => (None, BTreeMap::new()),
         };
-        let store = Self {
+        Ok(Self {
             files,
             complete: Arc::new(Mutex::new(complete)),
             unavailable: Mutex::default(),
-            reads: BackgroundWorker::start("image-reads")?,
-            writes: BackgroundWorker::start("image-writes")?,
+            reads: env.start_worker("image-reads", WorkerPriority::Normal)?,
+            writes: env.start_worker("image-writes", WorkerPriority::Low)?,
             disk,
             uploads: Arc::new(Semaphore::new(UPLOADS_MAX)),
             number: AtomicU64::new(0),
             rate: AtomicU64::new(DEFAULT_RATE),
-        };
-        store.writes.run(|| {
-            if let Err(error) = rustix::process::nice(NICE) {
-                tracing::warn!(%error, "failed to lower the priority of the firmware image writer");
-            }
-        });
-        Ok(store)
+        })
     }
 
     /// The size of an image, if it is stored locally.
@@ -346,8 +339,12 @@ mod tests {
     async fn upload_is_atomic() {
         let dir = tempfile::tempdir().unwrap();
         let faults = Arc::new(FullDiskFault::default());
-        let guard = Arc::new(DiskGuard::new(dir.path().to_owned(), Some(faults.clone())));
-        let store = Arc::new(ImageStore::open(Some(dir.path()), guard.clone()).unwrap());
+        let guard = Arc::new(DiskGuard::new(
+            dir.path().to_owned(),
+            SystemEnv.disk_space(),
+            Some(faults.clone()),
+        ));
+        let store = Arc::new(ImageStore::open(&SystemEnv, Some(dir.path()), guard.clone()).unwrap());
         let bytes = vec![7; 3_000_000];
         let id = send(&store, &bytes, None).await.unwrap();
         assert_eq!(store.size(id), Some(3_000_000));

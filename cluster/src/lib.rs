@@ -14,6 +14,7 @@ pub mod catalog;
 mod clock;
 pub mod config;
 mod disk;
+pub mod env;
 pub mod fatal;
 pub mod faults;
 mod feed;

@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, Mutex};
 
-use actix_rt::{Arbiter, ArbiterHandle};
 use actors::id::GatewayId;
 use actors::shell::supervisor::SupervisedTask;
 use actors::time::Clock;
@@ -12,6 +11,7 @@ use tokio::sync::watch;
 
 use crate::api::{ClusterStartError, DownlinkSink};
 use crate::config::ClusterConfig;
+use crate::env::{EventLoops, NodeEnv};
 use crate::handle::Cluster;
 use crate::node::disk::OpenedDataDir;
 use crate::node::peers::PeerRegistry;
@@ -29,10 +29,11 @@ impl Cluster {
     /// See [`ClusterStartError`]. Nothing is left running.
     pub async fn start(
         config: ClusterConfig,
+        machine: Arc<dyn NodeEnv>,
         clock: Arc<dyn Clock>,
         downlinks: Arc<dyn DownlinkSink>,
     ) -> Result<Self, ClusterStartError> {
-        let running = start_node(StartupEnv::new(config, clock), downlinks).await?;
+        let running = start_node(StartupEnv::new(config, machine, clock), downlinks).await?;
         Ok(Self::new(Arc::new(running)))
     }
 }
@@ -47,9 +48,8 @@ async fn start_node(env: StartupEnv, downlinks: Arc<dyn DownlinkSink>) -> Result
         stores: disk,
         quarantine,
     } = start::open_data_dir(&env, &mut rng)?;
-    let threads = WorkerThreads::start()?;
-    let images = services::images::open_store(config, &disk, quarantine.is_some())?;
-    threads.lower_scan_priority();
+    let threads = WorkerThreads::start(&*env.machine)?;
+    let images = services::images::open_store(&env, &disk, quarantine.is_some())?;
 
     let me = GatewayId {
         node: config.node_id,
@@ -57,15 +57,17 @@ async fn start_node(env: StartupEnv, downlinks: Arc<dyn DownlinkSink>) -> Result
     };
     let rpc = start::rpc_client(config, &disk, quarantine, images, (threads.scans, threads.feeds));
     let (router, service) = (rpc.router.clone(), rpc.service.clone());
-    let arbiters: Vec<Arbiter> = (0..config.workers.max(1)).map(|_| Arbiter::new()).collect();
-    let arbiter_handles: Vec<ArbiterHandle> = arbiters.iter().map(Arbiter::handle).collect();
+    let EventLoops {
+        handles: arbiter_handles,
+        owned: arbiters,
+    } = env.machine.start_event_loops(config.workers.max(1));
     let peers = Arc::new(PeerRegistry::new(
         me,
         env.clock.clone(),
         router.clone(),
         service.clone(),
         downlinks,
-        arbiters.len(),
+        arbiter_handles.len(),
     ));
     let nonces = start::nonce_source(rng);
     let transport = start::connect_peers(&env, &disk, &peers, nonces.clone(), &arbiter_handles[0]).await?;
@@ -90,7 +92,7 @@ async fn start_node(env: StartupEnv, downlinks: Arc<dyn DownlinkSink>) -> Result
     let (supervised, handles) = supervised_tasks(&context, installer);
     let supervisor = tasks::start_supervisor(&env, supervised, &arbiter_handles[0]).await?;
     start::report_startup_health(&peers, &arbiter_handles[0]);
-    start::start_stall_detection(&peers, &handles.health_monitor, &arbiter_handles);
+    start::start_stall_detection(&*env.machine, &peers, &handles.health_monitor, &arbiter_handles);
 
     Ok(RunningNode {
         config: env.config,

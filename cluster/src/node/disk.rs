@@ -17,6 +17,7 @@ use super::ledger::FileLedger;
 use crate::api::ClusterStartError;
 use crate::config::ClusterConfig;
 use crate::disk::DiskGuard;
+use crate::env::NodeEnv;
 use crate::fatal::{FatalError, FatalKind, OnFatal};
 use crate::raft;
 use crate::storage::corruption::{self, CorruptionFinding, CorruptionMarker};
@@ -27,7 +28,7 @@ use crate::storage::identity::{DirIdentity, DirLock, ExpectedIdentity, IdentityE
 use crate::storage::known_peers::KnownPeers;
 use crate::storage::memory::{MemoryLog, MemoryState};
 use crate::storage::restore_marker::RestoreMarker;
-use crate::storage::rocks::{BlockCache, RocksState, StateOptions};
+use crate::storage::rocks::{BlockCache, StateOptions};
 use crate::storage::segments::{LogOptions, SegmentLog};
 use crate::storage::{images, log_watermark, shard_watermarks, LogStore, StateStore, StorageOpenError};
 
@@ -57,6 +58,7 @@ pub struct Stores {
 /// Dependencies for opening the stores.
 pub struct OpenContext<'a> {
     pub config: &'a ClusterConfig,
+    pub machine: &'a dyn NodeEnv,
     pub clock: Arc<dyn Clock>,
     pub rng: &'a mut StdRng,
     pub fatal: OnFatal,
@@ -200,7 +202,11 @@ fn open_stores(context: &mut OpenContext<'_>, damage: &mut CorruptionMarker) -> 
     let (alone, known_peers) = (config.members.len() == 1, ledger.clone());
     let damage_handler = damage_handler(context, move || !alone || !known_peers.is_empty());
     let cache = BlockCache::new(config.block_cache_bytes);
-    let guard = Arc::new(DiskGuard::new(dir.clone(), context.faults.clone()));
+    let guard = Arc::new(DiskGuard::new(
+        dir.clone(),
+        context.machine.disk_space(),
+        context.faults.clone(),
+    ));
     let watched = guard.clone();
     let has_space: HasSpace = Arc::new(move || watched.can_write_log());
     let log = open_log(context, (&has_space, &damage_handler), &identity, fresh)?;
@@ -223,7 +229,7 @@ fn open_stores(context: &mut OpenContext<'_>, damage: &mut CorruptionMarker) -> 
             on_corruption: damage_handler.on_log_corruption(),
         }),
         state: Arc::new(CorruptionDetectingState {
-            store: Arc::new(state),
+            store: state,
             on_corruption: damage_handler.on_state_corruption(),
         }),
         ledger,
@@ -276,7 +282,8 @@ fn open_log(
         FatalKind::Corruption => damage_handler.recheck_on_restart("log", fatal.reason),
         FatalKind::Disk | FatalKind::Transient => (damage_handler.fatal)(fatal),
     };
-    let log = SegmentLog::open(&dir, options, Box::new(failed)).map_err(|e| log_open_error(&dir, e))?;
+    let log = context.machine.open_log(&dir, options, Box::new(failed));
+    let log = log.map_err(|e| log_open_error(&dir, e))?;
     match missing_log_data(&config.data_dir, config.shards, &log)
         .map_err(disk_error("failed to check the log against its watermarks"))?
     {
@@ -310,7 +317,7 @@ fn open_state(
     fresh: bool,
     damage: &mut CorruptionMarker,
     has_peers: bool,
-) -> Result<RocksState, DataDirError> {
+) -> Result<Arc<dyn StateStore>, DataDirError> {
     let data_dir = &context.config.data_dir;
     let dir = data_dir.join("state");
     let options = |must_exist| StateOptions {
@@ -321,7 +328,7 @@ fn open_state(
     };
     let found = match damage.state.clone() {
         Some(found) => found,
-        None => match RocksState::open(&dir, options(!fresh)) {
+        None => match context.machine.open_state(&dir, options(!fresh)) {
             Ok(state) => return Ok(state),
             Err(StorageOpenError::Corrupt { reason, .. }) if has_peers && !KnownPeers::is_sole(data_dir) => {
                 CorruptionFinding::new(reason, context.clock.now())
@@ -336,7 +343,8 @@ fn open_state(
         return Err(DataDirError::DataLost(quarantine.reason.clone()));
     }
     tracing::error!(reason = %found.reason, ?aside, "state is corrupt and was moved aside; rebuilding it from other replicas");
-    RocksState::open(&dir, options(false)).map_err(|e| open_error(&dir, e).into())
+    let state = context.machine.open_state(&dir, options(false));
+    state.map_err(|e| open_error(&dir, e).into())
 }
 
 fn log_open_error(dir: &Path, error: StorageOpenError) -> DataDirError {

@@ -14,6 +14,7 @@ use super::slow_links::SlowLinks;
 use super::stall::{DiskStall, STALLED_AFTER};
 use crate::catalog::Catalog;
 use crate::disk::DiskGuard;
+use crate::env::NodeEnv;
 use crate::fitness::{unready, DeviceAdmission, NodeHealthIssue, UnhealthyReason};
 use crate::storage::reserve::DiskLevel;
 use crate::storage::LogStore;
@@ -117,23 +118,20 @@ impl HealthMonitor {
     ///
     /// # Errors
     /// The thread cannot be started.
-    pub fn start_watchdog(self: &Arc<Self>) -> std::io::Result<()> {
+    pub fn start_watchdog(self: &Arc<Self>, machine: &dyn NodeEnv) -> std::io::Result<()> {
         // Use a weak reference, so that an in-process restart can reopen the stores.
         let weak = Arc::downgrade(self);
-        let report = move || {
-            while let Some(monitor) = weak.upgrade() {
-                let age = monitor.log.unsynced_age();
-                metrics::gauge!("holdfast_log_unsynced_age_seconds").set(age.as_secs_f64());
-                if monitor.peers.health.has(UnhealthyReason::Stopping) {
-                    return;
-                }
+        let check = move || {
+            let Some(monitor) = weak.upgrade() else { return false };
+            let age = monitor.log.unsynced_age();
+            metrics::gauge!("holdfast_log_unsynced_age_seconds").set(age.as_secs_f64());
+            let is_running = !monitor.peers.health.has(UnhealthyReason::Stopping);
+            if is_running {
                 monitor.check_stalls();
-                drop(monitor);
-                std::thread::park_timeout(WATCHDOG_TICK);
             }
+            is_running
         };
-        let thread = std::thread::Builder::new().name("holdfast-watchdog".to_owned());
-        thread.spawn(report).map(drop)
+        machine.start_watchdog(WATCHDOG_TICK, Box::new(check))
     }
 
     fn check_stalls(&self) {

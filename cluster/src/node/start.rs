@@ -22,6 +22,7 @@ use crate::catalog::{on_disk, CatalogWatches, NodeStage};
 use crate::clock::ClusterClock;
 use crate::config::ClusterConfig;
 use crate::disk::DiskGuard;
+use crate::env::{NodeEnv, WorkerPriority};
 use crate::fatal::{FatalError, OnFatal};
 use crate::faults::{DrillClock, Faults};
 use crate::fitness::UnhealthyReason;
@@ -35,17 +36,15 @@ use crate::shard::runtime::ShardEnv;
 use crate::storage::fault::DiskFaults;
 use crate::storage::known_peers::KnownPeers;
 use crate::storage::StateStore;
-use crate::transport::tls::TlsConnector;
-use crate::transport::{NonceSource, PeerConnector, TcpConnector, Transport, TransportConfig};
+use crate::transport::{NonceSource, Transport, TransportConfig};
 
 /// How long a starting node waits for leaderless shards before it serves the others.
 const STARTUP_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Nice value of the scan thread.
-const SCANS_NICE: i32 = 10;
 
 /// The configuration, clocks, fault injection and fatal error handler that the startup steps share.
 pub struct StartupEnv {
     pub config: ClusterConfig,
+    pub machine: Arc<dyn NodeEnv>,
     pub faults: Arc<Faults>,
     pub time: Arc<ClusterClock>,
     /// The same clock as `time`.
@@ -56,7 +55,7 @@ pub struct StartupEnv {
 }
 
 impl StartupEnv {
-    pub fn new(config: ClusterConfig, machine_clock: Arc<dyn Clock>) -> Self {
+    pub fn new(config: ClusterConfig, machine: Arc<dyn NodeEnv>, machine_clock: Arc<dyn Clock>) -> Self {
         let faults = Faults::new(config.node_id, config.allow_drills, machine_clock.clone());
         let time = Arc::new(ClusterClock::new(
             clock_with_faults(&faults, machine_clock),
@@ -76,6 +75,7 @@ impl StartupEnv {
         });
         Self {
             config,
+            machine,
             faults,
             time,
             clock,
@@ -94,34 +94,28 @@ pub struct WorkerThreads {
 }
 
 impl WorkerThreads {
-    pub fn start() -> Result<Self, ClusterStartError> {
-        let thread = |name| {
-            BackgroundWorker::start(name).map_err(|source| ClusterStartError::Disk {
+    pub fn start(machine: &dyn NodeEnv) -> Result<Self, ClusterStartError> {
+        let thread = |name, priority| {
+            let started = machine.start_worker(name, priority);
+            started.map_err(|source| ClusterStartError::Disk {
                 what: "starting a thread".into(),
                 source,
             })
         };
         Ok(Self {
-            background: Arc::new(thread("holdfast-background")?),
-            hashing: Arc::new(thread("holdfast-hashing")?),
-            scans: thread("holdfast-scans")?,
-            feeds: thread("holdfast-feeds")?,
+            background: Arc::new(thread("holdfast-background", WorkerPriority::Normal)?),
+            hashing: Arc::new(thread("holdfast-hashing", WorkerPriority::Normal)?),
+            // Device traffic takes priority over large queries.
+            scans: thread("holdfast-scans", WorkerPriority::Low)?,
+            feeds: thread("holdfast-feeds", WorkerPriority::Normal)?,
         })
-    }
-
-    /// Gives device traffic priority over large queries.
-    pub fn lower_scan_priority(&self) {
-        self.scans.run(|| {
-            if let Err(error) = rustix::process::nice(SCANS_NICE) {
-                tracing::warn!(%error, "failed to lower the priority of the scan thread");
-            }
-        });
     }
 }
 
 pub fn open_data_dir(env: &StartupEnv, rng: &mut StdRng) -> Result<OpenedDataDir, ClusterStartError> {
     let opened = disk::open(OpenContext {
         config: &env.config,
+        machine: &*env.machine,
         clock: env.clock.clone(),
         rng,
         fatal: env.fatal.clone(),
@@ -187,7 +181,7 @@ pub async fn connect_peers(
     let _ = peers.time.set(env.time.clone());
     peers.router.level.raise(disk.level);
     let inputs = (disk, peers.service.quarantine.is_some(), nonces);
-    let transport = start_transport(&env.config, (&env.clock, &env.faults), inputs, peers, arbiter).await?;
+    let transport = start_transport(env, inputs, peers, arbiter).await?;
     if env.faults.allowed() {
         arbiter.spawn(env.faults.clone().run_expiry());
     }
@@ -322,6 +316,7 @@ pub fn report_startup_health(peers: &Arc<PeerRegistry>, arbiter: &actix_rt::Arbi
 
 /// Starts the lag monitor of each arbiter and the watchdog thread.
 pub fn start_stall_detection(
+    machine: &dyn NodeEnv,
     peers: &PeerRegistry,
     health_monitor: &Arc<HealthMonitor>,
     arbiters: &[actix_rt::ArbiterHandle],
@@ -329,7 +324,7 @@ pub fn start_stall_detection(
     for (number, arbiter) in arbiters.iter().enumerate() {
         arbiter.spawn(peers.lag.clone().run(number));
     }
-    if let Err(error) = health_monitor.start_watchdog() {
+    if let Err(error) = health_monitor.start_watchdog(machine) {
         tracing::warn!(%error, "failed to start the watchdog thread; only /readyz will report a hung disk");
     }
 }
@@ -347,12 +342,12 @@ fn disk_faults(faults: &Arc<Faults>) -> Option<Arc<dyn DiskFaults>> {
 }
 
 async fn start_transport(
-    config: &ClusterConfig,
-    (clock, faults): (&Arc<dyn Clock>, &Arc<Faults>),
+    env: &StartupEnv,
     (disk, quarantined, nonces): (&Stores, bool, NonceSource),
     peers: &Arc<PeerRegistry>,
     arbiter: &actix_rt::ArbiterHandle,
 ) -> Result<Transport, ClusterStartError> {
+    let config = &env.config;
     let listen = config.listen;
     let settings = TransportConfig {
         cluster_id: config.cluster_id.clone(),
@@ -367,15 +362,12 @@ async fn start_transport(
         queue_bytes_max: TransportConfig::QUEUE_BYTES_MAX,
         frame_bytes_max: TransportConfig::FRAME_BYTES_MAX,
         connect_timeout: TransportConfig::CONNECT_TIMEOUT,
-        clock: clock.clone(),
-        faults: faults.clone(),
+        clock: env.clock.clone(),
+        faults: env.faults.clone(),
         level: peers.router.level.clone(),
         nonces,
     };
-    let connector: Arc<dyn PeerConnector> = match &config.peer_tls {
-        Some(tls) => Arc::new(TlsConnector::new(TcpConnector::default(), tls.clone())),
-        None => Arc::new(TcpConnector::default()),
-    };
+    let connector = env.machine.connector(config.peer_tls.clone());
     let handler = Arc::new(PeerHandler(peers.clone()));
     let ledger = disk.ledger.clone();
     let peers = peers.clone();

@@ -44,9 +44,7 @@ use crate::storage::reserve::DiskLevel;
 use crate::storage::LogStore;
 use crate::transport::Transport;
 
-/// Log entries retained below a snapshot for slightly lagging followers.
-const LOG_ENTRIES_TO_KEEP: u64 = 500;
-/// The same limit in bytes, used while no replica needs more. Under load an entry holds hundreds of messages, and 500
+/// [`ClusterConfig::log_entries_retained`] as a limit in bytes, used while no replica needs more. Under load an entry holds hundreds of messages, and 500
 /// entries per group total half a gigabyte.
 const LOG_BYTES_TO_KEEP: usize = 2 * 1024 * 1024;
 
@@ -80,6 +78,7 @@ pub struct RaftGroupInner {
     pub shared: Arc<GroupShared>,
     pub(super) raft: RaftHandle,
     log: GroupLog,
+    log_entries_retained: u64,
     receiver: SnapshotReceiver,
     pub(super) transport: Transport,
     pub(super) quiescence: Arc<Quiescence>,
@@ -174,11 +173,11 @@ fn raft_config(config: &ClusterConfig) -> Config {
         // The flusher triggers snapshots after each flush.
         snapshot_policy: SnapshotPolicy::Never,
         #[cfg(not(feature = "planted"))]
-        max_in_snapshot_log_to_keep: LOG_ENTRIES_TO_KEEP,
+        max_in_snapshot_log_to_keep: config.log_entries_retained,
         #[cfg(feature = "planted")]
         max_in_snapshot_log_to_keep: match actors::planted::is(actors::planted::Planted::PurgeTooFar) {
             true => 0,
-            false => LOG_ENTRIES_TO_KEEP,
+            false => config.log_entries_retained,
         },
         purge_batch_size: 64,
         install_snapshot_timeout: 10_000,
@@ -232,6 +231,7 @@ impl RaftGroup {
             quiescence,
             retired,
             restored: AtomicBool::new(restored),
+            log_entries_retained: config.log_entries_retained,
             log_reader: Mutex::default(),
         })))
     }
@@ -463,7 +463,7 @@ impl RaftGroup {
             .log_reader_position()
             .map_or(first_kept, |read| first_kept.min(read + 1));
         let last = self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
-        let needs_more = last.saturating_sub(first_kept)..=LOG_ENTRIES_TO_KEEP;
+        let needs_more = last.saturating_sub(first_kept)..=self.log_entries_retained;
         if self.learners().is_empty() && !self.lag().values().any(|lag| needs_more.contains(lag)) {
             let _ = self.raft.trigger().purge_log(first_kept.saturating_sub(1)).await;
         }
@@ -530,7 +530,7 @@ impl RaftGroup {
         }
         let learners = self.learners();
         let lag = self.lag();
-        let behind = |id: &NodeId| lag.get(id).is_some_and(|lag| *lag > LOG_ENTRIES_TO_KEEP);
+        let behind = |id: &NodeId| lag.get(id).is_some_and(|lag| *lag > self.log_entries_retained);
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let purged = metrics.purged.map_or(0, |id| id.index);
@@ -538,7 +538,7 @@ impl RaftGroup {
         let applied = self.applied_index();
         let is_followed_behind = self
             .log_reader_position()
-            .is_some_and(|read| read + LOG_ENTRIES_TO_KEEP < applied);
+            .is_some_and(|read| read + self.log_entries_retained < applied);
         held < LOG_HELD_MAX && (is_followed_behind || learners.iter().any(behind))
     }
 

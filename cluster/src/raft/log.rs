@@ -3,6 +3,7 @@
 //! The group's newest entries are cached [in memory](Tail), so replication and apply only read from disk for a follower
 //! that is far behind.
 
+use std::cell::Cell;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -32,6 +33,31 @@ pub struct GroupLog {
     shard: ShardId,
     store: Arc<dyn LogStore>,
     shared: Arc<Mutex<GroupLogState>>,
+}
+
+thread_local! {
+    /// The address of the store whose writer a task of this thread is about to wake, or 0.
+    static WAKING: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Marks that this thread is about to wake a store's writer. A thread may serve several stores in a simulation.
+struct ScheduledWake;
+
+impl ScheduledWake {
+    /// Returns `None` if a wake-up is already scheduled.
+    fn new(store: &Arc<dyn LogStore>) -> Option<Self> {
+        let address = Arc::as_ptr(store).addr();
+        if WAKING.replace(address) == address {
+            return None;
+        }
+        Some(Self)
+    }
+}
+
+impl Drop for ScheduledWake {
+    fn drop(&mut self) {
+        WAKING.set(0);
+    }
 }
 
 struct GroupLogState {
@@ -85,18 +111,15 @@ impl GroupLog {
 
     /// Wakes the writer after all ready tasks have queued their appends, so that many groups share one fsync.
     fn wake_soon(&self) {
-        thread_local! {
-            static SOON: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
-        }
-        if SOON.replace(true) {
+        let Some(scheduled) = ScheduledWake::new(&self.store) else {
             return;
-        }
+        };
         let store = self.store.clone();
         tokio::spawn(async move {
             for _ in 0..WAKE_TURNS {
                 tokio::task::yield_now().await;
             }
-            SOON.set(false);
+            drop(scheduled);
             store.wake();
         });
     }

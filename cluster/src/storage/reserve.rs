@@ -16,6 +16,30 @@ const FILE: &str = "reserve";
 /// Size of the reserve file. On a small disk it is 1/40 of the disk size.
 const RESERVE_BYTES: u64 = 64 << 20;
 
+/// Reports the capacity of the disk that holds a directory.
+pub trait DiskSpace: Send + Sync {
+    /// # Errors
+    /// As [`disk_size`].
+    fn size(&self, dir: &Path) -> io::Result<u64>;
+
+    /// # Errors
+    /// As [`disk_free`].
+    fn free(&self, dir: &Path) -> io::Result<u64>;
+}
+
+/// The capacity that the file system reports.
+pub struct FileSystemSpace;
+
+impl DiskSpace for FileSystemSpace {
+    fn size(&self, dir: &Path) -> io::Result<u64> {
+        disk_size(dir)
+    }
+
+    fn free(&self, dir: &Path) -> io::Result<u64> {
+        disk_free(dir)
+    }
+}
+
 /// Bytes available to an unprivileged process on the disk of `dir`.
 ///
 /// # Errors

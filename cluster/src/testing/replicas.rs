@@ -132,6 +132,7 @@ pub fn cluster_config(node_id: NodeId) -> ClusterConfig {
         active_devices_max: 1024,
         block_cache_bytes: 0,
         unsafe_skip_log_fsync: false,
+        log_entries_retained: crate::config::LOG_ENTRIES_RETAINED,
         unsafe_skip_vote_fsync: false,
         allow_drills: false,
         peer_tls: None,

@@ -548,6 +548,7 @@ impl NodeConfig {
             active_devices_max: self.limits.active_devices_max,
             block_cache_bytes: self.storage.block_cache_bytes,
             flush_interval: self.storage.flush_interval,
+            log_entries_retained: cluster::config::LOG_ENTRIES_RETAINED,
             scrub_interval: self.storage.scrub_interval,
             unsafe_skip_log_fsync: self.storage.unsafe_skip_log_fsync,
             unsafe_skip_vote_fsync: self.storage.unsafe_skip_vote_fsync,

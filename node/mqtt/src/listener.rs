@@ -59,8 +59,8 @@ pub(super) const SOCKET_BUFFER_BYTES: usize = 64 * 1024;
 const BACKLOG: i32 = 4096;
 
 pub struct GatewayConfig {
-    /// Address for MQTT over TCP. Port 0 selects a free port.
-    pub listen: SocketAddr,
+    /// Address for MQTT over TCP. Port 0 selects a free port. Without one, clients use [`MqttGateway::pipes`].
+    pub listen: Option<SocketAddr>,
     /// Address for MQTT over WebSocket, if enabled.
     pub listen_ws: Option<SocketAddr>,
     /// The TLS listeners, if enabled.
@@ -95,7 +95,7 @@ pub struct GatewayTls {
 pub struct MqttGateway {
     shared: Arc<GatewayContext>,
     handoff: Arc<Handoff>,
-    address: SocketAddr,
+    address: Option<SocketAddr>,
     ws_address: Option<SocketAddr>,
     tls_address: Option<SocketAddr>,
     wss_address: Option<SocketAddr>,
@@ -141,7 +141,7 @@ impl MqttGateway {
             .as_ref()
             .map(|tls| Arc::new(MqttTlsAcceptor::new(tls, limits)));
         let addresses = [
-            (Some(config.listen), false, false),
+            (config.listen, false, false),
             (config.listen_ws, false, true),
             (config.tls.as_ref().and_then(|tls| tls.listen), true, false),
             (config.tls.as_ref().and_then(|tls| tls.listen_ws), true, true),
@@ -159,7 +159,6 @@ impl MqttGateway {
             listeners.push((listener, MqttTransport { tls, websocket }, rate_limiters));
         }
         let [address, ws_address, tls_address, wss_address] = bound;
-        let address = address.expect("the TCP listener is always configured");
         let shared = Arc::new(GatewayContext::new(
             config.limits,
             config.policy,
@@ -185,7 +184,7 @@ impl MqttGateway {
         first.spawn(watch_policies(shared.clone()));
         first.spawn(watch_catalog(shared.clone()));
         first.spawn(watch_load(shared.clone()));
-        tracing::info!(%address, websocket = ?ws_address, tls = ?tls_address, tls_websocket = ?wss_address, "MQTT listening");
+        tracing::info!(address = address.map(tracing::field::display), websocket = ?ws_address, tls = ?tls_address, tls_websocket = ?wss_address, "MQTT listening");
         Ok(Self {
             handoff: Arc::new(Handoff::new(shared.clone(), arbiters)),
             shared,
@@ -231,8 +230,9 @@ impl MqttGateway {
         self.ws_address
     }
 
+    /// The address for MQTT over TCP.
     #[must_use]
-    pub fn address(&self) -> SocketAddr {
+    pub fn address(&self) -> Option<SocketAddr> {
         self.address
     }
 

@@ -44,7 +44,7 @@ pub fn gateway_config(
     let connections_max = files::budget(config).mqtt;
     let rejecting_max = MqttLimits::default().busy_rejections_max.min(connections_max / 8 + 1);
     GatewayConfig {
-        listen: config.listen.mqtt,
+        listen: Some(config.listen.mqtt),
         listen_ws: config.listen.ws,
         tls: dependencies.tls.map(|tls| GatewayTls {
             tls: tls.clone(),

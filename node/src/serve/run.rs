@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::api::ClusterStartError;
+use cluster::env::SystemEnv;
 use cluster::fitness::UnhealthyReason;
 use cluster::Cluster;
 use node_amqp::AmqpServer;
@@ -114,7 +115,8 @@ async fn serve(
     let starting = async {
         let identity = join::resolve_identity(&config).await?;
         let peers = tls::peers(control, identity.id)?;
-        Ok::<_, ServeError>(Cluster::start(config.cluster_config(identity, peers), clock, registry.clone()).await?)
+        let settings = config.cluster_config(identity, peers);
+        Ok::<_, ServeError>(Cluster::start(settings, Arc::new(SystemEnv), clock, registry.clone()).await?)
     };
     let cluster = tokio::select! {
         started = starting => started?,

@@ -10,20 +10,16 @@ use std::sync::{Arc, Mutex};
 use actors::shell::supervisor::SupervisedTask;
 
 use crate::api::ClusterStartError;
-use crate::config::ClusterConfig;
 use crate::images::ImageStore;
 use crate::node::disk::Stores;
+use crate::node::start::StartupEnv;
 use crate::node::tasks::{supervised, TaskContext};
 use sync::ImageSyncTask;
 
 /// Opens the image store. On a quarantined node, the store has no directory and holds no images.
-pub fn open_store(
-    config: &ClusterConfig,
-    disk: &Stores,
-    quarantined: bool,
-) -> Result<Arc<ImageStore>, ClusterStartError> {
-    let images_dir = (!quarantined).then_some(&*config.data_dir);
-    ImageStore::open(images_dir, disk.guard.clone())
+pub fn open_store(env: &StartupEnv, disk: &Stores, quarantined: bool) -> Result<Arc<ImageStore>, ClusterStartError> {
+    let images_dir = (!quarantined).then_some(&*env.config.data_dir);
+    ImageStore::open(&*env.machine, images_dir, disk.guard.clone())
         .map(Arc::new)
         .map_err(|source| ClusterStartError::Disk {
             what: "opening the firmware image store".into(),

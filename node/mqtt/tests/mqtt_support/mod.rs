@@ -53,7 +53,7 @@ pub fn with_images<F: Future<Output = ()>>(
             tls: None,
             listen_ws: Some("127.0.0.1:0".parse().expect("an address")),
             ws_origins: Vec::new(),
-            listen: ([127, 0, 0, 1], 0).into(),
+            listen: Some(([127, 0, 0, 1], 0).into()),
             limits,
             policy: policy.clone(),
             registrar: None,
@@ -101,7 +101,7 @@ pub struct RawConnection {
 impl RawConnection {
     pub async fn connect(bench: &GatewayFixture) -> Self {
         Self {
-            stream: TcpStream::connect(bench.gateway.address()).await.unwrap(),
+            stream: TcpStream::connect(bench.gateway.address().unwrap()).await.unwrap(),
             received: BytesMut::new(),
         }
     }
