@@ -1,6 +1,7 @@
 //! Tests that recovery distinguishes corruption from torn writes.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::sync::mpsc;
 
 use actors::id::ShardId;
