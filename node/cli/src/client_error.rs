@@ -5,10 +5,10 @@ use reqwest::Method;
 
 use super::failure::{CliError, Exit};
 
-const UNREACHABLE_ADVICE: &str = "check the nodes with `holdfast status`, start them with `holdfast cluster up` (or \
-     see `systemctl status holdfast`), and check the address given with --url";
+const UNREACHABLE_ADVICE: &str = "check the address given with --url and that the node is running (`systemctl status \
+     holdfast`); start a local cluster with `holdfast cluster up`";
 const TLS_ADVICE: &str = "pass the trusted root certificates with --ca or HOLDFAST_CA (DIR/ca/ca.pem for a local \
-     cluster), and use a host name or address that the node's certificate contains";
+     cluster), and use the HTTPS port and a host name or address that the node's certificate contains";
 const NOT_HTTP_ADVICE: &str =
     "use the address of a node's HTTP API: listen.http, or base port + 1 on a local cluster (MQTT is base port + 0)";
 
@@ -114,7 +114,7 @@ fn from_response(response: &ErrorResponse) -> CliError {
         409 if path.starts_with("/api/v1/jobs") => (Exit::BadInput, "`holdfast job show` shows the state of the job"),
         409 | 412 => (
             Exit::BadInput,
-            "it was modified concurrently; read it again before retrying",
+            "the resource already exists or was modified concurrently; check its current state before retrying",
         ),
         429 if response.is("quota-exceeded") => (
             Exit::Unavailable,

@@ -61,7 +61,7 @@ impl CliError {
         let advice = match error.kind() {
             std::io::ErrorKind::PermissionDenied => "grant this user access, or choose another directory",
             std::io::ErrorKind::StorageFull => "free some space, then try again",
-            std::io::ErrorKind::NotFound => "check the path; missing parent directories are not created",
+            std::io::ErrorKind::NotFound => "check the path; for a new file, the parent directory must exist",
             _ => "check the disk, then try again",
         };
         Self::new(Exit::Disk, what).because(error).advise(advice)

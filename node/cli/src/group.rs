@@ -57,7 +57,7 @@ pub async fn run(command: GroupCommand, output: OutputMode) -> Result<(), CliErr
                 OutputMode::Json => output::json(&groups.raw),
                 OutputMode::Table => {
                     let rows = groups.body.items.iter().map(group_row);
-                    output::table(&["GROUP", "LAST SEEN", "BEHIND"], rows.collect());
+                    output::table(&["GROUP", "LAST SEEN", "LAG"], rows.collect());
                 }
             }
             return Ok(());
@@ -84,7 +84,7 @@ pub async fn run(command: GroupCommand, output: OutputMode) -> Result<(), CliErr
         OutputMode::Json => output::json(&group.raw),
         OutputMode::Table => {
             let rows = group.body.cursors.iter().map(cursor_row);
-            output::table(&["TOPIC", "SHARD", "NEXT", "BEHIND"], rows.collect());
+            output::table(&["TOPIC", "SHARD", "NEXT OFFSET", "LAG"], rows.collect());
         }
     }
     Ok(())

@@ -84,7 +84,7 @@ pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliErr
                         "NAME",
                         "FEED",
                         "TO",
-                        "BEHIND",
+                        "LAG",
                         "SENT",
                         "MISSED",
                         "REFUSED",

@@ -113,7 +113,16 @@ async fn list(args: &AuditListArgs, output: OutputMode) -> Result<(), CliError> 
         output::json(&json!({ "items": raw_records }));
         return Ok(());
     }
-    let head = ["time", "kind", "who", "from", "what", "object", "before", "after"];
+    let head = [
+        "time",
+        "kind",
+        "actor",
+        "from",
+        "operation",
+        "object",
+        "before",
+        "after",
+    ];
     output::table(&head, records.into_iter().map(row).collect());
     Ok(())
 }

@@ -57,7 +57,7 @@ pub async fn run(args: BackupListArgs, output: OutputMode) -> Result<(), CliErro
         }
         OutputMode::Table => {
             output::table(
-                &["backup", "from", "to", "shards", "bases", "size"],
+                &["backup", "from", "to", "shards", "full backups", "size"],
                 found.iter().flat_map(|(name, survey)| rows(name, survey)).collect(),
             );
             if found.iter().any(|(_, survey)| survey.windows().len() > 1) {

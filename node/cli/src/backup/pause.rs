@@ -32,10 +32,10 @@ pub fn post_restore_message(access: &AccessReport) -> String {
     let unknown = "tokens revoked and devices disabled";
     let mut lines = match access {
         AccessReport::Newest => vec![format!(
-            "{unknown} after that time are not in the backup, and work again"
+            "{unknown} after that time have access again, because the backup does not include those changes"
         )],
         AccessReport::Failed(error) => vec![format!(
-            "warning: {unknown} after that time work again, and listing them failed: {error}"
+            "warning: {unknown} after that time have access again, and listing them failed: {error}"
         )],
         AccessReport::Compared { until, reverted } if reverted.is_empty() => vec![format!(
             "the restore re-enables no token and no device, according to the backup (up to {})",

@@ -144,7 +144,7 @@ async fn wait_until_restorable(
         }
         let total = usize::from(shards) + 1;
         progress.set_status(&format!(
-            "{} of {total} shards are written, {}",
+            "{} of {total} shards (including the catalog) are written, {}",
             now.0,
             super::mib(now.1)
         ));

@@ -417,7 +417,7 @@ impl ClusterDirectory {
         let others = self.file.nodes.iter().filter(|other| other.id != node.id);
         let join: Vec<String> = others.map(|other| format!("\"{}\"", other.http)).collect();
         format!(
-            "# Written by `holdfast cluster add`; edit what you like, it is not written again.\n\
+            "# Written by `holdfast cluster add`. You can edit this file; it is not overwritten.\n\
              # Every key is explained in deploy/config/node.toml.\n\n\
              [node]\nid = {}\ndata_dir = \"data\"\nzone = \"{}\"\n\n\
              [cluster]\nid = \"{}\"\nsecret_file = \"../secret\"\njoin = [{}]\n\n\
@@ -440,7 +440,7 @@ impl ClusterDirectory {
         let initial_members = self.file.nodes.iter().filter(|node| !node.joined);
         let members: Vec<String> = initial_members.map(member_toml).collect();
         format!(
-            "# Written by `holdfast cluster up`; edit what you like, `cluster up` leaves it alone.\n\
+            "# Written by `holdfast cluster up`. You can edit this file; it is not overwritten.\n\
              # Every key is explained in deploy/config/node.toml.\n\n\
              [node]\nid = {}\ndata_dir = \"data\"\nzone = \"{}\"\nworkers = {}\n\n\
              [cluster]\nid = \"{}\"\nsecret_file = \"../secret\"\nshards = {}\nreplication = {}\n{begin}\

@@ -465,7 +465,7 @@ async fn report(directory: &ClusterDirectory, started: usize, output: OutputMode
         return output::json(&serde_json::to_value(file).expect("plain data serializes to JSON"));
     }
     output::line(&format!(
-        "{} nodes serve {} shards ({} replicas each), {started} started now, in {}",
+        "{} node(s) serving {} shards (replication factor {}); started {started} node(s) in {}",
         file.nodes.len(),
         file.shards,
         file.replication,
