@@ -705,7 +705,7 @@ impl<'a> ConfigReader<'a> {
             section,
             name,
             source,
-            format!("is {}, must be {expected}", value.type_name()),
+            format!("has type {}, but must be {expected}", value.type_name()),
         );
     }
 

@@ -232,7 +232,7 @@ fn errors_name_file_line_and_key() {
     assert_rejected(
         &with("raft", "heartbeat_ms = \"fast\""),
         &[],
-        "raft.heartbeat_ms: is string, must be a whole number",
+        "raft.heartbeat_ms: has type string, but must be a whole number",
     );
     assert_rejected(
         &with("retention", "telemetry_age = \"3 weeks\""),

@@ -64,7 +64,7 @@ kinds! {
     TelemetryInvalid = 400 "telemetry-invalid" "The message is invalid";
     MessageInvalid = 400 "message-invalid" "The message is invalid";
     BadFault = 400 "bad-fault" "The fault lease is invalid";
-    Unauthenticated = 401 "unauthenticated" "A valid bearer token is needed";
+    Unauthenticated = 401 "unauthenticated" "Authentication failed";
     Forbidden = 403 "forbidden" "The token does not permit this";
     LinkRefused = 403 "link-refused" "The link is not valid";
     JoinRefused = 403 "join-refused" "The join token is not valid";

@@ -79,7 +79,7 @@ pub(super) fn warnings(app: &HttpAppState) -> Vec<HealthIssue> {
         warnings.push(HealthIssue {
             serious: false,
             what: format!(
-                "jobs, routes, notifications and the actions of rules are paused after the restore to {}",
+                "jobs, routes, notifications and rule actions are paused after the restore to {}",
                 rfc3339::text(point)
             ),
             advice: "stop the jobs that must not run again, then run `holdfast backup resume`".to_owned(),

@@ -81,7 +81,7 @@ pub fn serve(
             tracing::error!(%error, "http server failed");
         }
     });
-    tracing::info!(%addr, tls = ?tls_addr, "http server listening");
+    tracing::info!(%addr, tls = ?tls_addr, "HTTP listener started");
     Ok(HttpServer {
         addr,
         handle,

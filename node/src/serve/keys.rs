@@ -109,7 +109,7 @@ async fn announce(keyring: &Keyring, cluster: &Cluster) {
 
 pub fn log_protection(config: &NodeConfig) {
     match (&config.security.keyring, config.security.mode) {
-        (Some(keyring), _) => info!(roots = ?keyring.ids(), "keys of devices and groups are wrapped at rest"),
+        (Some(keyring), _) => info!(roots = ?keyring.ids(), "device and enrollment group keys are encrypted at rest"),
         (None, SecurityMode::Production) => {
             warn!("security.keys_at_rest is \"plain\": anyone who can read this disk can read the device keys")
         }

@@ -7,7 +7,7 @@ use node_base::rfc3339;
 /// The reason why a token is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidApiToken {
-    #[error("the token is not valid here (it may have been replaced or revoked)")]
+    #[error("the token is not valid for this cluster (it may have been replaced or revoked)")]
     Unknown,
     /// Reported only to a caller that presented the correct secret.
     #[error("the token {id} expired at {}", rfc3339::text(*.at))]

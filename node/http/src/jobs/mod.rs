@@ -166,10 +166,7 @@ async fn read_device<'a>(
 }
 
 fn not_found(id: &str) -> HttpProblem {
-    HttpProblem::new(
-        ProblemKind::JobNotFound,
-        format!("there is no job {id}; list jobs with `holdfast job list`"),
-    )
+    HttpProblem::new(ProblemKind::JobNotFound, format!("there is no job {id}"))
 }
 
 /// Looks up a job, waiting briefly in case it was just created at another node.
