@@ -115,7 +115,7 @@ pub fn fixture(partial: &str) -> ClusterView {
 
     let mut view: Value = serde_json::from_str(partial).expect("valid JSON");
     let shard = json!(ClusterShardView::default());
-    complete(&mut view, json!({ "catalog": { "leader": 1 } }));
+    complete(&mut view, json!({ "catalog": { "id": 65535, "leader": 1 } }));
     complete(&mut view, json!(ClusterView::default()));
     complete(&mut view["catalog"], shard.clone());
     for (list, defaults) in [("nodes", json!(ClusterNodeView::default())), ("shards", shard)] {
