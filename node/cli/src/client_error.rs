@@ -73,7 +73,7 @@ fn from_response(response: &ErrorResponse) -> CliError {
         ),
         404 if response.is("tenant-not-found") => (
             Exit::BadInput,
-            "check the name, --tenant and HOLDFAST_TENANT; `holdfast tenant list`, without them, shows the tenants",
+            "check the name, --tenant and HOLDFAST_TENANT; run `holdfast tenant list` without a tenant selected",
         ),
         404 if path.starts_with("/api/v1/tokens") => {
             (Exit::BadInput, "check the id; `holdfast token list` shows the tokens")
@@ -86,7 +86,9 @@ fn from_response(response: &ErrorResponse) -> CliError {
             Exit::BadInput,
             "a group with this id already exists; see `holdfast enrollment show`",
         ),
-        404 if path.starts_with("/api/v1/routes") => (Exit::BadInput, "check the route name and the id"),
+        404 if path.starts_with("/api/v1/routes") => {
+            (Exit::BadInput, "check the route name and, for a dead letter, its id")
+        }
         404 if path.starts_with("/api/v1/groups") => {
             (Exit::BadInput, "check the name; `holdfast group list` shows the groups")
         }
@@ -104,9 +106,11 @@ fn from_response(response: &ErrorResponse) -> CliError {
         ),
         404 => (
             Exit::BadInput,
-            "check the name; `holdfast device list` shows the devices",
+            "check the name or id with the resource's `list` command, such as `holdfast device list`",
         ),
-        409 if response.is("cluster-conflict") => (Exit::BadInput, "nothing was changed"),
+        409 if response.is("cluster-conflict") => {
+            (Exit::BadInput, "nothing was changed; resolve the conflict and retry")
+        }
         409 if response.is("managed") => (
             Exit::BadInput,
             "`holdfast configuration explain DEVICE` shows which configuration manages it; change that configuration",
@@ -114,7 +118,7 @@ fn from_response(response: &ErrorResponse) -> CliError {
         409 if path.starts_with("/api/v1/jobs") => (Exit::BadInput, "`holdfast job show` shows the state of the job"),
         409 | 412 => (
             Exit::BadInput,
-            "the resource already exists or was modified concurrently; check its current state before retrying",
+            "the resource already exists or its state has changed; read it again before retrying",
         ),
         429 if response.is("quota-exceeded") => (
             Exit::Unavailable,

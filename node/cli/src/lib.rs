@@ -85,8 +85,9 @@ const VERSION: &str = concat!(
 );
 
 #[derive(Parser, Debug)]
-#[command(name = "holdfast", version = VERSION, about = "An IoT device platform: every device a persistent actor, \
-     nothing acknowledged is lost", after_help = EXAMPLES, subcommand_required = true, arg_required_else_help = false)]
+#[command(name = "holdfast", version = VERSION, about = "A self-hosted IoT platform for telemetry, device twins, \
+     commands, firmware updates and alarms", after_help = EXAMPLES, subcommand_required = true,
+     arg_required_else_help = false)]
 struct Cli {
     /// Output format
     #[arg(long, value_enum, global = true, default_value = "table")]

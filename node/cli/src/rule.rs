@@ -228,7 +228,7 @@ fn print_backtest(backtest: &BacktestView) {
         .map(|count| format!("{count} groups with "))
         .unwrap_or_default();
     output::line(&format!(
-        "{} alarms of {groups}{} devices from {} messages; a message costs {:.1} µs",
+        "{} alarms for {groups}{} devices and {} messages; evaluation took {:.1} µs per message",
         backtest.alarms, backtest.devices, backtest.messages, backtest.cost_us
     ));
     if !backtest.never_seen.is_empty() {

@@ -39,7 +39,7 @@ impl RejectedArgs {
         } else {
             let shown = items.len();
             output::table(&COLUMNS, items.into_iter().map(row).collect());
-            output::line(&format!("rejected in total: {total}; shown: the last {shown}"));
+            output::line(&format!("showing the last {shown} of {total} rejected messages"));
         }
         Ok(())
     }
