@@ -133,7 +133,7 @@ impl HttpRequestBody {
             self.json::<IgnoredAny>(types)?;
             return Err(HttpProblem::new(
                 ProblemKind::InvalidBody,
-                "the body must be a JSON object; see /openapi.json for the expected shape",
+                "the body must be a JSON object; see /openapi.json for the schema",
             ));
         }
         self.json(types)
@@ -192,7 +192,7 @@ fn bad_json(error: &serde_json::Error) -> HttpProblem {
         }
         return HttpProblem::new(
             ProblemKind::InvalidBody,
-            format!("{text}; see /openapi.json for the expected shape"),
+            format!("{text}; see /openapi.json for the schema"),
         );
     }
     HttpProblem::new(ProblemKind::MalformedJson, format!("{text}; send one JSON document"))

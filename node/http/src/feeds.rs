@@ -356,7 +356,7 @@ async fn find(context: &HttpRequestContext, name: String) -> Result<(FeedGroupKe
     let missing = || {
         HttpProblem::new(
             ProblemKind::GroupNotFound,
-            "no consumer group of this name has committed offsets",
+            "no consumer group with this name has committed offsets",
         )
     };
     Ok((key, group.ok_or_else(missing)?))

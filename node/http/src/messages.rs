@@ -69,7 +69,7 @@ fn read_message(request: MessageBody, key: Option<&str>) -> Result<(CloudToDevic
             return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
         }
         (None, None) => {
-            let detail = "there is no payload; send any JSON value as payload, or bytes as payload_base64";
+            let detail = "the payload is missing; send any JSON value as payload, or bytes as payload_base64";
             return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
         }
     };

@@ -50,10 +50,10 @@ macro_rules! kinds {
 
 kinds! {
     BadRequest = 400 "bad-request" "The request is malformed";
-    BadDeviceId = 400 "bad-device-id" "The device id is not allowed";
-    BadMethodName = 400 "bad-method-name" "The method name is not allowed";
-    BadParameter = 400 "bad-parameter" "A parameter is not allowed";
-    BadHeader = 400 "bad-header" "A header is not allowed";
+    BadDeviceId = 400 "bad-device-id" "The device id is invalid";
+    BadMethodName = 400 "bad-method-name" "The method name is invalid";
+    BadParameter = 400 "bad-parameter" "A parameter is invalid";
+    BadHeader = 400 "bad-header" "A header is invalid";
     BadFilter = 400 "bad-filter" "The filter is invalid";
     BadCursor = 400 "bad-cursor" "The cursor does not belong to this query";
     MalformedJson = 400 "malformed-json" "The body is not JSON";

@@ -81,7 +81,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     pub(super) fn explain(&self, label: &str) -> String {
         let limits = &self.shared.limits;
         match label {
-            "unknown_topic" => "devices cannot publish to this topic".into(),
+            "unknown_topic" => {
+                "devices cannot publish to this topic; publish telemetry to devices/<id>/telemetry".into()
+            }
             FOREIGN => "the topic belongs to another device".into(),
             "packet_too_large" => format!("a packet may have at most {} bytes", limits.packet_bytes_max),
             "too_many_properties" => format!("at most {} user properties are allowed", limits.user_properties_max),

@@ -257,7 +257,7 @@ impl NotificationScheduler {
             .filter(|it| it.allows_tenant(&tenant) && it.target.kind() == kind);
         found.cloned().ok_or_else(|| {
             let node = self.backend.node();
-            format!("the configuration of node {node} has no destination {name} of this kind for this tenant")
+            format!("the configuration of node {node} has no destination {name} that supports this action and tenant")
         })
     }
 }
