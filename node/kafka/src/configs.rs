@@ -4,6 +4,7 @@ use actors::feed::FeedTopic;
 use cluster::config::FeedLimits;
 
 use super::error::KafkaErrorCode;
+use super::parse;
 use super::wire::{KafkaReader, KafkaWriter, MalformedKafkaRequest};
 
 const RESOURCE_TOPIC: i8 = 2;
@@ -25,7 +26,7 @@ pub fn describe(
     ];
     let mut out = KafkaWriter::default();
     out.i32(0);
-    out.list(resources, |out, (kind, name, keys)| {
+    out.list(parse::distinct(resources), |out, (kind, name, keys)| {
         let (code, message, configs) = match (kind, FeedTopic::from_name(&name)) {
             (RESOURCE_TOPIC, Some(_)) => (KafkaErrorCode::None, None, &topic_configs[..]),
             (RESOURCE_TOPIC, None) => (KafkaErrorCode::UnknownTopicOrPartition, Some("no such topic"), &[][..]),

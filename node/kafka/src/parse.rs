@@ -3,6 +3,7 @@
 //! The parsers need no connection or cluster, so that `wire::tests` can fuzz them. Each stops after the last field that
 //! its handler uses.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::groups::{JoinGroupRequest, MemberIdentity};
@@ -113,11 +114,37 @@ pub fn offset_commit(version: i16, reader: &mut KafkaReader<'_>) -> Parsed<Offse
     })
 }
 
-/// Returns the group and the requested partitions; `None` requests all that have an offset.
+/// Returns the group and the requested partitions; `None` requests all that have an offset. Repeated topics are
+/// merged, and each partition is returned once.
 pub fn offset_fetch(reader: &mut KafkaReader<'_>) -> Parsed<(String, Option<TopicPartitions<i32>>)> {
     let group = reader.text()?;
     let requested = reader.list_or_none(|reader| Ok((reader.text()?, reader.list(KafkaReader::i32)?)))?;
-    Ok((group, requested))
+    Ok((group, requested.map(distinct_partitions)))
+}
+
+/// Removes repeated entries and preserves the order. The response to an entry can be much larger than the entry, so
+/// repetition would let a small request allocate a very large response.
+pub fn distinct<T: Clone + Ord>(mut entries: Vec<T>) -> Vec<T> {
+    let mut seen: BTreeSet<T> = BTreeSet::new();
+    entries.retain(|entry| seen.insert(entry.clone()));
+    entries
+}
+
+fn distinct_partitions(topics: TopicPartitions<i32>) -> TopicPartitions<i32> {
+    let mut positions: BTreeMap<String, usize> = BTreeMap::new();
+    let mut merged: TopicPartitions<i32> = Vec::new();
+    for (name, partitions) in topics {
+        let position = *positions.entry(name.clone()).or_insert(merged.len());
+        if position == merged.len() {
+            merged.push((name, partitions));
+        } else {
+            merged[position].1.extend(partitions);
+        }
+    }
+    merged
+        .into_iter()
+        .map(|(name, partitions)| (name, distinct(partitions)))
+        .collect()
 }
 
 /// Returns the key, and whether it names a group rather than a transaction.
@@ -188,4 +215,30 @@ fn member_identity(reader: &mut KafkaReader<'_>, has_instance: bool) -> Parsed<M
 
 fn millis(reader: &mut KafkaReader<'_>) -> Parsed<Duration> {
     Ok(Duration::from_millis(u64::try_from(reader.i32()?).unwrap_or(0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::KafkaWriter;
+
+    #[test]
+    fn offset_fetch_returns_each_partition_once() {
+        let mut out = KafkaWriter::default();
+        out.text("group");
+        out.i32(3);
+        for (name, partitions) in [("b", [2, 2, 0]), ("a", [0, 0, 0]), ("b", [0, 1, 2])] {
+            out.text(name);
+            out.list(partitions, KafkaWriter::i32);
+        }
+        let bytes = out.into_bytes();
+        let (_, requested) = offset_fetch(&mut KafkaReader::new(&bytes)).unwrap();
+        let expected: TopicPartitions<i32> = vec![("b".to_owned(), vec![2, 0, 1]), ("a".to_owned(), vec![0])];
+        assert_eq!(requested, Some(expected));
+    }
+
+    #[test]
+    fn distinct_keeps_the_first_occurrence_of_each_entry() {
+        assert_eq!(distinct(vec!["b", "a", "b", "c", "a"]), vec!["b", "a", "c"]);
+    }
 }

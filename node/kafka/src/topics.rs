@@ -8,6 +8,7 @@ use actors::id::{NodeId, ShardId, ShardMap};
 use super::brokers::{broker_id, BrokerEndpoint};
 use super::connection::KafkaClient;
 use super::error::KafkaErrorCode;
+use super::parse;
 use super::wire::{KafkaReader, KafkaWriter, MalformedKafkaRequest, APIS};
 
 /// The value of `authorized_operations` when it was not requested.
@@ -42,7 +43,7 @@ pub async fn metadata(
     version: i16,
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
-    let requested = reader.list_or_none(KafkaReader::text)?;
+    let requested = reader.list_or_none(KafkaReader::text)?.map(parse::distinct);
     // A null list, or an empty one in version 0, requests all topics.
     let requested = requested.filter(|requested| version > 0 || !requested.is_empty());
     let every = || FeedTopic::ALL.iter().map(|topic| topic.name().to_owned()).collect();
@@ -77,7 +78,7 @@ pub fn unauthenticated_metadata(
     version: i16,
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
-    let requested = reader.list(KafkaReader::text)?;
+    let requested = parse::distinct(reader.list(KafkaReader::text)?);
     let unauthorized = |name| (name, KafkaErrorCode::TopicAuthorizationFailed);
     let response = KafkaClusterMetadata {
         controller: -1,

@@ -161,7 +161,7 @@ pub async fn describe(
     version: i16,
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
-    let names = reader.list(KafkaReader::text)?;
+    let names = parse::distinct(reader.list(KafkaReader::text)?);
     let mut results = Vec::new();
     for name in names {
         let key = client.group(name);
@@ -243,7 +243,7 @@ pub async fn delete(
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
     let mut results = Vec::new();
-    for name in reader.list(KafkaReader::text)? {
+    for name in parse::distinct(reader.list(KafkaReader::text)?) {
         let key = client.group(name.clone());
         let authorized = client.authorize_group(Operation::DeleteGroup, &key);
         let code = match authorized.and_then(|()| client.shared.groups.describe_group(&key)) {
