@@ -211,13 +211,13 @@ impl HistoryStats {
                 }
                 SimOpKind::DesiredWrite | SimOpKind::OperatorRead => self.add_request(op),
                 SimOpKind::Method => {
-                    self.update_call(op, |update_call| {
-                        update_call.at_us = op.sent_us;
-                        update_call.answered = (op.outcome == SimOpOutcome::Ok).then_some(op.other);
+                    self.update_call(op, |call| {
+                        call.at_us = op.sent_us;
+                        call.answered = (op.outcome == SimOpOutcome::Ok).then_some(op.other);
                     });
                     self.add_request(op);
                 }
-                SimOpKind::Called => self.update_call(op, |update_call| update_call.deliveries += 1),
+                SimOpKind::Called => self.update_call(op, |call| call.deliveries += 1),
                 _ => {}
             },
         }
@@ -295,7 +295,7 @@ impl HistoryStats {
             duration_us,
         });
         if slowest.len() > SLOWEST_MAX * 2 {
-            slowest.sort_by_key(|add_request| std::cmp::Reverse(add_request.duration_us));
+            slowest.sort_by_key(|request| std::cmp::Reverse(request.duration_us));
             slowest.truncate(SLOWEST_MAX);
         }
         if op.outcome != SimOpOutcome::Ok {

@@ -198,7 +198,7 @@ pub fn check_all(evidence: &DrillEvidence, without: &[String]) -> Vec<InvariantR
     let enabled = ALL
         .iter()
         .filter(|(name, _)| !without.iter().any(|excluded| excluded == name));
-    enabled.map(|(_, check_all)| check_all(evidence)).collect()
+    enabled.map(|(_, check)| check(evidence)).collect()
 }
 
 impl DrillEvidence {

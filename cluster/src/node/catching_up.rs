@@ -34,7 +34,7 @@ const UNCONFIRMED: &str = "its shards keep the rules, configurations and tenants
 
 pub struct CatalogMonitor {
     pub peers: Arc<PeerRegistry>,
-    pub asking: Arc<RpcClient>,
+    pub rpc: Arc<RpcClient>,
     pub installer: Arc<PolicyInstaller>,
     /// A peer that is confirmed or has a newer catalog, and since when there is one.
     pub ahead: Mutex<Option<(NodeId, Instant)>>,
@@ -83,7 +83,7 @@ impl CatalogMonitor {
             return false;
         };
         let Ok(index) = self
-            .asking
+            .rpc
             .leader(ShardId::CATALOG, GetCatalogReadIndex, RENEW_TIMEOUT)
             .await
         else {
@@ -101,7 +101,7 @@ impl CatalogMonitor {
                 continue;
             }
             let queries = self.peers.connected().into_iter().map(|peer| async move {
-                let report = self.asking.node(peer, ReportFreshness, PEER_TIMEOUT).await.ok()?;
+                let report = self.rpc.node(peer, ReportFreshness, PEER_TIMEOUT).await.ok()?;
                 (report.is_confirmed || !self.installer.applied().covers(report.version)).then_some(peer)
             });
             let ahead = futures::future::join_all(queries).await.into_iter().flatten().next();

@@ -52,7 +52,7 @@ pub struct Stores {
     pub ledger: Arc<FileLedger>,
     pub damage_handler: Arc<NodeCorruptionHandler>,
     /// Describes corruption that has been repaired.
-    pub aftermath: Option<String>,
+    pub repair_summary: Option<String>,
 }
 
 /// Dependencies for opening the stores.
@@ -234,7 +234,7 @@ fn open_stores(context: &mut OpenContext<'_>, damage: &mut CorruptionMarker) -> 
         }),
         ledger,
         damage_handler,
-        aftermath: damage.repair_summary(),
+        repair_summary: damage.repair_summary(),
     })
 }
 
@@ -384,6 +384,6 @@ fn quarantine_stores(context: &OpenContext<'_>) -> Stores {
         state: Arc::new(MemoryState::new()),
         ledger: Arc::new(FileLedger::in_memory()),
         damage_handler: damage_handler(context, || true),
-        aftermath: None,
+        repair_summary: None,
     }
 }

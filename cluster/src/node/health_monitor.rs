@@ -38,10 +38,10 @@ const ISSUES_MAX: usize = 32;
 pub struct PeerHealth(Mutex<BTreeMap<NodeId, (u64, Vec<NodeHealthIssue>)>>);
 
 impl PeerHealth {
-    pub fn record(&self, peer: NodeId, now_ms: u64, mut unfit: Vec<NodeHealthIssue>) {
-        unfit.truncate(ISSUES_MAX);
+    pub fn record(&self, peer: NodeId, now_ms: u64, mut issues: Vec<NodeHealthIssue>) {
+        issues.truncate(ISSUES_MAX);
         let mut reported = self.0.lock().expect("lock is not poisoned");
-        reported.insert(peer, (now_ms, unfit));
+        reported.insert(peer, (now_ms, issues));
     }
 
     pub fn remove(&self, peer: NodeId) {
@@ -53,7 +53,7 @@ impl PeerHealth {
         let recent = reported
             .get(&peer)
             .filter(|(at, _)| now_ms.saturating_sub(*at) <= REPORT_TTL_MS);
-        recent.map(|(_, unfit)| unfit.clone()).unwrap_or_default()
+        recent.map(|(_, issues)| issues.clone()).unwrap_or_default()
     }
 }
 
@@ -67,7 +67,7 @@ impl PeerRegistry {
     }
 
     pub fn may_lead(&self, node: NodeId) -> bool {
-        self.health_issues(node).iter().all(|unfit| unfit.may_lead)
+        self.health_issues(node).iter().all(|issue| issue.may_lead)
     }
 
     /// The issues for which devices should use other nodes.
@@ -75,7 +75,7 @@ impl PeerRegistry {
         let is_healthy = |node: &NodeId| {
             self.health_issues(*node)
                 .iter()
-                .all(|unfit| unfit.devices == DeviceAdmission::Welcome)
+                .all(|issue| issue.devices == DeviceAdmission::Welcome)
         };
         let elsewhere = self.connected().iter().any(is_healthy);
         unready(self.health.current(), elsewhere)
@@ -217,10 +217,10 @@ impl HealthMonitor {
         };
         // A voter with a hung disk still answers heartbeats, so its leader does not notice that nothing commits.
         let is_stalled = |node: NodeId| {
-            let unfit = self.peers.health_issues(node);
-            unfit
+            let issues = self.peers.health_issues(node);
+            issues
                 .iter()
-                .any(|unfit| unfit.reason == UnhealthyReason::DiskStalled.name())
+                .any(|issue| issue.reason == UnhealthyReason::DiskStalled.name())
         };
         let can_commit = |shard: ShardId| {
             let placement = catalog.placement(shard);

@@ -58,7 +58,7 @@ pub struct PeerRegistry {
     pub health: Arc<NodeHealth>,
     /// The health issues that peers report.
     pub peer_health: PeerHealth,
-    stranger: Mutex<Option<UnknownPeer>>,
+    unknown_peer: Mutex<Option<UnknownPeer>>,
     pub downlink_counters: Arc<DownlinkCounters>,
     /// Receives the peers' clock readings.
     pub time: OnceLock<Arc<ClusterClock>>,
@@ -92,7 +92,7 @@ impl PeerRegistry {
             gone: Mutex::default(),
             health: Arc::default(),
             peer_health: PeerHealth::default(),
-            stranger: Mutex::default(),
+            unknown_peer: Mutex::default(),
             downlink_counters: Arc::default(),
             time: OnceLock::new(),
             seeds: AtomicU64::new(me.boot),
@@ -154,8 +154,8 @@ impl PeerRegistry {
     }
 
     /// Among unknown cluster nodes that have dialed this one, the one with the newest catalog.
-    pub fn stranger(&self) -> Option<UnknownPeer> {
-        *self.stranger.lock().expect("lock is not poisoned")
+    pub fn unknown_peer(&self) -> Option<UnknownPeer> {
+        *self.unknown_peer.lock().expect("lock is not poisoned")
     }
 
     /// The liveness of the gateway process that holds a connection.
@@ -331,8 +331,8 @@ impl TransportHandler for PeerHandler {
                 }
             }
             (TrafficClass::Device, KIND_UNHEALTHY) => {
-                if let Ok(unfit) = codec::decode::<Vec<NodeHealthIssue>>(&body) {
-                    self.0.peer_health.record(from, self.0.clock.monotonic_ms(), unfit);
+                if let Ok(issues) = codec::decode::<Vec<NodeHealthIssue>>(&body) {
+                    self.0.peer_health.record(from, self.0.clock.monotonic_ms(), issues);
                 }
             }
             _ => tracing::debug!(from, kind, "notification of an unknown kind"),
@@ -382,10 +382,10 @@ impl TransportHandler for PeerHandler {
         self.0.router.epoch()
     }
 
-    fn on_unknown_peer(&self, stranger: UnknownPeer) {
-        let mut latest = self.0.stranger.lock().expect("lock is not poisoned");
-        if latest.is_none_or(|known| known.epoch < stranger.epoch) {
-            *latest = Some(stranger);
+    fn on_unknown_peer(&self, unknown_peer: UnknownPeer) {
+        let mut latest = self.0.unknown_peer.lock().expect("lock is not poisoned");
+        if latest.is_none_or(|known| known.epoch < unknown_peer.epoch) {
+            *latest = Some(unknown_peer);
         }
     }
 }

@@ -85,15 +85,15 @@ impl PolicyInstaller {
 
         self.policy.set_enabled_tenants(tenants.all().count() - disabled.len());
 
-        let mut standing = jobs.standing();
-        standing.level = *self.level.borrow();
-        (standing.is_stale, standing.disabled) = (is_behind, disabled.clone());
+        let mut active_jobs = jobs.standing();
+        active_jobs.level = *self.level.borrow();
+        (active_jobs.is_stale, active_jobs.disabled) = (is_behind, disabled.clone());
         let mut library = self.library.lock().unwrap_or_else(PoisonError::into_inner);
         let mut rule_set = library.read(&definitions);
         (rule_set.is_behind, rule_set.disabled) = (is_behind, disabled);
         for tenant in tenants.all() {
             rule_set.set_tenant_changed(tenant.id, tenant.updated);
-            standing.tenant_changed.insert(tenant.id, tenant.updated);
+            active_jobs.tenant_changed.insert(tenant.id, tenant.updated);
         }
 
         let version = CatalogVersion {
@@ -102,7 +102,7 @@ impl PolicyInstaller {
             definitions: definitions.version,
         };
         self.freshness.install(version, || {
-            self.policy.set_jobs(Arc::new(standing));
+            self.policy.set_jobs(Arc::new(active_jobs));
             self.policy.set_rules(Arc::new(rule_set));
         });
     }

@@ -91,7 +91,7 @@ impl ReplicaManager {
     /// Detects a copy from before the cluster grew, which knows no peers and would form a quorum alone. Its run number
     /// may look valid, but the unknown nodes that dial it have a newer catalog.
     fn detect_pre_growth_copy(&self) -> io::Result<Option<String>> {
-        let Some(unknown_peer) = self.peers.stranger().filter(|_| self.others().is_empty()) else {
+        let Some(unknown_peer) = self.peers.unknown_peer().filter(|_| self.others().is_empty()) else {
             return Ok(None);
         };
         let log = GroupLog::open(ShardId::CATALOG, self.log.clone())?;

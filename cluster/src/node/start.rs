@@ -144,7 +144,7 @@ pub fn rpc_client(
         admin: OnceLock::new(),
         rebuilds: Arc::default(),
         quarantine,
-        repair_summary: disk.aftermath.clone(),
+        repair_summary: disk.repair_summary.clone(),
         scrubbing: Arc::default(),
         flush_requested: Arc::default(),
         snapshot_permits: Arc::new(tokio::sync::Semaphore::new(SNAPSHOT_SENDS_MAX)),

@@ -82,7 +82,7 @@ pub fn core_tasks(context: &TaskContext<'_>, installer: Arc<PolicyInstaller>) ->
     let (peers, rpc, catalog) = (context.peers, context.rpc, &context.watches.catalog);
     let catalog_monitor = Arc::new(CatalogMonitor {
         peers: peers.clone(),
-        asking: rpc.clone(),
+        rpc: rpc.clone(),
         installer: installer.clone(),
         ahead: Mutex::default(),
     });

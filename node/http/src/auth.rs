@@ -76,7 +76,7 @@ pub enum Caller {
     /// A key of a tenant's shared access policy.
     Policy {
         of: TenantId,
-        vouched: VerifiedPolicyKey,
+        verified_key: VerifiedPolicyKey,
         expires: Timestamp,
     },
     /// A device, authenticated by its own key.
@@ -102,7 +102,7 @@ impl Caller {
     fn is_valid(&self, access: &AccessControl) -> bool {
         match self {
             Caller::Token { id, .. } => access.tokens.contains_key(id),
-            Caller::Policy { of, vouched, .. } => vouched.is_valid(access, *of),
+            Caller::Policy { of, verified_key, .. } => verified_key.is_valid(access, *of),
             Caller::Config | Caller::Join | Caller::Device { .. } => true,
         }
     }
@@ -204,7 +204,7 @@ fn forbidden(principal: &Principal, permission: Permission) -> HttpProblem {
     let problem = HttpProblem::new(ProblemKind::Forbidden, detail).with("permission", permission.name());
     match &principal.caller {
         Caller::Token { id, .. } => problem.with("token", id.as_str()),
-        Caller::Policy { vouched, .. } => problem.with("policy", vouched.policy.as_str()),
+        Caller::Policy { verified_key, .. } => problem.with("policy", verified_key.policy.as_str()),
         Caller::Device { id, .. } => problem.with("device", id.as_str()),
         Caller::Config | Caller::Join => problem,
     }

@@ -345,7 +345,7 @@ pub(super) fn audit_actor(
             let name = access.borrow().tokens.get(id).map(|token| token.name.clone());
             (format!("token:{id}"), name.unwrap_or_default())
         }
-        Some(Caller::Policy { vouched, .. }) => (format!("policy:{}", vouched.policy), String::new()),
+        Some(Caller::Policy { verified_key, .. }) => (format!("policy:{}", verified_key.policy), String::new()),
         Some(Caller::Device { id, .. }) => (format!("device:{id}"), String::new()),
         Some(Caller::Join) => {
             let extensions = request.extensions();

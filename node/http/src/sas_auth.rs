@@ -60,13 +60,13 @@ pub fn authenticate(
         app.backend.key_protection(),
         (now, tolerance),
     );
-    let (vouched, policy) = verified.map_err(|refusal| match refusal {
+    let (verified_key, policy) = verified.map_err(|refusal| match refusal {
         Refusal::NotProven => unauthenticated("the signature does not match any shared access policy of this hub"),
         refusal => HttpProblem::of_refusal(refusal, AccessKind::Read),
     })?;
     let who = Caller::Policy {
         of: tenant,
-        vouched,
+        verified_key,
         expires: token.expires_at,
     };
     Ok((who, right::permitted(&policy.rights).tenant_scoped()))

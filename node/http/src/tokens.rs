@@ -47,7 +47,7 @@ pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Resul
             expires: Timestamp(0),
             created_by: match &context.principal.caller {
                 Caller::Token { id, .. } => id.clone(),
-                Caller::Policy { vouched, .. } => format!("policy:{}", vouched.policy),
+                Caller::Policy { verified_key, .. } => format!("policy:{}", verified_key.policy),
                 Caller::Device { id, .. } => format!("device:{id}"),
                 Caller::Config | Caller::Join => "config".to_owned(),
             },

@@ -85,9 +85,9 @@ async fn serve(guard: ConnectionGuard, mut stream: TlsStream, peer: SocketAddr, 
     if adopt_socket(&mut stream).is_err() {
         return metrics::rejected("closed_before_connect");
     }
-    let carrier = ClientTransport::TlsTransport(Box::new(RecordSizedTls::new(stream, None, false)));
+    let client_transport = ClientTransport::TlsTransport(Box::new(RecordSizedTls::new(stream, None, false)));
     let shared = guard.shared().clone();
-    if let Some(upgraded) = Box::pin(upgrade::accept(&shared, carrier, head, peer)).await {
+    if let Some(upgraded) = Box::pin(upgrade::accept(&shared, client_transport, head, peer)).await {
         serve_websocket(guard, upgraded, peer).await;
     }
 }

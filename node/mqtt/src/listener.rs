@@ -481,17 +481,17 @@ async fn serve(guard: ConnectionGuard, stream: std::net::TcpStream, peer: Socket
     let Ok(stream) = TcpStream::from_std(stream) else {
         return metrics::rejected("closed_before_connect");
     };
-    let Some(carrier) = Box::pin(establish_transport(stream, &transport)).await else {
+    let Some(client_transport) = Box::pin(establish_transport(stream, &transport)).await else {
         return metrics::rejected("tls_failed");
     };
     match transport.websocket {
-        true => Box::pin(upgrade_and_serve(guard, carrier, peer)).await,
-        false => serve_mqtt(guard, ClientStream::Bare(carrier), peer).await,
+        true => Box::pin(upgrade_and_serve(guard, client_transport, peer)).await,
+        false => serve_mqtt(guard, ClientStream::Bare(client_transport), peer).await,
     }
 }
 
-async fn upgrade_and_serve(guard: ConnectionGuard, carrier: ClientTransport, peer: SocketAddr) {
-    if let Some(upgraded) = Box::pin(upgrade::accept(&guard.shared, carrier, Vec::new(), peer)).await {
+async fn upgrade_and_serve(guard: ConnectionGuard, client_transport: ClientTransport, peer: SocketAddr) {
+    if let Some(upgraded) = Box::pin(upgrade::accept(&guard.shared, client_transport, Vec::new(), peer)).await {
         Box::pin(serve_websocket(guard, upgraded, peer)).await;
     }
 }

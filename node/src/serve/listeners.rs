@@ -32,7 +32,7 @@ pub fn gateway_config(
     config: &NodeConfig,
     policy: LivePolicy,
     registry: Arc<Registry>,
-    (gates, audit, images, door): (
+    (gates, audit, images, consumer_auth): (
         Arc<ShardLimiters>,
         Arc<AuditBuffer>,
         Arc<ImageServer>,
@@ -76,7 +76,7 @@ pub fn gateway_config(
         registry,
         gates,
         audit,
-        consumer_auth: Some(door),
+        consumer_auth: Some(consumer_auth),
     }
 }
 

@@ -335,10 +335,10 @@ impl ExecutionCounts {
             return;
         }
         if let Some(why) = before {
-            if let Some(record_transition) = self.0.get_mut(&why) {
-                *record_transition = record_transition.saturating_sub(1);
+            if let Some(count) = self.0.get_mut(&why) {
+                *count = count.saturating_sub(1);
             }
-            self.0.retain(|_, record_transition| *record_transition > 0);
+            self.0.retain(|_, count| *count > 0);
         }
         if let Some(why) = after {
             *self.0.entry(why).or_default() += 1;

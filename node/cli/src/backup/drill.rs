@@ -29,7 +29,7 @@ const RECEIPTS_MAX: usize = 100;
 #[derive(Args, Clone, Debug)]
 pub struct BackupDrillArgs {
     #[command(flatten)]
-    moment: RestoreSourceArgs,
+    source: RestoreSourceArgs,
     /// Use the latest restore point (the default without --to)
     #[arg(long = "latest", alias = "newest", conflicts_with = "to")]
     newest: bool,
@@ -49,7 +49,7 @@ pub async fn run(args: BackupDrillArgs, output: OutputMode) -> Result<(), CliErr
         at: clock::now(),
         ..DrillReport::default()
     };
-    let (order, node) = match args.moment.resolve(&args.target, (1, true)).await {
+    let (order, node) = match args.source.resolve(&args.target, (1, true)).await {
         Ok(resolved) => resolved,
         Err(failure) if failure.exit == Exit::Usage => return Err(failure),
         Err(failure) => {
@@ -116,7 +116,7 @@ async fn record(args: &BackupDrillArgs, order: &BackupRestoreRequest, report: &D
 
 /// Stores the report for the local node, if the drill tested its backup. Returns whether it was stored.
 fn record_on_node(args: &BackupDrillArgs, selected: Option<&str>, report: &DrillReport) -> bool {
-    let own = args.moment.own_backup(&args.target);
+    let own = args.source.own_backup(&args.target);
     let Some((data_dir, backup)) = own.filter(|(_, own)| selected.is_none_or(|selected| selected == own.as_str()))
     else {
         return false;

@@ -31,7 +31,7 @@ const DEVELOPMENT_DEFAULTS: &str = "warning: this local cluster uses development
 #[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {
     #[command(flatten)]
-    moment: RestoreSourceArgs,
+    source: RestoreSourceArgs,
     #[command(flatten)]
     devices: devices::DeviceSelectionArgs,
     /// Number of nodes of the new cluster
@@ -56,7 +56,7 @@ pub struct RestoreArgs {
 
 pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> {
     if !args.devices.is_empty() {
-        let source = (&args.moment, args.root_key_file.as_deref());
+        let source = (&args.source, args.root_key_file.as_deref());
         return devices::run(&args.devices, source, &args.target, output).await;
     }
     if args.devices.allow_unrelated_backup {
@@ -75,7 +75,7 @@ pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> 
     }
     let start = Instant::now();
     let dir = &args.target.dir;
-    let (request, node) = args.moment.resolve(&args.target, (args.nodes, false)).await?;
+    let (request, node) = args.source.resolve(&args.target, (args.nodes, false)).await?;
     let file = root_key_file(args.root_key_file.as_deref(), node.as_ref());
     if !args.without_root_key {
         // Fail before reading the backup if the root key is missing.
@@ -108,8 +108,8 @@ pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> 
 
 async fn restore_this_node(args: &RestoreArgs, output: OutputMode) -> Result<(), CliError> {
     let start = Instant::now();
-    let config = this_node::config(args.moment.config())?;
-    let (request, keyring) = args.moment.restore_request(&args.target, (1, false)).await?;
+    let config = this_node::config(args.source.config())?;
+    let (request, keyring) = args.source.restore_request(&args.target, (1, false)).await?;
     let has = |roots: &BTreeSet<RootId>| {
         let has = |root: &RootId| keyring.as_ref().is_some_and(|keyring| keyring.has(*root));
         match roots.iter().find(|root| !has(root)) {
@@ -123,7 +123,7 @@ async fn restore_this_node(args: &RestoreArgs, output: OutputMode) -> Result<(),
         }
     };
     has(&request.root().await.map_err(restore_failure)?)?;
-    let node = NodeRestore::prepare(config, &request, args.moment.is_relative())?;
+    let node = NodeRestore::prepare(config, &request, args.source.is_relative())?;
     let mut progress = ProgressLine::new();
     let read = Arc::default();
     let restored = with_progress(request.restore(&node.work_dir(), &read), &read, &mut progress).await?;
