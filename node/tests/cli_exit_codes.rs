@@ -71,7 +71,7 @@ fn an_override_is_named_like_a_key() {
     let mut command = holdfast();
     command.args(["config", "check", text(&file)]);
     run(&mut command).assert_exit(0, &[]);
-    run(command.env("HOLDFAST_RAFT_HEARTBEAT_MS", "1")).assert_exit(65, &["HOLDFAST_RAFT_HEARTBEAT_MS", "10..=10000"]);
+    run(command.env("HOLDFAST_RAFT_HEARTBEAT_MS", "1")).assert_exit(65, &["HOLDFAST_RAFT_HEARTBEAT_MS", "10 to 10000"]);
 }
 
 #[test]

@@ -104,7 +104,7 @@ fn invalid_config_exits_with_65_and_names_file_line_and_key() {
     for (from, to, parts) in [
         ("id = 1\n", "id = 1\ncolour = \"red\"\n", &["node.toml:3", "colour"][..]),
         ("[listen]", "[lisen]", &["node.toml:", "lisen"]),
-        ("shards = 2", "shards = 0", &["node.toml:8", "shards", "1..=1024"]),
+        ("shards = 2", "shards = 0", &["node.toml:8", "shards", "1 to 1024"]),
         ("shards = 2", "shards = 5000", &["node.toml:8", "shards"]),
         ("shards = 2", "shards = \"many\"", &["node.toml:8", "shards"]),
         ("replication = 1", "replication = 3", &["replication"]),

@@ -85,7 +85,7 @@ pub(super) fn check_ttl(ttl_secs: Option<u32>, policy: &Policy) -> Result<(), Re
     let max = policy.message_ttl_secs_max;
     match ttl_secs {
         Some(secs) if secs == 0 || secs > max => Err(Refusal::MessageInvalid {
-            reason: format!("a time to live of {secs} s is out of range 1..={max}"),
+            reason: format!("a time to live of {secs} s is outside the range 1 to {max}"),
         }),
         _ => Ok(()),
     }

@@ -164,7 +164,7 @@ impl Param {
     pub fn validate(&self, value: &toml::Value) -> Option<String> {
         match (self.sort, value) {
             (ParamType::Number(low, high), toml::Value::Integer(number)) => {
-                (!(low..=high).contains(number)).then(|| format!("{number} is out of range {low}..={high}"))
+                (!(low..=high).contains(number)).then(|| format!("{number} is outside the range {low} to {high}"))
             }
             (ParamType::Number(..), _) => Some("must be an integer".into()),
             (ParamType::Share, toml::Value::Float(_) | toml::Value::Integer(_)) => {
@@ -172,7 +172,7 @@ impl Param {
                     .as_float()
                     .or(value.as_integer().map(|n| n as f64))
                     .unwrap_or(-1.0);
-                (!(0.0..=1.0).contains(&fraction)).then(|| format!("{fraction} is out of range 0..=1"))
+                (!(0.0..=1.0).contains(&fraction)).then(|| format!("{fraction} is outside the range 0 to 1"))
             }
             (ParamType::Share, _) => Some("must be a fraction from 0 to 1".into()),
             (ParamType::Word(words), toml::Value::String(word)) => {

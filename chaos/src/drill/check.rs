@@ -43,7 +43,7 @@ fn names(drill: &Drill, errors: &mut DrillProblems) {
 
 fn check_range<T: PartialOrd + std::fmt::Display>(key: &str, value: T, low: T, high: T, errors: &mut DrillProblems) {
     if value < low || value > high {
-        errors.push((key.to_owned(), format!("{value} is out of range {low}..={high}")));
+        errors.push((key.to_owned(), format!("{value} is outside the range {low} to {high}")));
     }
 }
 

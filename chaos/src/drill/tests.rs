@@ -57,11 +57,11 @@ fn problems_have_line_and_key() {
             "fault[0].on",
             "defined fleets: a",
         ),
-        ("percent = 10", "percent = 0", 15, "fault[1].with.percent", "1..=100"),
+        ("percent = 10", "percent = 0", 15, "fault[1].with.percent", "1 to 100"),
         ("percent = 10", "precent = 10", 15, "fault[1].with.precent", "percent"),
         ("at = \"1s\"", "at = \"1h\"", 11, "fault[0].at", "has ended"),
         ("at = \"1s\"", "at = 1", 11, "fault[0].at", "invalid type"),
-        ("count = 10", "count = 0", 7, "workload.fleet[0].count", "1..="),
+        ("count = 10", "count = 0", 7, "workload.fleet[0].count", "1 to "),
         ("name = \"t\"", "name = \"t\"\nnodes = 3", 2, "nodes", "unknown field"),
         ("[workload]", "[workload]\nseed = 3", 4, "workload.seed", "itself"),
         (
@@ -76,7 +76,7 @@ fn problems_have_line_and_key() {
             "title = \"T\"\n[cluster]\nnodes = 12",
             4,
             "cluster.nodes",
-            "1..=9",
+            "1 to 9",
         ),
         (
             "count = 10",

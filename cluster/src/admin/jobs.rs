@@ -271,8 +271,13 @@ impl AdminRequest for ControlJob {
         if admin.write(CatalogCommand::Jobs(Box::new(change))).await? {
             return Ok(JobControlled);
         }
-        let stage = admin.jobs.borrow().job(key).map(|job| job.stage.as_str());
-        let reason = format!("the job is {}", stage.unwrap_or("gone"));
+        let stage = admin.jobs.borrow().job(key).map(|job| job.stage);
+        let reason = match stage {
+            Some(JobStage::Addressing) => "the job is still selecting its devices; retry when it is running".to_owned(),
+            Some(JobStage::Ended) => "the job has ended".to_owned(),
+            Some(stage) => format!("the job is {}", stage.as_str()),
+            None => "the job no longer exists".to_owned(),
+        };
         Err(rejected(AdminRejectionKind::Conflict, reason))
     }
 }

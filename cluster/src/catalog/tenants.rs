@@ -312,7 +312,9 @@ impl TenantRecord {
             .find(|limit| !QUOTA_RANGE.contains(limit))
         {
             Some(bad) => Err(TenantRefusal::Invalid(format!(
-                "invalid quota {bad}: it must be in {QUOTA_RANGE:?} or unset; to allow nothing, disable the tenant"
+                "invalid quota {bad}: it must be from {} to {} or unset; to allow nothing, disable the tenant",
+                QUOTA_RANGE.start(),
+                QUOTA_RANGE.end()
             ))),
             None => Ok(()),
         }

@@ -186,7 +186,14 @@ impl<'a> FaultFieldReader<'a> {
         let Some(value) = self.get(key) else { return Ok(None) };
         match value.as_u64() {
             Some(number) if range.contains(&number) => Ok(Some(number)),
-            _ => Err(self.invalid(key, format!("must be an integer in {range:?}, not {value}"))),
+            _ => Err(self.invalid(
+                key,
+                format!(
+                    "must be an integer from {} to {}, not {value}",
+                    range.start(),
+                    range.end()
+                ),
+            )),
         }
     }
 
@@ -199,7 +206,14 @@ impl<'a> FaultFieldReader<'a> {
         let value = self.require(key)?;
         match value.as_i64() {
             Some(number) if range.contains(&number) && number != 0 => Ok(number),
-            _ => Err(self.invalid(key, format!("must be a non-zero integer in {range:?}, not {value}"))),
+            _ => Err(self.invalid(
+                key,
+                format!(
+                    "must be a non-zero integer from {} to {}, not {value}",
+                    range.start(),
+                    range.end()
+                ),
+            )),
         }
     }
 

@@ -318,7 +318,7 @@ impl ShardRuntime {
             RuntimeEvent::Role(role) => self.on_role(role),
             RuntimeEvent::BarrierDone { attempt, ok } if attempt == self.attempt => self.on_barrier(ok),
             RuntimeEvent::JournalEnded { attempt } if attempt == self.attempt => {
-                tracing::info!(shard = %self.group.shard, "pipeline failed, reloading behind a barrier");
+                tracing::info!(shard = %self.group.shard, "write pipeline failed; reloading the committed state");
                 self.phase = LeaderPhase::Following;
                 self.transfer = None;
                 if self.role.leading {
@@ -443,7 +443,7 @@ impl ShardRuntime {
             },
         });
         self.reported = HostCounts::default();
-        tracing::info!(shard = %self.group.shard, term = self.role.term, "serving");
+        tracing::info!(shard = %self.group.shard, term = self.role.term, "shard leader is serving requests");
         self.recovering_since_ms = 0;
         self.phase = LeaderPhase::ServingState(Box::new(ServingState {
             host,

@@ -90,13 +90,13 @@ pub struct AlarmParams {
     /// Only alarms raised since this time: RFC 3339, or relative, such as `-7d`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// Devices per page: 1..=1000, default 100.
+    /// Devices per page: 1 to 1000, default 100.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<String>,
     /// The `next` value of the previous page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<String>,
 }

@@ -34,7 +34,7 @@ pub struct ArtifactUploadParams {
     /// Expected digest. If it does not match, nothing is stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
-    /// How long to wait for replication to other nodes after the upload, in milliseconds, 100..=60000.
+    /// How long to wait for replication to other nodes after the upload, in milliseconds, 100 to 60000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<String>,
 }

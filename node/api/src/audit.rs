@@ -116,10 +116,10 @@ pub struct AuditListParams {
     pub object: Option<String>,
     /// `changed`, `read` or `refused`.
     pub kind: Option<String>,
-    /// 1..=1000; default 100.
+    /// 1 to 1000; default 100.
     pub limit: Option<String>,
     pub cursor: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }
 
@@ -129,7 +129,7 @@ pub struct AuditListParams {
 pub struct ChainsParams {
     /// Read this node's replicas, which may be stale. Default: read from the leaders, including everything committed.
     pub node: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }
 
@@ -139,10 +139,10 @@ pub struct ChainsParams {
 pub struct ChainParams {
     /// Only records after this sequence number.
     pub after: Option<String>,
-    /// 1..=1000; default 100.
+    /// 1 to 1000; default 100.
     pub limit: Option<String>,
     /// Read this node's replica, which may be stale. Default: read from the leader.
     pub node: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }

@@ -16,7 +16,7 @@ pub struct BacktestParams {
     /// End time, in the same format. Default: now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<String>,
 }

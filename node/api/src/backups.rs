@@ -133,7 +133,7 @@ pub struct LogEndView {
 pub struct EntriesParams {
     /// Index of the last entry that the client already has.
     pub after: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }
 

@@ -176,7 +176,7 @@ pub struct ClusterShardView {
 pub struct DigestParams {
     /// Log index at which to compare. By default, a marker entry is written and its index is used.
     pub index: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }
 

@@ -59,8 +59,8 @@ pub struct RouteDeadLettersChanged {
 pub struct DeadLetterParams {
     /// The `next` value of the previous page.
     pub after: Option<String>,
-    /// 1..=1000, default 100.
+    /// 1 to 1000, default 100.
     pub limit: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }

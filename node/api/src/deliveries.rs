@@ -49,10 +49,10 @@ pub struct DeliveryParams {
     /// `waiting` or `dead`. Default: both.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// 1..=1000, default 100.
+    /// 1 to 1000, default 100.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<String>,
 }

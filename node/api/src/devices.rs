@@ -98,6 +98,6 @@ pub struct DeleteParams {
     /// erasure. Idempotent.
     #[serde(default)]
     pub erase: bool,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }

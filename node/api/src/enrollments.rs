@@ -110,10 +110,10 @@ pub struct RegistrationList {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct RegistrationParams {
-    /// 1..=1000, default 100.
+    /// 1 to 1000, default 100.
     pub limit: Option<String>,
     /// The `next` value of the previous page.
     pub cursor: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }

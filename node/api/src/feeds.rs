@@ -52,6 +52,6 @@ pub struct FeedParams {
     pub from: Option<String>,
     /// How long to wait for new records, such as `20s`. Default: do not wait.
     pub wait: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }

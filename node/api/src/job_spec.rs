@@ -29,7 +29,7 @@ pub struct JobSpec {
     /// Device IDs, at most 100,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub devices: Option<Vec<String>>,
-    /// Deadline, as a duration (`14d`) or a timestamp. Default `7d`; 1m..=90d.
+    /// Deadline, as a duration (`14d`) or a timestamp. Default `7d`; 1m to 90d.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<String>,
     /// Earliest start, as a duration (`2h`) or a timestamp.
@@ -39,7 +39,7 @@ pub struct JobSpec {
     /// values.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub done_when: Option<String>,
-    /// An execution fails if the device was notified and does not respond within this time. Default `1h`; 1m..=30d.
+    /// An execution fails if the device was notified and does not respond within this time. Default `1h`; 1m to 30d.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub silence: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -104,7 +104,7 @@ pub struct StopCriteriaSpec {
 pub struct JobWindowSpec {
     /// Cron expression for when the window opens: minute, hour, day, month, weekday.
     pub cron: String,
-    /// Duration of the window; 1m..=7d.
+    /// Duration of the window; 1m to 7d.
     #[serde(rename = "for")]
     pub lasts: String,
     /// Time zone: a name such as `Europe/Berlin`, or a twin path such as `tags.timezone`. Default `UTC`.

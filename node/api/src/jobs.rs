@@ -150,7 +150,7 @@ pub struct JobCreateParams {
     /// If true, no job is created, and the response shows which devices it would target.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<String>,
 }
@@ -167,7 +167,7 @@ pub struct JobGetParams {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct JobListParams {
-    /// 1..=1000, default 20.
+    /// 1 to 1000, default 20.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<String>,
     /// The `next` value of the previous page.
@@ -176,7 +176,7 @@ pub struct JobListParams {
     /// `true`: while a shard is unavailable, answer with the counts of the other shards instead of 503.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<String>,
 }
@@ -191,13 +191,13 @@ pub struct ExecutionListParams {
     /// Comma-separated reasons, such as `offline`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
-    /// 1..=1000, default 100.
+    /// 1 to 1000, default 100.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<String>,
     /// The `next` value of the previous page, with the same states and reasons.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<String>,
 }

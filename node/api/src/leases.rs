@@ -38,7 +38,7 @@ pub struct LeaseBody {
     /// `kind` and its parameters, and a `seed` for random decisions.
     #[schema(value_type = Object)]
     pub fault: Value,
-    /// Duration, 100..=600000. The fault then heals automatically.
+    /// Duration, 100 to 600000. The fault then heals automatically.
     pub ttl_ms: u64,
 }
 

@@ -128,9 +128,9 @@ pub struct ReplayBody {
 pub struct MessageParams {
     /// The `next` value of the previous page.
     pub cursor: Option<String>,
-    /// 1..=1000, default 100. A page also ends at 4 MiB of payload.
+    /// 1 to 1000, default 100. A page also ends at 4 MiB of payload.
     pub limit: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }
 
@@ -143,9 +143,9 @@ pub struct FeedbackParams {
     pub after_seq: Option<String>,
     /// Alias of `after_seq`.
     pub cursor: Option<String>,
-    /// 1..=1000, default 100.
+    /// 1 to 1000, default 100.
     pub limit: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }
 

@@ -12,7 +12,7 @@ pub struct MethodRequest {
     #[schema(value_type = Option<Value>)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<Box<RawValue>>,
-    /// Response timeout in milliseconds: 1..=300000, default 30000.
+    /// Response timeout in milliseconds: 1 to 300000, default 30000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
 }

@@ -56,8 +56,8 @@ pub struct LogFilterBody {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct LinesParams {
-    /// Maximum number of bytes, 1..=1048576; default 1048576.
+    /// Maximum number of bytes, 1 to 1048576; default 1048576.
     pub bytes: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }

@@ -24,11 +24,11 @@ pub struct DeviceListParams {
     pub select: Option<String>,
     /// A receipt. The response will reflect that write.
     pub after: Option<String>,
-    /// 1..=1000, default 100.
+    /// 1 to 1000, default 100.
     pub limit: Option<String>,
     /// The `next` value of the previous page, with the same conditions.
     pub cursor: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }
 

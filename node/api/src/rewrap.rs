@@ -7,11 +7,11 @@ use utoipa::{IntoParams, ToSchema};
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct RewrapParams {
-    /// Number of devices to check: 1..=1000, default 100.
+    /// Number of devices to check: 1 to 1000, default 100.
     pub limit: Option<String>,
     /// The `next` value of the previous response. Without it, enrollment groups and policies are also checked.
     pub cursor: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }
 

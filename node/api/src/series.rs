@@ -61,7 +61,7 @@ pub struct SeriesParams {
     pub to: Option<String>,
     /// Length of each interval, such as `5m`. Default: derived from `points`.
     pub step: Option<String>,
-    /// Maximum number of points per series, 1..=5000, default 300.
+    /// Maximum number of points per series, 1 to 5000, default 300.
     pub points: Option<String>,
     /// How to fill empty intervals: `none` (the default), `previous` or `linear`.
     pub fill: Option<String>,
@@ -71,7 +71,7 @@ pub struct SeriesParams {
     pub time: Option<String>,
     /// With `time`: read only messages stored at most this long after `to`. Default: all.
     pub late: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }
 

@@ -73,9 +73,9 @@ pub struct TelemetryParams {
     pub from: Option<String>,
     /// Rows enqueued before this time.
     pub to: Option<String>,
-    /// 1..=1000, default 100. A page also ends at 4 MiB of payload.
+    /// 1 to 1000, default 100. A page also ends at 4 MiB of payload.
     pub limit: Option<String>,
-    /// Deadline in milliseconds, 100..=60000.
+    /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }
 

@@ -26,7 +26,7 @@ pub struct AlarmListArgs {
     /// Only alarms raised since this time: absolute (2026-03-01T08:00:00Z) or relative (-7d)
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = value_parsers::trimmed)]
     from: Option<String>,
-    /// Devices per page, 1..=1000
+    /// Devices per page, 1 to 1000
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
     /// Continue after an earlier page

@@ -11,6 +11,21 @@ const TLS_ADVICE: &str = "pass the trusted root certificates with --ca or HOLDFA
      cluster), and use the HTTPS port and a host name or address that the node's certificate contains";
 const NOT_HTTP_ADVICE: &str =
     "use the address of a node's HTTP API: listen.http, or base port + 1 on a local cluster (MQTT is base port + 0)";
+/// Endings of a problem's detail that the CLI omits because its own advice says the same.
+const REPLACED_ADVICE: &[&str] = &[
+    "; check the id, or create the device",
+    "; choose another id, or update the existing device",
+    "; enable it first",
+    "; read the current version and retry",
+    "; nothing was committed, try again",
+    "; nothing was committed, retry at a lower rate",
+    "; nothing was changed, try again",
+    "; the call was not sent, retry at a lower rate",
+    "; the call was definitely not sent, so it is safe to retry",
+    ", so the call was not sent; retry when the device is connected",
+    ", so the write may or may not have been committed; read back before retrying, or resend telemetry with the same \
+     Idempotency-Key",
+];
 
 impl From<ClientError> for CliError {
     fn from(error: ClientError) -> Self {
@@ -55,9 +70,12 @@ impl From<ClientError> for CliError {
 }
 
 fn from_response(response: &ErrorResponse) -> CliError {
-    let (method, path, reason) = (&response.method, response.path.as_str(), response.reason());
+    let (method, path, detail) = (&response.method, response.path.as_str(), response.reason());
+    let cause = REPLACED_ADVICE.iter().find_map(|ending| detail.strip_suffix(*ending));
+    let reason = cause.unwrap_or(detail.as_str());
     let (exit, advice) = match response.status {
-        404 if response.is("not-connected") || response.is("not-subscribed") => (
+        404 if response.is("not-subscribed") => (Exit::Unavailable, ""),
+        404 if response.is("not-connected") => (
             Exit::Unavailable,
             "nothing was sent; retry when the device is connected and subscribed",
         ),
@@ -75,6 +93,15 @@ fn from_response(response: &ErrorResponse) -> CliError {
             Exit::BadInput,
             "check the name, --tenant and HOLDFAST_TENANT; run `holdfast tenant list` without a tenant selected",
         ),
+        404 if response.is("device-not-found") => (
+            Exit::BadInput,
+            "check the id with `holdfast device list`, or register the device with `holdfast device create`",
+        ),
+        412 if reason.starts_with("the device is already registered") => (
+            Exit::BadInput,
+            "choose another id, or change the existing device with `holdfast device update`",
+        ),
+        409 if response.is("device-disabled") => (Exit::BadInput, "enable it with `holdfast device enable`"),
         404 if path.starts_with("/api/v1/tokens") => {
             (Exit::BadInput, "check the id; `holdfast token list` shows the tokens")
         }
@@ -113,7 +140,7 @@ fn from_response(response: &ErrorResponse) -> CliError {
         }
         409 if response.is("managed") => (
             Exit::BadInput,
-            "`holdfast configuration explain DEVICE` shows which configuration manages it; change that configuration",
+            "`holdfast configuration explain DEVICE` shows which configuration manages each setting",
         ),
         409 if path.starts_with("/api/v1/jobs") => (Exit::BadInput, "`holdfast job show` shows the state of the job"),
         409 | 412 => (
@@ -126,8 +153,9 @@ fn from_response(response: &ErrorResponse) -> CliError {
         ),
         503 if response.is("depot-unavailable") => (Exit::Unavailable, "retry when the backup store is reachable"),
         429 | 503 => (Exit::Unavailable, "nothing was changed; retry shortly"),
-        504 => return unknown_outcome(method, path, &reason),
-        400..=499 => (Exit::BadInput, "fix the problem described above"),
+        504 => return unknown_outcome(method, path, reason),
+        // The detail names the invalid value and what is allowed.
+        400..=499 => (Exit::BadInput, ""),
         _ => (Exit::Internal, "check the log of the node"),
     };
     let summary = format!("{method} {path} failed with status {}", response.status);

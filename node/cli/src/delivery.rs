@@ -26,7 +26,7 @@ pub enum DeliveryCommand {
         /// Filter by state: waiting or dead [default: both]
         #[arg(long, value_parser = value_parsers::trimmed)]
         state: Option<String>,
-        /// Maximum number of results, 1..=1000
+        /// Maximum number of results, 1 to 1000
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
         limit: u32,
         #[command(flatten)]

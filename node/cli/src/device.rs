@@ -162,7 +162,7 @@ pub enum DeviceCommand {
         /// Only messages before this time
         #[arg(long, value_name = "TIME")]
         to: Option<String>,
-        /// Maximum number of messages, 1..=1000
+        /// Maximum number of messages, 1 to 1000
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
         limit: u32,
     },

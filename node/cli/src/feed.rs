@@ -58,7 +58,7 @@ pub struct FeedTailArgs {
     #[arg(long, value_enum, default_value_t)]
     topic: FeedTopicArg,
     /// Start position: end, oldest, or a time such as 2026-03-01T08:00:00Z
-    #[arg(long, value_name = "WHERE", default_value = "end")]
+    #[arg(long, value_name = "WHERE", default_value = "end", value_parser = crate::value_parsers::feed_start)]
     from: String,
     /// Only this shard
     #[arg(long, value_name = "SHARD")]

@@ -55,7 +55,7 @@ pub struct LevelArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct LinesArgs {
-    /// Maximum number of bytes, 1..=1048576
+    /// Maximum number of bytes, 1 to 1048576
     #[arg(long, value_name = "BYTES", default_value_t = 65_536, value_parser = clap::value_parser!(u32).range(1..=1_048_576))]
     bytes: u32,
     #[command(flatten)]

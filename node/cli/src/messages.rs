@@ -79,7 +79,7 @@ pub struct MessageQueueArgs {
     /// With replay: new time until the message expires
     #[arg(long, value_name = "TIME", value_parser = ttl_secs)]
     ttl: Option<u32>,
-    /// Maximum number of results, 1..=1000
+    /// Maximum number of results, 1 to 1000
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
     /// Continue after an earlier page

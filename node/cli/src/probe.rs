@@ -44,7 +44,7 @@ pub struct ProbeArgs {
     /// PEM file with the root certificates for https:// addresses [default: the system's]
     #[arg(long, env = "HOLDFAST_CA", value_name = "FILE", value_parser = value_parsers::path())]
     ca: Option<PathBuf>,
-    /// Timeout in milliseconds, 10..=60000
+    /// Timeout in milliseconds, 10 to 60000
     #[arg(long, value_name = "MS", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(10..=60_000))]
     timeout_ms: u64,
 }
@@ -70,7 +70,9 @@ pub async fn run(args: ProbeArgs, output: OutputMode) -> Result<(), CliError> {
             Ok(())
         }
         Err(reason) => {
-            Err(CliError::new(Exit::Unavailable, format!("health check {}{path} failed", args.url)).because(reason))
+            let summary = format!("health check {}{path} failed", args.url);
+            let advice = "check the address and that the node is running; then see `holdfast status` and its log";
+            Err(CliError::new(Exit::Unavailable, summary).because(reason).advise(advice))
         }
     }
 }

@@ -26,6 +26,7 @@ pub struct RuleNameArgs {
 #[derive(Subcommand, Clone, Debug)]
 pub enum RuleCommand {
     /// Create or replace a rule
+    #[command(alias = "create")]
     #[command(after_help = "Example:\n  holdfast rule put hot-pump.toml\n\n\
              The file:\n  name = \"hot-pump\"\n  where = \"tags.kind = 'pump'\"\n  raise = \"body.t > 80\"\n  clear = \
              \"body.t < 75\"\n  hold = \"10m\"\n  severity = \"critical\"\n  then = [{ webhook = \"pager\" }, \

@@ -27,6 +27,19 @@ pub fn trimmed(text: &str) -> Result<String, Infallible> {
     Ok(text.trim().to_owned())
 }
 
+/// Accepts Kafka's names for the start positions of a feed.
+///
+/// # Errors
+/// Never fails. The node validates the position.
+pub fn feed_start(text: &str) -> Result<String, Infallible> {
+    let position = match text {
+        "earliest" => "oldest",
+        "latest" => "end",
+        other => other,
+    };
+    Ok(position.to_owned())
+}
+
 pub fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(|path| {
         let bytes = path.as_os_str().as_bytes();

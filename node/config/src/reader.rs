@@ -221,7 +221,7 @@ impl<'a> ConfigReader<'a> {
             self.wrong_type(section, name, source, &value, expected_integer(name));
         } else {
             let reason = format!(
-                "{} is out of range, {}..={} is allowed",
+                "{} is out of range, {} to {} is allowed",
                 value.as_integer().unwrap_or_default(),
                 range.start(),
                 range.end()
@@ -255,7 +255,7 @@ impl<'a> ConfigReader<'a> {
             Ok(number) if range.contains(&number) => number,
             _ => {
                 let reason = format!(
-                    "{number} is out of range, {}..={} is allowed",
+                    "{number} is out of range, {} to {} is allowed",
                     range.start(),
                     range.end()
                 );
@@ -289,7 +289,7 @@ impl<'a> ConfigReader<'a> {
                     section,
                     name,
                     source,
-                    format!("{} is out of range, {low}..={high} is allowed", duration::show(found)),
+                    format!("{} is out of range, {low} to {high} is allowed", duration::show(found)),
                 );
                 default
             }
@@ -321,7 +321,7 @@ impl<'a> ConfigReader<'a> {
             Ok(found) if range.contains(&found) => found,
             Ok(found) => {
                 let [found, low, high] = [found, *range.start(), *range.end()].map(bytes::show);
-                let reason = format!("{found} is out of range, {low}..={high} is allowed");
+                let reason = format!("{found} is out of range, {low} to {high} is allowed");
                 self.add_problem(section, name, source, reason);
                 default
             }

@@ -215,7 +215,7 @@ pub fn secret(
             more if more > SECRET_BYTES_MAX => format!("more than {SECRET_BYTES_MAX}"),
             fewer => fewer.to_string(),
         };
-        let reason = format!("has {found} bytes, {SECRET_BYTES_MIN}..={SECRET_BYTES_MAX} are allowed");
+        let reason = format!("has {found} bytes, {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} are allowed");
         reader.reject(section, key, reason);
     }
     ClusterSecret(bytes)

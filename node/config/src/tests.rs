@@ -226,7 +226,7 @@ fn errors_name_file_line_and_key() {
     assert_rejected(
         &with("raft", "heartbeat_ms = 1"),
         &[],
-        "node.toml:12: raft.heartbeat_ms: 1 is out of range, 10..=10000 is allowed",
+        "node.toml:12: raft.heartbeat_ms: 1 is out of range, 10 to 10000 is allowed",
     );
     assert_rejected(&with("raft", "heartbeat_ms = -1"), &[], "out of range");
     assert_rejected(
@@ -243,7 +243,7 @@ fn errors_name_file_line_and_key() {
     assert_rejected(
         &with("retention", "telemetry_age = \"0s\""),
         &[],
-        "out of range, 1s..=3650d",
+        "out of range, 1s to 3650d",
     );
     assert_rejected(&with("devices", "auto_register = 1"), &[], "must be true or false");
     assert_rejected(

@@ -258,7 +258,11 @@ pub async fn make_link(
     };
     let secs = ttl_secs.unwrap_or(LINK_SECS);
     if !LINK_SECS_RANGE.contains(&secs) {
-        let detail = format!("ttl_secs is {secs} but must be in the range {LINK_SECS_RANGE:?}");
+        let detail = format!(
+            "ttl_secs is {secs} but must be from {} to {}",
+            LINK_SECS_RANGE.start(),
+            LINK_SECS_RANGE.end()
+        );
         return Err(HttpProblem::new(ProblemKind::InvalidBody, detail).with("field", "ttl_secs"));
     }
     let link = link(&context, parse_digest(&id)?, now().plus_millis(secs * 1_000))?;

@@ -179,7 +179,7 @@ fn check_count(key: &'static str, given: usize, min: usize, max: usize) -> Resul
     Err(BadHttpConfig {
         key,
         given: given.to_string(),
-        range: format!("{min}..={max}"),
+        range: format!("{min} to {max}"),
     })
 }
 
@@ -190,6 +190,6 @@ fn check_millis(key: &'static str, given: Duration, min: u64, max: u64) -> Resul
     Err(BadHttpConfig {
         key,
         given: format!("{given:?}"),
-        range: format!("{min} ms..={max} ms"),
+        range: format!("{min} ms to {max} ms"),
     })
 }

@@ -128,7 +128,11 @@ pub(super) fn requested_timeout(request: &HttpRequest) -> Result<Option<Duration
         Ok(ms) if TIMEOUT_MS.contains(&ms) => Ok(Some(Duration::from_millis(ms))),
         _ => Err(HttpProblem::new(
             ProblemKind::BadParameter,
-            format!("the timeout {text:?} is not a number of milliseconds in {TIMEOUT_MS:?}"),
+            format!(
+                "the timeout {text:?} is not a number of milliseconds from {} to {}",
+                TIMEOUT_MS.start(),
+                TIMEOUT_MS.end()
+            ),
         )),
     }
 }
@@ -149,9 +153,11 @@ pub fn params<T: DeserializeOwned>(request: &HttpRequest) -> Result<T, HttpProbl
 }
 
 fn bad_query(error: &actix_web::error::QueryPayloadError) -> HttpProblem {
+    let text = error.to_string();
+    let reason = text.trim_start_matches("Query deserialize error: ");
     HttpProblem::new(
         ProblemKind::BadParameter,
-        format!("{error}; see /openapi.json for the parameters of this path"),
+        format!("invalid query string: {reason}; see /openapi.json for the parameters of this path"),
     )
 }
 

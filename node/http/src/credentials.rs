@@ -91,7 +91,7 @@ async fn try_rotate(
     else {
         return Err(HttpProblem::new(
             ProblemKind::Conflict,
-            "the device has no keys to rotate; set keys with PUT first",
+            "the device has no keys to rotate; set its keys first",
         ));
     };
     match which {

@@ -91,7 +91,11 @@ fn timeout(body_ms: Option<u64>, requested: Option<Duration>) -> Result<Duration
         Some(ms) if TIMEOUT_MS.contains(&ms) => Ok(Duration::from_millis(ms)),
         Some(ms) => Err(HttpProblem::new(
             ProblemKind::InvalidBody,
-            format!("timeout_ms is {ms} but must be in {TIMEOUT_MS:?}; nothing was sent"),
+            format!(
+                "timeout_ms is {ms} but must be from {} to {}; nothing was sent",
+                TIMEOUT_MS.start(),
+                TIMEOUT_MS.end()
+            ),
         )
         .with("field", "timeout_ms")),
     }

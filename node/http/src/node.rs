@@ -113,7 +113,7 @@ fn lasts(text: &str) -> Result<Duration, HttpProblem> {
     }
     Err(HttpProblem::new(
         ProblemKind::InvalidBody,
-        format!("for: {text} is out of range, 1s..=1d is allowed"),
+        format!("for: {text} is out of range, 1s to 1d is allowed"),
     ))
 }
 
@@ -134,7 +134,7 @@ pub async fn lines(context: HttpRequestContext) -> Result<HttpResponse, HttpProb
     let params: LinesParams = params(&context.request)?;
     let bytes = number("bytes", params.bytes.as_deref())?.unwrap_or(RECENT_BYTES_MAX as u64);
     if !(1..=RECENT_BYTES_MAX as u64).contains(&bytes) {
-        return Err(bad_param("bytes", &bytes.to_string(), "a number in 1..=1048576"));
+        return Err(bad_param("bytes", &bytes.to_string(), "a number from 1 to 1048576"));
     }
     let text = control.log.recent(usize::try_from(bytes).unwrap_or(RECENT_BYTES_MAX));
     Ok(HttpResponse::Ok().content_type("text/plain; charset=utf-8").body(text))

@@ -125,7 +125,7 @@ fn add_common_parts(operation: &mut Operation, traits: OperationTraits) {
                 .name(TIMEOUT_HEADER)
                 .parameter_in(ParameterIn::Header)
                 .required(Required::False)
-                .description(Some("Deadline in milliseconds, 100..=60000; default 10000"))
+                .description(Some("Deadline in milliseconds, 100 to 60000; default 10000"))
                 .schema(Some(ObjectBuilder::new().schema_type(Type::Integer).build()))
                 .build()
                 .into(),

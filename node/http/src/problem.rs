@@ -57,7 +57,7 @@ kinds! {
     BadFilter = 400 "bad-filter" "The filter is invalid";
     BadCursor = 400 "bad-cursor" "The cursor does not belong to this query";
     MalformedJson = 400 "malformed-json" "The body is not JSON";
-    InvalidBody = 400 "invalid-body" "The body does not match the expected schema";
+    InvalidBody = 400 "invalid-body" "The request body is invalid";
     UnknownField = 400 "unknown-field" "The body has an unknown field";
     TooDeep = 400 "too-deep" "The document is nested too deeply";
     SectionInvalid = 400 "section-invalid" "The twin section is invalid";
@@ -282,15 +282,15 @@ impl HttpProblem {
                 ProblemKind::PreconditionFailed,
                 "If-Match was sent for a device that is not registered; omit the header to create it",
             ),
-            Refusal::NotRegistered => Self::new(ProblemKind::DeviceNotFound, format!("{text}; create it with PUT")),
+            Refusal::NotRegistered => Self::new(
+                ProblemKind::DeviceNotFound,
+                format!("{text}; check the id, or create the device"),
+            ),
             Refusal::AlreadyRegistered => Self::new(
                 ProblemKind::PreconditionFailed,
-                format!("{text}, but If-None-Match: * requires it to be absent; read it, or omit the header"),
+                format!("{text}; choose another id, or update the existing device"),
             ),
-            Refusal::Disabled => Self::new(
-                ProblemKind::DeviceDisabled,
-                format!("{text}; enable it with PATCH first"),
-            ),
+            Refusal::Disabled => Self::new(ProblemKind::DeviceDisabled, format!("{text}; enable it first")),
             Refusal::StaleVersion { expected, current } => Self::new(
                 ProblemKind::PreconditionFailed,
                 format!("{text}; read the current version and retry"),

@@ -23,7 +23,7 @@ pub fn limit(text: Option<&str>, default: u32) -> Result<u32, HttpProblem> {
         None => Ok(default),
         Some(text) => match text.parse() {
             Ok(limit) if (1..=LIMIT_MAX).contains(&limit) => Ok(limit),
-            _ => Err(bad_param("limit", text, "a number in 1..=1000")),
+            _ => Err(bad_param("limit", text, "a number from 1 to 1000")),
         },
     }
 }

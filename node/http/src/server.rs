@@ -81,7 +81,7 @@ pub fn serve(
             tracing::error!(%error, "http server failed");
         }
     });
-    tracing::info!(%addr, tls = ?tls_addr, "HTTP listener started");
+    tracing::info!(%addr, tls = tls_addr.map(tracing::field::display), "HTTP listener started");
     Ok(HttpServer {
         addr,
         handle,

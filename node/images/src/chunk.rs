@@ -30,7 +30,9 @@ impl ImageChunkRequest {
             .map_err(|error| format!("{error}; expected {{\"offset\":0,\"length\":{CHUNK_BYTES_MAX}}}"))?;
         match request.length {
             1..=CHUNK_BYTES_MAX => Ok(request),
-            length => Err(format!("the length is {length}; it must be in 1..={CHUNK_BYTES_MAX}")),
+            length => Err(format!(
+                "the length is {length}; it must be from 1 to {CHUNK_BYTES_MAX}"
+            )),
         }
     }
 }

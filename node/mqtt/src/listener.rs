@@ -184,7 +184,13 @@ impl MqttGateway {
         first.spawn(watch_policies(shared.clone()));
         first.spawn(watch_catalog(shared.clone()));
         first.spawn(watch_load(shared.clone()));
-        tracing::info!(address = address.map(tracing::field::display), websocket = ?ws_address, tls = ?tls_address, tls_websocket = ?wss_address, "MQTT listening");
+        tracing::info!(
+            address = address.map(tracing::field::display),
+            websocket = ws_address.map(tracing::field::display),
+            tls = tls_address.map(tracing::field::display),
+            tls_websocket = wss_address.map(tracing::field::display),
+            "MQTT listening"
+        );
         Ok(Self {
             handoff: Arc::new(Handoff::new(shared.clone(), arbiters)),
             shared,

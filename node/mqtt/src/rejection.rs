@@ -84,7 +84,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             "unknown_topic" => {
                 "devices cannot publish to this topic; publish telemetry to devices/<id>/telemetry".into()
             }
-            FOREIGN => "the topic belongs to another device".into(),
+            FOREIGN => "the topic belongs to another device; publish under devices/<id>/ with this device's id".into(),
+            "no_response_topic" => "the request has no request id and no response topic; append an id to the \
+                 topic, as in devices/<id>/twin/get/1, or set the MQTT 5 Response Topic"
+                .into(),
+            "response_topic" | "foreign_response_topic" => "the Response Topic is not a valid topic of this device; \
+                 use one under devices/<id>/ with this device's id"
+                .into(),
             "packet_too_large" => format!("a packet may have at most {} bytes", limits.packet_bytes_max),
             "too_many_properties" => format!("at most {} user properties are allowed", limits.user_properties_max),
             "too_many_children" => format!(

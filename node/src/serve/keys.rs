@@ -109,7 +109,11 @@ async fn announce(keyring: &Keyring, cluster: &Cluster) {
 
 pub fn log_protection(config: &NodeConfig) {
     match (&config.security.keyring, config.security.mode) {
-        (Some(keyring), _) => info!(roots = ?keyring.ids(), "device and enrollment group keys are encrypted at rest"),
+        (Some(keyring), _) => {
+            let ids: Vec<String> = keyring.ids().iter().map(ToString::to_string).collect();
+            let roots = ids.join(",");
+            info!(%roots, "device and enrollment group keys are encrypted at rest");
+        }
         (None, SecurityMode::Production) => {
             warn!("security.keys_at_rest is \"plain\": anyone who can read this disk can read the device keys")
         }

@@ -104,7 +104,7 @@ impl<'a> SchemaValidator<'a> {
         let low = schema["minimum"].as_i64().unwrap_or(i64::MIN);
         // Values that fit the integer type get a more specific error from the range checks.
         if number < low.min(0) || number > 0 && number as u64 > of_format {
-            self.reject(path, format!("is {number}, but must be in {low}..={high}"));
+            self.reject(path, format!("is {number}, but must be from {low} to {high}"));
         }
     }
 

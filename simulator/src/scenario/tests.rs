@@ -63,7 +63,7 @@ fn starter_scenarios_are_valid() {
 #[test]
 fn errors_have_line_and_key() {
     let rows = [
-        ("count = 10", "count = 0", 7, "fleet[0].count", "1..="),
+        ("count = 10", "count = 0", 7, "fleet[0].count", "1 to "),
         ("count = 10", "count = 9000000", 7, "fleet[0].count", "1000000"),
         ("count = 10", "count = \"x\"", 7, "fleet[0].count", "invalid type"),
         ("count = 10", "cuont = 10", 7, "fleet[0].cuont", "unknown field"),
@@ -130,7 +130,7 @@ fn errors_have_line_and_key() {
             "name = \"t\"\ncompression = 0.5",
             2,
             "compression",
-            "1..=",
+            "1 to ",
         ),
         ("name = \"t\"", "nmae = \"t\"", 1, "nmae", "unknown field"),
         ("count = 10", "", 4, "fleet[0]", "missing field `count`"),
@@ -221,7 +221,7 @@ fn malformed_values_get_a_correction() {
     for (from, to, suggestion) in [
         ("count = 10", "count = \"10k\"", "10000"),
         ("count = 10", "count = 10k", "10000"),
-        ("count = 10", "count = 1000000000000", "1..=1000000"),
+        ("count = 10", "count = 1000000000000", "1 to 1000000"),
         ("count = 10", "count = 10\nrate = 1,5", "1.5"),
         ("count = 10", "count = 10\nmessage_ids = yes", "true"),
         ("count = 10", "count = 10\ninterval = 5", "\"5s\""),

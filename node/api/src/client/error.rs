@@ -107,16 +107,13 @@ impl ErrorResponse {
         self.problem.as_ref().is_some_and(|problem| problem.name() == name)
     }
 
-    /// The title and detail of the problem, or else the whole body.
+    /// The detail of the problem, or else its title, or else the whole body. The title only names the category of
+    /// the cause that the detail states.
     pub fn reason(&self) -> String {
-        let parts = self
-            .problem
-            .iter()
-            .flat_map(|problem| [problem.title.as_str(), problem.detail.as_str()]);
-        let parts: Vec<&str> = parts.filter(|part| !part.is_empty()).collect();
-        match parts.is_empty() {
-            true => self.raw.to_string(),
-            false => parts.join(": "),
+        match &self.problem {
+            Some(problem) if !problem.detail.is_empty() => problem.detail.clone(),
+            Some(problem) if !problem.title.is_empty() => problem.title.clone(),
+            _ => self.raw.to_string(),
         }
     }
 }

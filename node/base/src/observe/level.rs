@@ -87,7 +87,11 @@ impl LogLevel {
         }
         logs::parse(filter)?;
         // Log first, because the new filter may suppress this line.
-        info!(filter, lasts = ?duration, "changing the log filter");
+        info!(
+            filter,
+            lasts = duration.map(tracing::field::debug),
+            "changing the log filter"
+        );
         let change = {
             let mut state = self.state();
             self.handle.set_filter(filter)?;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use actors::time::Timestamp;
 use clap::Args;
 use node_api::backups::FullBackupProgressView;
-use node_api::client::ApiClient;
+use node_api::client::{ApiClient, ClientError};
 use node_base::rfc3339;
 use node_config::backup_location::BackupLocation;
 use node_objectstore::{BlobStore, BlobStoreSettings};
@@ -35,7 +35,7 @@ pub struct BackupCreateArgs {
 
 pub async fn run(args: BackupCreateArgs, output: OutputMode) -> Result<(), CliError> {
     let client = client(&args.target)?;
-    let view = client.backup_status().await?.body;
+    let view = client.backup_status().await.map_err(status_error)?.body;
     if let Some(to) = args.to.as_deref().filter(|to| view.depot.as_deref() != Some(*to)) {
         create_directory(to)?;
         let store = args.access.open(Some(to), None)?.store;
@@ -53,6 +53,16 @@ pub async fn run(args: BackupCreateArgs, output: OutputMode) -> Result<(), CliEr
     let (name, restorable) = wait_until_restorable(&client, &since).await?;
     print_result(&store, &name, &restorable, output);
     Ok(())
+}
+
+/// A malformed backup status exits with 69, unlike the malformed responses of other commands.
+fn status_error(error: ClientError) -> CliError {
+    let is_malformed = matches!(error, ClientError::UnexpectedBody { .. });
+    let mut failure = CliError::from(error);
+    if is_malformed {
+        failure.exit = Exit::Unavailable;
+    }
+    failure
 }
 
 /// Creates the backup directory. Only this command does so; the others only read.
@@ -86,7 +96,7 @@ async fn wait_until_restorable(client: &ApiClient, since: &str) -> Result<(Strin
     let requested_at = rfc3339::parse(since).unwrap_or_default();
     let (mut last, mut last_progress) = (FullBackupProgressView::default(), Instant::now());
     loop {
-        let view = client.backup_status().await?.body;
+        let view = client.backup_status().await.map_err(status_error)?.body;
         let restorable = view.restorable.unwrap_or_default();
         let full_backups = view.bases.unwrap_or_default();
         let is_current = rfc3339::parse(&full_backups.since).is_some_and(|at: Timestamp| at >= requested_at);
@@ -98,7 +108,10 @@ async fn wait_until_restorable(client: &ApiClient, since: &str) -> Result<(Strin
         progress.set_status(&match (&failure, is_done) {
             (Some(error), _) => format!("backup failed and will be retried: {error}"),
             (None, true) => "all shards are written; waiting for the incremental backup".to_owned(),
-            (None, false) => format!("{} of {} shards are written", full_backups.done, full_backups.total),
+            (None, false) => format!(
+                "{} of {} full backups are written (one per shard and one of the catalog)",
+                full_backups.done, full_backups.total
+            ),
         });
         if full_backups != last {
             (last, last_progress) = (full_backups, Instant::now());

@@ -40,7 +40,7 @@ pub struct DeviceListArgs {
     /// Wait until the write with this receipt is visible in the result
     #[arg(long, value_name = "RECEIPT")]
     after: Option<String>,
-    /// Maximum number of devices, 1..=1000 [default: 100; unlimited for CSV]
+    /// Maximum number of devices, 1 to 1000 [default: 100; unlimited for CSV]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: Option<u32>,
     /// Continue after an earlier page

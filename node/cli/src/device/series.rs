@@ -39,7 +39,7 @@ pub struct SeriesArgs {
     /// Width of each time bucket, such as 5m
     #[arg(long, value_name = "DURATION", conflicts_with = "points")]
     step: Option<String>,
-    /// Maximum number of points per series, 1..=5000
+    /// Maximum number of points per series, 1 to 5000
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=5000))]
     points: u32,
     /// How to fill buckets without data

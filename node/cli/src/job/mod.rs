@@ -67,7 +67,7 @@ pub enum JobCommand {
     /// List jobs, newest first
     #[command(after_help = "Example:\n  holdfast job list --limit 10")]
     List {
-        /// Maximum number of jobs, 1..=1000
+        /// Maximum number of jobs, 1 to 1000
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
         limit: u32,
         /// Continue after an earlier page
@@ -92,7 +92,7 @@ pub enum JobCommand {
     #[command(after_help = "Example:\n  holdfast job advance j-17")]
     Advance(JobIdArgs),
     /// Stop a job and cancel all unfinished executions
-    #[command(after_help = "Example:\n  holdfast job stop j-17")]
+    #[command(alias = "cancel", after_help = "Example:\n  holdfast job stop j-17")]
     Stop(JobIdArgs),
     /// Create a new job for the devices on which this one did not succeed
     #[command(after_help = "Example:\n  holdfast job retry j-17 --state missed,refused --until 7d")]

@@ -43,7 +43,7 @@ fn backup_location_is_directory_or_bucket() {
         ("depot = \"data/backup\"".to_owned(), "is inside node.data_dir"),
         ("depot = \"ftp://a/b\"".to_owned(), "is not a valid backup location"),
         ("drill = \"yearly\"".to_owned(), "backup.drill: \"yearly\" is unknown"),
-        ("interval = \"1h\"".to_owned(), "1s..=10m is allowed"),
+        ("interval = \"1h\"".to_owned(), "1s to 10m is allowed"),
     ] {
         assert_rejected(&with("backup", &lines), &[], expected);
     }

@@ -47,7 +47,11 @@ pub async fn post(
     let connect = call.connect_timeout_in_seconds.unwrap_or(0);
     if !RESPONSE_SECS.contains(&response) || !CONNECT_SECS.contains(&connect) {
         return Err(invalid_body(format!(
-            "responseTimeoutInSeconds must be in {RESPONSE_SECS:?} and connectTimeoutInSeconds in {CONNECT_SECS:?}"
+            "responseTimeoutInSeconds must be from {} to {} and connectTimeoutInSeconds from {} to {}",
+            RESPONSE_SECS.start(),
+            RESPONSE_SECS.end(),
+            CONNECT_SECS.start(),
+            CONNECT_SECS.end()
         )));
     }
     let timeout = Duration::from_secs(response) - TIMEOUT_MARGIN;

@@ -7,7 +7,7 @@ use actors::device::{Command, PublishPosition, RejectedMessage, RejectionCommand
 use actors::ports::CallError;
 
 use super::{CompletionAction, InFlightOutcome, InFlightQueue, InFlightState};
-use crate::publish::{refusal_label, refusal_of};
+use crate::publish::{refusal_label, refusal_of, FOREIGN};
 
 impl CompletionAction {
     /// Records `message` before the response if it already has a reason, or if the outcome is a rejection.
@@ -35,6 +35,16 @@ impl InFlightQueue {
         };
         let (after, message) = *sampled;
         let message = match refusal_of(&outcome) {
+            // A gateway publishes for many devices, so the detail names the one in the topic.
+            Some(refusal) if refusal_label(refusal) == FOREIGN => {
+                let device = message
+                    .topic
+                    .strip_prefix("devices/")
+                    .and_then(|rest| rest.split('/').next());
+                let device = device.unwrap_or(message.topic.as_str());
+                let detail = format!("cannot publish for {device}: {refusal}; check the device's id and its gateway");
+                message.with_reason(FOREIGN, &detail)
+            }
             Some(refusal) => message.with_reason(refusal_label(refusal), &refusal.to_string()),
             None => message,
         };

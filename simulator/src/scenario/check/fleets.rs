@@ -44,7 +44,7 @@ impl ScenarioValidator {
             devices += u64::from(fleet.count) * (1 + u64::from(children));
             if devices > DEVICES_MAX || fleet.count == 0 {
                 let reason =
-                    format!("results in {devices} devices in total, but the total must be in 1..={DEVICES_MAX}");
+                    format!("results in {devices} devices in total, but the total must be from 1 to {DEVICES_MAX}");
                 self.reject(format!("{key}.count"), reason);
                 devices = devices.min(DEVICES_MAX);
             }

@@ -10,7 +10,7 @@ const LISTED_DEVICES_MAX: u64 = 100_000;
 impl ScenarioValidator {
     pub(super) fn jobs(&mut self, scenario: &LoadScenario) {
         if scenario.job.len() > JOBS_MAX {
-            let reason = format!("has {} entries, but must have 0..={JOBS_MAX}", scenario.job.len());
+            let reason = format!("has {} entries, but must have 0 to {JOBS_MAX}", scenario.job.len());
             return self.reject("job", reason);
         }
         if !scenario.job.is_empty() && scenario.target.kind == TargetKind::Mqtt {

@@ -52,7 +52,7 @@ impl ScenarioValidator {
     /// Rejects a number that is out of range or NaN.
     fn range(&mut self, key: impl Into<String>, value: f64, low: f64, high: f64) {
         if !(low..=high).contains(&value) {
-            self.reject(key, format!("is {value}, but must be in {low}..={high}"));
+            self.reject(key, format!("is {value}, but must be from {low} to {high}"));
         }
     }
 
@@ -64,13 +64,13 @@ impl ScenarioValidator {
         if scenario.fleet.is_empty() || scenario.fleet.len() > FLEETS_MAX {
             self.reject(
                 "fleet",
-                format!("has {} entries, but must have 1..={FLEETS_MAX}", scenario.fleet.len()),
+                format!("has {} entries, but must have 1 to {FLEETS_MAX}", scenario.fleet.len()),
             );
         }
         if scenario.phase.is_empty() || scenario.phase.len() > PHASES_MAX {
             self.reject(
                 "phase",
-                format!("has {} entries, but must have 1..={PHASES_MAX}", scenario.phase.len()),
+                format!("has {} entries, but must have 1 to {PHASES_MAX}", scenario.phase.len()),
             );
         }
         let operator = &scenario.operator;

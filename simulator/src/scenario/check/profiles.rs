@@ -22,14 +22,14 @@ pub fn profile_problems(profile: &DeviceProfile) -> Vec<KeyedError> {
     if profile.stream.len() > STREAMS_MAX {
         validator.reject(
             "stream",
-            format!("has {} entries, but must have 0..={STREAMS_MAX}", profile.stream.len()),
+            format!("has {} entries, but must have 0 to {STREAMS_MAX}", profile.stream.len()),
         );
     }
     if profile.variables.len() > VARIABLES_MAX {
         validator.reject(
             "var",
             format!(
-                "has {} entries, but must have 0..={VARIABLES_MAX}",
+                "has {} entries, but must have 0 to {VARIABLES_MAX}",
                 profile.variables.len()
             ),
         );
