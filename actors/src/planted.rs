@@ -57,6 +57,10 @@ planted! {
     AlarmLost = "alarm-lost";
     /// A device loses its alarms on a leader change.
     AlarmTwice = "alarm-twice";
+    /// A node that has started trusts its catalog indefinitely, and shards decide with it whatever its version.
+    StaleCatalog = "stale-catalog";
+    /// No messages are relayed, and a leader without a quorum steps down only if it reaches exactly half of the voters.
+    FiveVoterDeadlock = "five-voter-deadlock";
 }
 
 static CHOSEN: OnceLock<Planted> = OnceLock::new();

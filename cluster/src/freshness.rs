@@ -118,6 +118,10 @@ impl Freshness {
 
     /// Whether the lease is valid. Reads the clock, so it is also correct right after the process was paused.
     pub fn is_current(&self) -> bool {
+        #[cfg(feature = "planted")]
+        if actors::planted::is(actors::planted::Planted::StaleCatalog) {
+            return self.has_started();
+        }
         self.is_confirmed_within(LEASE)
     }
 

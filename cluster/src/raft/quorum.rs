@@ -45,6 +45,10 @@ impl RaftGroup {
         let others = voters.iter().copied().filter(|id| *id != self.node);
         let (responsive, unresponsive): (Vec<_>, Vec<_>) = others.partition(|id| self.has_contact_with(*id, age));
         let reachable = responsive.len() + usize::from(voters.contains(&self.node));
+        #[cfg(feature = "planted")]
+        if actors::planted::is(actors::planted::Planted::FiveVoterDeadlock) && 2 * reachable != voters.len() {
+            return None;
+        }
         let blocks_election = !responsive.is_empty() && 2 * reachable <= voters.len();
         unresponsive.first().copied().filter(|_| blocks_election)
     }

@@ -51,6 +51,10 @@ impl CatalogFence {
 
     /// Whether the shard's devices may decide.
     pub fn is_open(&self) -> bool {
+        #[cfg(feature = "planted")]
+        if actors::planted::is(actors::planted::Planted::StaleCatalog) {
+            return true;
+        }
         if let Some(since) = self.waiting_since.get() {
             // A version that is missing even after a confirmation is from another history, such as that of the
             // cluster whose data directory was copied.

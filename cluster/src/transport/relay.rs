@@ -223,6 +223,10 @@ fn relay_response(outcome: Result<Bytes, SendError>, answer: PeerResponder) {
 
 /// Starts the task that finds, checks and removes the route to `peer`. It sleeps while the direct link is up.
 pub(super) fn start(shared: Arc<TransportShared>, peer: Arc<PeerState>) {
+    #[cfg(feature = "planted")]
+    if actors::planted::is(actors::planted::Planted::FiveVoterDeadlock) {
+        return;
+    }
     let (closed, runtime) = (peer.closed.clone(), shared.runtime.clone());
     let finder = RouteFinder { shared, peer };
     runtime.spawn(async move { closed.run_until_cancelled(finder.run()).await });
