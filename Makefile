@@ -27,10 +27,10 @@ FLAGS := --release --locked
 RUNNER := $(HOLDFAST_PYTHON) .ci/tests.py $(if $(ONLY),--only '$(ONLY)') $(if $(LANES),--lanes $(LANES))
 TESTS := ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(RUNNER)
 
-.PHONY: help setup setup-build setup-rocksdb build planted package names docs demo check test soak chaos fuzz bench verify fmt clippy deny python node console console-check pictures
+.PHONY: build-simulation help setup setup-build setup-rocksdb build planted package names docs demo check test soak simulate simulate-planted chaos fuzz bench verify fmt clippy deny python node console console-check pictures
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' Makefile
 
 setup-build: ## check Rust and the C++ build tools, and build RocksDB once
 	@.ci/setup-build.sh
@@ -71,6 +71,25 @@ test: setup ## run the test suite, without the long test matrices
 
 soak: build setup ## run all tests and the long matrices (crashes, power failures, catch-up) on the release build
 	HOLDFAST_SOAK=1 $(RUNNER) --shipped --program $(CURDIR)/bin/holdfast --ignored --lanes 1 --timeout 14400
+
+# The simulation never opens RocksDB, but links it. Its build includes the planted bugs, which are off without PLANT.
+SIMULATE := $(CARGO_TARGET_DIR)/simulation/simulate
+SEEDS ?= $(if $(SCHEDULE),,1-200)
+SIMULATED_BUGS := ack-before-fsync ack-before-quorum vote-not-synced apply-twice drop-on-reconnect stale-read \
+  two-sessions reuse-seq short-snapshot purge-too-far job-twice alarm-lost alarm-twice stale-catalog five-voter-deadlock
+
+build-simulation: setup-rocksdb
+	@ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(CARGO) build --profile simulation --locked -p holdfast-simulation --features planted
+
+simulate: build-simulation ## simulate clusters under faults: SEEDS=1-200 or SCHEDULE=FILE, PLANT=BUG, TRACE=info, COVERAGE=1
+	@$(SIMULATE) $(if $(SEEDS),--seeds '$(SEEDS)') $(if $(SCHEDULE),--schedule '$(SCHEDULE)') $(if $(PLANT),--plant '$(PLANT)') \
+	  $(if $(TRACE),--trace '$(TRACE)') $(if $(COVERAGE),--coverage) $(ARGS)
+
+simulate-planted: build-simulation ## check that the simulation finds each planted bug within 300 seeds
+	@missed=; for bug in $(SIMULATED_BUGS); do \
+	  found=$$($(SIMULATE) --seeds 1-300 --plant "$$bug" --fail-fast --no-shrink 2>/dev/null | grep ' FAIL ' || true); \
+	  echo "$$bug: $${found:-not found}"; test -n "$$found" || missed="$$missed $$bug"; \
+	done; test -z "$$missed" || { echo "not found:$$missed"; exit 1; }
 
 DRILLS := $(notdir $(basename $(wildcard chaos/drills/*.toml)))
 

@@ -85,7 +85,7 @@ claim_build_directories() {
   for build in "${CARGO_TARGET_DIR:-$PWD/target}" "$cache/target-planted"; do
     owner=$build/checkout
     [ "$(cat "$owner" 2>/dev/null)" != "$PWD" ] || continue
-    for profile in release quick; do
+    for profile in release quick simulation; do
       [ -d "$build/$profile" ] || continue
       log "removing another checkout's artifacts from $build/$profile"
       CARGO_TARGET_DIR=$build cargo clean --quiet --profile "$profile" --workspace

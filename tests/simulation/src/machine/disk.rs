@@ -1,0 +1,132 @@
+//! A node's simulated disk: the log's files, the state store, and a directory for the small files that are always
+//! synced when they are written.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::Arc;
+
+use cluster::storage::memory::MemoryState;
+use cluster::storage::reserve::DiskSpace;
+use cluster::storage::{StateBatch, StateOp, StateStore};
+use rand::rngs::SmallRng;
+use rand::Rng;
+
+use super::log_files::LogFiles;
+use super::time::sleep_ms;
+
+/// Small, because the node allocates a fortieth of it as a real file.
+const DISK_BYTES: u64 = 16 << 20;
+/// Interval at which an operation checks whether a hung disk has recovered.
+const HUNG_POLL_MS: u64 = 20;
+
+/// The faults that currently affect a disk.
+#[derive(Default)]
+pub struct DiskCondition {
+    pub added_latency_ms: AtomicU64,
+    pub is_hung: AtomicBool,
+}
+
+impl DiskCondition {
+    /// Waits for an operation that takes `latency_ms` on a healthy disk.
+    pub async fn wait(&self, latency_ms: u64) {
+        sleep_ms(latency_ms + self.added_latency_ms.load(Relaxed)).await;
+        self.wait_while_hung().await;
+    }
+
+    pub async fn wait_while_hung(&self) {
+        while self.is_hung.load(Relaxed) {
+            sleep_ms(HUNG_POLL_MS).await;
+        }
+    }
+}
+
+/// The disk as one process uses it. The next process gets a copy, so the destructors of a killed process cannot write
+/// to it.
+#[derive(Clone)]
+pub struct Disk {
+    pub dir: PathBuf,
+    pub log: LogFiles,
+    pub state: Arc<MemoryState>,
+    pub condition: Arc<DiskCondition>,
+    node: u64,
+    generation: u32,
+}
+
+impl Disk {
+    pub fn new(node: u64, segment_bytes: usize) -> Self {
+        let dir = directory(node, 0);
+        fs::create_dir(&dir).expect("the working directory is writable");
+        Self {
+            dir,
+            log: LogFiles::new(segment_bytes),
+            state: Arc::default(),
+            condition: Arc::default(),
+            node,
+            generation: 0,
+        }
+    }
+
+    /// Returns the disk as the next process finds it, if the current one ends now.
+    pub fn after_crash(&self, is_power_cut: bool, rng: &mut SmallRng) -> Self {
+        let (node, generation) = (self.node, self.generation + 1);
+        let dir = directory(node, generation);
+        copy_directory(&self.dir, &dir).expect("the working directory is writable");
+        // The state store has no write-ahead log, but may have flushed some batches in the background.
+        if rng.random_bool(0.5) {
+            self.state
+                .flush_some(rng.random_range(0..=self.state.unflushed_batches()));
+        }
+        self.state.crash();
+        Self {
+            dir,
+            log: self.log.after_crash(is_power_cut, rng),
+            state: copy_state(&self.state).expect("the state is not corrupt"),
+            condition: self.condition.clone(),
+            node,
+            generation,
+        }
+    }
+}
+
+impl DiskSpace for Disk {
+    fn size(&self, _: &Path) -> io::Result<u64> {
+        Ok(DISK_BYTES)
+    }
+
+    fn free(&self, _: &Path) -> io::Result<u64> {
+        Ok(DISK_BYTES)
+    }
+}
+
+/// Relative, so that no message or trace depends on the working directory.
+fn directory(node: u64, generation: u32) -> PathBuf {
+    format!("node-{node}.{generation}").into()
+}
+
+fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let target = to.join(entry.file_name());
+        match entry.file_type()?.is_dir() {
+            true => copy_directory(&entry.path(), &target)?,
+            false => drop(fs::copy(entry.path(), target)?),
+        }
+    }
+    Ok(())
+}
+
+fn copy_state(state: &MemoryState) -> io::Result<Arc<MemoryState>> {
+    let mut batch = StateBatch::default();
+    state.view().scan(&[], &[u8::MAX], &mut |key, value| {
+        let (key, value) = (key.to_vec(), value.to_vec());
+        batch.ops.push(StateOp::Put { key, value });
+        true
+    })?;
+    let copy = MemoryState::new();
+    copy.write(batch)?;
+    copy.flush()?;
+    Ok(Arc::new(copy))
+}

@@ -1,0 +1,117 @@
+//! Runs schedules in parallel and reports their outcomes.
+
+pub mod child;
+mod shrink;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{mpsc, Mutex};
+
+use crate::schedule::Schedule;
+use child::{RunOptions, RunOutcome};
+
+/// Failures that are shrunk per invocation. Further ones are only listed.
+const SHRUNK_MAX: usize = 2;
+
+/// A schedule, with the arguments of `make simulate` that replay it.
+pub struct NamedSchedule {
+    pub schedule: Schedule,
+    pub replay: String,
+}
+
+pub struct Batch {
+    pub options: RunOptions,
+    pub jobs: usize,
+    pub shrinks: bool,
+    pub stops_at_failure: bool,
+    pub prints_coverage: bool,
+}
+
+impl Batch {
+    /// Prints one line per schedule, in order. Returns whether all passed.
+    ///
+    /// # Errors
+    /// A process could not be started.
+    pub fn run(&self, schedules: impl Iterator<Item = NamedSchedule> + Send) -> io::Result<bool> {
+        let queue = Mutex::new(schedules.enumerate());
+        let mut summary = BatchSummary::default();
+        std::thread::scope(|scope| {
+            let (sender, outcomes) = mpsc::sync_channel(self.jobs);
+            for _ in 0..self.jobs {
+                let (queue, sender) = (&queue, sender.clone());
+                scope.spawn(move || loop {
+                    let next = queue.lock().expect("lock is not poisoned").next();
+                    let Some((at, named)) = next else { return };
+                    let outcome = child::spawn(&named.schedule, &self.options);
+                    if sender.send((at, (named, outcome))).is_err() {
+                        return;
+                    }
+                });
+            }
+            drop(sender);
+            let mut waiting = BTreeMap::new();
+            for (at, result) in outcomes {
+                waiting.insert(at, result);
+                while let Some((named, outcome)) = waiting.remove(&summary.runs) {
+                    self.report(&named, outcome?, &mut summary)?;
+                    if summary.failures > 0 && self.stops_at_failure {
+                        return Ok(());
+                    }
+                }
+            }
+            io::Result::Ok(())
+        })?;
+        if self.prints_coverage {
+            for (path, runs) in &summary.coverage {
+                println!("reached {runs:6} {path}");
+            }
+        }
+        let (runs, failures, seconds) = (summary.runs, summary.failures, summary.simulated_ms / 1000);
+        eprintln!("{runs} schedules, {seconds} simulated seconds, {failures} failed");
+        Ok(failures == 0)
+    }
+
+    fn report(&self, named: &NamedSchedule, outcome: RunOutcome, summary: &mut BatchSummary) -> io::Result<()> {
+        summary.runs += 1;
+        summary.simulated_ms += outcome.simulated_ms;
+        for path in outcome.coverage {
+            *summary.coverage.entry(path).or_default() += 1;
+        }
+        let line = format!("seed {} trace {:016x}", named.schedule.seed, outcome.trace_hash);
+        let Some(violation) = outcome.violation else {
+            println!("{line} ok");
+            return Ok(());
+        };
+        summary.failures += 1;
+        println!(
+            "{line} FAIL {}: {}",
+            violation.invariant,
+            violation.detail.replace('\n', " ")
+        );
+        let plant = self.options.plant.as_ref().map(|name| format!(" PLANT={name}"));
+        println!(
+            "  replay: make simulate {}{} TRACE=info",
+            named.replay,
+            plant.unwrap_or_default()
+        );
+        if self.shrinks && summary.failures <= SHRUNK_MAX {
+            let (shrunk, violation) = shrink::shrink(&named.schedule, violation, &self.options)?;
+            let (kept, all) = (shrunk.faults.len(), named.schedule.faults.len());
+            println!(
+                "  shrunk to {kept} of {all} faults: {}",
+                violation.detail.replace('\n', " ")
+            );
+            shrunk.to_string().lines().for_each(|line| println!("    {line}"));
+        }
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+struct BatchSummary {
+    runs: usize,
+    failures: usize,
+    simulated_ms: u64,
+    /// The number of runs that reached each path.
+    coverage: BTreeMap<String, u64>,
+}

@@ -1,0 +1,200 @@
+//! Draws a schedule from a seed. Each seed enables only some kinds of faults (swarm testing): if every run had all
+//! kinds, they would mask each other.
+
+use rand::rngs::SmallRng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::Rng;
+
+use super::{
+    ClusterSettings, Fault, FaultKind, LinkDirection, LoadSettings, MachineSettings, Rank, Schedule, FAULT_PHASE_MS,
+};
+use crate::seeds::Seeds;
+
+/// In a stable schedule nothing changes after this time, so that liveness is checked while its faults last.
+const STABLE_FROM_MS: u64 = 8_000;
+
+type FaultDraw = fn(&mut SmallRng) -> FaultKind;
+
+/// Each kind of fault, with the probability that a seed enables it.
+const FAULTS: [(f64, FaultDraw); 15] = [
+    (0.5, |_| FaultKind::Kill),
+    (0.5, |_| FaultKind::PowerCut),
+    (0.2, |_| FaultKind::Stop),
+    (0.3, |_| FaultKind::Pause),
+    (0.2, |rng| FaultKind::Overload {
+        period_ms: rng.random_range(20..400),
+    }),
+    (0.4, |_| FaultKind::Partition),
+    (0.5, |_| FaultKind::BreakLinks(LinkDirection::Both)),
+    (0.3, |rng| {
+        FaultKind::BreakLinks(one_of(rng, [LinkDirection::Outgoing, LinkDirection::Incoming]))
+    }),
+    (0.2, |_| FaultKind::ResetConnections),
+    (0.2, |rng| FaultKind::Latency {
+        ms: rng.random_range(10..=150),
+    }),
+    (0.2, |rng| FaultKind::SlowDisk {
+        ms: rng.random_range(10..=300),
+    }),
+    (0.2, |_| FaultKind::HungDisk),
+    (0.1, |_| FaultKind::FailSync),
+    (0.2, |rng| FaultKind::ClockJump {
+        ms: one_of(rng, [-1, 1]) * one_of(rng, [500, 10_000, 3_600_000, 86_400_000]),
+    }),
+    (0.2, |_| FaultKind::Drain),
+];
+
+const CATALOG_CHANGES: [FaultKind; 3] = [FaultKind::CreateJob, FaultKind::CreateRule, FaultKind::RevokeToken];
+
+fn one_of<T: Clone, const N: usize>(rng: &mut SmallRng, values: [T; N]) -> T {
+    values[rng.random_range(0..N)].clone()
+}
+
+impl Schedule {
+    pub fn draw(seed: u64) -> Self {
+        let rng = &mut Seeds(seed).rng("schedule");
+        let nodes = one_of(rng, [3, 3, 5]);
+        let cluster = ClusterSettings {
+            nodes,
+            shards: rng.random_range(1..=3),
+            replication: one_of(rng, [3, nodes as u8]),
+            flush_interval_ms: one_of(rng, [1_000, 1_000, 3_000, 30_000]),
+            log_entries_retained: one_of(rng, [1, 20, 500]),
+            passivate_after_ms: one_of(rng, [1_000, 300_000]),
+            gateway_grace_ms: one_of(rng, [2_000, 10_000]),
+        };
+        let machines = MachineSettings {
+            step_ms: one_of(rng, [1, 2, 5, 5, 5]),
+            network_latency_max_ms: one_of(rng, [0, 3, 10]),
+            disk_latency_max_ms: one_of(rng, [1, 5, 20]),
+            segment_bytes: one_of(rng, [64 << 10, 256 << 10, 32 << 20]),
+        };
+        // The longest intervals let groups quiesce.
+        let message_interval_ms = one_of(rng, [200, 500, 1_000, 3_000, 8_000]);
+        let load = LoadSettings {
+            devices: rng.random_range(4..=8),
+            message_interval_ms,
+            read_interval_ms: one_of(rng, [300, 300, 1_000, message_interval_ms]),
+            write_interval_ms: one_of(rng, [500, 1_000, message_interval_ms]),
+            writers: one_of(rng, [1, 1, nodes as usize]),
+        };
+        let faults = draw_faults(rng, &cluster);
+        Self {
+            seed,
+            cluster,
+            machines,
+            load,
+            faults,
+        }
+    }
+}
+
+fn draw_faults(rng: &mut SmallRng, cluster: &ClusterSettings) -> Vec<Fault> {
+    let mut enabled = Vec::new();
+    while enabled.is_empty() {
+        enabled.extend(FAULTS.iter().filter(|(chance, _)| rng.random_bool(*chance)));
+    }
+    let is_stable = rng.random_bool(0.4);
+    let count = rng.random_range(if is_stable { 1..=5 } else { 3..=12 });
+    let mut kinds: Vec<FaultKind> = Vec::new();
+    for _ in 0..count {
+        let (_, draw): &&(f64, FaultDraw) = enabled.choose(rng).expect("at least one kind is enabled");
+        kinds.push(draw(rng));
+    }
+    // At most one per schedule: two permanent losses could destroy a majority.
+    if rng.random_bool(0.25) {
+        let is_dead = rng.random_bool(0.5);
+        kinds.push(one_of(rng, [FaultKind::AddNode, FaultKind::ReplaceNode { is_dead }]));
+    }
+    for change in CATALOG_CHANGES {
+        kinds.extend(std::iter::repeat_n(change, one_of(rng, [0, 1, 1, 2])));
+    }
+    kinds.shuffle(rng);
+    let mut faults: Vec<Fault> = Vec::new();
+    for kind in kinds {
+        let mut fault = draw_fault(rng, cluster, kind, is_stable);
+        // Faults that coincide find more than faults that follow each other.
+        if let Some(other) = faults.choose(rng).filter(|_| rng.random_bool(0.3)) {
+            (fault.at_ms, fault.shard, fault.after_election) = (other.at_ms, other.shard, other.after_election);
+        }
+        // A hung disk ensures that writes are unsynced when the power fails.
+        if fault.kind == FaultKind::PowerCut && !fault.after_election && rng.random_bool(0.5) {
+            let hung_ms = rng.random_range(20..500);
+            faults.push(Fault {
+                duration_ms: hung_ms + 10,
+                kind: FaultKind::HungDisk,
+                ..fault.clone()
+            });
+            fault.at_ms += hung_ms;
+        }
+        faults.push(fault);
+    }
+    if rng.random_bool(0.4) {
+        faults.extend(draw_leader_isolation(rng, cluster, is_stable));
+    }
+    faults.sort_by_key(|fault| fault.at_ms);
+    faults
+}
+
+/// Cuts a leader off from most of its followers while it keeps running. One follower may keep its link, and another may
+/// be down. Independent faults rarely add up to this, yet it decides whether elections and leases are correct.
+fn draw_leader_isolation(rng: &mut SmallRng, cluster: &ClusterSettings, is_stable: bool) -> Vec<Fault> {
+    let mut followers: Vec<Rank> = (1..cluster.nodes as usize).collect();
+    followers.shuffle(rng);
+    let mut links = draw_fault(rng, cluster, FaultKind::BreakLinks(LinkDirection::Both), is_stable);
+    links.duration_ms = if is_stable {
+        FAULT_PHASE_MS
+    } else {
+        rng.random_range(2_000..8_000)
+    };
+    let mut faults = Vec::new();
+    if followers.len() > 2 && rng.random_bool(0.7) {
+        followers.pop();
+        faults.push(Fault {
+            kind: FaultKind::Kill,
+            nodes: followers.pop().into_iter().collect(),
+            ..links.clone()
+        });
+    }
+    links.nodes = [0].into_iter().chain(followers).collect();
+    faults.push(links);
+    faults
+}
+
+fn draw_fault(rng: &mut SmallRng, cluster: &ClusterSettings, kind: FaultKind, is_stable: bool) -> Fault {
+    let durations = match is_stable {
+        true => [
+            10..300,
+            300..2_000,
+            FAULT_PHASE_MS..FAULT_PHASE_MS + 1,
+            FAULT_PHASE_MS..FAULT_PHASE_MS + 1,
+        ],
+        false => [10..300, 300..2_000, 2_000..6_000, 6_000..14_000],
+    };
+    let duration = one_of(rng, durations);
+    let latest_ms = if is_stable { STABLE_FROM_MS } else { FAULT_PHASE_MS } - 2_000;
+    Fault {
+        at_ms: rng.random_range(0..latest_ms),
+        duration_ms: rng.random_range(duration),
+        shard: rng.random_bool(0.65).then(|| rng.random_range(0..cluster.shards)),
+        after_election: !is_stable && rng.random_bool(0.25),
+        nodes: draw_nodes(rng, cluster.nodes as usize, &kind),
+        kind,
+    }
+}
+
+fn draw_nodes(rng: &mut SmallRng, nodes: usize, kind: &FaultKind) -> Vec<Rank> {
+    let count = match kind {
+        FaultKind::AddNode | FaultKind::CreateJob | FaultKind::CreateRule | FaultKind::RevokeToken => 0,
+        FaultKind::ReplaceNode { .. } | FaultKind::Drain => 1,
+        FaultKind::Partition => rng.random_range(1..=nodes / 2),
+        FaultKind::BreakLinks(_) => one_of(rng, [2, 2, 3, nodes]),
+        _ => one_of(rng, [1, 1, 1, 2, 2, nodes]),
+    };
+    let mut ranks: Vec<Rank> = (0..nodes).collect();
+    // Half of the faults hit the leader first.
+    let first_shuffled = usize::from(rng.random_bool(0.5));
+    ranks[first_shuffled..].shuffle(rng);
+    ranks.truncate(count);
+    ranks
+}

@@ -1,0 +1,191 @@
+//! The input of one run: the cluster, the load and the faults. A schedule is drawn from a seed or read from JSON.
+
+mod draw;
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Duration of the phase in which faults are injected. Setup precedes it; recovery and the audit follow.
+pub const FAULT_PHASE_MS: u64 = 20_000;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Schedule {
+    /// Determines every choice that the other fields leave open.
+    pub seed: u64,
+    pub cluster: ClusterSettings,
+    pub machines: MachineSettings,
+    pub load: LoadSettings,
+    pub faults: Vec<Fault>,
+}
+
+/// Intervals and limits are often far below their defaults, so that a short run reaches flushes and snapshots.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClusterSettings {
+    pub nodes: u64,
+    pub shards: u16,
+    pub replication: u8,
+    pub flush_interval_ms: u64,
+    pub log_entries_retained: u64,
+    pub passivate_after_ms: u64,
+    pub gateway_grace_ms: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MachineSettings {
+    /// Simulated time per turn. Packets are delivered between turns.
+    pub step_ms: u64,
+    pub network_latency_max_ms: u64,
+    pub disk_latency_max_ms: u64,
+    pub segment_bytes: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LoadSettings {
+    pub devices: u32,
+    /// Mean time between a device's messages.
+    pub message_interval_ms: u64,
+    /// Mean time between an operator's reads of a twin. Every node has a reader.
+    pub read_interval_ms: u64,
+    /// Mean time between an operator's writes to a twin.
+    pub write_interval_ms: u64,
+    /// The number of nodes that have a writer. A pending write would hold back the stale reads of a former leader.
+    pub writers: usize,
+}
+
+/// Identifies a node when its fault starts: 0 is the leader of the fault's group, and the other nodes follow in the
+/// order of their ids, starting after the leader.
+pub type Rank = usize;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Fault {
+    /// From the start of the fault phase.
+    pub at_ms: u64,
+    pub duration_ms: u64,
+    /// The shard whose leader has rank 0. `None` is the catalog.
+    pub shard: Option<u16>,
+    /// Delays the fault until the next election, whose winner then has rank 0.
+    pub after_election: bool,
+    pub nodes: Vec<Rank>,
+    pub kind: FaultKind,
+}
+
+/// What happens to the nodes of a [`Fault`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FaultKind {
+    /// SIGKILL.
+    Kill,
+    /// Unsynced writes are lost or torn, and peers are not notified.
+    PowerCut,
+    /// SIGTERM.
+    Stop,
+    /// SIGSTOP.
+    Pause,
+    /// The process gets one turn per period.
+    Overload {
+        period_ms: u64,
+    },
+    /// Breaks all links between the nodes and the rest of the cluster.
+    Partition,
+    /// Breaks the links between the first node and each of the others.
+    BreakLinks(LinkDirection),
+    ResetConnections,
+    Latency {
+        ms: u64,
+    },
+    SlowDisk {
+        ms: u64,
+    },
+    HungDisk,
+    /// The next sync of the log fails, after which the node must exit.
+    FailSync,
+    ClockJump {
+        ms: i64,
+    },
+    Drain,
+    /// Adds a node and rebalances the replicas.
+    AddNode,
+    /// Adds a node and removes the first of the fault's nodes. If `is_dead`, that node loses power for good first.
+    ReplaceNode {
+        is_dead: bool,
+    },
+    /// Starts a job on all devices.
+    CreateJob,
+    /// Adds a rule that raises a permanent alarm on every device.
+    CreateRule,
+    RevokeToken,
+}
+
+/// As seen from the first node of the fault.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LinkDirection {
+    Both,
+    Outgoing,
+    Incoming,
+}
+
+impl FaultKind {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Kill => "kill",
+            Self::PowerCut => "power-cut",
+            Self::Stop => "stop",
+            Self::Pause => "pause",
+            Self::Overload { .. } => "overload",
+            Self::Partition => "partition",
+            Self::BreakLinks(LinkDirection::Both) => "break-links",
+            Self::BreakLinks(_) => "break-links-one-way",
+            Self::ResetConnections => "reset-connections",
+            Self::Latency { .. } => "latency",
+            Self::SlowDisk { .. } => "slow-disk",
+            Self::HungDisk => "hung-disk",
+            Self::FailSync => "fail-sync",
+            Self::ClockJump { .. } => "clock-jump",
+            Self::Drain => "drain",
+            Self::AddNode => "add-node",
+            Self::ReplaceNode { .. } => "replace-node",
+            Self::CreateJob => "create-job",
+            Self::CreateRule => "create-rule",
+            Self::RevokeToken => "revoke-token",
+        }
+    }
+}
+
+/// JSON with one line per fault.
+impl fmt::Display for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fn json(value: &impl Serialize) -> Result<String, fmt::Error> {
+            serde_json::to_string(value).map_err(|_| fmt::Error)
+        }
+        writeln!(f, "{{\n  \"seed\": {},", self.seed)?;
+        writeln!(f, "  \"cluster\": {},", json(&self.cluster)?)?;
+        writeln!(f, "  \"machines\": {},", json(&self.machines)?)?;
+        write!(f, "  \"load\": {},\n  \"faults\": [", json(&self.load)?)?;
+        for (at, fault) in self.faults.iter().enumerate() {
+            write!(f, "{}\n    {}", if at == 0 { "" } else { "," }, json(fault)?)?;
+        }
+        write!(f, "\n  ]\n}}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn printed_schedule_parses_to_the_same_schedule() {
+        for schedule in (0..200).map(Schedule::draw) {
+            assert_eq!(
+                serde_json::from_str::<Schedule>(&schedule.to_string()).unwrap(),
+                schedule
+            );
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Checks progress while faults last: a connected majority commits, and a ready node can serve.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use actors::device::TwinSection;
+use actors::id::{DeviceKey, NodeId, ShardId};
+use actors::ports::CallError;
+use cluster::Cluster;
+use futures::future::select_ok;
+use futures::FutureExt;
+use rand::Rng;
+
+use super::{key, shards, twins};
+use crate::coverage;
+use crate::machine::time::{now_ms, sleep_ms};
+use crate::world::{Phase, Violation, World};
+
+/// Time within which a write must commit once the faults have stopped changing.
+const COMMIT_WITHIN_MS: u64 = 10_000;
+const PROBE_DEADLINE: Duration = Duration::from_secs(3);
+/// Long enough for a group to quiesce between probes.
+const PROBE_INTERVAL_MS: u64 = 5_000;
+const POLL_MS: u64 = 250;
+/// The catalog commits a change to this node and then rejects it.
+const UNKNOWN_NODE: NodeId = 250;
+
+/// A device of `shard` that only probes write to.
+pub fn probe_device(world: &World, shard: ShardId) -> DeviceKey {
+    let mut keys = (0u32..).map(|number| key(&format!("probe-{number}")));
+    keys.find(|key| shards(world).shard_of(key) == shard)
+        .expect("every shard has keys")
+}
+
+pub fn start(world: &Rc<World>) {
+    for group in shards(world).shards_and_catalog() {
+        actix_rt::spawn(check_majority_commits(world.clone(), group));
+    }
+    for node in world.node_ids() {
+        actix_rt::spawn(check_ready_node_serves(world.clone(), node));
+    }
+}
+
+/// Commits one entry in `group` through `node`.
+async fn probe(world: &World, node: NodeId, group: ShardId) -> Result<(), CallError> {
+    if group == ShardId::CATALOG {
+        let write = async |node: Cluster| node.set_draining(None, (UNKNOWN_NODE, false), PROBE_DEADLINE).await;
+        return world.call(node, write).await;
+    }
+    let key = probe_device(world, group);
+    let command = twins::patch(TwinSection::Tags, twins::marker(now_ms()));
+    let write = async move |node: Cluster| node.call(&key, command, PROBE_DEADLINE).await.map(drop);
+    world.call(node, write).await
+}
+
+/// Whether the node has a process that gets its turns.
+fn is_running(world: &World, node: NodeId) -> bool {
+    let effects = world.effects.borrow().on(node);
+    let has_process = world.nodes.borrow().get(&node).is_some_and(Option::is_some);
+    has_process && !effects.is_down && !effects.is_paused && effects.turn_period_ms.is_none()
+}
+
+/// A majority of the group's voters that run, have working disks and are all linked to each other. `None` also while
+/// the group's membership changes.
+fn connected_majority(world: &World, group: ShardId) -> Option<Vec<NodeId>> {
+    let (catalog, effects) = (world.catalog()?, world.effects.borrow());
+    let voters = &catalog
+        .placement(group)
+        .filter(|placement| placement.is_settled())?
+        .voters;
+    let works = |node: &NodeId| is_running(world, *node) && !effects.on(*node).has_hung_disk;
+    let subset = |mask: u32| -> Vec<NodeId> {
+        let chosen = voters.iter().enumerate().filter(|(at, _)| mask >> at & 1 == 1);
+        chosen.map(|(_, node)| *node).collect()
+    };
+    (0..1 << voters.len()).rev().map(subset).find(|nodes| {
+        let is_linked = |a: &NodeId| nodes.iter().all(|b| effects.are_linked(*a, *b));
+        2 * nodes.len() > voters.len() && nodes.iter().all(|node| works(node) && is_linked(node))
+    })
+}
+
+async fn check_majority_commits(world: Rc<World>, group: ShardId) {
+    let mut rng = world.seeds.rng(format!("probe of group {group}"));
+    // The start of the period in which a commit is required, and the start of the last probe that committed.
+    let (mut required_since_ms, mut committed_ms) = (now_ms(), now_ms());
+    while world.phase.get() < Phase::Audit {
+        sleep_ms(rng.random_range(1..2 * POLL_MS)).await;
+        let is_due = committed_ms < world.last_change_ms.get() || now_ms() > committed_ms + PROBE_INTERVAL_MS;
+        let Some(majority) = connected_majority(&world, group).filter(|_| is_due) else {
+            required_since_ms = now_ms();
+            continue;
+        };
+        let started_ms = now_ms();
+        let probes = majority.iter().map(|node| probe(&world, *node, group).boxed_local());
+        let error = select_ok(probes).await.err();
+        required_since_ms = required_since_ms.max(world.last_change_ms.get());
+        match error {
+            None => {
+                (committed_ms, required_since_ms) = (started_ms, now_ms());
+                if world.phase.get() == Phase::Faults && now_ms() > world.last_change_ms.get() + COMMIT_WITHIN_MS {
+                    coverage::count("checked: majority_commits during a stable fault");
+                }
+            }
+            Some(error) if now_ms() > required_since_ms + COMMIT_WITHIN_MS => {
+                let detail = format!(
+                    "group {group} committed nothing through the connected nodes {majority:?} from {required_since_ms} \
+                     to {} ms: {error}",
+                    now_ms()
+                );
+                return world.fail(Violation::new("majority_commits", detail));
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+/// `/readyz` ignores problems of single shards, so a ready node must commit on at least one.
+async fn check_ready_node_serves(world: Rc<World>, node: NodeId) {
+    let mut required_since_ms = now_ms();
+    while world.phase.get() < Phase::Audit {
+        sleep_ms(2 * POLL_MS).await;
+        let is_ready = world
+            .call(node, async |node: Cluster| Ok(node.unready().is_empty()))
+            .await;
+        required_since_ms = required_since_ms.max(world.last_change_ms.get());
+        if !is_running(&world, node) || !is_ready.unwrap_or(false) {
+            required_since_ms = now_ms();
+        } else if now_ms() > required_since_ms + COMMIT_WITHIN_MS {
+            let detail = format!(
+                "node {node} was ready from {required_since_ms} to {} ms, but could not write to any shard",
+                now_ms()
+            );
+            return world.fail(Violation::new("ready_node_serves", detail));
+        } else if now_ms() > required_since_ms + PROBE_INTERVAL_MS {
+            let probes = shards(&world)
+                .shards()
+                .map(|shard| probe(&world, node, shard).boxed_local());
+            if select_ok(probes).await.is_ok() {
+                coverage::count("checked: ready_node_serves");
+                required_since_ms = now_ms();
+            }
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The clients of a run and the order of its phases. Workloads record what they observe; the audit then reads the
+//! data back, and the checkers compare the two.
+
+mod audit;
+mod catalog;
+mod device;
+mod feeds;
+mod jobs;
+mod liveness;
+mod membership;
+mod mqtt;
+mod rival;
+mod rules;
+mod twins;
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use actors::device::{Command, Precondition, RegistrationStatus};
+use actors::id::{DeviceId, DeviceKey, ShardMap, TenantId};
+use actors::ports::CallError;
+use chaos::check::DrillEvidence;
+use cluster::admin::{AdminRejection, AdminRequest};
+use cluster::Cluster;
+use futures::future::{try_join_all, FutureExt, LocalBoxFuture};
+
+use crate::faults::ActiveFault;
+use crate::machine::time::{now_ms, sleep_until_ms};
+use crate::schedule::{FaultKind, FAULT_PHASE_MS};
+use crate::world::{Phase, Violation, World, REQUEST_DEADLINE};
+
+/// The run number in message ids and twin markers.
+const RUN: u32 = 1;
+
+pub struct Workloads {
+    world: Rc<World>,
+    fleet: Rc<device::Fleet>,
+    tokens: Rc<catalog::Revocations>,
+    feeds: Rc<feeds::ConsumedRecords>,
+    /// Makes the names of jobs and rules unique.
+    faults_started: Cell<u32>,
+}
+
+impl Workloads {
+    pub fn new(world: Rc<World>) -> Rc<Self> {
+        Rc::new(Self {
+            world,
+            fleet: Rc::default(),
+            tokens: Rc::default(),
+            feeds: Rc::default(),
+            faults_started: Cell::new(0),
+        })
+    }
+
+    /// The operator's part of a fault, if it has one.
+    pub fn operator_task(&self, fault: &ActiveFault) -> Option<LocalBoxFuture<'static, Result<(), Violation>>> {
+        let (world, node) = (self.world.clone(), fault.nodes.first().copied());
+        let number = self.faults_started.replace(self.faults_started.get() + 1);
+        Some(match fault.kind {
+            FaultKind::Drain => membership::drain(world, node?, fault.until_ms).boxed_local(),
+            FaultKind::AddNode => membership::add_node(world).boxed_local(),
+            FaultKind::ReplaceNode { is_dead } => membership::replace_node(world, node?, is_dead).boxed_local(),
+            FaultKind::CreateJob => jobs::create(world, number).boxed_local(),
+            FaultKind::CreateRule => rules::create_permanent_alarm(world, number).boxed_local(),
+            FaultKind::RevokeToken => catalog::revoke_token(world, self.tokens.clone()).boxed_local(),
+            _ => return None,
+        })
+    }
+
+    async fn set_up(&self) -> Result<(), Violation> {
+        let world = &self.world;
+        let is_ready = async || {
+            let nodes = world.clusters();
+            nodes.len() == world.node_ids().len() && nodes.iter().all(|(_, node)| node.catalog().epoch > 0)
+        };
+        if !world.wait_until(is_ready).await {
+            return Err(Violation::new("serves_again", "the new cluster has no catalog"));
+        }
+        let devices = (0..world.schedule.load.devices).map(device_key);
+        let probes = shards(world).shards().map(|shard| liveness::probe_device(world, shard));
+        try_join_all(devices.chain(probes).map(|key| register(world, key))).await?;
+        futures::try_join!(catalog::create_tokens(world), rules::create_threshold_rule(world))?;
+        Ok(())
+    }
+
+    fn start_clients(&self) {
+        let world = &self.world;
+        device::start(world, &self.fleet);
+        twins::start(world);
+        feeds::start(world, &self.feeds);
+        liveness::start(world);
+        catalog::start(world, &self.tokens);
+    }
+
+    /// Waits until operators and devices have finished what they began.
+    async fn recover(&self) -> Result<(), Violation> {
+        let world = &self.world;
+        let stuck = |detail: String| Err(Violation::new("serves_again", detail));
+        if !world.wait_until(async || world.unfinished_tasks().is_empty()).await {
+            return stuck(format!(
+                "these operations never finished: {:?}",
+                world.unfinished_tasks()
+            ));
+        }
+        let is_settled = async || world.catalog().is_some_and(|catalog| catalog.is_settled());
+        if !world.wait_until(is_settled).await {
+            return stuck("replicas are still being moved".into());
+        }
+        if !world.wait_until(async || self.fleet.busy_devices().is_empty()).await {
+            let devices = self.fleet.busy_devices();
+            return stuck(format!(
+                "devices {devices:?} are not connected, or still wait for a response"
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Takes a run through its phases.
+///
+/// # Errors
+/// The cluster did not start or recover, or a check of the simulation's own failed.
+pub async fn run(workloads: Rc<Workloads>) -> Result<DrillEvidence, Violation> {
+    let world = &workloads.world;
+    let enter = |phase: Phase| {
+        tracing::warn!("PHASE {phase:?}");
+        world.phase.set(phase);
+    };
+    workloads.set_up().await?;
+    world.faults_from_ms.set(now_ms());
+    enter(Phase::Faults);
+    workloads.start_clients();
+    sleep_until_ms(world.faults_from_ms.get() + FAULT_PHASE_MS).await;
+    enter(Phase::Recovery);
+    workloads.recover().await?;
+    let listed = audit::await_convergence(world, &workloads.fleet).await?;
+    enter(Phase::Audit);
+    audit::collect(world, listed, &workloads.feeds).await
+}
+
+fn key(id: &str) -> DeviceKey {
+    DeviceKey::new(TenantId::DEFAULT, DeviceId::parse(id).expect("a valid device id"))
+}
+
+fn device_key(device: u32) -> DeviceKey {
+    key(&format!("device-{device}"))
+}
+
+fn shards(world: &World) -> ShardMap {
+    ShardMap::new(world.schedule.cluster.shards)
+}
+
+async fn register(world: &World, key: DeviceKey) -> Result<(), Violation> {
+    let command = Command::PutDevice {
+        status: RegistrationStatus::Enabled,
+        condition: Precondition::None,
+        gateway: None,
+        credentials: None,
+    };
+    let put = async move |node: Cluster| node.call(&key, command, REQUEST_DEADLINE).await.map(drop);
+    world.retry("register a device", put).await
+}
+
+/// Sends a request to the catalog leader.
+async fn admin<R: AdminRequest>(node: &Cluster, request: R) -> Result<Result<R::Response, AdminRejection>, CallError> {
+    let response = node.admin(None, request.into(), REQUEST_DEADLINE).await?;
+    Ok(response.map(|response| response.try_into().expect("the response matches the request")))
+}
+
+/// Makes a rejection retryable: under faults, most are transient.
+fn retry_rejection<T>(response: Result<T, AdminRejection>) -> Result<T, CallError> {
+    response.map_err(|rejection| CallError::Overloaded { what: rejection.reason })
+}

@@ -1,0 +1,112 @@
+//! Alarm rules, and the comparison of their alarms with the stored messages.
+
+use std::rc::Rc;
+
+use actors::id::{DeviceKey, TenantId};
+use actors::time::Timestamp;
+use chaos::check::AlarmEvidence;
+use cluster::api::{AlarmEntry, AlarmQuery, TelemetryRow};
+use cluster::catalog::{DefinitionChange, DefinitionKind};
+use cluster::Cluster;
+use rand::rngs::SmallRng;
+use rand::Rng;
+use serde_json::{json, Value};
+
+use super::{admin, retry_rejection};
+use crate::coverage;
+use crate::machine::time::sleep_ms;
+use crate::world::{Violation, World, REQUEST_DEADLINE};
+
+const THRESHOLD_RULE: &str = "overheated";
+const HOT: u64 = 90;
+const WARM: u64 = 60;
+const COLD: u64 = 20;
+/// Time for every node to install a rule while there are no faults.
+const INSTALL_MS: u64 = 300;
+
+/// Mostly between the thresholds, so that single messages raise and clear the alarm.
+pub fn draw_temperature(rng: &mut SmallRng) -> u64 {
+    [HOT, COLD, WARM, WARM, WARM, WARM][rng.random_range(0..6)]
+}
+
+async fn put(world: &World, name: String, rule: Value) -> Result<(), Violation> {
+    let change = DefinitionChange::Put {
+        at: (TenantId::DEFAULT, DefinitionKind::Rule, name),
+        text: rule.to_string(),
+        changed: Timestamp(0),
+        changed_by: String::new(),
+        if_revision: None,
+    };
+    let put = async move |node: Cluster| retry_rejection(admin(&node, Box::new(change)).await?);
+    world.retry("create a rule", put).await.map(drop)
+}
+
+pub async fn create_threshold_rule(world: &World) -> Result<(), Violation> {
+    let rule = json!({ "raise": "body.temperature > 85", "clear": "body.temperature < 40" });
+    put(world, THRESHOLD_RULE.into(), rule).await?;
+    sleep_ms(INSTALL_MS).await;
+    Ok(())
+}
+
+/// Creates a rule whose alarms never clear. A shard leader with an older catalog would take the rule for deleted and
+/// end them.
+pub async fn create_permanent_alarm(world: Rc<World>, number: u32) -> Result<(), Violation> {
+    put(&world, format!("permanent-{number}"), json!({ "raise": "body.n > 0" })).await
+}
+
+/// Adds a device's expected and raised threshold alarms to `evidence`.
+///
+/// # Errors
+/// A permanent alarm has ended.
+pub async fn audit(
+    world: &World,
+    key: &DeviceKey,
+    stored: &[TelemetryRow],
+    evidence: &mut AlarmEvidence,
+) -> Result<(), Violation> {
+    let at = |time: Timestamp| (key.device.to_string(), time.0.to_string());
+    let mut is_raised = false;
+    for row in stored {
+        let body: Value = serde_json::from_slice(&row.telemetry.body).unwrap_or_default();
+        let temperature = body["temperature"].as_u64();
+        if temperature == Some(HOT) && !is_raised {
+            *evidence.expected.entry(at(row.enqueued_at)).or_default() += 1;
+        }
+        is_raised = temperature == Some(HOT) || is_raised && temperature != Some(COLD);
+    }
+    for is_ended in [false, true] {
+        for AlarmEntry { rule, alarm, .. } in read_alarms(world, key, is_ended).await? {
+            if rule == THRESHOLD_RULE {
+                *evidence.raised.entry(at(alarm.since)).or_default() += 1;
+            } else if alarm.ended_at.is_some() {
+                let detail = format!(
+                    "{}: the alarm of rule {rule} ended although its condition holds",
+                    key.device
+                );
+                return Err(Violation::new("no_stale_catalog", detail));
+            } else {
+                coverage::count("checked: an alarm of a rule created during faults stays open");
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn read_alarms(world: &World, key: &DeviceKey, ended: bool) -> Result<Vec<AlarmEntry>, Violation> {
+    let query = AlarmQuery {
+        tenant: key.tenant,
+        device: Some(key.device.clone()),
+        after: None,
+        limit: 1000,
+        ended,
+        states: Vec::new(),
+        severities: Vec::new(),
+        rule: None,
+        since: None,
+        filter: String::new(),
+    };
+    let read = async move |node: Cluster| node.alarms(query, REQUEST_DEADLINE).await;
+    let page = world.retry("read alarms", read).await?;
+    let alarms = page.devices.into_iter().flat_map(|device| device.alarms);
+    Ok(alarms.filter(|entry| entry.alarm.ended_at.is_some() == ended).collect())
+}

@@ -1,0 +1,70 @@
+#![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs the real executable
+//! Runs the simulation on fixed seeds, on fresh seeds and on the schedules that once failed.
+
+use std::path::Path;
+use std::process::Command;
+
+/// Paths that the fixed seeds must reach. If one is missing, the simulation no longer tests it.
+const RARE_PATHS: &[&str] = &[
+    "checked: at_most_once",
+    "checked: majority_commits during a stable fault",
+    "checked: one_alarm",
+    "checked: one_session",
+    "checked: ready_node_serves",
+    "device: resent with DUP",
+    "holdfast_ingest_messages_total outcome=repeated",
+    "holdfast_mqtt_resends_total reason=unknown",
+    "log: direct link is down, relaying",
+    "log: installed",
+    "log: replica removed",
+    "log files: segment recycled",
+    "membership: node removed",
+    "power cut: unsynced log write torn",
+];
+const FIXED_SEEDS: &str = "1-24";
+const FRESH_SEEDS: u64 = 12;
+
+/// Returns the standard output of a run in which every schedule passed.
+fn simulate(arguments: &[&str]) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
+    let output = command.args(arguments).args(["--jobs", "1", "--no-shrink"]).output();
+    let output = output.unwrap();
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stdout}{stderr}");
+    stdout
+}
+
+#[test]
+fn a_seed_repeats_exactly_in_another_process_and_with_a_trace() {
+    let first = simulate(&["--seeds", "1-2"]);
+    assert_eq!(simulate(&["--seeds", "1-2", "--trace", "debug"]), first);
+    let hashes: Vec<&str> = first.lines().map(|line| line.split(' ').nth(3).unwrap()).collect();
+    assert_ne!(hashes[0], hashes[1], "{first}");
+}
+
+#[test]
+fn fixed_seeds_pass_and_reach_rare_paths() {
+    let output = simulate(&["--seeds", FIXED_SEEDS, "--coverage"]);
+    let missing: Vec<_> = RARE_PATHS.iter().filter(|path| !output.contains(**path)).collect();
+    assert!(missing.is_empty(), "no seed reached {missing:#?}");
+}
+
+/// The seeds are derived from the committed tree, so every change tries new ones and a rerun tries the same.
+#[test]
+fn fresh_seeds_pass() {
+    let tree = Command::new("git").args(["rev-parse", "HEAD^{tree}"]).output();
+    let hash = tree.ok().and_then(|tree| String::from_utf8(tree.stdout).ok());
+    let first = hash.and_then(|hash| u32::from_str_radix(hash.get(..8)?, 16).ok());
+    let first = u64::from(first.unwrap_or_else(rand::random));
+    simulate(&["--seeds", &format!("{first}-{}", first + FRESH_SEEDS - 1)]);
+}
+
+#[test]
+fn regressions_pass() {
+    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions").read_dir();
+    let files: Vec<_> = files.unwrap().map(|file| file.unwrap().path()).collect();
+    let arguments = files.iter().flat_map(|file| ["--schedule", file.to_str().unwrap()]);
+    let output = simulate(&arguments.collect::<Vec<_>>());
+    assert_eq!(output.lines().count(), files.len(), "{output}");
+}
