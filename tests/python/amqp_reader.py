@@ -11,9 +11,9 @@ from collections import defaultdict
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from application import CLUSTER, eventually, http, register, request_action, send
 from azure.eventhub import EventData, EventHubConsumerClient, EventHubProducerClient, TransportType
 from azure.eventhub.exceptions import AuthenticationError, EventHubError
-from application import CLUSTER, eventually, http, register, request_action, send
 
 
 def connection_string(policy: str = "service", key: str | None = None) -> str:
