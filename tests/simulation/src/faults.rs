@@ -141,6 +141,7 @@ impl FaultInjector {
                 let newest = self.leaders.entry(shard).or_default();
                 *newest = (term, node).max(*newest);
                 elected = Some(node);
+                world.elected.set(elected);
                 self.observations.push(LeaderObservation {
                     at_us: now_us(),
                     node,

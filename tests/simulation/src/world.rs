@@ -84,6 +84,8 @@ pub struct World {
     pub effects: RefCell<FaultEffects>,
     /// When a fault or a process last started or ended.
     pub last_change_ms: Cell<u64>,
+    /// The winner of the latest election, until the twin workload takes it.
+    pub elected: Cell<Option<NodeId>>,
     pub history: RefCell<Vec<HistoryRecord>>,
     /// The first violation, which ends the run.
     pub violation: RefCell<Option<Violation>>,
@@ -104,6 +106,7 @@ impl World {
             leaving: RefCell::default(),
             effects: RefCell::default(),
             last_change_ms: Cell::new(0),
+            elected: Cell::new(None),
             history: RefCell::default(),
             violation: RefCell::default(),
             unfinished: RefCell::default(),

@@ -48,7 +48,8 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: libc::
         // SAFETY: the caller's arguments are passed on unchanged.
         return unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) } as isize;
     };
-    ENTROPY.set(Some(state.wrapping_add(1)));
+    // An empty request, with which libraries probe for this function, leaves the state unchanged.
+    ENTROPY.set(Some(state.wrapping_add(length as u64)));
     for at in 0..length {
         let byte = xxhash_rust::xxh3::xxh3_64_with_seed(&at.to_le_bytes(), state) as u8;
         // SAFETY: `at` is below `length`.

@@ -95,7 +95,7 @@ fn draw_faults(rng: &mut SmallRng, cluster: &ClusterSettings) -> Vec<Fault> {
         enabled.extend(FAULTS.iter().filter(|(chance, _)| rng.random_bool(*chance)));
     }
     let is_stable = rng.random_bool(0.4);
-    let count = rng.random_range(if is_stable { 1..=5 } else { 3..=12 });
+    let count = rng.random_range(if is_stable { 0..=4 } else { 3..=12 });
     let mut kinds: Vec<FaultKind> = Vec::new();
     for _ in 0..count {
         let (_, draw): &&(f64, FaultDraw) = enabled.choose(rng).expect("at least one kind is enabled");
@@ -129,7 +129,7 @@ fn draw_faults(rng: &mut SmallRng, cluster: &ClusterSettings) -> Vec<Fault> {
         }
         faults.push(fault);
     }
-    if rng.random_bool(0.4) {
+    if rng.random_bool(if is_stable { 0.7 } else { 0.3 }) {
         faults.extend(draw_leader_isolation(rng, cluster, is_stable));
     }
     faults.sort_by_key(|fault| fault.at_ms);
