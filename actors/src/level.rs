@@ -78,6 +78,8 @@ impl Level {
     pub const ROUTE_GROUP_SLOTS: Self = Self(2);
     /// Rules send reminders, and webhooks of rules and routes have templates.
     pub const NOTIFICATION_OPTIONS: Self = Self(2);
+    /// A route commits its offsets only if they have not changed since it read them.
+    pub const CONDITIONAL_OFFSETS: Self = Self(2);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(2);
 

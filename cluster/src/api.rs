@@ -30,8 +30,8 @@ pub use dead_letters::{
     DeadLetterQuery, DeadLetterRecord, RouteKey, DEAD_LETTERS_MAX, DEAD_LETTER_BYTES_MAX,
 };
 pub use feed::{
-    partition_lag, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedRun, FeedStart,
-    CURSOR_METADATA_BYTES_MAX, FEED_GAP_MIN, FEED_GROUPS_MAX, GROUP_NAME_BYTES_MAX, ROUTE_GROUP_PREFIX,
+    partition_lag, ConditionalCommit, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedRun,
+    FeedStart, CURSOR_METADATA_BYTES_MAX, FEED_GAP_MIN, FEED_GROUPS_MAX, GROUP_NAME_BYTES_MAX, ROUTE_GROUP_PREFIX,
 };
 pub use job_executions::{JobExecutionEntry, JobExecutionPage, JobExecutionQuery};
 pub use live::{LiveEntry, LiveItem, LivePage, LiveQuery, WatchFilter};

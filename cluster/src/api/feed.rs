@@ -107,6 +107,23 @@ pub async fn partition_lag<E, F: std::future::Future<Output = Result<FeedPage, E
 /// A partition: one topic in one shard, within the group's tenant.
 pub type FeedPartition = (FeedTopic, ShardId);
 
+/// A commit that takes effect only if none of its partitions has been changed since it was read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConditionalCommit {
+    pub cursors: BTreeMap<FeedPartition, FeedCursor>,
+    /// The offsets of those partitions as they were read. A partition without one had none.
+    pub expected: BTreeMap<FeedPartition, FeedCursor>,
+}
+
+impl ConditionalCommit {
+    /// Replaces offsets of `read`.
+    pub fn new(read: &FeedGroup, cursors: BTreeMap<FeedPartition, FeedCursor>) -> Self {
+        let mut expected = read.cursors.clone();
+        expected.retain(|partition, _| cursors.contains_key(partition));
+        Self { cursors, expected }
+    }
+}
+
 /// The committed offset of a consumer group in one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedCursor {

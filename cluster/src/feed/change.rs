@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::api::{DeadLetterChange, FeedCursor, FeedGroupKey, FeedPartition, RouteKey, SessionCommit};
+use crate::api::{
+    ConditionalCommit, DeadLetterChange, FeedCursor, FeedGroupKey, FeedPartition, RouteKey, SessionCommit,
+};
 
 /// Requires [`actors::level::Level::FEEDS`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -44,5 +46,11 @@ pub enum FeedChange {
         now: Timestamp,
         /// Earliest start of any TTL: the end of the pause after a restore.
         counted_from: Timestamp,
+    },
+    /// Requires [`actors::level::Level::CONDITIONAL_OFFSETS`].
+    CommitIfUnchanged {
+        group: FeedGroupKey,
+        at: Timestamp,
+        commit: ConditionalCommit,
     },
 }

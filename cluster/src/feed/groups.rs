@@ -9,7 +9,8 @@ use actors::wire::codec;
 use serde::de::DeserializeOwned;
 
 use crate::api::{
-    ConsumerSession, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition, SessionAction, SessionCommit, FEED_GROUPS_MAX,
+    ConditionalCommit, ConsumerSession, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition, SessionAction,
+    SessionCommit, FEED_GROUPS_MAX,
 };
 use crate::raft::machine::RowWriter;
 use crate::storage::keys::{self, KeyRange, KeySpace};
@@ -96,6 +97,21 @@ impl ConsumerGroupStore {
         rows: &mut RowWriter<'_>,
     ) -> bool {
         self.store(SlotClass::of(&key), key, at, cursors, rows)
+    }
+
+    /// Like [`Self::commit`], but also returns `false` if an offset differs from the expected one.
+    pub fn commit_if_unchanged(
+        &mut self,
+        key: FeedGroupKey,
+        at: Timestamp,
+        commit: ConditionalCommit,
+        rows: &mut RowWriter<'_>,
+    ) -> bool {
+        let mut stored = self.groups.get(&key).cloned().unwrap_or_default();
+        // Readers do not see these either.
+        stored.remove_unset_cursors();
+        let is_unchanged = |partition: &FeedPartition| stored.cursors.get(partition) == commit.expected.get(partition);
+        commit.cursors.keys().all(is_unchanged) && self.commit(key, at, commit.cursors, rows)
     }
 
     /// Returns `false` if there is no free slot for a new session, or the connection does not own the session.

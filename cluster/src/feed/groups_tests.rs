@@ -7,7 +7,10 @@ use actors::id::TenantId;
 use actors::time::Timestamp;
 
 use super::FeedChange;
-use crate::api::{FeedCursor, FeedGroupKey, FeedPartition, SessionAction, SessionCommit, FEED_GROUPS_MAX};
+use crate::api::{
+    ConditionalCommit, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition, SessionAction, SessionCommit,
+    FEED_GROUPS_MAX,
+};
 use crate::raft::group::RaftGroup;
 use crate::testing::replicas::TestReplicaSet;
 use crate::testing::{run, SHARD};
@@ -52,6 +55,30 @@ fn session(name: &str, action: SessionAction, connection: u64, ttl_secs: Option<
 
 async fn accepts(replica: &RaftGroup, change: FeedChange) -> bool {
     replica.change_feeds(&change).await.unwrap().mismatched.is_empty()
+}
+
+#[test]
+fn conditional_commit_does_not_undo_a_reset() {
+    run(async {
+        let replicas = TestReplicaSet::start(1).await;
+        let replica = &replicas.leader().await.group;
+        let read = || replica.shared.feed_group(&key("route/a")).unwrap_or_default();
+        let advance = |from: &FeedGroup, next| FeedChange::CommitIfUnchanged {
+            group: key("route/a"),
+            at: Timestamp(1_000),
+            commit: ConditionalCommit::new(from, cursors(next)),
+        };
+        let missing = read();
+        assert!(accepts(replica, advance(&missing, 50)).await);
+        assert!(!accepts(replica, advance(&missing, 60)).await);
+
+        let before_reset = read();
+        assert!(accepts(replica, commit("route/a", 2_000)).await);
+        assert!(!accepts(replica, advance(&before_reset, 70)).await);
+        assert_eq!(read().cursors, cursors(1));
+        assert!(accepts(replica, advance(&read(), 2)).await);
+        assert_eq!(read().cursors, cursors(2));
+    });
 }
 
 #[test]

@@ -10,7 +10,10 @@ use serde::{Deserialize, Serialize};
 use super::protocol::RequestRejection;
 use super::service::barrier;
 use super::{NodeRequest, RequestService};
-use crate::api::{FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedStart, FEED_GROUPS_MAX};
+use crate::api::{
+    ConditionalCommit, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedStart,
+    FEED_GROUPS_MAX,
+};
 use crate::feed::{self, FeedChange};
 use crate::raft::group::{ProposeError, RaftGroup};
 
@@ -90,6 +93,34 @@ impl NodeRequest for UpdateGroupOffsets {
             true => Ok(()),
             false => Err(group_limit_reached()),
         })
+    }
+}
+
+/// Requires [`Level::CONDITIONAL_OFFSETS`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CommitIfUnchanged {
+    pub shard: ShardId,
+    pub group: FeedGroupKey,
+    pub commit: ConditionalCommit,
+}
+
+impl NodeRequest for CommitIfUnchanged {
+    type Response = Result<(), RequestRejection>;
+
+    async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
+        let Self { shard, group, commit } = self;
+        if service.router.level.get() < Level::CONDITIONAL_OFFSETS {
+            return Err(CallError::NotLeader { shard, leader: None });
+        }
+        let handle = service.shard_handle(shard)?;
+        let (key, at) = (group.clone(), service.admin()?.clock.now());
+        if propose(&handle.group, &FeedChange::CommitIfUnchanged { group, at, commit }).await? {
+            return Ok(Ok(()));
+        }
+        Ok(Err(match handle.group.shared.feed_group(&key) {
+            Some(_) => RequestRejection("the offsets were changed concurrently".to_owned()),
+            None => group_limit_reached(),
+        }))
     }
 }
 

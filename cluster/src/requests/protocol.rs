@@ -23,7 +23,7 @@ use super::devices::{
     CountDevices, FindDevices, ListDevices, ReadDeviceMessages, ReadFeedback, ReadLiveEvents, ReadReceipt,
     ReadTelemetry, TakeDeviceMessages,
 };
-use super::feed::{CheckGroupInactive, ConsumerGroupList, ListGroups, ReadFeed, UpdateGroupOffsets};
+use super::feed::{CheckGroupInactive, CommitIfUnchanged, ConsumerGroupList, ListGroups, ReadFeed, UpdateGroupOffsets};
 use super::groups::SumGroups;
 use super::images::{ImageChunk, ListStoredImages, ReadImage};
 use super::jobs::{
@@ -130,6 +130,7 @@ requests! {
     CommitSession,
     ReadSessionOwner,
     CheckGroupInactive,
+    CommitIfUnchanged,
 }
 
 one_of! {

@@ -448,6 +448,9 @@ impl GroupApplication for ShardApply {
             Ok(FeedChange::Advance { group, at, cursors }) => self.groups.advance(group, at, cursors, rows),
             Ok(FeedChange::Commit { group, at, cursors }) => self.groups.commit(group, at, cursors, rows),
             Ok(FeedChange::CommitSession { group, at, commit }) => self.groups.commit_session(group, at, commit, rows),
+            Ok(FeedChange::CommitIfUnchanged { group, at, commit }) => {
+                self.groups.commit_if_unchanged(group, at, commit, rows)
+            }
             Ok(FeedChange::ExpireSessions { now, counted_from }) => {
                 self.groups.expire_sessions(now, counted_from, rows);
                 true

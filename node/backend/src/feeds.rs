@@ -6,7 +6,9 @@ use std::time::Duration;
 use actors::id::{ShardId, TenantId};
 use actors::ports::CallError;
 use cluster::active_consumers::ActiveConsumers;
-use cluster::api::{FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, SessionCommit};
+use cluster::api::{
+    ConditionalCommit, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, SessionCommit,
+};
 use cluster::requests::protocol::RequestRejection;
 use futures::future::LocalBoxFuture;
 
@@ -23,6 +25,12 @@ pub trait FeedApi: ClusterTopology {
         &self,
         group: FeedGroupKey,
         cursors: Option<BTreeMap<FeedPartition, FeedCursor>>,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<Result<(), RequestRejection>, CallError>>;
+    fn commit_offsets_if_unchanged(
+        &self,
+        group: FeedGroupKey,
+        commit: ConditionalCommit,
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<Result<(), RequestRejection>, CallError>>;
     fn feed_group(
@@ -74,6 +82,15 @@ impl FeedApi for KeyWrapping {
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<Result<(), RequestRejection>, CallError>> {
         Box::pin(self.0.commit_offsets(group, cursors, deadline))
+    }
+
+    fn commit_offsets_if_unchanged(
+        &self,
+        group: FeedGroupKey,
+        commit: ConditionalCommit,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<Result<(), RequestRejection>, CallError>> {
+        Box::pin(self.0.commit_offsets_if_unchanged(group, commit, deadline))
     }
 
     fn feed_group(

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use actors::id::{NodeId, ShardId};
-use cluster::api::{FeedCursor, FeedGroup, FeedPartition, FeedQuery, FeedStart};
+use cluster::api::{ConditionalCommit, FeedCursor, FeedGroup, FeedPartition, FeedQuery, FeedStart};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{interval, timeout, Instant, MissedTickBehavior};
@@ -156,10 +156,12 @@ impl RouteWorker {
         if cursors.is_empty() || !(self.is_defined)() {
             return;
         }
+        // An unconditional commit would undo a reset that was acknowledged after `group` was read.
+        let commit = ConditionalCommit::new(group, cursors);
         let committed = self
             .route
             .backend
-            .set_group_offsets(self.route.group(), Some(cursors), DEADLINE)
+            .commit_offsets_if_unchanged(self.route.group(), commit, DEADLINE)
             .await;
         match committed {
             Ok(Ok(())) => {}
@@ -371,7 +373,11 @@ impl RouteWorker {
         let committed = self
             .route
             .backend
-            .set_group_offsets(self.route.group(), Some(cursors), SHUTDOWN_DEADLINE)
+            .commit_offsets_if_unchanged(
+                self.route.group(),
+                ConditionalCommit::new(&group, cursors),
+                SHUTDOWN_DEADLINE,
+            )
             .await;
         if !matches!(committed, Ok(Ok(()))) {
             debug!(

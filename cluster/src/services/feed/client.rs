@@ -7,13 +7,14 @@ use actors::id::{NodeId, ShardId, TenantId};
 use actors::ports::CallError;
 
 use crate::api::{
-    FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, ListenerAddresses, SessionCommit,
+    ConditionalCommit, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, ListenerAddresses,
+    SessionCommit,
 };
 use crate::feed::WAIT_MAX;
 use crate::fitness::UnhealthyReason;
 use crate::handle::Cluster;
 use crate::requests::consumer_sessions::{CommitSession, ReadSessionOwner};
-use crate::requests::feed::{CheckGroupInactive, ListGroups, ReadFeed, UpdateGroupOffsets};
+use crate::requests::feed::{CheckGroupInactive, CommitIfUnchanged, ListGroups, ReadFeed, UpdateGroupOffsets};
 use crate::requests::node::GetListenerAddresses;
 use crate::requests::protocol::RequestRejection;
 use crate::shard::live::serves_watchers;
@@ -76,6 +77,25 @@ impl Cluster {
     ) -> Result<Result<(), RequestRejection>, CallError> {
         let shard = self.shard_of_group(&group);
         let request = UpdateGroupOffsets { shard, group, cursors };
+        self.running.rpc.leader(shard, request, deadline).await
+    }
+
+    /// Commits a group's offsets unless they have changed since they were read. Below
+    /// [`actors::level::Level::CONDITIONAL_OFFSETS`], commits them unconditionally.
+    ///
+    /// # Errors
+    /// As [`Self::commit_offsets`]; also `RequestRejection` if they have changed.
+    pub async fn commit_offsets_if_unchanged(
+        &self,
+        group: FeedGroupKey,
+        commit: ConditionalCommit,
+        deadline: Duration,
+    ) -> Result<Result<(), RequestRejection>, CallError> {
+        if self.level() < actors::level::Level::CONDITIONAL_OFFSETS {
+            return self.commit_offsets(group, Some(commit.cursors), deadline).await;
+        }
+        let shard = self.shard_of_group(&group);
+        let request = CommitIfUnchanged { shard, group, commit };
         self.running.rpc.leader(shard, request, deadline).await
     }
 

@@ -151,6 +151,15 @@ impl FeedApi for FakeBackend {
         unsupported()
     }
 
+    fn commit_offsets_if_unchanged(
+        &self,
+        _: FeedGroupKey,
+        _: ConditionalCommit,
+        _: Duration,
+    ) -> LocalBoxFuture<'_, Result<Result<(), RequestRejection>, CallError>> {
+        unsupported()
+    }
+
     fn feed_group(&self, _: FeedGroupKey, _: Duration) -> LocalBoxFuture<'_, Result<Option<FeedGroup>, CallError>> {
         async { Ok(None) }.boxed_local()
     }
