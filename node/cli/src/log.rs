@@ -126,7 +126,7 @@ async fn lines(args: LinesArgs, output: OutputMode) -> Result<(), CliError> {
         0 => Ok(()),
         failed => Err(CliError::new(
             Exit::Unavailable,
-            format!("{failed} node(s) did not respond"),
+            format!("{failed} nodes did not respond"),
         )),
     }
 }

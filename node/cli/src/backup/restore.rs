@@ -186,7 +186,7 @@ impl RestoreSummary {
                 "paused": true, "access": pause::access_json(&self.access), "warnings": self.warnings,
             })),
             OutputMode::Table => output::line(&format!(
-                "restored {} device(s) as of {at}, {} of data in {secs:.0} s\n{}\n{next}",
+                "{} devices restored as of {at}, {} of data in {secs:.0} s\n{}\n{next}",
                 self.devices,
                 mib(self.rows),
                 pause::post_restore_message(&self.access)

@@ -115,7 +115,7 @@ pub async fn down(path: &Path, output: OutputMode) -> Result<(), CliError> {
     print_result(
         output,
         &format!(
-            "{} node(s) stopped; the data remains in {}",
+            "{} nodes stopped; the data remains in {}",
             stopped.len(),
             directory.path.display()
         ),
@@ -141,7 +141,7 @@ pub async fn stop_all(directory: &mut ClusterDirectory, progress: &mut ProgressL
     for node in &directory.file.nodes {
         running.extend(process::running(node).map(|found| (node.clone(), found)));
     }
-    progress.set_status(&format!("stopping {} node(s)", running.len()));
+    progress.set_status(&format!("stopping {} nodes", running.len()));
     // Polled together, so every node gets the signal before any wait starts.
     let progress = &*progress;
     let stops = running

@@ -465,7 +465,7 @@ async fn report(directory: &ClusterDirectory, started: usize, output: OutputMode
         return output::json(&serde_json::to_value(file).expect("plain data serializes to JSON"));
     }
     output::line(&format!(
-        "{} node(s) serving {} shards (replication factor {}); started {started} node(s) in {}",
+        "{} nodes serve {} shards (replication factor {}), {started} started now, in {}",
         file.nodes.len(),
         file.shards,
         file.replication,
