@@ -222,9 +222,10 @@ impl HealthMonitor {
                 .iter()
                 .any(|issue| issue.reason == UnhealthyReason::DiskStalled.name())
         };
+        let is_unreachable = |node: NodeId| node != self.peers.me.node && !self.peers.is_connected(node);
         let can_commit = |shard: ShardId| {
             let placement = catalog.placement(shard);
-            placement.is_none_or(|placement| has_working_majority(&placement.voters, is_stalled))
+            placement.is_none_or(|placement| has_working_majority(&placement.voters, is_stalled, is_unreachable))
         };
         let serves = |shard: ShardId, leader: NodeId| reaches(shard, leader) && can_commit(shard);
         self.peers.router.reaches_any(serves)
@@ -320,10 +321,17 @@ fn is_cut_off(members: usize, reached: usize, silent: usize) -> bool {
     silent > 0 && 2 * reached < members
 }
 
-/// Whether the voters whose disks work are a majority. Unknown voters count as working.
-fn has_working_majority(voters: &[NodeId], is_stalled: impl Fn(NodeId) -> bool) -> bool {
-    let stalled = voters.iter().filter(|node| is_stalled(**node)).count();
-    stalled == 0 || 2 * stalled < voters.len()
+/// Whether a majority of the voters can write. Without a stalled disk the answer is yes, because the leader itself
+/// notices when too many voters are unreachable.
+fn has_working_majority(
+    voters: &[NodeId],
+    is_stalled: impl Fn(NodeId) -> bool,
+    is_unreachable: impl Fn(NodeId) -> bool,
+) -> bool {
+    let failed = voters
+        .iter()
+        .filter(|node| is_stalled(**node) || is_unreachable(**node));
+    !voters.iter().any(|node| is_stalled(*node)) || 2 * failed.count() < voters.len()
 }
 
 fn set_peer_gauges(peer: NodeId, [connected, relayed, round_trip]: [f64; 3]) {
@@ -351,10 +359,20 @@ mod tests {
 
     #[test]
     fn a_shard_needs_a_majority_of_working_disks() {
-        assert!(has_working_majority(&[1, 2, 3], |node| node == 1));
-        assert!(!has_working_majority(&[1, 2, 3], |node| node <= 2));
-        assert!(has_working_majority(&[1, 2, 3, 4, 5], |node| node <= 2));
-        assert!(has_working_majority(&[], |_| true));
+        let none = |_: NodeId| false;
+        assert!(has_working_majority(&[1, 2, 3], |node| node == 1, none));
+        assert!(!has_working_majority(&[1, 2, 3], |node| node <= 2, none));
+        assert!(has_working_majority(&[1, 2, 3, 4, 5], |node| node <= 2, none));
+        assert!(has_working_majority(&[], |_| true, none));
+    }
+
+    #[test]
+    fn unreachable_voters_count_together_with_stalled_ones() {
+        let first = |node: NodeId| node == 1;
+        assert!(!has_working_majority(&[1, 2, 3], first, |node| node == 2));
+        assert!(has_working_majority(&[1, 2, 3, 4, 5], first, |node| node == 2));
+        assert!(!has_working_majority(&[1, 2, 3, 4, 5], first, |node| node >= 4));
+        assert!(has_working_majority(&[1, 2, 3], |_| false, |node| node >= 2));
     }
 
     #[test]
