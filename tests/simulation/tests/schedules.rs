@@ -6,6 +6,7 @@ use std::process::Command;
 
 /// Paths that the fixed seeds must reach. If one is missing, the simulation no longer tests it.
 const RARE_PATHS: &[&str] = &[
+    "catalog: a stale node distrusts a revoked token",
     "checked: at_most_once",
     "checked: majority_commits during a stable fault",
     "checked: one_alarm",

@@ -44,12 +44,11 @@ pub async fn create_tokens(world: &World) -> Result<(), Violation> {
                 role: "admin".into(),
                 scopes: Vec::new(),
                 created: Timestamp(0),
-                created_by: String::new(),
+                created_by: "simulation".into(),
                 expires: Timestamp(0),
             },
         };
-        // A rejection means that an earlier attempt has succeeded.
-        let add = async move |node: Cluster| admin(&node, request).await.map(drop);
+        let add = async move |node: Cluster| retry_rejection(admin(&node, request).await?).map(drop);
         world.retry("create a token", add).await?;
     }
     Ok(())
