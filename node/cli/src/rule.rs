@@ -176,7 +176,7 @@ fn print_rule(rule: RuleView) {
     }
 }
 
-/// The evaluation status under its standard field names only, whichever names the node sent.
+/// The evaluation status under its standard field names, even if the node sent only the former ones.
 fn status_cell(watch: &RuleWatchView) -> Value {
     let mut status = json!({
         "open_alarms": watch.open_alarms,

@@ -111,7 +111,7 @@ pub enum FaultKind {
     Drain,
     /// Adds a node and rebalances the replicas.
     AddNode,
-    /// Adds a node and removes the first of the fault's nodes. If `is_dead`, that node loses power for good first.
+    /// Adds a node and removes the first of the fault's nodes. If `is_dead`, that node is destroyed first.
     ReplaceNode {
         is_dead: bool,
     },
