@@ -183,7 +183,8 @@ impl HealthMonitor {
             &unreachable_detail,
         );
         health.report(UnhealthyReason::Link, self.broken_links());
-        health.report(UnhealthyReason::SlowLinks, self.distant_majority(&catalog));
+        let slow_links = self.distant_majority(&catalog).or_else(|| self.expiring_lease());
+        health.report(UnhealthyReason::SlowLinks, slow_links);
         note(
             UnhealthyReason::Leaderless,
             has_started && !self.reaches_a_leader(&catalog),
@@ -248,6 +249,15 @@ impl HealthMonitor {
         let limit = links.limit.as_millis();
         is_slow
             .then(|| format!("the latency is {limit} ms or more; raise raft.election_min_ms and raft.election_max_ms"))
+    }
+
+    fn expiring_lease(&self) -> Option<String> {
+        let is_rejecting = self.peers.groups().iter().any(|group| group.fails_to_renew_lease());
+        is_rejecting.then(|| {
+            "writes fail because the leader's lease expires before a majority responds; check the nodes' CPU load and \
+             the network latency, or raise raft.election_min_ms and raft.election_max_ms"
+                .to_owned()
+        })
     }
 
     /// Names the peers that are reached through a relay only.

@@ -264,8 +264,9 @@ impl RaftGroup {
             return done(Err(ProposeError::Rejected { leader }));
         }
         let responder = CompletionCallback::new(move |result: WriteResult| {
-            drop(open);
-            done(translate(result));
+            let result = translate(result);
+            open.finish_proposal(&result);
+            done(result);
         });
         if let Err(error) = self.raft.client_write_ff(RaftPayload(payload), Some(responder)).await {
             tracing::warn!(shard = %self.shard, %error, "proposal failed: the Raft group has stopped");

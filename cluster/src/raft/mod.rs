@@ -8,6 +8,7 @@ mod election;
 pub mod group;
 pub mod heartbeat;
 pub mod leader_liveness;
+mod lease_rejections;
 pub mod log;
 pub mod machine;
 pub mod membership;

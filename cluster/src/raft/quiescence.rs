@@ -13,8 +13,9 @@ use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::time::Instant;
 
 use super::election::ElectionState;
-use super::group::RaftGroup;
+use super::group::{ProposeResult, RaftGroup};
 use super::leader_liveness::{FollowerAck, FollowerResponses, HeartbeatTiming, LeaderLease, LeaderTerm};
+use super::lease_rejections::LeaseRejections;
 use super::types::TypeConfig;
 
 /// A replica counts as having readers for this long after a read.
@@ -43,11 +44,18 @@ struct QuiescenceState {
     started: u64,
     /// The first and latest read of the current read period.
     read: Option<(Instant, Instant)>,
+    lease_rejections: LeaseRejections,
     is_quiesced: bool,
 }
 
 /// Guard for a proposal or read in flight.
 pub(super) struct InFlightGuard(Arc<Quiescence>);
+
+impl InFlightGuard {
+    pub fn finish_proposal(self, result: &ProposeResult) {
+        self.0.lock().lease_rejections.record(result, Instant::now);
+    }
+}
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
@@ -278,6 +286,12 @@ impl RaftGroup {
             // Without a majority, the write is rejected in the usual way.
             _ => Ok(()),
         }
+    }
+
+    /// Whether this leader reaches a majority, but too late to renew its lease, so that it has long rejected all writes.
+    pub fn fails_to_renew_lease(&self) -> bool {
+        let is_sustained = self.quiescence.lock().lease_rejections.is_sustained(Instant::now());
+        is_sustained && self.leads()
     }
 
     /// The current term if this leader still has a quorum but its lease has expired or is about to.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use actors::device::TwinSection;
 use actors::id::{DeviceKey, NodeId, ShardId};
 use actors::ports::CallError;
+use cluster::fitness::UnhealthyReason;
 use cluster::Cluster;
 use futures::future::select_ok;
 use futures::FutureExt;
@@ -22,6 +23,8 @@ const PROBE_DEADLINE: Duration = Duration::from_secs(3);
 /// Long enough for a group to quiesce between probes.
 const PROBE_INTERVAL_MS: u64 = 5_000;
 const POLL_MS: u64 = 250;
+/// A node that gets turns less often than this may be too slow for the default Raft timers.
+const TOLERATED_TURN_PERIOD_MS: u64 = 100;
 /// The catalog commits a change to this node and then rejects it.
 const UNKNOWN_NODE: NodeId = 250;
 
@@ -53,11 +56,24 @@ async fn probe(world: &World, node: NodeId, group: ShardId) -> Result<(), CallEr
     world.call(node, write).await
 }
 
-/// Whether the node has a process that gets its turns.
+/// Whether the node has a process that gets turns.
 fn is_running(world: &World, node: NodeId) -> bool {
     let effects = world.effects.borrow().on(node);
     let has_process = world.nodes.borrow().get(&node).is_some_and(Option::is_some);
-    has_process && !effects.is_down && !effects.is_paused && effects.turn_period_ms.is_none()
+    has_process && !effects.is_down && !effects.is_paused
+}
+
+/// Whether a node is starved of CPU and the cluster reports the consequence. Progress is then not required.
+fn is_starvation_reported(world: &World) -> bool {
+    let (nodes, effects) = (world.clusters(), world.effects.borrow());
+    let is_starved = |node: NodeId| effects.on(node).turn_period_ms > Some(TOLERATED_TURN_PERIOD_MS);
+    let reasons = [UnhealthyReason::SlowLinks, UnhealthyReason::Leaderless];
+    let reports = |node: &Cluster| reasons.iter().any(|reason| node.health().has(*reason));
+    let is_reported = nodes.iter().any(|(id, _)| is_starved(*id)) && nodes.iter().any(|(_, node)| reports(node));
+    if is_reported {
+        coverage::count("overload: reported as a health issue");
+    }
+    is_reported
 }
 
 /// A majority of the group's voters that run, have working disks and are all linked to each other. `None` also while
@@ -101,6 +117,7 @@ async fn check_majority_commits(world: Rc<World>, group: ShardId) {
                     coverage::count("checked: majority_commits during a stable fault");
                 }
             }
+            Some(_) if is_starvation_reported(&world) => required_since_ms = now_ms(),
             Some(error) if now_ms() > required_since_ms + COMMIT_WITHIN_MS => {
                 let detail = format!(
                     "group {group} committed nothing through the connected nodes {majority:?} from {required_since_ms} \
@@ -123,7 +140,7 @@ async fn check_ready_node_serves(world: Rc<World>, node: NodeId) {
             .call(node, async |node: Cluster| Ok(node.unready().is_empty()))
             .await;
         required_since_ms = required_since_ms.max(world.last_change_ms.get());
-        if !is_running(&world, node) || !is_ready.unwrap_or(false) {
+        if !is_running(&world, node) || !is_ready.unwrap_or(false) || is_starvation_reported(&world) {
             required_since_ms = now_ms();
         } else if now_ms() > required_since_ms + COMMIT_WITHIN_MS {
             let detail = format!(
