@@ -6,6 +6,7 @@
 
 mod delivery;
 mod offsets;
+mod shared_commit;
 mod subscriptions;
 
 use std::collections::{BTreeMap, VecDeque};

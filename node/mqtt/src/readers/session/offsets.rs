@@ -7,7 +7,9 @@ use cluster::api::{FeedCursor, FeedGroupKey, FeedPartition};
 use futures::future::join_all;
 use node_base::clock::now;
 
+use super::shared_commit::{self, CommitCondition};
 use super::{PolledGroups, SubscriberSession, DEADLINE, RETRY_DELAY};
+use crate::readers::source::SubscriptionSource;
 use crate::reasons::DisconnectCause;
 
 impl SubscriberSession<'_> {
@@ -45,13 +47,25 @@ impl SubscriberSession<'_> {
             if outcome.has_new_claims {
                 self.next_poll_at = Instant::now() + RETRY_DELAY;
             }
-            self.commit_offsets(key, outcome.cursors);
+            self.commit_offsets(key, outcome.cursors, CommitCondition::UnchangedSince(group.clone()));
         }
         Ok(())
     }
 
+    /// Commits the final offsets of a source in the background, and releases its claims.
+    pub(super) fn release_source(&self, source: &SubscriptionSource) {
+        let condition = CommitCondition::ClaimedBy(self.member_id);
+        self.commit_offsets(source.group.clone(), source.final_offsets(), condition);
+    }
+
     /// Commits in the background. After a failure, the next commit or the next consumer covers these offsets.
-    pub(super) fn commit_offsets(&self, group: Option<FeedGroupKey>, cursors: BTreeMap<FeedPartition, FeedCursor>) {
+    /// `condition` applies only to shared subscriptions.
+    fn commit_offsets(
+        &self,
+        group: Option<FeedGroupKey>,
+        cursors: BTreeMap<FeedPartition, FeedCursor>,
+        condition: CommitCondition,
+    ) {
         let (Some(group), false) = (group, cursors.is_empty()) else {
             return;
         };
@@ -60,8 +74,12 @@ impl SubscriberSession<'_> {
         }
         let backend = self.backend().clone();
         actix_rt::spawn(async move {
-            if let Err(error) = backend.set_group_offsets(group, Some(cursors), DEADLINE).await {
-                tracing::debug!(%error, "failed to commit the offsets of a shared subscription");
+            match shared_commit::commit(&*backend, group, cursors, condition).await {
+                Ok(true) => {}
+                Ok(false) => {
+                    tracing::debug!("failed to commit the offsets of a shared subscription: repeated conflicts")
+                }
+                Err(error) => tracing::debug!(%error, "failed to commit the offsets of a shared subscription"),
             }
         });
     }
@@ -80,7 +98,7 @@ impl SubscriberSession<'_> {
     pub(super) fn commit_final_offsets(&mut self, end: &DisconnectCause) {
         let own = self.sources.remove("");
         for source in self.sources.values() {
-            self.commit_offsets(source.group.clone(), source.final_offsets());
+            self.release_source(source);
         }
         let expiry_secs = match end {
             DisconnectCause::TakenOver => return,

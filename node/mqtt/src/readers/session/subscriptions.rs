@@ -279,7 +279,7 @@ impl SubscriberSession<'_> {
             false => none,
         };
         match source.filters.is_empty() {
-            true => self.commit_offsets(source.group.clone(), source.final_offsets()),
+            true => self.release_source(&source),
             false => {
                 let needed = source.needed_partitions(|filter| self.partitions_of(filter));
                 source.parts.retain(|part, _| source.is_shared || needed.contains(part));
