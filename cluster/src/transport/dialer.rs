@@ -142,6 +142,15 @@ impl Dialer {
             Err(error) => {
                 if matches!(error, HandshakeError::RefusedByPeer(HandshakeRejection::Version)) {
                     self.is_behind.fetch_not(Relaxed);
+                    if version < PROTOCOL_VERSION {
+                        // Expected while this node has not learned the cluster's feature level.
+                        count(&shared.counters.refused_by_peer[HandshakeRejection::Version.index()]);
+                        debug!(
+                            peer = self.peer.id,
+                            version, "retrying with the latest protocol version"
+                        );
+                        return Err(DialFailure::Unreachable);
+                    }
                 }
                 shared.handshake_failed(&error, Some(self.peer.id));
                 Err(
@@ -462,6 +471,18 @@ impl TransportShared {
             HandshakeError::Refused(reason) => {
                 count(&self.counters.refused[reason.index()]);
                 reason.name()
+            }
+            HandshakeError::BelowFeatureLevel(version) => {
+                count(&self.counters.refused[HandshakeRejection::Version.index()]);
+                if let Some(held_back) = self.log_limiter.try_log("feature level") {
+                    tracing::info!(
+                        version = *version,
+                        held_back,
+                        "peer offered a protocol version below the cluster's feature level; a joining or returning \
+                         node retries with a newer version, and an older release must be upgraded"
+                    );
+                }
+                return;
             }
             HandshakeError::RefusedByPeer(reason) => {
                 count(&self.counters.refused_by_peer[reason.index()]);

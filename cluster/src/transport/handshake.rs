@@ -95,6 +95,9 @@ impl HandshakeRejection {
 pub enum HandshakeError {
     #[error("refused: {0}")]
     Refused(#[from] HandshakeRejection),
+    /// The dialer's protocol version is valid but too low. Sent as [`HandshakeRejection::Version`].
+    #[error("refused: protocol version {0} is below the cluster's feature level")]
+    BelowFeatureLevel(u16),
     #[error("refused by the peer: {0}")]
     RefusedByPeer(HandshakeRejection),
     /// Rejected by an authenticated peer, so the reason can be trusted.
@@ -195,7 +198,7 @@ pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     let result = async {
         let (version, remote_hello) = hello::receive_version(stream, HandshakeTag::PeerHello).await?;
         if version < version_at(config.level.get()) {
-            return Err(HandshakeRejection::Version.into());
+            return Err(HandshakeError::BelowFeatureLevel(version));
         }
         let hello = PeerHello::decode(&remote_hello).ok_or(HandshakeRejection::Malformed)?;
         check(config, &hello)?;
@@ -300,9 +303,14 @@ async fn send_rejection<T>(
     stream: &mut (impl AsyncWrite + Unpin),
     proof: Option<&[u8]>,
 ) -> Result<T, HandshakeError> {
-    if let Err(HandshakeError::Refused(reason)) = &result {
+    let rejection = match &result {
+        Err(HandshakeError::Refused(reason)) => Some(*reason),
+        Err(HandshakeError::BelowFeatureLevel(_)) => Some(HandshakeRejection::Version),
+        _ => None,
+    };
+    if let Some(reason) = rejection {
         let mut out = Vec::new();
-        let refusal = [&[*reason as u8], proof.unwrap_or_default()].concat();
+        let refusal = [&[reason as u8], proof.unwrap_or_default()].concat();
         // Use the first protocol version, which every release understands.
         hello::put(&mut out, FIRST_VERSION, HandshakeTag::Refused, &refusal);
         if hello::send(stream, &out).await.is_ok() {
