@@ -10,7 +10,9 @@ use clap::Args;
 use node_base::signals::stop_requested;
 use serde_json::json;
 
-use super::directory::{ClusterDirectory, LocalClusterPlan, NodeEntry, DEFAULT_BASE_PORT, NODES_MAX, PORTS_PER_NODE};
+use super::directory::{
+    ClusterDirectory, DirectoryLock, LocalClusterPlan, NodeEntry, DEFAULT_BASE_PORT, NODES_MAX, PORTS_PER_NODE,
+};
 use super::{process, reload, stop, view, DirArg, NodeArg};
 use crate::console;
 use crate::failure::{CliError, Exit};
@@ -60,9 +62,10 @@ pub(super) struct StartedNode {
 
 pub async fn up(args: UpArgs, output: OutputMode) -> Result<(), CliError> {
     let path = &args.dir.dir;
-    let found = ClusterDirectory::find(path)?;
+    // Check before locking, so that no lock file is created in a rejected directory.
+    ClusterDirectory::find(path)?;
     let lock = ClusterDirectory::lock(path)?;
-    let mut directory = match found {
+    let mut directory = match ClusterDirectory::find(path)? {
         Some(directory) => {
             check_fixed_options(&directory, &args)?;
             directory
@@ -117,9 +120,8 @@ async fn stop_signal(detached: bool) {
 }
 
 pub async fn start(args: NodeArg, output: OutputMode) -> Result<(), CliError> {
-    let mut directory = ClusterDirectory::open(&args.dir.dir)?;
+    let (lock, mut directory) = lock_and_open(&args.dir.dir, args.id)?;
     let node = directory.node(args.id)?.clone();
-    let lock = ClusterDirectory::lock(&args.dir.dir)?;
     wait_for_killed_processes(std::slice::from_ref(&node)).await;
     if let Some(running) = process::running(&node) {
         print_node(
@@ -144,13 +146,21 @@ pub async fn start(args: NodeArg, output: OutputMode) -> Result<(), CliError> {
 /// # Errors
 /// Same as `cluster start`.
 pub(super) async fn start_quietly(path: &Path, id: u64, program: Option<&Path>) -> Result<(), CliError> {
-    let mut directory = ClusterDirectory::open(path)?;
+    let (lock, mut directory) = lock_and_open(path, id)?;
     directory.binary = program.map(Path::to_owned);
     let node = directory.node(id)?.clone();
-    let lock = ClusterDirectory::lock(path)?;
     let mut started = start_missing(&mut directory, Some(id)).await?;
     drop(lock);
     wait_serving(&directory, &node, &mut started).await
+}
+
+/// Locks an existing cluster that has node `id`, and reads `cluster.json` under the lock, so that saving it cannot
+/// overwrite the changes of a concurrent command.
+fn lock_and_open(path: &Path, id: u64) -> Result<(DirectoryLock, ClusterDirectory), CliError> {
+    // Check before locking, because locking creates a missing directory.
+    ClusterDirectory::open(path)?.node(id)?;
+    let lock = ClusterDirectory::lock(path)?;
+    Ok((lock, ClusterDirectory::open(path)?))
 }
 
 /// State that a newly started node reports.
