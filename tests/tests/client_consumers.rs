@@ -390,6 +390,7 @@ fn an_isolated_or_starting_node_gives_retryable_errors() {
         kafka(&cluster.node(3), &token).err(),
         Some(Some(SASL_AUTHENTICATION_FAILED))
     );
+    eventually("node 1 accepts the token", || kafka(&node, &token).ok());
     let connections = Connections::open(&node, &token);
     let lease = json!({"fault": {"kind": "link.drop", "peer": "*"}, "ttl_ms": 120_000});
     let installed = admin.send("PUT", "/api/v1/chaos/leases/isolate", &[], lease.to_string());
@@ -412,15 +413,18 @@ fn an_isolated_or_starting_node_gives_retryable_errors() {
 
     (1..=3).for_each(|id| cluster.kill(id));
     std::thread::scope(|scope| {
-        scope.spawn(|| cluster.run(&["start", "1"]));
+        // The scope fails the test if this start fails.
+        scope.spawn(|| cluster.start(1));
         eventually("the node listens", || std::net::TcpStream::connect(node.kafka?).ok());
         // The node cannot catch up before a second one starts.
         assert_ne!(kafka(&node, &token).err(), Some(Some(SASL_AUTHENTICATION_FAILED)));
         assert_ne!(amqp(&node, &token).err().as_deref(), Some("SASL outcome 1"));
         // The first command may still hold the directory's lock.
-        eventually("a second node starts", || {
-            (cluster.run(&["start", "2"]).0 == 0).then_some(())
+        let (code, text) = eventually("the directory is unlocked", || {
+            let (code, text) = cluster.run(&["start", "2"]);
+            (!text.contains("is locked")).then_some((code, text))
         });
+        assert_eq!(code, 0, "cluster start 2: {text}");
     });
     eventually("the node serves again", || kafka(&node, &token).ok());
 }

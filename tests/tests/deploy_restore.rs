@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use chaos::process::ProcessHandle;
 use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports};
 use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::clients::{deploy, eventually};
@@ -119,8 +120,8 @@ fn back_up_device(http: &TestHttpClient) -> String {
 }
 
 fn has_exited(pid: i32) -> Option<()> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    (stat.is_empty() || stat.contains(") Z ")).then_some(())
+    let process = ProcessHandle::from_pid(u32::try_from(pid).unwrap());
+    (!process.is_ok_and(|process| process.is_alive())).then_some(())
 }
 
 /// The shell block of the backup guide that contains `part`.

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use chaos::process::ProcessHandle;
 use serde::Deserialize;
 use tempfile::TempDir;
 
@@ -300,20 +301,11 @@ impl Drop for DevCluster {
     }
 }
 
-/// Start time of the process (field 22 of `/proc/PID/stat`), or `None` if it is not running.
-fn started(pid: i32) -> Option<u64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let after_name = stat.rsplit_once(')')?.1;
-    let mut fields = after_name.split_whitespace();
-    let state = fields.next()?;
-    // Fields are numbered from 1: pid and name are 1 and 2, the state is 3.
-    let started = fields.nth(18)?.parse().ok()?;
-    (state != "Z").then_some(started)
-}
-
+/// Whether the recorded process still has a thread. Its sockets and file locks stay open until the last one has exited.
 fn is_ours(node: &DevClusterNode) -> bool {
-    node.pid
-        .is_some_and(|pid| started(pid).is_some() && started(pid) == node.pid_started)
+    let pid = node.pid.and_then(|pid| u32::try_from(pid).ok());
+    pid.zip(node.pid_started)
+        .is_some_and(|(pid, started)| ProcessHandle::from_parts(pid, started).is_alive())
 }
 
 /// Sends SIGKILL and waits until the process has exited.
