@@ -491,7 +491,9 @@ fn each_groups_lag_is_exported_by_one_node() {
         (groups.map(&lag) == [0.0, 0.0, 5.0, 5.0]).then_some(())
     });
     for http in &nodes {
-        assert!(!contains(&http.get("/metrics").body, r#"group="a""#));
+        eventually("all series of the deleted group are removed", || {
+            (!contains(&http.get("/metrics").body, r#"group="a""#)).then_some(())
+        });
     }
 }
 

@@ -2,6 +2,7 @@
 //! Tests guarantees G3 (stored once), G4 (linearizable) and G5 (one owner) over real sockets on three nodes.
 
 use holdfast_tests::clients::dev::DevCluster;
+use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::raw::{publish, publish_with, RawMqttClient};
 use serde_json::{json, Value};
 
@@ -58,6 +59,9 @@ fn dup_resend_after_gateway_kill_is_stored_once() {
             assert_eq!(raw.puback(packet_id), 0);
         }
         cluster.kill(3);
+        eventually("the device's shard has a leader", || {
+            (cluster.http(1).get("/api/v1/devices/dup").status == 200).then_some(())
+        });
         // As if none of the PUBACKs had arrived.
         let mut raw = RawMqttClient::connected(cluster.node(1).mqtt, version, "dup");
         for packet_id in 1..=10 {

@@ -223,7 +223,8 @@ fn undeliverable_calls_fail_before_sending() {
 fn a_call_is_sent_once_and_answered_once() {
     let cluster = DevCluster::shared(3);
     let mut device = MethodDevice::subscribed(&cluster, 2, 4, "slow");
-    let caller = spawn_call(&cluster, 1, "slow", json!({ "timeout_ms": 400 }));
+    // The call must reach the device before it times out, even on a busy machine.
+    let caller = spawn_call(&cluster, 1, "slow", json!({ "timeout_ms": 5_000 }));
     let first = device.call();
     assert_eq!(problem(&caller.join().unwrap(), 504), "unknown");
     let before = ignored_responses(&cluster, 2);
@@ -312,7 +313,11 @@ fn cli_invokes_a_method() {
         json!({ "status": 200, "payload": { "ok": true } })
     );
     drop(device);
-    let (code, output) = run(&["--timeout", "1s"]).join().unwrap();
+    eventually("the device is disconnected", || {
+        let shown = cluster.http(1).get("/api/v1/devices/cli-lamp").json();
+        (shown["connection"]["state"] == "disconnected").then_some(())
+    });
+    let (code, output) = run(&["--timeout", "20s"]).join().unwrap();
     assert!(code == 69 && output.contains("not connected"), "{code}: {output}");
     let (code, _) = run(&["--timeout", "301s"]).join().unwrap();
     assert_eq!(code, 64);

@@ -250,6 +250,10 @@ fn restart(cluster: &DevCluster, id: usize, mode: &str) {
             (http.metric("holdfast_peer_connected{") >= 2.0).then_some(())
         });
     }
+    // `cluster start` also succeeds if the node is not ready yet.
+    eventually("the restarted node is ready", || {
+        (cluster.http(id).get("/readyz").status == 200).then_some(())
+    });
     let device = format!("/api/v1/devices/switched-{id}-{mode}");
     let written = cluster.http(id).send("PUT", &device, &[], "{}");
     assert!(written.status < 300, "{}", String::from_utf8_lossy(&written.body));

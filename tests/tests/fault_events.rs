@@ -46,6 +46,14 @@ impl ReceivedEvents {
 #[test]
 fn subscriber_gets_each_event_once_across_failover() {
     let cluster = TestCluster::up(3);
+    // Leaders move shortly after startup. A shard that left the victim before the stream opens has no failover event.
+    eventually("every shard has its preferred leader", TIMEOUT, || {
+        let shards = cluster.status()?.shards;
+        let moving = shards
+            .iter()
+            .find(|shard| shard.target.first().is_some_and(|first| shard.leader != Some(*first)));
+        moving.map_or(Ok(()), |shard| Err(format!("{shard:?}")))
+    });
     let victim = cluster.busiest_leader();
     let led: Vec<u64> = (0u64..)
         .zip(cluster.leaders())

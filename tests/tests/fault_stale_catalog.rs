@@ -180,7 +180,12 @@ fn a_revocation_and_a_stop_take_effect_across_a_broken_link() {
 
     NodeApiClient::of(&cluster, leader).call_until_ok(Method::DELETE, "chaos/leases", &Value::Null);
     new.get("session");
-    assert_eq!(leaked.status("session"), 401);
+    // A node responds with 503 if it cannot confirm its catalog in time.
+    eventually_true("the revoked token is reported as invalid", TIMEOUT, || {
+        let status = leaked.status("session");
+        assert!(matches!(status, 401 | 503), "{status}");
+        status == 401
+    });
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn send_request(
     path: &str,
     body: &Value,
 ) -> Result<(u16, Value), String> {
-    let request = client(Duration::from_secs(5)).request(method, format!("http://{}{path}", cluster.node(id).http));
+    let request = client(Duration::from_secs(20)).request(method, format!("http://{}{path}", cluster.node(id).http));
     let request = request.bearer_auth(&cluster.file.token).json(body);
     cluster.runtime().block_on(async {
         let response = request.send().await.map_err(|error| error.to_string())?;

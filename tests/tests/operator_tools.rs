@@ -165,8 +165,9 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
     );
     send_sighup(&cluster, 1);
     eventually_true("the rejection is logged", TIMEOUT, || {
-        reloads(&cluster, 1, "refused") == 1.0
+        cluster.log_contains(1, "failed to reload the configuration")
     });
+    assert_eq!(reloads(&cluster, 1, "refused"), 1.0);
     let log = fs::read_to_string(&cluster.node(1).log).expect("a log");
     let refusal = log
         .lines()
@@ -247,7 +248,9 @@ fn log_filter_changes_immediately_and_expires() {
     eventually_true("the configured filter is back", TIMEOUT, || {
         filter(json(&cluster, &["log", "level"])) == configured
     });
-    assert!(cluster.log_contains(1, "restored the configured log filter"));
+    eventually_true("the restored filter is logged", TIMEOUT, || {
+        cluster.log_contains(1, "restored the configured log filter")
+    });
     let dir = cluster.dir().to_str().expect("text");
     let bad = holdfast(&["log", "level", "--filter", "x=y=z", "--dir", dir]);
     assert!(expect_exit(&bad, 65).contains("x=y=z"));
