@@ -11,7 +11,7 @@
  *   MIRROR/map            lines "inode object" that map inodes to objects; the last line wins
  *   MIRROR/objects/N      durable content of a file
  *   MIRROR/dirs/N         durable entries of a directory, as lines "f|d object name"
- *   MIRROR/control        a page shared with the test: counters, and flags that block or fake syncs
+ *   MIRROR/control        a page shared with the test: counters, and a flag that fakes syncs
  *
  * A file created by an earlier process is copied in full at its first sync. Writes through a shared
  * mapping cannot be intercepted, so a writable shared mapping counts as a problem and fails the test.
@@ -34,7 +34,6 @@
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
-#include <time.h>
 #include <unistd.h>
 
 #define FDS_MAX 65536
@@ -48,8 +47,6 @@ struct control {
     _Atomic uint64_t dir_syncs;
     _Atomic uint64_t bytes;        /* copied into the mirror */
     _Atomic uint64_t problems;     /* operations that this shim cannot track */
-    _Atomic uint64_t hold;         /* set by the test: syncs block while it is 1 */
-    _Atomic uint64_t held;         /* syncs that were blocked */
     _Atomic uint64_t lie;          /* set by a drill: syncs succeed without persisting anything */
     _Atomic uint64_t lies;         /* syncs that were faked */
 };
@@ -336,15 +333,6 @@ static void synced(int fd) {
     errno = saved;
 }
 
-static void wait_while_held(void) {
-    if (!atomic_load(&control->hold)) return;
-    atomic_fetch_add(&control->held, 1);
-    while (atomic_load(&control->hold)) {
-        struct timespec pause = {0, 2000000};
-        nanosleep(&pause, NULL);
-    }
-}
-
 /* A faked sync leaves the written ranges dirty, so that the next real sync makes them durable. */
 static int lied(void) {
     if (!atomic_load(&control->lie)) return 0;
@@ -519,7 +507,7 @@ POSIX_ALLOCATE(posix_fallocate, off_t)
 POSIX_ALLOCATE(posix_fallocate64, off64_t)
 
 #define SYNC(name) \
-int name(int fd) { REAL(name); int ours = is_tracked(fd); if (ours) wait_while_held(); if (ours && lied()) return 0; int r = real(fd); if (r == 0 && ours) synced(fd); return r; }
+int name(int fd) { REAL(name); int ours = is_tracked(fd); if (ours && lied()) return 0; int r = real(fd); if (r == 0 && ours) synced(fd); return r; }
 SYNC(fsync)
 SYNC(fdatasync)
 void sync(void) { REAL(sync); if (active) problem("sync()", NULL); real(); }

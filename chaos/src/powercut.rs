@@ -21,7 +21,7 @@ const SOURCE: &str = include_str!("../powercut/shim.c");
 /// Mirror object ID of the parent directory of `data`.
 const PARENT: u64 = 1;
 /// Offset of the "ignore syncs" flag in the shim's control page.
-const IGNORE_SYNCS_OFFSET: u64 = 7 * 8;
+const IGNORE_SYNCS_OFFSET: u64 = 5 * 8;
 
 /// Unit of kernel writeback. Pages reach the disk in any order.
 const PAGE: usize = 4096;
@@ -63,7 +63,6 @@ pub struct ShimCounters {
     pub bytes: u64,
     /// Calls that the shim could not track. If nonzero, the mirror is unreliable.
     pub problems: u64,
-    pub held: u64,
     /// Syncs that reported success without persisting data.
     pub ignored_syncs: u64,
 }
@@ -102,7 +101,7 @@ pub fn mirror(dir: &Path, node: u64) -> PathBuf {
 /// # Errors
 /// Fails if the shim is not preloaded into the node.
 pub fn read_counters(mirror: &Path) -> io::Result<ShimCounters> {
-    let mut page = [0u8; 9 * 8];
+    let mut page = [0u8; 7 * 8];
     File::open(mirror.join("control"))?.read_exact_at(&mut page, 0)?;
     let number = |at: usize| {
         let mut bytes = [0; 8];
@@ -115,8 +114,7 @@ pub fn read_counters(mirror: &Path) -> io::Result<ShimCounters> {
         dir_syncs: number(2),
         bytes: number(3),
         problems: number(4),
-        held: number(6),
-        ignored_syncs: number(8),
+        ignored_syncs: number(6),
     })
 }
 

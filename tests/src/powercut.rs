@@ -1,8 +1,7 @@
 //! Simulates a power failure of a local cluster: afterwards, a node's directory contains only what it had fsynced. Uses
 //! the same preloaded library and procedure as the drills (`chaos::powercut`).
 
-use std::fs::{self, OpenOptions};
-use std::os::unix::fs::FileExt;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
@@ -17,8 +16,6 @@ pub struct PowerCut {
     /// The data directory survives even if its parent was never synced.
     keeps_data_dir: bool,
 }
-
-const HOLD_AT: u64 = 5 * 8;
 
 impl PowerCut {
     /// Compiles the shim.
@@ -64,13 +61,6 @@ impl PowerCut {
     pub fn counted(&self, node: u64) -> ShimCounters {
         let counted = chaos::powercut::read_counters(&self.mirror(node));
         counted.unwrap_or_else(|error| panic!("node {node} does not run under the shim: {error}"))
-    }
-
-    /// Blocks or unblocks all syncs of a node, to simulate a very slow disk.
-    pub fn hold_syncs(&self, node: u64, hold: bool) {
-        let control = OpenOptions::new().write(true).open(self.mirror(node).join("control"));
-        let written = control.and_then(|file| file.write_all_at(&u64::from(hold).to_ne_bytes(), HOLD_AT));
-        written.unwrap_or_else(|error| panic!("node {node} does not run under the shim: {error}"));
     }
 
     /// Asserts that the shim saw writes and syncs, and no operation that it cannot track.

@@ -204,6 +204,7 @@ fn built_in_drill_passes_and_cleans_up() {
 
 /// The job invariants hold while the leaders, and then all nodes, are killed.
 #[test]
+#[ignore = "part of make soak"]
 fn job_survives_killing_all_nodes() {
     let fixture = DrillFixture::new();
     let drill = fixture.without_thresholds("job-under-fire");
@@ -216,6 +217,7 @@ fn job_survives_killing_all_nodes() {
 }
 
 #[test]
+#[ignore = "part of make soak"]
 fn each_crossing_raises_one_alarm_despite_node_kills() {
     let fixture = DrillFixture::new();
     let drill = fixture.without_thresholds("alarms-under-fire");
