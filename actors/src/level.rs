@@ -80,6 +80,8 @@ impl Level {
     pub const NOTIFICATION_OPTIONS: Self = Self(2);
     /// A route commits its offsets only if they have not changed since it read them.
     pub const CONDITIONAL_OFFSETS: Self = Self(2);
+    /// A node that a peer rejects as unknown sends its address, if it has the newer catalog.
+    pub const INTRODUCTIONS: Self = Self(2);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(2);
 

@@ -60,6 +60,7 @@ fn node(id: NodeId, listener: TcpListener, peers: &[(NodeId, SocketAddr)]) -> Tr
         quarantined: false,
         secret: ClusterSecret(b"cost".to_vec()),
         listen: listener.local_addr().unwrap(),
+        advertised: listener.local_addr().unwrap().into(),
         peers: peers.iter().map(|(id, at)| (*id, (*at).into())).collect(),
         queue_bytes_max: TransportConfig::QUEUE_BYTES_MAX,
         frame_bytes_max: TransportConfig::FRAME_BYTES_MAX,

@@ -358,6 +358,7 @@ async fn start_transport(
         quarantined,
         secret: config.secret.clone(),
         listen,
+        advertised: config.me.peer.clone(),
         peers: known_peers(config, &*disk.state)?,
         queue_bytes_max: TransportConfig::QUEUE_BYTES_MAX,
         frame_bytes_max: TransportConfig::FRAME_BYTES_MAX,

@@ -129,7 +129,12 @@ impl PeerAcceptor {
         drop(slot);
         let established = match outcome.unwrap_or(Err(HandshakeError::TimedOut)) {
             Ok(established) => established,
-            Err(error) => return shared.handshake_failed(&error, None),
+            Err(error) => {
+                if let HandshakeError::Introduced(introduction) = &error {
+                    shared.accept_introduction(introduction.clone());
+                }
+                return shared.handshake_failed(&error, None);
+            }
         };
         let Some(peer) = shared.peer(established.peer) else {
             return;

@@ -62,6 +62,8 @@ pub struct TransportConfig {
     pub quarantined: bool,
     pub secret: ClusterSecret,
     pub listen: SocketAddr,
+    /// The address at which peers reach this node.
+    pub advertised: NodeAddress,
     /// The other nodes. This node itself, if named, is skipped.
     pub peers: Vec<(NodeId, NodeAddress)>,
     /// Bytes queued per peer and class. Default 64 MiB.

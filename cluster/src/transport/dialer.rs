@@ -484,6 +484,9 @@ impl TransportShared {
                 }
                 return;
             }
+            HandshakeError::Introduced(_) => {
+                return count(&self.counters.refused[HandshakeRejection::UnknownNode.index()]);
+            }
             HandshakeError::RefusedByPeer(reason) => {
                 count(&self.counters.refused_by_peer[reason.index()]);
                 "refused by peer"

@@ -3,19 +3,27 @@
 //! The sequence is dialer → `PeerHello`; acceptor → `PeerHello`, `Proof`; dialer → `Proof`; acceptor → `Welcome`. A
 //! dialer that rejects the acceptor sends an authenticated rejection instead of its proof. A proof is an HMAC over the
 //! role and both hellos, which contain the nonces, cluster ID, node IDs, UUIDs, start counts, boot IDs, catalog epochs
-//! and class. The protocol version, chosen by the dialer, is part of the HMAC label. Fresh nonces prevent replay. This
-//! module does not deal with frames.
+//! and class. The protocol version, chosen by the dialer, is part of the HMAC label. Fresh nonces prevent replay. A
+//! dialer that is rejected as unknown may still send an [introduction](super::introductions). This module does not deal
+//! with frames.
 
 use std::io;
 
 use actors::id::NodeId;
+use actors::level::Level;
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use super::hello::{self, version_at, HandshakeTag, PeerHello, FIRST_VERSION};
+use super::introductions::Introduction;
 use super::{NodeRun, PeerAdmission, PeerLedger, TrafficClass, TransportConfig};
+use crate::address::NodeAddress;
 use crate::faults::ConnectOutcome;
+
+const PROOF_BYTES: usize = 32;
+/// The HMAC label of an introduction.
+const INTRODUCTION: &[u8] = b"I0";
 
 /// The reason why a connection was rejected. It is sent to the other side, so it must not contain secrets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -98,6 +106,9 @@ pub enum HandshakeError {
     /// The dialer's protocol version is valid but too low. Sent as [`HandshakeRejection::Version`].
     #[error("refused: protocol version {0} is below the cluster's feature level")]
     BelowFeatureLevel(u16),
+    /// Rejected as [`HandshakeRejection::UnknownNode`], after which the dialer sent its address.
+    #[error("refused: the node is not in the local catalog yet")]
+    Introduced(Introduction),
     #[error("refused by the peer: {0}")]
     RefusedByPeer(HandshakeRejection),
     /// Rejected by an authenticated peer, so the reason can be trusted.
@@ -162,15 +173,30 @@ pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
             rejection_proof = Some(transcript.prove_refusal(reason));
             return Err(reason.into());
         }
-        Ok((transcript.prove(HandshakeSide::Dialer), transcript.key(), hello))
+        let is_ahead = epoch > hello.epoch && version >= version_at(Level::INTRODUCTIONS);
+        let introduction = is_ahead.then(|| transcript.introduce(&config.advertised));
+        Ok((
+            transcript.prove(HandshakeSide::Dialer),
+            transcript.key(),
+            hello,
+            introduction,
+        ))
     };
     let result = result.await;
-    let (proof, key, hello) = send_rejection(result, stream, rejection_proof.as_deref()).await?;
+    let (proof, key, hello, introduction) = send_rejection(result, stream, rejection_proof.as_deref()).await?;
     out.clear();
     hello::put(&mut out, version, HandshakeTag::Proof, &proof);
     hello::send(stream, &out).await?;
     match hello::receive(stream, HandshakeTag::Welcome).await {
-        Err(HandshakeError::RefusedByPeer(reason)) => return Err(HandshakeError::RefusedByAuthenticatedPeer(reason)),
+        Err(HandshakeError::RefusedByPeer(reason)) => {
+            if let Some(introduction) = introduction.filter(|_| reason == HandshakeRejection::UnknownNode) {
+                out.clear();
+                hello::put(&mut out, version, HandshakeTag::Introduction, &introduction);
+                // An older release has already closed the connection.
+                let _ = hello::send(stream, &out).await;
+            }
+            return Err(HandshakeError::RefusedByAuthenticatedPeer(reason));
+        }
         welcome => welcome?,
     };
     Ok(EstablishedConnection {
@@ -195,6 +221,7 @@ pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     ledger: &dyn PeerLedger,
     epoch: u64,
 ) -> Result<EstablishedConnection, HandshakeError> {
+    let mut newer_caller = None;
     let result = async {
         let (version, remote_hello) = hello::receive_version(stream, HandshakeTag::PeerHello).await?;
         if version < version_at(config.level.get()) {
@@ -233,6 +260,7 @@ pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
             _ => return Err(HandshakeRejection::Malformed.into()),
         }
         if !member(&hello) {
+            newer_caller = (hello.epoch > epoch).then(|| (hello, transcript.mac(INTRODUCTION)));
             return Err(HandshakeRejection::UnknownNode.into());
         }
         admit(ledger, &hello)?;
@@ -244,11 +272,33 @@ pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         };
         Ok((version, established))
     };
-    let (version, established) = send_rejection(result.await, stream, None).await?;
+    let result = send_rejection(result.await, stream, None).await;
+    if let Some((caller, mac)) = newer_caller {
+        if let Some(introduction) = receive_introduction(stream, &caller, mac).await {
+            return Err(HandshakeError::Introduced(introduction));
+        }
+    }
+    let (version, established) = result?;
     let mut out = Vec::new();
     hello::put(&mut out, version, HandshakeTag::Welcome, &[]);
     hello::send(stream, &out).await?;
     Ok(established)
+}
+
+/// Returns `None` if the dialer closes the connection instead, or if the address is not authentic.
+async fn receive_introduction(
+    stream: &mut (impl AsyncRead + Unpin),
+    caller: &PeerHello,
+    mac: Hmac<Sha256>,
+) -> Option<Introduction> {
+    let body = hello::receive(stream, HandshakeTag::Introduction).await.ok()?;
+    let (proof, address) = body.split_at_checked(PROOF_BYTES)?;
+    mac.chain_update(address).verify_slice(proof).ok()?;
+    Some(Introduction {
+        node: caller.node,
+        address: std::str::from_utf8(address).ok()?.parse().ok()?,
+        epoch: caller.epoch,
+    })
 }
 
 fn local_hello_bytes(config: &TransportConfig, class: TrafficClass, epoch: u64) -> Vec<u8> {
@@ -347,6 +397,12 @@ impl HandshakeTranscript<'_> {
 
     fn prove_refusal(&self, reason: HandshakeRejection) -> Vec<u8> {
         self.mac(&[b'R', reason as u8]).finalize().into_bytes().to_vec()
+    }
+
+    fn introduce(&self, address: &NodeAddress) -> Vec<u8> {
+        let address = address.to_string();
+        let proof = self.mac(INTRODUCTION).chain_update(&address).finalize().into_bytes();
+        [&proof[..], address.as_bytes()].concat()
     }
 
     /// Interprets the dialer's rejection. An authenticated one comes from a cluster member, which is then recorded in

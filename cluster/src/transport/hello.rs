@@ -33,13 +33,21 @@ pub enum HandshakeTag {
     Proof = 2,
     Welcome = 3,
     Refused = 4,
+    /// A proof, followed by the address as text.
+    Introduction = 5,
 }
 
 impl HandshakeTag {
     fn from_byte(byte: u8) -> Option<Self> {
-        [Self::PeerHello, Self::Proof, Self::Welcome, Self::Refused]
-            .into_iter()
-            .find(|tag| *tag as u8 == byte)
+        [
+            Self::PeerHello,
+            Self::Proof,
+            Self::Welcome,
+            Self::Refused,
+            Self::Introduction,
+        ]
+        .into_iter()
+        .find(|tag| *tag as u8 == byte)
     }
 }
 

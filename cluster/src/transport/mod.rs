@@ -17,6 +17,7 @@ mod frame;
 mod handshake;
 mod hello;
 mod incoming;
+mod introductions;
 mod link;
 mod message;
 mod outbox;
@@ -34,7 +35,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::panic::{catch_unwind, AssertUnwindSafe};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use actors::id::NodeId;
@@ -49,6 +50,7 @@ pub use incoming::PeerResponder;
 pub use pending::ResponseCallback;
 
 use counters::{Counters, TopicLogLimiter};
+use introductions::Introduction;
 use message::MessageRole;
 use peer::PeerState;
 
@@ -187,6 +189,8 @@ struct TransportShared {
     handler: Arc<dyn TransportHandler>,
     ledger: Arc<dyn PeerLedger>,
     peers: RwLock<BTreeMap<NodeId, Arc<PeerState>>>,
+    /// Lock order: before `peers`.
+    introductions: Mutex<BTreeMap<NodeId, Introduction>>,
     counters: Arc<Counters>,
     log_limiter: TopicLogLimiter,
     names: Arc<resolver::HostResolver>,
@@ -209,6 +213,29 @@ impl TransportShared {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .contains_key(&id)
+    }
+
+    /// Starts dialing those of `nodes` that are not peers yet.
+    fn add_peers(self: &Arc<Self>, nodes: BTreeMap<NodeId, NodeAddress>) {
+        let mut new = Vec::new();
+        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
+        for (id, at) in nodes {
+            peers.entry(id).or_insert_with(|| {
+                let closed = self.shutdown.child_token();
+                let peer = Arc::new(PeerState::new(id, at, &self.config, &self.counters, closed));
+                new.push(peer.clone());
+                peer
+            });
+        }
+        drop(peers);
+        for peer in new {
+            for class in classes(self.config.quarantined) {
+                dialer::start(self.clone(), peer.clone(), *class);
+            }
+            if !self.config.quarantined {
+                relay::start(self.clone(), peer);
+            }
+        }
     }
 
     fn directly_connected(&self) -> Vec<NodeId> {
@@ -251,6 +278,7 @@ impl Transport {
             handler,
             ledger,
             peers: RwLock::default(),
+            introductions: Mutex::default(),
             counters,
             log_limiter,
             names: Arc::default(),
@@ -264,39 +292,28 @@ impl Transport {
     }
 
     /// Replaces the set of peers, ignoring this node itself. Removed peers are disconnected, no longer dialed, and
-    /// rejected. Returns the removed peers; the handler is not notified about them.
+    /// rejected. Returns the removed peers; the handler is not notified about them. [Introduced](introductions) peers
+    /// remain while their catalog is newer.
     pub fn set_peers(&self, desired: &[(NodeId, NodeAddress)]) -> Vec<NodeId> {
         let shared = &self.shared;
-        let mut desired: BTreeMap<NodeId, NodeAddress> = desired.iter().cloned().collect();
+        let epoch = shared.handler.epoch();
+        let mut introductions = shared.introductions.lock().unwrap_or_else(PoisonError::into_inner);
+        introductions.retain(|_, introduction| introduction.epoch > epoch);
+        let introduced = introductions.values().map(|peer| (peer.node, peer.address.clone()));
+        let mut desired: BTreeMap<NodeId, NodeAddress> = introduced.chain(desired.iter().cloned()).collect();
         desired.remove(&shared.config.node_id);
-        let (mut new, mut removed) = (Vec::new(), Vec::new());
-        {
-            let mut peers = shared.peers.write().unwrap_or_else(PoisonError::into_inner);
-            peers.retain(|id, peer| {
-                let stays = desired.get(id) == Some(&peer.address);
-                if !stays {
-                    peer.closed.cancel();
-                    removed.push(*id);
-                }
-                stays
-            });
-            for (id, at) in desired {
-                peers.entry(id).or_insert_with(|| {
-                    let closed = shared.shutdown.child_token();
-                    let peer = Arc::new(PeerState::new(id, at, &shared.config, &shared.counters, closed));
-                    new.push(peer.clone());
-                    peer
-                });
+        let mut removed = Vec::new();
+        let mut peers = shared.peers.write().unwrap_or_else(PoisonError::into_inner);
+        peers.retain(|id, peer| {
+            let stays = desired.get(id) == Some(&peer.address);
+            if !stays {
+                peer.closed.cancel();
+                removed.push(*id);
             }
-        }
-        for peer in new {
-            for class in classes(shared.config.quarantined) {
-                dialer::start(shared.clone(), peer.clone(), *class);
-            }
-            if !shared.config.quarantined {
-                relay::start(shared.clone(), peer);
-            }
-        }
+            stays
+        });
+        drop(peers);
+        shared.add_peers(desired);
         removed
     }
 

@@ -44,6 +44,8 @@ pub struct RecordingHandler {
     pub unknown_peers: Mutex<Vec<UnknownPeer>>,
     pub held: Mutex<Vec<(Bytes, PeerResponder)>>,
     pub requests: AtomicU64,
+    /// Added to [`EPOCH`].
+    pub epochs_ahead: AtomicU64,
 }
 
 impl RecordingHandler {
@@ -82,7 +84,7 @@ impl TransportHandler for RecordingHandler {
     }
 
     fn epoch(&self) -> u64 {
-        EPOCH
+        EPOCH + self.epochs_ahead.load(Ordering::Relaxed)
     }
 
     fn on_unknown_peer(&self, unknown_peer: UnknownPeer) {
@@ -158,6 +160,7 @@ pub fn config(node_id: NodeId, boot: u64, listen: SocketAddr, peers: &[(NodeId, 
         quarantined: false,
         secret: ClusterSecret(b"between us".to_vec()),
         listen,
+        advertised: listen.into(),
         peers: peers.iter().map(|(id, at)| (*id, (*at).into())).collect(),
         queue_bytes_max: TransportConfig::QUEUE_BYTES_MAX,
         frame_bytes_max: TransportConfig::FRAME_BYTES_MAX,

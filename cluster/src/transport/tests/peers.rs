@@ -1,5 +1,8 @@
 //! Tests of peer exit detection, reconnection and identity checks.
 
+use std::sync::atomic::Ordering;
+
+use actors::level::Level;
 use bytes::Bytes;
 
 use super::harness::*;
@@ -137,6 +140,26 @@ async fn unknown_peers_are_reported_with_their_epoch() {
     let reported = one.recorded.unknown_peers.lock().unwrap().clone();
     assert!(!reported.is_empty());
     assert!(reported.iter().all(|outsider| *outsider == expected), "{reported:?}");
+}
+
+#[tokio::test]
+async fn unknown_node_is_a_peer_only_while_its_catalog_is_newer() {
+    let (one, two) = pair().await;
+    let (listener, at) = bind_loopback();
+    let settings = config(3, 31, at, &[(1, one.at)]);
+    settings.level.raise(Level::INTRODUCTIONS);
+    let three = start_on(listener, settings);
+    let rejections = || one.transport.counters().refused_for(HandshakeRejection::UnknownNode);
+    eventually("a node with the same catalog is rejected", || rejections() >= 8).await;
+    assert_eq!(one.transport.peers(), [2]);
+
+    three.recorded.epochs_ahead.store(1, Ordering::Relaxed);
+    one.connected_to(3).await;
+    three.connected_to(1).await;
+    let members = [(2, two.at.into())];
+    assert!(one.transport.set_peers(&members).is_empty());
+    one.recorded.epochs_ahead.store(1, Ordering::Relaxed);
+    assert_eq!(one.transport.set_peers(&members), [3]);
 }
 
 #[tokio::test]
