@@ -27,7 +27,7 @@ pub struct NodeEffects {
 }
 
 /// The lasting effects of all active faults.
-#[derive(Default)]
+#[derive(Default, PartialEq)]
 pub struct FaultEffects {
     nodes: BTreeMap<NodeId, NodeEffects>,
     blocked: BTreeSet<(NodeId, NodeId)>,
@@ -37,6 +37,12 @@ pub struct FaultEffects {
 impl FaultEffects {
     pub fn on(&self, node: NodeId) -> NodeEffects {
         self.nodes.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Whether any fault has a lasting effect.
+    pub fn has_any(&self) -> bool {
+        let affects_a_node = self.nodes.values().any(|effects| *effects != NodeEffects::default());
+        affects_a_node || !self.blocked.is_empty() || !self.latency_ms.is_empty()
     }
 
     /// Whether two nodes have a direct link in both directions.
@@ -126,6 +132,9 @@ impl FaultInjector {
         if has_ended || !started.is_empty() {
             self.publish_effects(world);
         }
+        if started.iter().any(|fault| !fault.kind.is_catalog_change()) {
+            world.last_change_ms.set(now);
+        }
         started
     }
 
@@ -192,7 +201,8 @@ impl FaultInjector {
             blocked: effects.blocked.clone(),
             latency_ms: effects.latency_ms.clone(),
         });
-        world.effects.replace(effects);
-        world.last_change_ms.set(now_ms());
+        if world.effects.replace(effects) != *world.effects.borrow() {
+            world.last_change_ms.set(now_ms());
+        }
     }
 }

@@ -14,7 +14,7 @@ mod verdict;
 mod workloads;
 mod world;
 
-use std::io;
+use std::io::{self, Write};
 use std::num::NonZeroUsize;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -75,10 +75,14 @@ fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
 }
 
 fn read_schedule(file: &Path) -> io::Result<NamedSchedule> {
-    let parsed = std::fs::read(file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    let parsed = std::fs::read_to_string(file).and_then(|text| {
+        let schedule: Schedule = serde_json::from_str(text.trim_start_matches('\u{feff}'))?;
+        schedule.validate().map_err(io::Error::other)?;
+        Ok(schedule)
+    });
     Ok(NamedSchedule {
         schedule: parsed.map_err(|error| io::Error::other(format!("failed to read {}: {error}", file.display())))?,
-        replay: format!("SCHEDULE={}", file.display()),
+        replay: format!("SCHEDULE='{}'", file.display()),
     })
 }
 
@@ -96,7 +100,9 @@ fn run(arguments: Arguments) -> io::Result<bool> {
     });
     let schedules = files.into_iter().chain(drawn);
     if arguments.print {
-        schedules.for_each(|named| println!("{}", named.schedule));
+        for named in schedules {
+            writeln!(io::stdout(), "{}", named.schedule)?;
+        }
         return Ok(true);
     }
     let is_tracing = arguments.trace.is_some();
@@ -119,6 +125,7 @@ fn main() -> ExitCode {
     match run(Arguments::parse()) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::from(EXIT_ERROR),
         Err(error) => {
             eprintln!("error: {error}");
             ExitCode::from(EXIT_ERROR)

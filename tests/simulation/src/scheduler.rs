@@ -26,6 +26,9 @@ use crate::workloads::{self, Workloads};
 use crate::world::{NodeEndpoint, Violation, World};
 use crate::{coverage, trace, verdict};
 
+/// Part of the message of `EIO`.
+const SYNC_ERROR: &str = "os error 5";
+
 /// The machine of one node.
 struct NodeMachine {
     id: NodeId,
@@ -38,7 +41,7 @@ struct NodeMachine {
     /// `None` while the power is off.
     booted_ms: Option<u64>,
     last_turn_ms: u64,
-    /// The current process may exit with an error.
+    /// The current process may exit with an I/O error.
     has_failing_disk: bool,
     /// The node is never started again.
     is_destroyed: bool,
@@ -115,7 +118,9 @@ impl NodeMachine {
         if let Some(exit) = self.process.as_ref().and_then(|(_, control)| control.exit.take()) {
             match exit {
                 NodeExit::Stopped => coverage::count("process: stopped gracefully"),
-                NodeExit::Failed(_) if self.has_failing_disk => coverage::count("process: exited after a failed sync"),
+                NodeExit::Failed(reason) if self.has_failing_disk && reason.contains(SYNC_ERROR) => {
+                    coverage::count("process: exited after a failed sync");
+                }
                 NodeExit::Failed(reason) if is_leaving && reason.contains("was removed") => self.is_destroyed = true,
                 NodeExit::Failed(reason) => {
                     world.fail(Violation::new("no_crash", format!("node {} exited: {reason}", self.id)));

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::fmt::{self, Write as _};
+use std::io::{self, Write as _};
 
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -53,7 +54,8 @@ impl Subscriber for TraceSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         // openraft logs every election and every unreachable peer at levels up to `error`.
         let level = match metadata.target().starts_with("openraft") {
-            true => Level::DEBUG.max(*metadata.level()),
+            true if *metadata.level() <= Level::INFO => Level::DEBUG,
+            true => Level::TRACE,
             false => *metadata.level(),
         };
         metadata.is_event() && level <= self.printed.max(LevelFilter::INFO)
@@ -82,7 +84,13 @@ impl Subscriber for TraceSubscriber {
                 node => format!("node {node}"),
             };
             let seconds = now_ms() as f64 / 1000.0;
-            eprintln!("{seconds:8.3} {host:7} {level:5} {}{}", line.message, line.fields);
+            // The reader may have closed the pipe.
+            let _ = writeln!(
+                io::stderr(),
+                "{seconds:8.3} {host:7} {level:5} {}{}",
+                line.message,
+                line.fields
+            );
         }
     }
 

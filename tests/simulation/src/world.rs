@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::future::Future;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,17 +116,45 @@ impl World {
     }
 
     pub fn fail(&self, violation: Violation) {
-        tracing::error!(violation.invariant, violation.detail, "invariant violated");
         self.violation.borrow_mut().get_or_insert(violation);
     }
 
     pub fn record(&self, record: HistoryRecord) {
-        tracing::debug!("{record:?}");
+        match &record {
+            HistoryRecord::Op(op) => {
+                let receipt = op
+                    .position
+                    .map(|at| format!("{}-{}-{}-{}", at.shard, at.term, at.index, op.version));
+                let (outcome, sent_ms) = (&op.outcome, op.sent_us / 1000);
+                let (device, kind, n) = (record.subject(), op.kind.name(), op.n);
+                tracing::debug!(
+                    ?outcome,
+                    sent_ms,
+                    op.sends,
+                    op.version,
+                    receipt,
+                    "device-{device}: {kind} {n}"
+                );
+            }
+            other => tracing::debug!("device-{}: {other:?}", other.subject()),
+        }
         self.history.borrow_mut().push(record);
     }
 
     pub fn node_ids(&self) -> Vec<NodeId> {
         self.nodes.borrow().keys().copied().collect()
+    }
+
+    /// The initial nodes, and the one that may join.
+    pub fn possible_node_ids(&self) -> RangeInclusive<NodeId> {
+        1..=self.schedule.cluster.nodes + 1
+    }
+
+    /// Whether the node has a process that gets turns.
+    pub fn is_running(&self, node: NodeId) -> bool {
+        let effects = self.effects.borrow().on(node);
+        let has_process = self.nodes.borrow().get(&node).is_some_and(Option::is_some);
+        has_process && !effects.is_down && !effects.is_paused
     }
 
     pub fn random_node(&self, rng: &mut SmallRng) -> NodeId {
@@ -160,8 +189,14 @@ impl World {
         let call: OperatorCall =
             Box::new(|cluster| Box::pin(async move { drop(respond.send(request(cluster).await)) }));
         let endpoint = self.nodes.borrow().get(&node).cloned().flatten();
-        drop(endpoint.ok_or(CallError::Unknown)?.calls.send(call));
+        let endpoint = endpoint.ok_or(CallError::Unknown)?;
+        drop(endpoint.calls.send(call));
+        let (sent_ms, has_started) = (now_ms(), endpoint.control.cluster.get().is_some());
         let response = tokio::time::timeout(CLIENT_TIMEOUT, response).await;
+        if response.is_err() && has_started && self.is_running(node) && self.last_change_ms.get() <= sent_ms {
+            let detail = format!("node {node} has not answered a request of {sent_ms} ms, whose deadline has passed");
+            self.fail(Violation::new("no_hang", detail));
+        }
         response.ok().and_then(Result::ok).unwrap_or(Err(CallError::Unknown))
     }
 

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tracing::level_filters::LevelFilter;
 
 use crate::coverage::{self, CoverageRecorder};
+use crate::machine::network::CLIENT_HOST;
 use crate::machine::{system_calls, time};
 use crate::schedule::Schedule;
 use crate::seeds::Seeds;
@@ -90,6 +91,10 @@ pub fn main() -> io::Result<()> {
         .spawn::<_, ()>(move || {
             system_calls::simulate_on_this_thread(Seeds(schedule.seed).derive("entropy").0);
             let result = crate::scheduler::run(schedule, || FIRST_PANIC.get().cloned());
+            if let Err(Violation { invariant, detail }) = &result {
+                trace::set_host(CLIENT_HOST);
+                tracing::error!("VIOLATION {invariant}: {detail}");
+            }
             let _ = sender.send(RunOutcome {
                 trace_hash: trace::current_hash(),
                 simulated_ms: time::now_ms(),

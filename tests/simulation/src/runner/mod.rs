@@ -4,7 +4,7 @@ pub mod child;
 mod shrink;
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Write};
 use std::sync::{mpsc, Mutex};
 
 use crate::schedule::Schedule;
@@ -31,7 +31,7 @@ impl Batch {
     /// Prints one line per schedule, in order. Returns whether all passed.
     ///
     /// # Errors
-    /// A process could not be started.
+    /// A process could not be started, or the output was closed.
     pub fn run(&self, schedules: impl Iterator<Item = NamedSchedule> + Send) -> io::Result<bool> {
         let queue = Mutex::new(schedules.enumerate());
         let mut summary = BatchSummary::default();
@@ -63,11 +63,14 @@ impl Batch {
         })?;
         if self.prints_coverage {
             for (path, runs) in &summary.coverage {
-                println!("reached {runs:6} {path}");
+                writeln!(io::stdout(), "reached {runs:6} {path}")?;
             }
         }
         let (runs, failures, seconds) = (summary.runs, summary.failures, summary.simulated_ms / 1000);
-        eprintln!("{runs} schedules, {seconds} simulated seconds, {failures} failed");
+        writeln!(
+            io::stderr(),
+            "schedules: {runs}, failed: {failures}, simulated seconds: {seconds}"
+        )?;
         Ok(failures == 0)
     }
 
@@ -77,31 +80,25 @@ impl Batch {
         for path in outcome.coverage {
             *summary.coverage.entry(path).or_default() += 1;
         }
+        let mut out = io::stdout();
         let line = format!("seed {} trace {:016x}", named.schedule.seed, outcome.trace_hash);
         let Some(violation) = outcome.violation else {
-            println!("{line} ok");
-            return Ok(());
+            return writeln!(out, "{line} ok");
         };
         summary.failures += 1;
-        println!(
-            "{line} FAIL {}: {}",
-            violation.invariant,
-            violation.detail.replace('\n', " ")
-        );
+        let detail = violation.detail.replace('\n', " ");
+        writeln!(out, "{line} FAIL {}: {detail}", violation.invariant)?;
         let plant = self.options.plant.as_ref().map(|name| format!(" PLANT={name}"));
-        println!(
-            "  replay: make simulate {}{} TRACE=info",
-            named.replay,
-            plant.unwrap_or_default()
-        );
+        let plant = plant.unwrap_or_default();
+        writeln!(out, "  replay: make simulate {}{plant} TRACE=info", named.replay)?;
         if self.shrinks && summary.failures <= SHRUNK_MAX {
             let (shrunk, violation) = shrink::shrink(&named.schedule, violation, &self.options)?;
             let (kept, all) = (shrunk.faults.len(), named.schedule.faults.len());
-            println!(
-                "  shrunk to {kept} of {all} faults: {}",
-                violation.detail.replace('\n', " ")
-            );
-            shrunk.to_string().lines().for_each(|line| println!("    {line}"));
+            let detail = violation.detail.replace('\n', " ");
+            writeln!(out, "  shrunk to {kept} of {all} faults: {detail}")?;
+            for line in shrunk.to_string().lines() {
+                writeln!(out, "    {line}")?;
+            }
         }
         Ok(())
     }

@@ -53,5 +53,6 @@ fn simplifications(schedule: &Schedule) -> impl Iterator<Item = Schedule> + '_ {
     let with_several_nodes = faults.filter(|at| schedule.faults[*at].nodes.len() > 1);
     let without_node = with_several_nodes.map(move |at| changed(&|simpler| _ = simpler.faults[at].nodes.pop()));
     let fewer_devices = (schedule.load.devices >= 4).then(|| changed(&|simpler| simpler.load.devices /= 2));
-    without_fault.chain(without_node).chain(fewer_devices)
+    let all = without_fault.chain(without_node).chain(fewer_devices);
+    all.filter(|simpler| simpler.validate().is_ok())
 }

@@ -1,6 +1,8 @@
 //! Draws a schedule from a seed. Each seed enables only some kinds of faults (swarm testing): if every run had all
 //! kinds, they would mask each other.
 
+use std::ops::Range;
+
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::Rng;
@@ -12,6 +14,8 @@ use crate::seeds::Seeds;
 
 /// In a stable schedule nothing changes after this time, so that liveness is checked while its faults last.
 const STABLE_FROM_MS: u64 = 8_000;
+/// With this mean time between writes, a leader is usually idle when it is isolated.
+const QUIET_INTERVAL_MS: u64 = 3_000;
 
 type FaultDraw = fn(&mut SmallRng) -> FaultKind;
 
@@ -78,7 +82,14 @@ impl Schedule {
             write_interval_ms: one_of(rng, [500, 1_000, message_interval_ms]),
             writers: one_of(rng, [1, 1, nodes as usize]),
         };
-        let faults = draw_faults(rng, &cluster);
+        let mut faults = draw_faults(rng, &cluster);
+        if load.write_interval_ms >= QUIET_INTERVAL_MS {
+            faults.extend(draw_brief_isolations(rng, &cluster));
+        }
+        if u64::from(cluster.replication) < nodes && rng.random_bool(0.3) {
+            faults = draw_missed_rule(rng, &cluster);
+        }
+        faults.sort_by_key(|fault| fault.at_ms);
         Self {
             seed,
             cluster,
@@ -132,8 +143,47 @@ fn draw_faults(rng: &mut SmallRng, cluster: &ClusterSettings) -> Vec<Fault> {
     if rng.random_bool(if is_stable { 0.7 } else { 0.3 }) {
         faults.extend(draw_leader_isolation(rng, cluster, is_stable));
     }
-    faults.sort_by_key(|fault| fault.at_ms);
     faults
+}
+
+/// Isolates shard leaders briefly. Under a light load they have no pending write, so they could serve stale reads.
+fn draw_brief_isolations(rng: &mut SmallRng, cluster: &ClusterSettings) -> [Fault; 2] {
+    [0..1_000, 3_500..4_500].map(|starts| Fault {
+        at_ms: rng.random_range(starts),
+        duration_ms: rng.random_range(2_000..2_500),
+        shard: Some(rng.random_range(0..cluster.shards)),
+        after_election: false,
+        nodes: vec![0],
+        kind: FaultKind::Partition,
+    })
+}
+
+/// A follower misses a new rule, and then takes over its shard while the catalog has no quorum.
+fn draw_missed_rule(rng: &mut SmallRng, cluster: &ClusterSettings) -> Vec<Fault> {
+    let shard = Some(rng.random_range(0..cluster.shards));
+    let mut at_ms = 0;
+    let mut next = |delays: Range<u64>, duration_ms, kind, nodes| {
+        at_ms += rng.random_range(delays);
+        Fault {
+            at_ms,
+            duration_ms,
+            shard,
+            after_election: false,
+            nodes,
+            kind,
+        }
+    };
+    vec![
+        next(0..500, 6_000, FaultKind::Kill, vec![1]),
+        next(500..1_000, 0, FaultKind::CreateRule, Vec::new()),
+        next(
+            3_000..4_500,
+            FAULT_PHASE_MS,
+            FaultKind::Kill,
+            (2..cluster.nodes as usize).collect(),
+        ),
+        next(3_500..6_000, 100, FaultKind::Stop, vec![0]),
+    ]
 }
 
 /// Cuts a leader off from most of its followers while it keeps running. One follower may keep its link, and another may

@@ -1,6 +1,7 @@
 //! The input of one run: the cluster, the load and the faults. A schedule is drawn from a seed or read from JSON.
 
 mod draw;
+mod validate;
 
 use std::fmt;
 
@@ -66,18 +67,25 @@ pub type Rank = usize;
 pub struct Fault {
     /// From the start of the fault phase.
     pub at_ms: u64,
+    #[serde(default = "fault_phase_ms")]
     pub duration_ms: u64,
     /// The shard whose leader has rank 0. `None` is the catalog.
     pub shard: Option<u16>,
     /// Delays the fault until the next election, whose winner then has rank 0.
+    #[serde(default)]
     pub after_election: bool,
+    #[serde(default)]
     pub nodes: Vec<Rank>,
     pub kind: FaultKind,
 }
 
+fn fault_phase_ms() -> u64 {
+    FAULT_PHASE_MS
+}
+
 /// What happens to the nodes of a [`Fault`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum FaultKind {
     /// SIGKILL.
     Kill,
@@ -103,7 +111,7 @@ pub enum FaultKind {
         ms: u64,
     },
     HungDisk,
-    /// The next sync of the log fails, after which the node must exit.
+    /// The next sync of the log fails. The node may exit with that error.
     FailSync,
     ClockJump {
         ms: i64,
@@ -132,6 +140,11 @@ pub enum LinkDirection {
 }
 
 impl FaultKind {
+    /// Whether this is only a write to the catalog, which must not delay anything else.
+    pub fn is_catalog_change(&self) -> bool {
+        matches!(self, Self::CreateJob | Self::CreateRule | Self::RevokeToken)
+    }
+
     pub fn name(&self) -> &'static str {
         match self {
             Self::Kill => "kill",

@@ -17,7 +17,7 @@ use simulator::run::api::SimApiError;
 
 use super::device::Fleet;
 use super::feeds::ConsumedRecords;
-use super::{device_key, jobs, rules, shards, RUN};
+use super::{device_key, jobs, rules, shards, CreatedDefinitions, RUN};
 use crate::world::{Violation, World, REQUEST_DEADLINE};
 
 async fn read(world: &World, key: &DeviceKey, command: Command) -> Result<CommandResponse, Violation> {
@@ -98,7 +98,12 @@ pub async fn await_convergence(world: &World, fleet: &Fleet) -> Result<u32, Viol
 }
 
 /// `listed` is the result of [`await_convergence`].
-pub async fn collect(world: &World, listed: u32, feeds: &ConsumedRecords) -> Result<DrillEvidence, Violation> {
+pub(super) async fn collect(
+    world: &World,
+    listed: u32,
+    feeds: &ConsumedRecords,
+    created: &CreatedDefinitions,
+) -> Result<DrillEvidence, Violation> {
     let connected = world.schedule.load.devices;
     let listed_after_leaving = Some(await_connected(world, 0).await);
     let history = world.history.take();
@@ -118,14 +123,19 @@ pub async fn collect(world: &World, listed: u32, feeds: &ConsumedRecords) -> Res
         let records = history.iter().filter(|record| record.subject() == subject);
         let found = audit_device(&stored, audited, RUN, records).await;
         let found = found.expect("the stored data is in memory");
+        // The drills tolerate these, because a device cannot tell whether they are one of the documented exceptions.
+        if found.duplicates_without_ids > 0 {
+            let detail = format!("{}: a message without an id is stored twice", key.device);
+            return Err(Violation::new("stored_once", detail));
+        }
         // Lost or repeated messages would also fail the following checks, with a less helpful reason.
         if found.is_clean() {
-            rules::audit(world, &key, &stored.rows, &mut alarms).await?;
+            rules::audit(world, &key, &stored.rows, &created.rules, &mut alarms).await?;
             feeds.audit(world, &key, &stored.rows).await?;
         }
         findings.add(found);
     }
-    findings.add(jobs::audit(world).await?);
+    findings.add(jobs::audit(world, &created.jobs).await?);
     let mut evidence = DrillEvidence {
         facts: HistoryStats::from_records(&history),
         findings: Some(findings),

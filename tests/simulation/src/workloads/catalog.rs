@@ -71,7 +71,7 @@ pub async fn revoke_token(world: Rc<World>, revocations: Rc<Revocations>) -> Res
 }
 
 pub fn start(world: &Rc<World>, revocations: &Rc<Revocations>) {
-    for node in world.node_ids() {
+    for node in world.possible_node_ids() {
         actix_rt::spawn(check_revocations(world.clone(), revocations.clone(), node));
     }
 }

@@ -20,7 +20,7 @@ use super::mqtt::{ConnectionLost, MqttClient};
 use super::{device_key, rival, rules, twins, RUN};
 use crate::coverage;
 use crate::machine::time::{now_ms, now_us, sleep_ms};
-use crate::world::{Phase, World};
+use crate::world::{Phase, Violation, World};
 
 /// Maximum unacknowledged messages per device.
 const WINDOW: usize = 8;
@@ -39,11 +39,19 @@ pub struct Fleet {
     busy: RefCell<BTreeSet<u32>>,
     /// The highest version of desired properties that each device has received.
     desired: RefCell<BTreeMap<u32, u64>>,
+    /// Devices that have yet to send their last message.
+    pending_last_message: RefCell<BTreeSet<u32>>,
 }
 
 impl Fleet {
     pub fn busy_devices(&self) -> Vec<u32> {
         self.busy.borrow().iter().copied().collect()
+    }
+
+    /// Makes every device publish one more message, which the recovered cluster must accept.
+    pub fn request_last_messages(&self, devices: u32) {
+        self.pending_last_message.borrow_mut().extend(0..devices);
+        self.busy.borrow_mut().extend(0..devices);
     }
 
     pub fn desired_version(&self, device: u32) -> u64 {
@@ -94,6 +102,7 @@ pub fn start(world: &Rc<World>, fleet: &Rc<Fleet>) {
             next_message_ms: now_ms(),
             rng,
             operations: 0,
+            last_message: None,
             unacknowledged: VecDeque::new(),
             requests: BTreeMap::new(),
         };
@@ -112,6 +121,8 @@ struct Device {
     next_message_ms: u64,
     /// Numbers messages and twin requests. A message's number is also its packet id.
     operations: u64,
+    /// The number of the message that was sent after the recovery.
+    last_message: Option<u64>,
     /// Messages with their encoded packets, oldest first.
     unacknowledged: VecDeque<(HistoryOp, Vec<u8>)>,
     /// Unanswered twin requests, by request id.
@@ -197,6 +208,10 @@ impl Device {
             while may_publish(self) && self.next_message_ms <= now_ms() {
                 self.publish(client);
             }
+            if self.fleet.pending_last_message.borrow_mut().remove(&self.number) {
+                self.last_message = Some(self.operations + 1);
+                self.publish(client);
+            }
             let is_bedtime = self.behavior == DeviceBehavior::Sleepy && phase == Phase::Faults && self.is_idle();
             if is_bedtime || phase == Phase::Audit {
                 return Ok(SessionEnd::Finished);
@@ -269,8 +284,9 @@ impl Device {
             SimOpKind::Report => ("reported", twins::marker(op.n)),
             _ => ("get", String::new()),
         };
-        client.request(
+        client.publish(
             &format!("devices/{}/twin/{action}/{}", self.id, op.n),
+            None,
             payload.as_bytes(),
         );
         self.requests.insert(op.n, op);
@@ -296,6 +312,13 @@ impl Device {
         let (mut op, _) = self.unacknowledged.remove(at).expect("it was found");
         op.acked_out_of_order = at > 0;
         match outcome {
+            SimPubackOutcome::Refused(code) if self.last_message == Some(op.n) => {
+                let detail = format!(
+                    "{}: message {} was rejected with code {code:#x} after the recovery",
+                    self.id, op.n
+                );
+                self.world.fail(Violation::new("serves_again", detail));
+            }
             SimPubackOutcome::Refused(code) => op.outcome = SimOpOutcome::Refused(code.into()),
             SimPubackOutcome::Stored(None) => {}
             SimPubackOutcome::Stored(Some(receipt)) => {

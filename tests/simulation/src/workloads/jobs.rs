@@ -1,6 +1,7 @@
 //! Jobs that patch the tags of every device, and their audit. Nothing else writes those tags, so their version counts
 //! how often a job was executed.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -14,12 +15,16 @@ use serde_json::json;
 use simulator::audit::{AuditFindings, AuditInvariant, AuditViolation};
 
 use super::audit::read_twin;
-use super::{admin, device_key};
+use super::{admin, device_key, CreatedDefinitions};
 use crate::machine::time::now_us;
 use crate::world::{Violation, World, REQUEST_DEADLINE};
 
 /// Sends the request once, because a retry could create a second job. The audit finds out whether it took effect.
-pub async fn create(world: Rc<World>, number: u32) -> Result<(), Violation> {
+pub(super) async fn create(
+    world: Rc<World>,
+    number: u32,
+    created: Rc<RefCell<CreatedDefinitions>>,
+) -> Result<(), Violation> {
     let name = format!("job_{number}");
     let mut rng = world.seeds.rng(&name);
     let devices = (0..world.schedule.load.devices).map(|device| device_key(device).device);
@@ -31,12 +36,14 @@ pub async fn create(world: Rc<World>, number: u32) -> Result<(), Violation> {
         let job = plan_job(spec, TenantId::DEFAULT, node.clock().now(), &no_images);
         admin(&node, Box::new(job.expect("a valid job"))).await
     };
-    let _ = world.call(world.random_node(&mut rng), submit).await;
+    if let Ok(Ok(_)) = world.call(world.random_node(&mut rng), submit).await {
+        created.borrow_mut().jobs.push(name);
+    }
     Ok(())
 }
 
 /// Waits for all jobs to end, and compares their executions with their counts and with the twins.
-pub async fn audit(world: &World) -> Result<AuditFindings, Violation> {
+pub async fn audit(world: &World, acknowledged: &[String]) -> Result<AuditFindings, Violation> {
     let mut findings = AuditFindings::default();
     let mut executed: BTreeMap<String, u64> = BTreeMap::new();
     let mut violations = Vec::new();
@@ -68,7 +75,16 @@ pub async fn audit(world: &World) -> Result<AuditFindings, Violation> {
         }
     }
     for key in (0..world.schedule.load.devices).map(device_key) {
-        let writes = read_twin(world, &key).await?.sections[TwinSection::Tags as usize].version;
+        let twin = read_twin(world, &key).await?;
+        let tags = &twin.sections[TwinSection::Tags as usize];
+        let writes = tags.version;
+        if let Some(job) = acknowledged
+            .iter()
+            .find(|job| !tags.json.contains(&format!("\"{job}\"")))
+        {
+            let what = format!("{job} was acknowledged, but did not write its tag");
+            violations.push((AuditInvariant::ExecutionsFinish, key.device.to_string(), what));
+        }
         let (device, jobs) = (key.device.to_string(), executed.get(key.device.as_str()));
         if writes != jobs.copied().unwrap_or(0) {
             let what = format!("{} jobs wrote the tags {writes} times", jobs.unwrap_or(&0));

@@ -11,7 +11,10 @@ use cluster::Cluster;
 use futures::future::select_ok;
 use futures::FutureExt;
 use rand::Rng;
+use simulator::protocol::{SimIncomingPacket, SimMqttVersion, SimPubackOutcome};
+use tokio::time::timeout;
 
+use super::mqtt::{ConnectionLost, MqttClient};
 use super::{key, shards, twins};
 use crate::coverage;
 use crate::machine::time::{now_ms, sleep_ms};
@@ -20,6 +23,8 @@ use crate::world::{Phase, Violation, World};
 /// Time within which a write must commit once the faults have stopped changing.
 const COMMIT_WITHIN_MS: u64 = 10_000;
 const PROBE_DEADLINE: Duration = Duration::from_secs(3);
+/// Covers several commits in sequence.
+const MQTT_PROBE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Long enough for a group to quiesce between probes.
 const PROBE_INTERVAL_MS: u64 = 5_000;
 const POLL_MS: u64 = 250;
@@ -28,9 +33,13 @@ const TOLERATED_TURN_PERIOD_MS: u64 = 100;
 /// The catalog commits a change to this node and then rejects it.
 const UNKNOWN_NODE: NodeId = 250;
 
-/// A device of `shard` that only probes write to.
+/// The device of `shard` that operators' probes write to.
 pub fn probe_device(world: &World, shard: ShardId) -> DeviceKey {
-    let mut keys = (0u32..).map(|number| key(&format!("probe-{number}")));
+    device_in_shard(world, "probe", shard)
+}
+
+fn device_in_shard(world: &World, prefix: &str, shard: ShardId) -> DeviceKey {
+    let mut keys = (0u32..).map(|number| key(&format!("{prefix}-{number}")));
     keys.find(|key| shards(world).shard_of(key) == shard)
         .expect("every shard has keys")
 }
@@ -39,7 +48,7 @@ pub fn start(world: &Rc<World>) {
     for group in shards(world).shards_and_catalog() {
         actix_rt::spawn(check_majority_commits(world.clone(), group));
     }
-    for node in world.node_ids() {
+    for node in world.possible_node_ids() {
         actix_rt::spawn(check_ready_node_serves(world.clone(), node));
     }
 }
@@ -56,11 +65,27 @@ async fn probe(world: &World, node: NodeId, group: ShardId) -> Result<(), CallEr
     world.call(node, write).await
 }
 
-/// Whether the node has a process that gets turns.
-fn is_running(world: &World, node: NodeId) -> bool {
-    let effects = world.effects.borrow().on(node);
-    let has_process = world.nodes.borrow().get(&node).is_some_and(Option::is_some);
-    has_process && !effects.is_down && !effects.is_paused
+/// Connects a device of `shard` to `node`, publishes a message and waits for its PUBACK.
+async fn probe_over_mqtt(world: &World, node: NodeId, shard: ShardId) -> Result<(), ConnectionLost> {
+    let id = device_in_shard(world, &format!("probe-of-{node}"), shard)
+        .device
+        .to_string();
+    let exchange = async {
+        let mut client = MqttClient::connect(world, node, &id, SimMqttVersion::V5).await?;
+        client.publish(&format!("devices/{id}/telemetry"), Some(1), b"{}");
+        let response = client.exchange().await?;
+        client.disconnect().await;
+        match response {
+            SimIncomingPacket::Acknowledged {
+                outcome: SimPubackOutcome::Stored(_),
+                ..
+            } => Ok(()),
+            _ => Err(ConnectionLost),
+        }
+    };
+    timeout(MQTT_PROBE_TIMEOUT, exchange)
+        .await
+        .unwrap_or(Err(ConnectionLost))
 }
 
 /// Whether a node is starved of CPU and the cluster reports the consequence. Progress is then not required.
@@ -84,7 +109,7 @@ fn connected_majority(world: &World, group: ShardId) -> Option<Vec<NodeId>> {
         .placement(group)
         .filter(|placement| placement.is_settled())?
         .voters;
-    let works = |node: &NodeId| is_running(world, *node) && !effects.on(*node).has_hung_disk;
+    let works = |node: &NodeId| world.is_running(*node) && !effects.on(*node).has_hung_disk;
     let subset = |mask: u32| -> Vec<NodeId> {
         let chosen = voters.iter().enumerate().filter(|(at, _)| mask >> at & 1 == 1);
         chosen.map(|(_, node)| *node).collect()
@@ -110,28 +135,28 @@ async fn check_majority_commits(world: Rc<World>, group: ShardId) {
         let probes = majority.iter().map(|node| probe(&world, *node, group).boxed_local());
         let error = select_ok(probes).await.err();
         required_since_ms = required_since_ms.max(world.last_change_ms.get());
-        match error {
-            None => {
-                (committed_ms, required_since_ms) = (started_ms, now_ms());
-                if world.phase.get() == Phase::Faults && now_ms() > world.last_change_ms.get() + COMMIT_WITHIN_MS {
-                    coverage::count("checked: majority_commits during a stable fault");
-                }
+        if is_starvation_reported(&world) {
+            required_since_ms = now_ms();
+        }
+        if now_ms() > required_since_ms + COMMIT_WITHIN_MS {
+            let detail = format!(
+                "group {group} committed nothing through the connected nodes {majority:?} from {required_since_ms} to \
+                 {} ms: {}",
+                now_ms(),
+                error.map_or("the commit was late".to_owned(), |error| error.to_string())
+            );
+            return world.fail(Violation::new("majority_commits", detail));
+        }
+        if error.is_none() {
+            (committed_ms, required_since_ms) = (started_ms, now_ms());
+            if world.effects.borrow().has_any() && now_ms() > world.last_change_ms.get() + COMMIT_WITHIN_MS {
+                coverage::count("checked: majority_commits during a stable fault");
             }
-            Some(_) if is_starvation_reported(&world) => required_since_ms = now_ms(),
-            Some(error) if now_ms() > required_since_ms + COMMIT_WITHIN_MS => {
-                let detail = format!(
-                    "group {group} committed nothing through the connected nodes {majority:?} from {required_since_ms} \
-                     to {} ms: {error}",
-                    now_ms()
-                );
-                return world.fail(Violation::new("majority_commits", detail));
-            }
-            Some(_) => {}
         }
     }
 }
 
-/// `/readyz` ignores problems of single shards, so a ready node must commit on at least one.
+/// `/readyz` ignores problems of single shards, so a ready node must serve the devices of at least one.
 async fn check_ready_node_serves(world: Rc<World>, node: NodeId) {
     let mut required_since_ms = now_ms();
     while world.phase.get() < Phase::Audit {
@@ -140,18 +165,18 @@ async fn check_ready_node_serves(world: Rc<World>, node: NodeId) {
             .call(node, async |node: Cluster| Ok(node.unready().is_empty()))
             .await;
         required_since_ms = required_since_ms.max(world.last_change_ms.get());
-        if !is_running(&world, node) || !is_ready.unwrap_or(false) || is_starvation_reported(&world) {
+        if !world.is_running(node) || !is_ready.unwrap_or(false) || is_starvation_reported(&world) {
             required_since_ms = now_ms();
         } else if now_ms() > required_since_ms + COMMIT_WITHIN_MS {
             let detail = format!(
-                "node {node} was ready from {required_since_ms} to {} ms, but could not write to any shard",
+                "node {node} was ready from {required_since_ms} to {} ms, but acknowledged no device's message",
                 now_ms()
             );
             return world.fail(Violation::new("ready_node_serves", detail));
         } else if now_ms() > required_since_ms + PROBE_INTERVAL_MS {
             let probes = shards(&world)
                 .shards()
-                .map(|shard| probe(&world, node, shard).boxed_local());
+                .map(|shard| probe_over_mqtt(&world, node, shard).boxed_local());
             if select_ok(probes).await.is_ok() {
                 coverage::count("checked: ready_node_serves");
                 required_since_ms = now_ms();

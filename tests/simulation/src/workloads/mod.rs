@@ -13,11 +13,11 @@ mod rival;
 mod rules;
 mod twins;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use actors::device::{Command, Precondition, RegistrationStatus};
-use actors::id::{DeviceId, DeviceKey, ShardMap, TenantId};
+use actors::id::{DeviceId, DeviceKey, NodeId, ShardMap, TenantId};
 use actors::ports::CallError;
 use chaos::check::DrillEvidence;
 use cluster::admin::{AdminRejection, AdminRequest};
@@ -32,11 +32,19 @@ use crate::world::{Phase, Violation, World, REQUEST_DEADLINE};
 /// The run number in message ids and twin markers.
 const RUN: u32 = 1;
 
+/// The jobs and rules whose creation during the faults was acknowledged.
+#[derive(Default)]
+struct CreatedDefinitions {
+    jobs: Vec<String>,
+    rules: Vec<String>,
+}
+
 pub struct Workloads {
     world: Rc<World>,
     fleet: Rc<device::Fleet>,
     tokens: Rc<catalog::Revocations>,
     feeds: Rc<feeds::ConsumedRecords>,
+    definitions: Rc<RefCell<CreatedDefinitions>>,
     /// Makes the names of jobs and rules unique.
     faults_started: Cell<u32>,
 }
@@ -48,6 +56,7 @@ impl Workloads {
             fleet: Rc::default(),
             tokens: Rc::default(),
             feeds: Rc::default(),
+            definitions: Rc::default(),
             faults_started: Cell::new(0),
         })
     }
@@ -60,8 +69,10 @@ impl Workloads {
             FaultKind::Drain => membership::drain(world, node?, fault.until_ms).boxed_local(),
             FaultKind::AddNode => membership::add_node(world).boxed_local(),
             FaultKind::ReplaceNode { is_dead } => membership::replace_node(world, node?, is_dead).boxed_local(),
-            FaultKind::CreateJob => jobs::create(world, number).boxed_local(),
-            FaultKind::CreateRule => rules::create_permanent_alarm(world, number).boxed_local(),
+            FaultKind::CreateJob => jobs::create(world, number, self.definitions.clone()).boxed_local(),
+            FaultKind::CreateRule => {
+                rules::create_permanent_alarm(world, number, self.definitions.clone()).boxed_local()
+            }
             FaultKind::RevokeToken => catalog::revoke_token(world, self.tokens.clone()).boxed_local(),
             _ => return None,
         })
@@ -106,6 +117,11 @@ impl Workloads {
         if !world.wait_until(is_settled).await {
             return stuck("replicas are still being moved".into());
         }
+        for node in world.node_ids() {
+            await_ready(world, node).await?;
+        }
+        rules::await_installation().await;
+        self.fleet.request_last_messages(world.schedule.load.devices);
         if !world.wait_until(async || self.fleet.busy_devices().is_empty()).await {
             let devices = self.fleet.busy_devices();
             return stuck(format!(
@@ -135,7 +151,22 @@ pub async fn run(workloads: Rc<Workloads>) -> Result<DrillEvidence, Violation> {
     workloads.recover().await?;
     let listed = audit::await_convergence(world, &workloads.fleet).await?;
     enter(Phase::Audit);
-    audit::collect(world, listed, &workloads.feeds).await
+    audit::collect(world, listed, &workloads.feeds, &workloads.definitions.take()).await
+}
+
+/// Waits until the node is ready and has a current catalog.
+async fn await_ready(world: &World, node: NodeId) -> Result<(), Violation> {
+    let check = async |node: Cluster| Ok((node.caught_up(), node.unready()));
+    let is_ready = async || matches!(world.call(node, check).await, Ok((true, issues)) if issues.is_empty());
+    if world.wait_until(is_ready).await {
+        return Ok(());
+    }
+    let detail = match world.call(node, check).await {
+        Ok((_, issues)) if !issues.is_empty() => format!("node {node} is not ready: {}", issues[0].reason),
+        Ok(_) => format!("node {node} cannot confirm its catalog"),
+        Err(error) => format!("node {node} does not respond: {error}"),
+    };
+    Err(Violation::new("serves_again", detail))
 }
 
 fn key(id: &str) -> DeviceKey {

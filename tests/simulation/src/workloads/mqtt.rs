@@ -66,11 +66,11 @@ impl MqttClient {
         encoded.expect("a valid packet");
     }
 
-    /// Publishes with QoS 0.
-    pub fn request(&mut self, topic: &str, payload: &[u8]) {
+    /// Publishes with QoS 1 if there is a packet id, otherwise with QoS 0.
+    pub fn publish(&mut self, topic: &str, packet_id: Option<u16>, payload: &[u8]) {
         let header = SimPublishHeader {
             v5: self.version == SimMqttVersion::V5,
-            packet_id: None,
+            packet_id,
             topic: topic.as_bytes(),
             properties: &[],
         };

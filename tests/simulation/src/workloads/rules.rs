@@ -1,5 +1,7 @@
 //! Alarm rules, and the comparison of their alarms with the stored messages.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use actors::id::{DeviceKey, TenantId};
@@ -12,7 +14,7 @@ use rand::rngs::SmallRng;
 use rand::Rng;
 use serde_json::{json, Value};
 
-use super::{admin, retry_rejection};
+use super::{admin, retry_rejection, CreatedDefinitions};
 use crate::coverage;
 use crate::machine::time::sleep_ms;
 use crate::world::{Violation, World, REQUEST_DEADLINE};
@@ -44,24 +46,36 @@ async fn put(world: &World, name: String, rule: Value) -> Result<(), Violation> 
 pub async fn create_threshold_rule(world: &World) -> Result<(), Violation> {
     let rule = json!({ "raise": "body.temperature > 85", "clear": "body.temperature < 40" });
     put(world, THRESHOLD_RULE.into(), rule).await?;
-    sleep_ms(INSTALL_MS).await;
+    await_installation().await;
     Ok(())
+}
+
+pub async fn await_installation() {
+    sleep_ms(INSTALL_MS).await;
 }
 
 /// Creates a rule whose alarms never clear. A shard leader with an older catalog would take the rule for deleted and
 /// end them.
-pub async fn create_permanent_alarm(world: Rc<World>, number: u32) -> Result<(), Violation> {
-    put(&world, format!("permanent-{number}"), json!({ "raise": "body.n > 0" })).await
+pub(super) async fn create_permanent_alarm(
+    world: Rc<World>,
+    number: u32,
+    created: Rc<RefCell<CreatedDefinitions>>,
+) -> Result<(), Violation> {
+    let name = format!("permanent-{number}");
+    put(&world, name.clone(), json!({ "raise": "body.n > 0" })).await?;
+    created.borrow_mut().rules.push(name);
+    Ok(())
 }
 
 /// Adds a device's expected and raised threshold alarms to `evidence`.
 ///
 /// # Errors
-/// A permanent alarm has ended.
+/// The alarm of one of the `permanent` rules has ended, or was never raised.
 pub async fn audit(
     world: &World,
     key: &DeviceKey,
     stored: &[TelemetryRow],
+    permanent: &[String],
     evidence: &mut AlarmEvidence,
 ) -> Result<(), Violation> {
     let at = |time: Timestamp| (key.device.to_string(), time.0.to_string());
@@ -74,6 +88,7 @@ pub async fn audit(
         }
         is_raised = temperature == Some(HOT) || is_raised && temperature != Some(COLD);
     }
+    let mut missing = BTreeSet::from_iter(permanent);
     for is_ended in [false, true] {
         for AlarmEntry { rule, alarm, .. } in read_alarms(world, key, is_ended).await? {
             if rule == THRESHOLD_RULE {
@@ -86,10 +101,17 @@ pub async fn audit(
                 return Err(Violation::new("no_stale_catalog", detail));
             } else {
                 coverage::count("checked: an alarm of a rule created during faults stays open");
+                missing.remove(&rule);
             }
         }
     }
-    Ok(())
+    missing.first().map_or(Ok(()), |rule| {
+        let detail = format!(
+            "{}: rule {rule} raised no alarm, although the last message meets its condition",
+            key.device
+        );
+        Err(Violation::new("no_stale_catalog", detail))
+    })
 }
 
 async fn read_alarms(world: &World, key: &DeviceKey, ended: bool) -> Result<Vec<AlarmEntry>, Violation> {
