@@ -9,6 +9,7 @@ const RARE_PATHS: &[&str] = &[
     "catalog: a stale node distrusts a revoked token",
     "checked: at_most_once",
     "checked: majority_commits during a stable fault",
+    "checked: messages_arrive_in_order",
     "checked: one_alarm",
     "checked: one_session",
     "checked: ready_node_serves",
@@ -20,6 +21,7 @@ const RARE_PATHS: &[&str] = &[
     "log: replica removed",
     "log files: segment recycled",
     "membership: node removed",
+    "message: redelivered",
     "power cut: unsynced log write torn",
 ];
 const FIXED_SEEDS: &str = "1-24";

@@ -1,4 +1,5 @@
-//! Devices that publish telemetry with QoS 1, read and report their twins, and resend after they reconnect.
+//! Devices that publish telemetry with QoS 1, read and report their twins, receive cloud-to-device messages, and resend
+//! after they reconnect.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,6 +17,7 @@ use simulator::history::{
 use simulator::protocol::{SimIncomingPacket, SimMqttVersion, SimPubackOutcome, MESSAGE_ID_PROPERTY};
 use tokio::time::timeout;
 
+use super::messages::MessageLedger;
 use super::mqtt::{ConnectionLost, MqttClient};
 use super::{device_key, rival, rules, twins, RUN};
 use crate::coverage;
@@ -72,7 +74,7 @@ enum DeviceBehavior {
     Contested,
 }
 
-pub fn start(world: &Rc<World>, fleet: &Rc<Fleet>) {
+pub fn start(world: &Rc<World>, fleet: &Rc<Fleet>, ledger: &Rc<MessageLedger>) {
     for number in 0..world.schedule.load.devices {
         let mut rng = world.seeds.rng(format!("device {number}"));
         let behavior = match rng.random_range(0..6) {
@@ -95,6 +97,7 @@ pub fn start(world: &Rc<World>, fleet: &Rc<Fleet>) {
         let device = Device {
             world: world.clone(),
             fleet: fleet.clone(),
+            ledger: ledger.clone(),
             number,
             id: device_key(number).device.to_string(),
             behavior,
@@ -113,6 +116,7 @@ pub fn start(world: &Rc<World>, fleet: &Rc<Fleet>) {
 struct Device {
     world: Rc<World>,
     fleet: Rc<Fleet>,
+    ledger: Rc<MessageLedger>,
     number: u32,
     id: String,
     behavior: DeviceBehavior,
@@ -186,7 +190,7 @@ impl Device {
     }
 
     async fn run_session(&mut self, client: &mut MqttClient) -> Result<SessionEnd, ConnectionLost> {
-        client.subscribe(&format!("devices/{}/twin/#", self.id));
+        client.subscribe(&format!("devices/{}/#", self.id));
         for (op, encoded) in &mut self.unacknowledged {
             coverage::count("device: resent with DUP");
             op.sends += 1;
@@ -296,6 +300,9 @@ impl Device {
         match packet {
             SimIncomingPacket::Acknowledged { packet_id, outcome } => self.acknowledged(packet_id.get(), outcome),
             SimIncomingPacket::Message { topic, payload, .. } => {
+                if let Some((_, id)) = topic.rsplit_once("/messages/") {
+                    return self.ledger.record_delivery(&self.world, self.number, id, &payload);
+                }
                 let body: Value = serde_json::from_slice(&payload).expect("twin messages are JSON");
                 match topic.rsplit_once("/twin/res/") {
                     Some((_, request)) => self.answered(request.parse().expect("a request id"), &body),

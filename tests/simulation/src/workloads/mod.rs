@@ -8,6 +8,7 @@ mod feeds;
 mod jobs;
 mod liveness;
 mod membership;
+mod messages;
 mod mqtt;
 mod rival;
 mod rules;
@@ -45,6 +46,7 @@ pub struct Workloads {
     tokens: Rc<catalog::Revocations>,
     feeds: Rc<feeds::ConsumedRecords>,
     definitions: Rc<RefCell<CreatedDefinitions>>,
+    messages: Rc<messages::MessageLedger>,
     /// Makes the names of jobs and rules unique.
     faults_started: Cell<u32>,
 }
@@ -57,6 +59,7 @@ impl Workloads {
             tokens: Rc::default(),
             feeds: Rc::default(),
             definitions: Rc::default(),
+            messages: Rc::default(),
             faults_started: Cell::new(0),
         })
     }
@@ -96,7 +99,8 @@ impl Workloads {
 
     fn start_clients(&self) {
         let world = &self.world;
-        device::start(world, &self.fleet);
+        device::start(world, &self.fleet, &self.messages);
+        messages::start(world, &self.messages);
         twins::start(world);
         feeds::start(world, &self.feeds);
         liveness::start(world);
@@ -149,6 +153,7 @@ pub async fn run(workloads: Rc<Workloads>) -> Result<DrillEvidence, Violation> {
     sleep_until_ms(world.faults_from_ms.get() + FAULT_PHASE_MS).await;
     enter(Phase::Recovery);
     workloads.recover().await?;
+    workloads.messages.audit(world).await?;
     let listed = audit::await_convergence(world, &workloads.fleet).await?;
     enter(Phase::Audit);
     audit::collect(world, listed, &workloads.feeds, &workloads.definitions.take()).await
