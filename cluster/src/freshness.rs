@@ -14,8 +14,9 @@ use tokio::time::Instant;
 pub const LEASE: Duration = Duration::from_secs(5);
 /// A confirmation of this age is overdue: at least one renewal has failed.
 pub const OVERDUE: Duration = Duration::from_millis(2_500);
-/// How long a starting node waits for its first confirmation before it serves devices without one.
-pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a starting node waits for its first confirmation before it serves devices without one. Short enough
+/// for a shard with a quorum to commit within 10 s of the start, even if the catalog has none.
+pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The versions of the catalog documents that device decisions depend on. Stored in shards and sent to peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

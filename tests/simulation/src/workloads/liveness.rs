@@ -33,13 +33,19 @@ const TOLERATED_TURN_PERIOD_MS: u64 = 100;
 /// The catalog commits a change to this node and then rejects it.
 const UNKNOWN_NODE: NodeId = 250;
 
-/// The device of `shard` that operators' probes write to.
-pub fn probe_device(world: &World, shard: ShardId) -> DeviceKey {
-    device_in_shard(world, "probe", shard)
+/// The devices that only probes use.
+pub fn probe_devices(world: &World) -> impl Iterator<Item = DeviceKey> + '_ {
+    let of_node = move |node| {
+        shards(world)
+            .shards()
+            .map(move |shard| probe_device(world, node, shard))
+    };
+    world.possible_node_ids().flat_map(of_node)
 }
 
-fn device_in_shard(world: &World, prefix: &str, shard: ShardId) -> DeviceKey {
-    let mut keys = (0u32..).map(|number| key(&format!("{prefix}-{number}")));
+/// Each node has its own, because connections with the same id would end each other.
+fn probe_device(world: &World, node: NodeId, shard: ShardId) -> DeviceKey {
+    let mut keys = (0u32..).map(|number| key(&format!("probe-{node}-{number}")));
     keys.find(|key| shards(world).shard_of(key) == shard)
         .expect("every shard has keys")
 }
@@ -59,7 +65,7 @@ async fn probe(world: &World, node: NodeId, group: ShardId) -> Result<(), CallEr
         let write = async |node: Cluster| node.set_draining(None, (UNKNOWN_NODE, false), PROBE_DEADLINE).await;
         return world.call(node, write).await;
     }
-    let key = probe_device(world, group);
+    let key = probe_device(world, node, group);
     let command = twins::patch(TwinSection::Tags, twins::marker(now_ms()));
     let write = async move |node: Cluster| node.call(&key, command, PROBE_DEADLINE).await.map(drop);
     world.call(node, write).await
@@ -67,9 +73,7 @@ async fn probe(world: &World, node: NodeId, group: ShardId) -> Result<(), CallEr
 
 /// Connects a device of `shard` to `node`, publishes a message and waits for its PUBACK.
 async fn probe_over_mqtt(world: &World, node: NodeId, shard: ShardId) -> Result<(), ConnectionLost> {
-    let id = device_in_shard(world, &format!("probe-of-{node}"), shard)
-        .device
-        .to_string();
+    let id = probe_device(world, node, shard).device.to_string();
     let exchange = async {
         let mut client = MqttClient::connect(world, node, &id, SimMqttVersion::V5).await?;
         client.publish(&format!("devices/{id}/telemetry"), Some(1), b"{}");

@@ -91,7 +91,7 @@ impl Workloads {
             return Err(Violation::new("serves_again", "the new cluster has no catalog"));
         }
         let devices = (0..world.schedule.load.devices).map(device_key);
-        let probes = shards(world).shards().map(|shard| liveness::probe_device(world, shard));
+        let probes = liveness::probe_devices(world);
         try_join_all(devices.chain(probes).map(|key| register(world, key))).await?;
         futures::try_join!(catalog::create_tokens(world), rules::create_threshold_rule(world))?;
         Ok(())
