@@ -212,17 +212,17 @@ impl HealthMonitor {
     fn reaches_a_leader(&self, catalog: &Catalog) -> bool {
         let groups = self.peers.groups();
         let leads = |shard| groups.iter().any(|group| group.shard == shard && group.leads());
+        let reports = |node: NodeId, reason: UnhealthyReason| {
+            let issues = self.peers.health_issues(node);
+            issues.iter().any(|issue| issue.reason == reason.name())
+        };
         let reaches = |shard: ShardId, leader: NodeId| match leader == self.peers.me.node {
             true => leads(shard),
-            false => self.peers.is_connected(leader),
+            // A leader that has lost its quorum remains the known leader until another one is elected.
+            false => self.peers.is_connected(leader) && !reports(leader, UnhealthyReason::Leaderless),
         };
         // A voter with a hung disk still answers heartbeats, so its leader does not notice that nothing commits.
-        let is_stalled = |node: NodeId| {
-            let issues = self.peers.health_issues(node);
-            issues
-                .iter()
-                .any(|issue| issue.reason == UnhealthyReason::DiskStalled.name())
-        };
+        let is_stalled = |node: NodeId| reports(node, UnhealthyReason::DiskStalled);
         let is_unreachable = |node: NodeId| node != self.peers.me.node && !self.peers.is_connected(node);
         let can_commit = |shard: ShardId| {
             let placement = catalog.placement(shard);
