@@ -25,7 +25,7 @@ use crate::faults::FaultEffects;
 use crate::machine::network::Network;
 use crate::machine::time::{now_ms, sleep_ms};
 use crate::node::{NodeControl, OperatorCall};
-use crate::schedule::Schedule;
+use crate::schedule::{FaultKind, Schedule};
 use crate::seeds::Seeds;
 
 /// The deadline of an operator's request.
@@ -143,6 +143,11 @@ impl World {
 
     pub fn node_ids(&self) -> Vec<NodeId> {
         self.nodes.borrow().keys().copied().collect()
+    }
+
+    /// Whether the schedule has a fault of such a kind.
+    pub fn has_fault(&self, matches: impl Fn(&FaultKind) -> bool) -> bool {
+        self.schedule.faults.iter().any(|fault| matches(&fault.kind))
     }
 
     /// The initial nodes, and the one that may join.

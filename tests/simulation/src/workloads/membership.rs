@@ -13,13 +13,31 @@ use super::{admin, retry_rejection};
 use crate::coverage;
 use crate::machine::time::sleep_until_ms;
 use crate::node::member;
+use crate::schedule::FAULT_PHASE_MS;
 use crate::world::{Violation, World, REQUEST_DEADLINE};
+
+/// Time after the faults within which delayed packets arrive.
+const LATE_REQUEST_MS: u64 = 1_000;
 
 pub async fn drain(world: Rc<World>, node: NodeId, until_ms: u64) -> Result<(), Violation> {
     let set = |draining| async move |via: Cluster| via.set_draining(None, (node, draining), REQUEST_DEADLINE).await;
-    world.retry("drain a node", set(true)).await?;
+    let first_attempt = world
+        .call(
+            world.random_node(&mut world.seeds.derive(until_ms).rng("drain")),
+            set(true),
+        )
+        .await;
+    if first_attempt.is_err() {
+        world.retry("drain a node", set(true)).await?;
+    }
     sleep_until_ms(until_ms).await;
-    world.retry("end a drain", set(false)).await
+    world.retry("end a drain", set(false)).await?;
+    if first_attempt.is_err() {
+        // A request that timed out can still arrive once its link works again.
+        sleep_until_ms(world.faults_from_ms.get() + FAULT_PHASE_MS + LATE_REQUEST_MS).await;
+        world.retry("end a drain", set(false)).await?;
+    }
+    Ok(())
 }
 
 pub async fn add_node(world: Rc<World>) -> Result<(), Violation> {

@@ -103,9 +103,8 @@ impl DeviceMessages {
 
     /// Checks that each accepted message has exactly one outcome, and that the run explains it.
     fn check_outcomes(&self, world: &World, feedback: &[FeedbackRow]) -> Result<(), String> {
-        let mut faults = world.schedule.faults.iter();
         // The default time to live is far longer than a run.
-        let may_expire = faults.any(|fault| matches!(fault.kind, FaultKind::ClockJump { .. }));
+        let may_expire = world.has_fault(|kind| matches!(kind, FaultKind::ClockJump { .. }));
         let deliveries_max = Policy::default().message_deliveries_max;
         for id in &self.accepted {
             let rows: Vec<&FeedbackRow> = feedback.iter().filter(|row| row.message_id == *id).collect();

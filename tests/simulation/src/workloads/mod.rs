@@ -22,6 +22,7 @@ use actors::id::{DeviceId, DeviceKey, NodeId, ShardMap, TenantId};
 use actors::ports::CallError;
 use chaos::check::DrillEvidence;
 use cluster::admin::{AdminRejection, AdminRequest};
+use cluster::fitness::UnhealthyReason;
 use cluster::Cluster;
 use futures::future::{try_join_all, FutureExt, LocalBoxFuture};
 
@@ -161,7 +162,19 @@ pub async fn run(workloads: Rc<Workloads>) -> Result<DrillEvidence, Violation> {
 
 /// Waits until the node is ready and has a current catalog.
 async fn await_ready(world: &World, node: NodeId) -> Result<(), Violation> {
-    let check = async |node: Cluster| Ok((node.caught_up(), node.unready()));
+    // A machine that booted while most clocks were wrong distrusts the corrected clocks for five minutes.
+    let may_distrust_clock = world.has_fault(|kind| matches!(kind, FaultKind::ClockJump { .. }))
+        && world.has_fault(|kind| {
+            matches!(
+                kind,
+                FaultKind::PowerCut | FaultKind::AddNode | FaultKind::ReplaceNode { .. }
+            )
+        });
+    let check = async move |node: Cluster| {
+        let mut issues = node.unready();
+        issues.retain(|issue| !may_distrust_clock || issue.reason != UnhealthyReason::Clock.name());
+        Ok((node.caught_up(), issues))
+    };
     let is_ready = async || matches!(world.call(node, check).await, Ok((true, issues)) if issues.is_empty());
     if world.wait_until(is_ready).await {
         return Ok(());
