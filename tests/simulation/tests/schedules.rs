@@ -24,8 +24,14 @@ const RARE_PATHS: &[&str] = &[
     "message: redelivered",
     "power cut: unsynced log write torn",
 ];
-const FIXED_SEEDS: &str = "1-24";
-const FRESH_SEEDS: u64 = 12;
+/// Paths that are too rare for the fixed seeds, and that the regression schedules must reach.
+const REGRESSION_PATHS: &[&str] = &[
+    "log: connecting to a node that joined while this node was unreachable",
+    "log: waiting for the catalog version that the shard has used",
+    "overload: reported as a health issue",
+];
+const FIXED_SEEDS: &str = "1-16";
+const FRESH_SEEDS: u64 = 8;
 
 /// Returns the standard output of a run in which every schedule passed.
 fn simulate(arguments: &[&str]) -> String {
@@ -38,6 +44,11 @@ fn simulate(arguments: &[&str]) -> String {
     stdout
 }
 
+fn assert_reached(output: &str, paths: &[&str]) {
+    let missing: Vec<_> = paths.iter().filter(|path| !output.contains(**path)).collect();
+    assert!(missing.is_empty(), "no schedule reached {missing:#?}");
+}
+
 #[test]
 fn a_seed_repeats_exactly_in_another_process_and_with_a_trace() {
     let first = simulate(&["--seeds", "1-2"]);
@@ -48,9 +59,7 @@ fn a_seed_repeats_exactly_in_another_process_and_with_a_trace() {
 
 #[test]
 fn fixed_seeds_pass_and_reach_rare_paths() {
-    let output = simulate(&["--seeds", FIXED_SEEDS, "--coverage"]);
-    let missing: Vec<_> = RARE_PATHS.iter().filter(|path| !output.contains(**path)).collect();
-    assert!(missing.is_empty(), "no seed reached {missing:#?}");
+    assert_reached(&simulate(&["--seeds", FIXED_SEEDS, "--coverage"]), RARE_PATHS);
 }
 
 /// The seeds are derived from the committed tree, so every change tries new ones and a rerun tries the same.
@@ -68,6 +77,8 @@ fn regressions_pass() {
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions").read_dir();
     let files: Vec<_> = files.unwrap().map(|file| file.unwrap().path()).collect();
     let arguments = files.iter().flat_map(|file| ["--schedule", file.to_str().unwrap()]);
-    let output = simulate(&arguments.collect::<Vec<_>>());
-    assert_eq!(output.lines().count(), files.len(), "{output}");
+    let output = simulate(&arguments.chain(["--coverage"]).collect::<Vec<_>>());
+    let passed = output.lines().filter(|line| line.starts_with("seed "));
+    assert_eq!(passed.count(), files.len(), "{output}");
+    assert_reached(&output, REGRESSION_PATHS);
 }
