@@ -29,6 +29,10 @@ use super::snapshot::{describe, RaftSnapshotPayload, SnapshotSender, TransferErr
 use super::types::{RaftVote, TypeConfig};
 use crate::transport::{SendError, TrafficClass, Transport};
 
+/// Added to the timeout of a vote request. The voter completes its current log write and syncs the vote before it
+/// responds, so on a slow disk every election would otherwise time out.
+const VOTE_SYNC_ALLOWANCE: Duration = Duration::from_millis(1_500);
+
 /// Creates the connections of one group.
 pub struct GroupNetworkFactory {
     pub(super) quiescence: Arc<Quiescence>,
@@ -153,7 +157,8 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.control(rpc::KIND_VOTE, &rpc, option.hard_ttl()).await
+        let timeout = option.hard_ttl() + VOTE_SYNC_ALLOWANCE;
+        self.control(rpc::KIND_VOTE, &rpc, timeout).await
     }
 
     async fn pre_vote(
