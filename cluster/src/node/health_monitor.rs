@@ -216,10 +216,12 @@ impl HealthMonitor {
             let issues = self.peers.health_issues(node);
             issues.iter().any(|issue| issue.reason == reason.name())
         };
+        // Such a node remains the known leader until another one is elected.
+        let rejects_requests =
+            |node: NodeId| reports(node, UnhealthyReason::Leaderless) || reports(node, UnhealthyReason::CatalogBehind);
         let reaches = |shard: ShardId, leader: NodeId| match leader == self.peers.me.node {
             true => leads(shard),
-            // A leader that has lost its quorum remains the known leader until another one is elected.
-            false => self.peers.is_connected(leader) && !reports(leader, UnhealthyReason::Leaderless),
+            false => self.peers.is_connected(leader) && !rejects_requests(leader),
         };
         // A voter with a hung disk still answers heartbeats, so its leader does not notice that nothing commits.
         let is_stalled = |node: NodeId| reports(node, UnhealthyReason::DiskStalled);
