@@ -32,6 +32,9 @@ const MOVES_PER_TICK: usize = 2;
 pub struct LeaderBalancer {
     pub peers: Arc<PeerRegistry>,
     pub catalog: watch::Receiver<Arc<Catalog>>,
+    /// Leadership does not return to a preferred leader whose round trips take this long. Such a node is distant or
+    /// starved of CPU, and might fail to renew its lease.
+    pub round_trip_limit: Duration,
     /// This node is marked as draining.
     pub draining: AtomicBool,
     /// This node is draining and no longer leads any shard.
@@ -184,7 +187,9 @@ impl LeaderBalancer {
             .peers
             .link(preferred)
             .is_some_and(|link| now.saturating_sub(link.since_ms) >= SETTLED_MS);
-        let eligible = settled && self.peers.may_lead(preferred) && self.is_eligible(catalog, group, preferred);
+        let is_fast = self.peers.router.transport()?.round_trip(preferred) < self.round_trip_limit;
+        let eligible =
+            settled && is_fast && self.peers.may_lead(preferred) && self.is_eligible(catalog, group, preferred);
         eligible.then_some(preferred)
     }
 }

@@ -192,6 +192,7 @@ fn leader_balancer(context: &TaskContext<'_>) -> Arc<LeaderBalancer> {
     Arc::new(LeaderBalancer {
         peers: context.peers.clone(),
         catalog: context.watches.catalog.clone(),
+        round_trip_limit: context.env.config.election_max / 2,
         draining: AtomicBool::new(false),
         drained: AtomicBool::new(false),
         leaving: AtomicBool::new(false),
