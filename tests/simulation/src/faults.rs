@@ -45,6 +45,11 @@ impl FaultEffects {
         affects_a_node || !self.blocked.is_empty() || !self.latency_ms.is_empty()
     }
 
+    /// Whether messages may be relayed over two delayed links.
+    pub fn has_slow_relay(&self) -> bool {
+        !self.blocked.is_empty() && !self.latency_ms.is_empty()
+    }
+
     /// Whether two nodes have a direct link in both directions.
     pub fn are_linked(&self, a: NodeId, b: NodeId) -> bool {
         !self.blocked.contains(&(a, b)) && !self.blocked.contains(&(b, a))

@@ -28,7 +28,7 @@ const RARE_PATHS: &[&str] = &[
 const REGRESSION_PATHS: &[&str] = &[
     "log: connecting to a node that joined while this node was unreachable",
     "log: waiting for the catalog version that the shard has used",
-    "overload: reported as a health issue",
+    "liveness: excused by slow_links",
 ];
 const FIXED_SEEDS: &str = "1-16";
 const FRESH_SEEDS: u64 = 8;

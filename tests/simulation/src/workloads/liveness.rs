@@ -30,6 +30,8 @@ const PROBE_INTERVAL_MS: u64 = 5_000;
 const POLL_MS: u64 = 250;
 /// A node that gets turns less often than this may be too slow for the default Raft timers.
 const TOLERATED_TURN_PERIOD_MS: u64 = 100;
+/// With turns this rare, elections and transfers alone can take 10 s, and no health issue covers that.
+const EXCUSED_TURN_PERIOD_MS: u64 = 300;
 /// The catalog commits a change to this node and then rejects it.
 const UNKNOWN_NODE: NodeId = 250;
 
@@ -92,17 +94,18 @@ async fn probe_over_mqtt(world: &World, node: NodeId, shard: ShardId) -> Result<
         .unwrap_or(Err(ConnectionLost))
 }
 
-/// Whether a node is starved of CPU and the cluster reports the consequence. Progress is then not required.
-fn is_starvation_reported(world: &World) -> bool {
+/// Whether progress is not required, because the faults exceed what the default Raft timers tolerate. Except for severe
+/// starvation, a node must report the consequence.
+fn is_slowness_excused(world: &World) -> bool {
     let (nodes, effects) = (world.clusters(), world.effects.borrow());
-    let is_starved = |node: NodeId| effects.on(node).turn_period_ms > Some(TOLERATED_TURN_PERIOD_MS);
-    let reasons = [UnhealthyReason::SlowLinks, UnhealthyReason::Leaderless];
-    let reports = |node: &Cluster| reasons.iter().any(|reason| node.health().has(*reason));
-    let is_reported = nodes.iter().any(|(id, _)| is_starved(*id)) && nodes.iter().any(|(_, node)| reports(node));
-    if is_reported {
-        coverage::count("overload: reported as a health issue");
+    let longest_period_ms = nodes.iter().filter_map(|(id, _)| effects.on(*id).turn_period_ms).max();
+    let has_starved_node = longest_period_ms > Some(TOLERATED_TURN_PERIOD_MS);
+    let is_reported = |reason| nodes.iter().any(|(_, node)| node.health().has(reason));
+    if (has_starved_node || effects.has_slow_relay()) && is_reported(UnhealthyReason::SlowLinks) {
+        coverage::count("liveness: excused by slow_links");
+        return true;
     }
-    is_reported
+    longest_period_ms > Some(EXCUSED_TURN_PERIOD_MS) || has_starved_node && is_reported(UnhealthyReason::Leaderless)
 }
 
 /// A majority of the group's voters that run, have working disks and are all linked to each other. `None` also while
@@ -139,7 +142,7 @@ async fn check_majority_commits(world: Rc<World>, group: ShardId) {
         let probes = majority.iter().map(|node| probe(&world, *node, group).boxed_local());
         let error = select_ok(probes).await.err();
         required_since_ms = required_since_ms.max(world.last_change_ms.get());
-        if is_starvation_reported(&world) {
+        if is_slowness_excused(&world) {
             required_since_ms = now_ms();
         }
         if now_ms() > required_since_ms + COMMIT_WITHIN_MS {
@@ -169,7 +172,7 @@ async fn check_ready_node_serves(world: Rc<World>, node: NodeId) {
             .call(node, async |node: Cluster| Ok(node.unready().is_empty()))
             .await;
         required_since_ms = required_since_ms.max(world.last_change_ms.get());
-        if !world.is_running(node) || !is_ready.unwrap_or(false) || is_starvation_reported(&world) {
+        if !world.is_running(node) || !is_ready.unwrap_or(false) || is_slowness_excused(&world) {
             required_since_ms = now_ms();
         } else if now_ms() > required_since_ms + COMMIT_WITHIN_MS {
             let detail = format!(
