@@ -14,6 +14,7 @@ use super::downlink_counters::DownlinkCounters;
 use super::failover;
 use super::health_monitor::PeerHealth;
 use super::lag_monitor::LagMonitor;
+use crate::admin::CatalogAdmin;
 use crate::api::{DownlinkSink, MethodCall, MethodError, MethodReply};
 use crate::clock::ClusterClock;
 use crate::fitness::{NodeHealth, NodeHealthIssue};
@@ -380,6 +381,12 @@ impl TransportHandler for PeerHandler {
 
     fn epoch(&self) -> u64 {
         self.0.router.epoch()
+    }
+
+    fn may_have_joined(&self, node: NodeId) -> bool {
+        let service = &self.0.service;
+        let lacks_node = |admin: &CatalogAdmin| admin.current_catalog().stage(node).is_none();
+        service.freshness.is_overdue() && service.admin.get().is_some_and(lacks_node)
     }
 
     fn on_unknown_peer(&self, unknown_peer: UnknownPeer) {

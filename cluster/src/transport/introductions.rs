@@ -1,8 +1,9 @@
 //! Admits nodes that joined the cluster while this node was unreachable.
 //!
 //! Such a node is missing from the local catalog, and it may be the catalog leader, the only source of a newer one.
-//! When it is rejected as unknown, it therefore sends its address. It is then a peer until the local catalog has
-//! reached the epoch that it announced, and from then on only if that catalog lists it.
+//! When it is rejected as unknown, it therefore sends its address. It is then a peer until the local catalog is
+//! current, and from then on only if that catalog lists it as a member. The announced epoch alone admits no node, since
+//! a removed node could claim any.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -26,7 +27,7 @@ impl TransportShared {
         let mut introductions = self.introductions.lock().unwrap_or_else(PoisonError::into_inner);
         // A cluster of one node cannot grow without it, so this is an older copy of the data directory.
         let is_alone = self.peers.read().unwrap_or_else(PoisonError::into_inner).is_empty();
-        if is_alone || self.is_peer(introduction.node) {
+        if is_alone || self.is_peer(introduction.node) || !self.handler.may_have_joined(introduction.node) {
             return;
         }
         let Introduction { node, address, epoch } = introduction.clone();

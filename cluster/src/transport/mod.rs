@@ -118,6 +118,12 @@ pub trait TransportHandler: Send + Sync + 'static {
 
     /// Called when a node that is not a known peer has authenticated as a cluster member. Must not block.
     fn on_unknown_peer(&self, _peer: UnknownPeer) {}
+
+    /// Whether `node` may have joined without this node's knowledge: the local catalog may be stale, and has never
+    /// listed it.
+    fn may_have_joined(&self, _node: NodeId) -> bool {
+        false
+    }
 }
 
 /// An authenticated node of this cluster that is not a known peer.
@@ -293,12 +299,12 @@ impl Transport {
 
     /// Replaces the set of peers, ignoring this node itself. Removed peers are disconnected, no longer dialed, and
     /// rejected. Returns the removed peers; the handler is not notified about them. [Introduced](introductions) peers
-    /// remain while their catalog is newer.
+    /// remain until the local catalog is current.
     pub fn set_peers(&self, desired: &[(NodeId, NodeAddress)]) -> Vec<NodeId> {
         let shared = &self.shared;
         let epoch = shared.handler.epoch();
         let mut introductions = shared.introductions.lock().unwrap_or_else(PoisonError::into_inner);
-        introductions.retain(|_, introduction| introduction.epoch > epoch);
+        introductions.retain(|node, introduction| introduction.epoch > epoch && shared.handler.may_have_joined(*node));
         let introduced = introductions.values().map(|peer| (peer.node, peer.address.clone()));
         let mut desired: BTreeMap<NodeId, NodeAddress> = introduced.chain(desired.iter().cloned()).collect();
         desired.remove(&shared.config.node_id);

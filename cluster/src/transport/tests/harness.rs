@@ -37,6 +37,9 @@ impl Clock for TokioTestClock {
     }
 }
 
+/// A former member.
+pub const REMOVED_NODE: NodeId = 77;
+
 #[derive(Default)]
 pub struct RecordingHandler {
     pub one_way_messages: Mutex<Vec<(NodeId, TrafficClass, u8, Bytes)>>,
@@ -85,6 +88,10 @@ impl TransportHandler for RecordingHandler {
 
     fn epoch(&self) -> u64 {
         EPOCH + self.epochs_ahead.load(Ordering::Relaxed)
+    }
+
+    fn may_have_joined(&self, node: NodeId) -> bool {
+        node != REMOVED_NODE
     }
 
     fn on_unknown_peer(&self, unknown_peer: UnknownPeer) {

@@ -163,6 +163,19 @@ async fn unknown_node_is_a_peer_only_while_its_catalog_is_newer() {
 }
 
 #[tokio::test]
+async fn removed_node_is_rejected_although_it_claims_a_newer_catalog() {
+    let (one, _two) = pair().await;
+    let (listener, at) = bind_loopback();
+    let settings = config(REMOVED_NODE, 31, at, &[(1, one.at)]);
+    settings.level.raise(Level::INTRODUCTIONS);
+    let removed = start_on(listener, settings);
+    removed.recorded.epochs_ahead.store(1, Ordering::Relaxed);
+    let rejections = || one.transport.counters().refused_for(HandshakeRejection::UnknownNode);
+    eventually("the node is rejected repeatedly", || rejections() >= 12).await;
+    assert_eq!(one.transport.peers(), [2]);
+}
+
+#[tokio::test]
 async fn wrong_secret_cluster_or_node_is_rejected_with_reason() {
     type Adapt = fn(&mut TransportConfig);
     let cases: [(HandshakeRejection, Adapt); 3] = [
