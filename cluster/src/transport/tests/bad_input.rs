@@ -72,6 +72,8 @@ async fn frame_from_earlier_connection_is_rejected() {
         two.transport.counters().frames_bad_checksum == before.frames_bad_checksum + 1
     })
     .await;
+    // The dialer may not have noticed yet that the second connection is closed.
+    eventually("a new connection", || proxy.recordings(TrafficClass::Append).len() == 3).await;
     one.connected_to(2).await;
     assert!(one.echo(2, "and on").await.is_ok());
 }
