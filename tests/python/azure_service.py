@@ -6,6 +6,7 @@ As with IoT Hub, both are configured only with a connection string.
 """
 
 import base64
+import faulthandler
 import hashlib
 import hmac
 import json
@@ -88,7 +89,8 @@ def fleet():
     assert created.connection_state == "Disconnected" and created.status == "enabled", created
     refused(409, "DeviceAlreadyExists", lambda: other.create_device_with_sas("service-pump", "", "", "enabled"))
 
-    device = client("service-pump", created.authentication.symmetric_key.primary_key)
+    # Otherwise the SDK would be reconnecting the disabled device while it is shut down.
+    device = client("service-pump", created.authentication.symmetric_key.primary_key, connection_retry=False)
     patches, messages = queue.Queue(), queue.Queue()
 
     def on_method(request):
@@ -295,4 +297,6 @@ def messages():
 SCENARIOS = {"messages": messages, "jobs": jobs, "fleet": fleet, "rights": rights, "policy_tokens": policy_tokens}
 
 if __name__ == "__main__":
+    # The SDKs' calls have no timeouts, so report where a scenario hangs.
+    faulthandler.dump_traceback_later(300, exit=True)
     SCENARIOS[sys.argv[1]]()
