@@ -26,8 +26,9 @@ PORTS = range(20_000, 32_000)
 
 
 # Jobs that run exclusively, by their printed names. They measure performance, which concurrent tests would distort, or
-# need the entire machine for a browser.
+# need the entire machine for a browser or the simulation.
 ALONE = (
+    "tests/simulation::schedules",
     "tests::client_console",
     "tests::operator_limits",
     "tests::fault_overload::connect_storm_does_not_affect_connected_devices",

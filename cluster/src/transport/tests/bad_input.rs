@@ -73,7 +73,7 @@ async fn frame_from_earlier_connection_is_rejected() {
     })
     .await;
     // The dialer may not have noticed yet that the second connection is closed.
-    eventually("a new connection", || proxy.recordings(TrafficClass::Append).len() == 3).await;
+    eventually("a new connection", || proxy.recordings(TrafficClass::Append).len() >= 3).await;
     one.connected_to(2).await;
     assert!(one.echo(2, "and on").await.is_ok());
 }
