@@ -82,6 +82,10 @@ impl Level {
     pub const CONDITIONAL_OFFSETS: Self = Self(2);
     /// A node that a peer rejects as unknown sends its address, if it has the newer catalog.
     pub const INTRODUCTIONS: Self = Self(2);
+    /// Shards store archive manifests, and the catalog stores retention policies.
+    pub const ARCHIVE: Self = Self(2);
+    /// Shards erase the data of a subject, and audit records can be redacted.
+    pub const DATA_ERASURE: Self = Self(2);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(2);
 

@@ -1,6 +1,7 @@
 //! Plain request and response types of the cluster API. The operations are methods of [`crate::Cluster`].
 
 mod alarms;
+mod archive;
 mod consumer_sessions;
 mod dead_letters;
 mod feed;
@@ -23,6 +24,10 @@ use crate::fitness::NodeHealthIssue;
 pub use alarms::{
     AlarmEntry, AlarmPage, AlarmQuery, DeviceAlarms, DeviceNotifications, GroupAggregates, NotificationCursor,
     NotificationPage, NotificationQuery, RuleNodeStats, RULE_GROUPS_MAX,
+};
+pub use archive::{
+    manifest_shard, FeedExtent, ManifestCommit, ManifestHead, ManifestPage, ManifestQuery, ManifestRecords,
+    TelemetryScanCursor, TelemetryScanPage,
 };
 pub use consumer_sessions::{ConsumerSession, SessionAction, SessionCommit};
 pub use dead_letters::{

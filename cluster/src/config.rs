@@ -81,6 +81,8 @@ pub struct FeedLimits {
     pub age: Duration,
     /// Size limit for all feeds of one shard.
     pub bytes: u64,
+    /// Whether telemetry is retained beyond these limits until it is archived.
+    pub is_archived: bool,
 }
 
 impl Default for FeedLimits {
@@ -88,6 +90,7 @@ impl Default for FeedLimits {
         Self {
             age: Duration::from_secs(24 * 3600),
             bytes: 4 << 30,
+            is_archived: false,
         }
     }
 }

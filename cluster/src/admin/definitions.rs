@@ -5,7 +5,7 @@ use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 
 use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin};
-use crate::catalog::definitions::{DefinitionRefusal, LEVEL_1_BYTES_MAX};
+use crate::catalog::definitions::{DefinitionKind, DefinitionRefusal, LEVEL_1_BYTES_MAX};
 use crate::catalog::{CatalogCommand, Definition, DefinitionChange};
 
 /// The result of a [`DefinitionChange`].
@@ -21,7 +21,11 @@ impl AdminRequest for Box<DefinitionChange> {
     type Response = Box<DefinitionChanged>;
 
     async fn decide(mut self, admin: &CatalogAdmin) -> Result<Box<DefinitionChanged>, AdminError> {
-        if *admin.level.borrow() < Level::FEEDS {
+        let required = match self.key().1 {
+            DefinitionKind::RetentionPolicy => Level::ARCHIVE,
+            _ => Level::FEEDS,
+        };
+        if *admin.level.borrow() < required {
             let reason = "not every node supports this feature yet; complete the upgrade with `holdfast cluster \
                  upgrade --finish`";
             return Err(rejected(AdminRejectionKind::Conflict, reason));

@@ -29,6 +29,8 @@ pub enum DefinitionKind {
     Table,
     /// The state of the last restore; see [`super::restore`]. Requires [`actors::level::Level::RESTORE_PAUSE`].
     Restore,
+    /// How long archived telemetry is kept. Requires [`actors::level::Level::ARCHIVE`].
+    RetentionPolicy,
 }
 
 impl DefinitionKind {
@@ -38,6 +40,7 @@ impl DefinitionKind {
             Self::Rule => "rule",
             Self::Table => "table",
             Self::Restore => "restore",
+            Self::RetentionPolicy => "retention policy",
         }
     }
 
@@ -48,13 +51,14 @@ impl DefinitionKind {
             Self::Rule => 500,
             Self::Table => 32,
             Self::Restore => 1,
+            Self::RetentionPolicy => 16,
         }
     }
 
     /// Maximum size of one definition.
     pub fn bytes_max(self) -> usize {
         match self {
-            Self::Route | Self::Rule => 16 << 10,
+            Self::Route | Self::Rule | Self::RetentionPolicy => 16 << 10,
             Self::Table => actors::rules::LookupTable::BYTES_MAX,
             Self::Restore => 1 << 10,
         }

@@ -6,7 +6,8 @@ use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{
-    ConditionalCommit, DeadLetterChange, FeedCursor, FeedGroupKey, FeedPartition, RouteKey, SessionCommit,
+    ConditionalCommit, DeadLetterChange, FeedCursor, FeedGroupKey, FeedPartition, ManifestCommit, RouteKey,
+    SessionCommit,
 };
 
 /// Requires [`actors::level::Level::FEEDS`].
@@ -53,4 +54,6 @@ pub enum FeedChange {
         at: Timestamp,
         commit: ConditionalCommit,
     },
+    /// Requires [`actors::level::Level::ARCHIVE`].
+    Archive(ManifestCommit),
 }

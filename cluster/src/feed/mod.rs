@@ -12,6 +12,7 @@ mod erasing;
 mod groups;
 #[cfg(test)]
 mod groups_tests;
+pub mod manifests;
 mod reading;
 #[cfg(test)]
 mod tests;

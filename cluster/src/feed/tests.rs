@@ -176,7 +176,7 @@ fn reader_seeks_by_time_and_detects_retention() {
             bytes: 300_000,
             ..FeedLimits::default()
         };
-        assert!(trim(&group.shared, (fleet.now, &ClockSteps::default()), limits).unwrap() >= 600_000);
+        assert!(trim(&group.shared, (fleet.now, &ClockSteps::default()), limits, &[].into()).unwrap() >= 600_000);
         let page = start(FeedStart::Oldest).await.unwrap();
         assert!((70..100).contains(&page.oldest), "{page:?}");
         let late = reader.read_page(group, FeedStart::Number(3), 1).await.unwrap();
@@ -188,10 +188,22 @@ fn reader_seeks_by_time_and_detects_retention() {
             age: Duration::from_millis(10),
             ..FeedLimits::default()
         };
+        let (later, steps) = (fleet.now.plus_millis(1_000), ClockSteps::default());
+        let held = FeedLimits {
+            is_archived: true,
+            bytes: 0,
+            ..old
+        };
+        for (archived, expected) in [(None, page.oldest..=page.oldest), (Some(95), 85..=95)] {
+            let archived = archived.map(|offset| (FEED.tenant, offset)).into_iter().collect();
+            trim(&group.shared, (later, &steps), held, &archived).unwrap();
+            assert!(expected.contains(&start(FeedStart::Oldest).await.unwrap().oldest));
+        }
         trim(
             &group.shared,
             (fleet.now.plus_millis(1_000), &ClockSteps::default()),
             old,
+            &[].into(),
         )
         .unwrap();
         let page = start(FeedStart::Oldest).await.unwrap();
@@ -289,7 +301,7 @@ fn retention_by_size_trims_the_largest_tenant_and_spares_older_records_of_others
             bytes: 300_000,
             ..FeedLimits::default()
         };
-        trim(&group.shared, (fleet.now, &ClockSteps::default()), limits).unwrap();
+        trim(&group.shared, (fleet.now, &ClockSteps::default()), limits, &[].into()).unwrap();
         assert_eq!(first_retained(group, FeedId { tenant, ..FEED }), 0);
         assert!((75..100).contains(&first_retained(group, FEED)));
     });

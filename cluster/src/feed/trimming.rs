@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
 
-use actors::feed::FeedId;
+use actors::feed::{FeedId, FeedTopic};
 use actors::id::TenantId;
 use actors::time::{ClockSteps, Timestamp};
 use actors::wire::codec::{self, CodecError};
@@ -44,9 +44,17 @@ pub fn oldest(view: &dyn StateView, space: KeySpace, feed: FeedId) -> io::Result
 /// Clock corrections in `steps` do not count as age. Retention by size always removes the oldest batch of the tenant
 /// with the most bytes, so it never affects a tenant that holds no more than an equal share.
 ///
+/// With [`FeedLimits::is_archived`], a tenant's telemetry is removed only below its offset in `archived`. The rest does
+/// not count towards the size limit, so that an archive outage does not evict the change feed.
+///
 /// # Errors
 /// Fails on a disk error or corrupt data.
-pub fn trim(shared: &GroupShared, (now, steps): (Timestamp, &ClockSteps), limits: FeedLimits) -> io::Result<u64> {
+pub fn trim(
+    shared: &GroupShared,
+    (now, steps): (Timestamp, &ClockSteps),
+    limits: FeedLimits,
+    archived: &BTreeMap<TenantId, u64>,
+) -> io::Result<u64> {
     let space = shared.space();
     let view = shared.store.view();
     let age_ms = u64::try_from(limits.age.as_millis()).unwrap_or(u64::MAX);
@@ -54,7 +62,14 @@ pub fn trim(shared: &GroupShared, (now, steps): (Timestamp, &ClockSteps), limits
     let mut retained = BTreeMap::<TenantId, BTreeMap<(Timestamp, FeedId, u64), u64>>::new();
     for feed in feeds(&*view, space)? {
         let mut is_expired = true;
+        let removable_end = match limits.is_archived && feed.topic == FeedTopic::Telemetry {
+            true => archived.get(&feed.tenant).copied().unwrap_or(0),
+            false => u64::MAX,
+        };
         for (end, note) in batches(&*view, space, feed)? {
+            if end > removable_end {
+                break;
+            }
             // Only a prefix of a feed can be removed.
             is_expired &= steps.has_elapsed(note.at, note.at.plus_millis(age_ms), now);
             if is_expired {

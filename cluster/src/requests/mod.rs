@@ -4,6 +4,7 @@
 //! define it next to related requests and append it to [`protocol::Query`].
 
 pub mod alarms;
+pub mod archive;
 pub mod catalog;
 mod client;
 pub mod consumer_sessions;

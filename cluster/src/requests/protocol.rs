@@ -12,6 +12,7 @@ use actors::wire::codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
 use super::alarms::{AwaitRules, GetRuleStatus, ListAlarms, ListNotifications};
+use super::archive::{CommitManifest, ReadFeedExtent, ReadManifest, ScanTelemetry};
 use super::catalog::{
     AdminCall, AuditedAdminCall, AuditedCatalogChange, ChangeCatalog, GetCatalogReadIndex, GetShardHolders, ReadAudit,
     ReportFreshness, WriteAuditRecords,
@@ -44,7 +45,7 @@ use crate::api::{
     ListenerAddresses, LivePage, MessagePage, MessagesTaken, NotificationPage, ReceiptState, ReplicaStateDigest,
     RuleNodeStats, ScrubReport, TelemetryPage,
 };
-use crate::api::{DeadLetterCounts, DeadLetterPage};
+use crate::api::{DeadLetterCounts, DeadLetterPage, FeedExtent, ManifestPage, TelemetryScanPage};
 use crate::audit::AuditReadResponse;
 use crate::catalog::jobs::JobTotals;
 use crate::freshness::FreshnessReport;
@@ -131,6 +132,10 @@ requests! {
     ReadSessionOwner,
     CheckGroupInactive,
     CommitIfUnchanged,
+    CommitManifest,
+    ReadManifest,
+    ReadFeedExtent,
+    ScanTelemetry,
 }
 
 one_of! {
@@ -177,6 +182,9 @@ one_of! {
         DeliveryErrors(DeliveryErrors),
         Unevaluated(Vec<SkipCount>),
         SessionOwner(SessionOwner),
+        Manifest(ManifestPage),
+        FeedExtent(FeedExtent),
+        TelemetryScan(TelemetryScanPage),
     }
 }
 

@@ -118,6 +118,10 @@ impl Router {
             .collect()
     }
 
+    pub fn shard_map(&self) -> ShardMap {
+        self.shards
+    }
+
     pub fn shard_of(&self, key: &DeviceKey) -> ShardId {
         self.shards.shard_of(key)
     }

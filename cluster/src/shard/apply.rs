@@ -30,6 +30,7 @@ use crate::api::{ConsumerSession, DeadLetterChange, DeadLetterCount, FeedGroup, 
 use crate::audit::chains::AuditChains;
 use crate::audit::{AuditChainKind, AuditRecord, AuditRecordKind};
 use crate::feed::dead_letters::DeadLetters;
+use crate::feed::manifests::ManifestStore;
 use crate::feed::{ConsumerGroupStore, FeedChange, FeedWriter};
 use crate::raft::machine::{CanonicalScan, FeedEnd, GroupApplication, GroupShared, RaftPosition, RowWriter};
 use crate::raft::types::ApplyResult;
@@ -66,6 +67,7 @@ pub struct ShardApply {
     groups: ConsumerGroupStore,
     renumbering: Option<Renumbering>,
     dead_letters: DeadLetters,
+    manifests: ManifestStore,
     index: Arc<SkipIndex>,
     shard: ShardId,
 }
@@ -86,6 +88,7 @@ impl ShardApply {
             groups: ConsumerGroupStore::read(&*shared.store, shared.space())?,
             renumbering: Renumbering::read(&*shared.store, shared.space())?,
             dead_letters: DeadLetters::read(&*shared.store, shared.space())?,
+            manifests: ManifestStore::default(),
             index: shared.index.clone(),
             shard: shared.shard,
         })
@@ -455,6 +458,7 @@ impl GroupApplication for ShardApply {
                 self.groups.expire_sessions(now, counted_from, rows);
                 true
             }
+            Ok(FeedChange::Archive(commit)) => self.manifests.commit(commit, &*self.store, rows)?,
             Ok(FeedChange::DeleteGroup { group }) => self.groups.delete(&group, rows),
             Ok(FeedChange::DeadLetters { route, change }) => self.change_dead_letters(&route, change, rows)?,
             Err(error) => {
@@ -515,6 +519,7 @@ impl GroupApplication for ShardApply {
         self.cache.clear();
         self.chains.clear();
         self.index.clear();
+        self.manifests = ManifestStore::default();
         let shard = self.shard;
         self.census = TenantDeviceCounts::read(&*self.store, KeySpace { shard, generation })?;
         self.tallies = Tallies::read(&*self.store, KeySpace { shard, generation })?;

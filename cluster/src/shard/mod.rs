@@ -25,6 +25,7 @@ pub mod runtime;
 pub mod search;
 pub mod stages;
 mod tallies;
+pub(crate) mod telemetry_scan;
 pub mod tombstones;
 
 #[cfg(test)]

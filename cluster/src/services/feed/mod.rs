@@ -20,6 +20,7 @@ pub fn start(context: &TaskContext<'_>) -> SupervisedTask {
     let retention = Arc::new(FeedRetentionTask {
         config: context.env.config.clone(),
         peers: context.peers.clone(),
+        rpc: context.rpc.clone(),
         clock: context.env.clock.clone(),
         level: context.watches.level.clone(),
         background: context.background.clone(),

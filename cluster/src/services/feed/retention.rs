@@ -1,28 +1,37 @@
 //! Enables feeds on locally led shards once all nodes support them, applies feed retention, and deletes expired
 //! consumer sessions.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::id::{ShardId, TenantId};
 use actors::level::Level;
 use actors::shell::supervisor::{StopSignal, TaskError};
 use actors::time::Clock;
+use futures::{stream, StreamExt as _};
 use tokio::sync::watch;
 
+use crate::api::{manifest_shard, ManifestHead, ManifestQuery};
 use crate::background::BackgroundWorker;
 use crate::config::ClusterConfig;
 use crate::feed::{self, trimming, FeedChange};
 use crate::node::peers::PeerRegistry;
+use crate::requests::archive::ReadManifest;
+use crate::requests::RpcClient;
 use crate::storage::reserve::DiskLevel;
 
 /// Interval between retention runs.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 /// Between two checks for expired consumer sessions; also the timeout of their deletion.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout for reading the archived offsets of all tenants.
+const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct FeedRetentionTask {
     pub config: ClusterConfig,
     pub peers: Arc<PeerRegistry>,
+    pub rpc: Arc<RpcClient>,
     pub clock: Arc<dyn Clock>,
     pub level: watch::Receiver<Level>,
     pub background: Arc<BackgroundWorker>,
@@ -50,7 +59,7 @@ impl FeedRetentionTask {
             }
             if feed::are_enabled(&self.config, *level.borrow_and_update()) {
                 for group in self.peers.groups() {
-                    if group.shard != actors::id::ShardId::CATALOG && group.role().leading {
+                    if group.shard != ShardId::CATALOG && group.role().leading {
                         feed::enable(&group).await;
                     }
                 }
@@ -78,6 +87,34 @@ impl FeedRetentionTask {
         let _ = tokio::time::timeout(EXPIRY_INTERVAL, deletions).await;
     }
 
+    /// Reads the manifest of each tenant that has a local feed. The feed of a tenant that is missing is not trimmed.
+    async fn read_manifests(&self, heads: &mut BTreeMap<TenantId, ManifestHead>) {
+        let groups: Vec<_> = self
+            .peers
+            .groups()
+            .into_iter()
+            .map(|group| group.shared.clone())
+            .collect();
+        let tenants = self.background.call(move || {
+            let feeds = groups
+                .iter()
+                .flat_map(|shared| trimming::feeds(&*shared.store.view(), shared.space()));
+            feeds.flatten().map(|feed| feed.tenant).collect::<BTreeSet<_>>()
+        });
+        let reads = stream::iter(tenants.await.unwrap_or_default()).map(|tenant| async move {
+            let (shard, query) = (manifest_shard(tenant, self.rpc.router.shard_map()), ManifestQuery::Head);
+            let page = self
+                .rpc
+                .leader(shard, ReadManifest { shard, tenant, query }, MANIFEST_TIMEOUT)
+                .await;
+            page.map(|page| (tenant, page.head))
+        });
+        let mut reads = reads.buffer_unordered(32);
+        while let Some(head) = reads.next().await {
+            heads.extend(head);
+        }
+    }
+
     /// Applies retention. The limits are reduced while the disk is nearly full, because telemetry takes priority over
     /// its copy in the feed.
     async fn trim(&self) {
@@ -85,6 +122,11 @@ impl FeedRetentionTask {
             return;
         }
         let mut limits = self.config.feed;
+        limits.is_archived &= *self.level.borrow() >= Level::ARCHIVE;
+        let mut manifests = BTreeMap::new();
+        if limits.is_archived {
+            let _ = tokio::time::timeout(MANIFEST_TIMEOUT, self.read_manifests(&mut manifests)).await;
+        }
         if self.disk.level() > DiskLevel::Ample {
             limits.bytes /= 8;
             limits.age /= 8;
@@ -95,9 +137,12 @@ impl FeedRetentionTask {
         let steps = self.clock.steps();
         for group in self.peers.groups().into_iter().filter(|group| group.shared.has_feeds()) {
             let shared = group.shared.clone();
+            let offset =
+                |(tenant, head): (&TenantId, &ManifestHead)| Some((*tenant, *head.retain_from.get(&group.shard)?));
+            let archived = manifests.iter().filter_map(offset).collect();
             let trimmed = self
                 .background
-                .call(move || trimming::trim(&shared, (now, &steps), limits))
+                .call(move || trimming::trim(&shared, (now, &steps), limits, &archived))
                 .await;
             match trimmed.and_then(|trimmed| trimmed) {
                 Ok(bytes) => metrics::counter!("holdfast_feed_trimmed_bytes_total").increment(bytes),
