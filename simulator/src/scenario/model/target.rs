@@ -1,0 +1,85 @@
+//! The `[target]` table: the server under test and how to connect to it.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The server under test.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Target")]
+pub struct ScenarioTarget {
+    /// `holdfast`, or `mqtt` for any MQTT broker (telemetry only, no audit).
+    #[serde(default)]
+    pub kind: TargetKind,
+    /// Path of a `cluster.json`. It supplies the endpoint lists and the token where they are not set.
+    #[serde(default)]
+    pub cluster: Option<String>,
+    /// TLS settings. If this table is present, even empty, the TLS listeners and CA of the `cluster.json` are used, and
+    /// endpoints without a scheme use TLS.
+    #[serde(default)]
+    pub tls: Option<ScenarioTls>,
+    /// MQTT over TCP or TLS: `host:port`, `mqtt://host:port` or `mqtts://host:port`.
+    #[serde(default)]
+    pub mqtt: Vec<String>,
+    /// MQTT over WebSocket: `host:port`, `ws://…` or `wss://…`.
+    #[serde(default)]
+    pub ws: Vec<String>,
+    /// HTTP API endpoints for ingest, operator requests and the audit: `host:port`, `http://…` or `https://…`.
+    #[serde(default)]
+    pub http: Vec<String>,
+    /// The operator's bearer token. Prefer `token_env`.
+    #[serde(default)]
+    pub token: Option<String>,
+    /// Name of the environment variable that contains the token.
+    #[serde(default)]
+    pub token_env: Option<String>,
+    /// File that contains the token, relative to the scenario.
+    #[serde(default)]
+    pub token_file: Option<String>,
+    /// Tenant of fleets that do not set their own. Default: the cluster's `default` tenant.
+    #[serde(default)]
+    pub tenant: Option<String>,
+    /// Telemetry topic if `kind` is `mqtt`. `${device}` and `${stream}` are substituted.
+    #[serde(default = "broker_topic")]
+    pub topic: String,
+}
+
+/// Certificate verification and session resumption of TLS clients.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+#[schemars(rename = "Tls")]
+pub struct ScenarioTls {
+    /// PEM file with the trusted CA certificates, relative to the scenario. Default: the `ca` of the `cluster.json`.
+    /// Required if there is none.
+    pub roots_file: Option<String>,
+    /// The server name that is requested and that certificates must match. Default: the host of each endpoint.
+    pub server_name: Option<String>,
+    /// Whether a reconnecting device resumes its TLS session, if the server issues tickets.
+    pub resume: bool,
+    /// Disables certificate verification. Anyone on the network path can then read and modify all traffic, including
+    /// tokens. Use only if the server's certificate cannot be verified.
+    pub insecure_accept_any_certificate: bool,
+}
+
+impl Default for ScenarioTls {
+    fn default() -> Self {
+        Self {
+            roots_file: None,
+            server_name: None,
+            resume: true,
+            insecure_accept_any_certificate: false,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum TargetKind {
+    #[default]
+    Holdfast,
+    Mqtt,
+}
+
+fn broker_topic() -> String {
+    "devices/${device}/telemetry".into()
+}
