@@ -214,7 +214,7 @@ impl CleanupAction {
                 .iter()
                 .map(|node| super::process_resource(node.id))
                 .collect(),
-            Self::Undrain { node } => vec![super::drain_resource(*node)],
+            Self::Undrain { node } => vec![super::resources::drain_resource(*node)],
             Self::UndrainAll => vec!["drain of *".to_owned()],
             Self::Remove { path } => vec![path.display().to_string()],
             _ => Vec::new(),

@@ -2,11 +2,15 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::json;
 
 use super::*;
+use crate::corruption::FileCorruption;
 use crate::drill::{resolve_targets, single, ObservedCluster};
+use crate::proxy::Proxies;
 use crate::site::{HttpError, TargetNode};
 
 /// A cluster with node 1 in `dir`. Every CLI command succeeds and has no effect.
