@@ -4,6 +4,7 @@
 //! This module contains both sides. The `chaos` crate provides the connection between them.
 
 mod clock;
+mod encoding;
 mod remote_worker;
 mod share;
 mod share_worker;
@@ -38,7 +39,7 @@ pub trait LoadAgentSession {
     fn start(&mut self, start: ShareStart) -> Result<(), String>;
     fn set_mode(&mut self, mode: DriveMode) -> Result<(), String>;
     fn set_fleet_faults(&mut self, state: FleetFaultState) -> Result<(), String>;
-    /// Also returns the bytes of [`ShareProgress::history`].
+    /// Also returns the attachment that [`ShareWorker::poll`] wrote.
     fn progress(&mut self) -> Result<(ShareProgress, Vec<u8>), String>;
 }
 
@@ -64,6 +65,8 @@ impl ShareStart {
 pub struct ShareProgress {
     window: StatsWindow,
     history: Vec<transfer::SegmentChunk>,
+    /// Length of the history in the attachment. The encoded part of `window` follows it.
+    history_bytes: usize,
     /// More history is waiting on the agent.
     has_backlog: bool,
     records: u64,

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use super::transfer::HistoryReceiver;
 use super::{
-    share, AnchoredClock, ClockEstimate, LoadAgent, LoadAgentSession, LoadAgentSummary, ShareProgress, ShareStart,
+    encoding, share, AnchoredClock, ClockEstimate, LoadAgent, LoadAgentSession, LoadAgentSummary, ShareProgress,
+    ShareStart,
 };
 use crate::drive::fleet_faults::FleetFaultState;
 use crate::drive::stats::{DeviceStateCounts, GeneratorSnapshot, LoadStats};
@@ -209,9 +210,13 @@ impl SharePoller {
             if std::mem::replace(&mut fleet_faults, current) != current {
                 session.set_fleet_faults(current)?;
             }
-            let (progress, bytes) = session.progress()?;
+            let (mut progress, bytes) = session.progress()?;
+            bytes
+                .get(progress.history_bytes..)
+                .and_then(|encoded| encoding::decode(encoded, &mut progress.window))
+                .ok_or("an agent sent invalid statistics")?;
             history.write(&progress.history, &bytes).map_err(unwritable)?;
-            self.publish(&progress);
+            self.publish(&mut progress);
             if progress.is_finished {
                 return history.sync().map_err(unwritable);
             }
@@ -230,7 +235,7 @@ impl SharePoller {
         }
     }
 
-    fn publish(&self, progress: &ShareProgress) {
+    fn publish(&self, progress: &mut ShareProgress) {
         let mut state = lock(&self.state);
         if state.windows.len() >= WINDOWS_MAX {
             let mut merged = LoadStats::default();
@@ -239,7 +244,6 @@ impl SharePoller {
                 .windows
                 .push(StatsWindow::of(&merged, progress.window.states, 0, 0));
         }
-        state.windows.push(progress.window.clone());
         state.summary.cpu_us = progress.cpu_us;
         state.snapshot = GeneratorSnapshot {
             until_us: progress.window.to_us,
@@ -251,6 +255,7 @@ impl SharePoller {
                 .map(|reason| format!("agent {}: {reason}", state.summary.name)),
             is_finished: false,
         };
+        state.windows.push(std::mem::take(&mut progress.window));
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use super::share::{self, DecodedShare};
 use super::transfer::HistorySender;
-use super::{ShareProgress, ShareStart};
+use super::{encoding, ShareProgress, ShareStart};
 use crate::consumer::PublishedMessage;
 use crate::drive::fleet_faults::FleetFaultState;
 use crate::drive::stats::{GeneratorSnapshot, LoadStats};
@@ -116,11 +116,11 @@ impl ShareWorker {
         }
     }
 
-    /// Returns the new statistics and appends the new history to `history`.
+    /// Returns the progress, and writes the new history and the bulk of the statistics to `attachment`.
     ///
     /// # Errors
     /// Fails if the spool is unreadable or full. The caller must then drop the worker.
-    pub fn poll(&mut self, history: &mut Vec<u8>) -> Result<ShareProgress, String> {
+    pub fn poll(&mut self, attachment: &mut Vec<u8>) -> Result<ShareProgress, String> {
         let sender = self.sender.as_mut().ok_or("the load has not started")?;
         self.stats.reset();
         if let Some(fleet) = &self.fleet {
@@ -129,7 +129,7 @@ impl ShareWorker {
         if let Some(Err(error)) = self.fleet.take_if(|_| self.snapshot.is_finished).map(FleetWorker::join) {
             self.snapshot.failure.get_or_insert(error.to_string());
         }
-        let read = sender.read(history, TRANSFER_BYTES_MAX);
+        let read = sender.read(attachment, TRANSFER_BYTES_MAX);
         let (chunks, backlog) = read.map_err(|error| format!("failed to read the history: {error}"))?;
         self.published.extend(self.stats.published.drain(..));
         let count = self.published.len().min(PUBLISHED_PER_POLL);
@@ -141,8 +141,12 @@ impl ShareWorker {
                 backlog >> 20
             ));
         }
+        let mut window = StatsWindow::of(&self.stats, self.snapshot.states, 0, self.snapshot.until_us);
+        let history_bytes = attachment.len();
+        encoding::encode(&mut window, attachment);
         Ok(ShareProgress {
-            window: StatsWindow::of(&self.stats, self.snapshot.states, 0, self.snapshot.until_us),
+            window,
+            history_bytes,
             history: chunks,
             has_backlog: backlog > 0,
             records: self.snapshot.records,
