@@ -79,7 +79,8 @@ impl SimConsumerGroup {
     pub fn collect(&mut self, results: &mut ConsumerResults, now_us: u64, interval_us: u64) {
         let (plan, mut total) = (&self.context.plan, results.latency_us.histogram());
         let mut tracker = self.context.tracker();
-        results.oldest_pending_ms = tracker.expire(now_us) as f64 / 1e3;
+        results.pending_ages = tracker.expire(now_us);
+        results.oldest_pending_ms = results.pending_ages.oldest_us() as f64 / 1e3;
         results.counts = tracker.counts;
         total += &tracker.latency;
         self.recent += &tracker.latency;

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::spec::{self, ConsumerProtocol, ScenarioConsumer};
+use crate::drive::backlog::BacklogAges;
 use crate::report::numbers::{grouped, millis, LatencyPercentiles};
 use crate::report::{ProblemCause, RunConditions, ThresholdCheck};
 use crate::run::directory::RunDir;
@@ -55,6 +56,9 @@ pub struct ConsumerResults {
     /// From the time a message was due to its first delivery. Lost messages count with the time that they were awaited.
     pub end_to_end_ms: LatencyPercentiles,
     pub oldest_pending_ms: f64,
+    /// Available only during the run.
+    #[serde(skip)]
+    pub pending_ages: BacklogAges,
     /// Fraction of the run in which the consumer's own thread was saturated.
     pub saturated_share: f64,
     pub lost_examples: Vec<String>,
@@ -85,7 +89,8 @@ pub fn read(dir: &RunDir, scenario: &LoadScenario) -> Vec<ConsumerResults> {
 }
 
 impl ConsumerResults {
-    /// Evaluates the thresholds. Loss and reordering are limited to 0 by default.
+    /// Evaluates the thresholds. Loss and reordering are limited to 0 by default, and pending messages count with
+    /// their age.
     pub fn checks(&self, limits: &RunThresholds, conditions: &RunConditions) -> Vec<ThresholdCheck> {
         let counts = &self.counts;
         let mut checks = Vec::new();
@@ -101,7 +106,11 @@ impl ConsumerResults {
             checks.extend(limit.map(|limit| self.check(name, &grouped(limit), grouped(value), value <= limit)));
         }
         if let Some(limit) = limits.end_to_end_p99 {
-            let (p99, limit_ms) = (self.end_to_end_ms.p99, limit.as_secs_f64() * 1e3);
+            let p99 = match self.pending_ages.count() {
+                0 => self.end_to_end_ms.p99,
+                _ => LatencyPercentiles::from(&self.pending_ages.merged_with(&self.latency_us.histogram())).p99,
+            };
+            let limit_ms = limit.as_secs_f64() * 1e3;
             let mut check = self.check("end-to-end p99", &limit.to_string(), millis(p99), p99 <= limit_ms);
             let cause = match self.saturated_share > SATURATED_SHARE_MAX {
                 true => Some((

@@ -3,6 +3,7 @@
 use super::attribution::RunConditions;
 use super::jobs::JobResults;
 use super::verdict::{check_disconnects, limits, ThresholdCheck, ThresholdMeasurements};
+use crate::consumer::ConsumerResults;
 use crate::drive::backlog::Backlog;
 use crate::drive::stats::LoadStats;
 use crate::run::directory::RunDir;
@@ -50,19 +51,31 @@ impl<'a> AbortEvaluator<'a> {
     }
 
     /// Describes a violated threshold of `abort_on`. Evaluates at most once per second.
-    pub fn abort_reason(&mut self, total: &LoadStats, backlog: &Backlog, now_us: u64) -> Option<String> {
+    pub fn abort_reason(
+        &mut self,
+        total: &LoadStats,
+        backlog: &Backlog,
+        consumers: &[ConsumerResults],
+        now_us: u64,
+    ) -> Option<String> {
         if self.scenario.thresholds.abort_on.is_empty() || now_us < self.next_check_us {
             return None;
         }
         self.next_check_us = now_us + CHECK_INTERVAL_US;
         let failed = self
-            .checks(total, backlog, now_us)
+            .checks(total, backlog, consumers, now_us)
             .into_iter()
             .find(ThresholdCheck::is_failed)?;
         Some(failed.violation())
     }
 
-    fn checks(&self, total: &LoadStats, backlog: &Backlog, now_us: u64) -> Vec<ThresholdCheck> {
+    fn checks(
+        &self,
+        total: &LoadStats,
+        backlog: &Backlog,
+        consumers: &[ConsumerResults],
+        now_us: u64,
+    ) -> Vec<ThresholdCheck> {
         let thresholds = self.scenario.thresholds.aborting();
         // A latency that the generator's own delay explains is not a violation.
         let conditions = RunConditions {
@@ -84,6 +97,11 @@ impl<'a> AbortEvaluator<'a> {
         };
         let mut found = limits(&thresholds.limits(), &measured, &conditions);
         found.extend(check_disconnects(&thresholds, &total.counts, &conditions));
+        found.extend(
+            consumers
+                .iter()
+                .flat_map(|consumer| consumer.checks(&thresholds, &conditions)),
+        );
         let (share, duration) = (thresholds.job_failed_share_max, thresholds.job_duration_max);
         if share.is_some() || duration.is_some() {
             for job in JobResults::read(self.scenario, &self.files) {
@@ -112,11 +130,11 @@ mod tests {
         let mut evaluator = AbortEvaluator::new(&scenario, RunDir("unused".into()));
         evaluator.observe(&total, 1_000);
         assert_eq!(
-            evaluator.abort_reason(&total, &backlog, 1_000),
+            evaluator.abort_reason(&total, &backlog, &[], 1_000),
             None,
             "before abort_after"
         );
-        evaluator.abort_reason(&total, &backlog, 20_000_000)
+        evaluator.abort_reason(&total, &backlog, &[], 20_000_000)
     }
 
     fn call(total: &mut LoadStats, status: u16) {
@@ -169,6 +187,31 @@ mod tests {
             );
             let unlisted = format!("{key} = {limit}\nlatency_p50 = '1h'\nabort_on = ['latency_p50']");
             assert_eq!(reason(&unlisted, disturb), None);
+        }
+    }
+
+    #[test]
+    fn only_listed_consumer_thresholds_abort() {
+        let keys = [
+            "end_to_end_p99",
+            "consumer_lost_max",
+            "consumer_duplicates_max",
+            "consumer_reordered_max",
+        ];
+        let mut consumers = keys.map(|_| [ConsumerResults::default()]);
+        // A stalled consumer has no latencies, only pending messages.
+        consumers[0][0].pending_ages.record(2_000_000, 5);
+        consumers[1][0].counts.lost = 1;
+        consumers[2][0].counts.duplicates = 1;
+        consumers[3][0].counts.reordered = 1;
+        let limits = "name = 't'\n[thresholds]\nend_to_end_p99 = '1s'\nconsumer_duplicates_max = 0";
+        for listed in keys {
+            let scenario: LoadScenario = toml::from_str(&format!("{limits}\nabort_on = ['{listed}']")).unwrap();
+            for (violated, consumer) in keys.into_iter().zip(&consumers) {
+                let mut evaluator = AbortEvaluator::new(&scenario, RunDir("unused".into()));
+                let reason = evaluator.abort_reason(&LoadStats::default(), &Backlog::default(), consumer, 20_000_000);
+                assert_eq!(reason.is_some(), listed == violated, "{listed}, {violated}");
+            }
         }
     }
 }

@@ -286,7 +286,12 @@ impl<'a> RunLoop<'a> {
         if self.mode != DriveMode::Run {
             return None;
         }
-        self.abort.abort_reason(&self.total, &self.snapshot.states.backlog, now)
+        self.abort.abort_reason(
+            &self.total,
+            &self.snapshot.states.backlog,
+            self.consumers.results(),
+            now,
+        )
     }
 
     /// Adds the operator's requests to the workers' statistics. The last window includes all remaining requests.

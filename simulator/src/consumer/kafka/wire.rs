@@ -17,7 +17,7 @@ fn malformed() -> io::Error {
 }
 
 impl<'a> KafkaDecoder<'a> {
-    /// A negative length stands for null, which is returned as empty.
+    /// A negative length encodes null, which is returned as empty.
     pub fn take(&mut self, length: i64) -> io::Result<&'a [u8]> {
         self.0
             .split_off(..usize::try_from(length).unwrap_or(0))

@@ -10,6 +10,7 @@ use hdrhistogram::Histogram;
 
 use super::published::PublishedMessage;
 use super::results::DeliveryCounts;
+use crate::drive::backlog::BacklogAges;
 use crate::drive::stats::histogram;
 
 /// Maximum number of unmatched messages, and of unmatched deliveries.
@@ -129,21 +130,21 @@ impl DeliveryTracker {
         }
     }
 
-    /// Counts and removes the entries that can no longer match. Returns the age of the oldest pending message, in µs.
-    pub fn expire(&mut self, now_us: u64) -> u64 {
+    /// Counts and removes the entries that can no longer match. Returns the ages of the pending messages.
+    pub fn expire(&mut self, now_us: u64) -> BacklogAges {
         self.remove_unmatched(|delivery, progress| {
             // A device's publishes finish in order, so every message sent before this delivery is already known.
             delivery.at_us + CLOCK_ERROR_US < progress.sent_us && delivery.n.is_none_or(|n| n <= progress.published_n)
         });
-        let mut oldest_us = now_us;
+        let mut ages = BacklogAges::default();
         self.remove_undelivered(now_us, true, |entry, progress| {
             if entry.message.is_acked {
-                oldest_us = oldest_us.min(entry.message.due_us);
+                ages.record(now_us.saturating_sub(entry.message.due_us), 1);
             }
             entry.message.n < progress.delivered_n
                 && now_us >= *entry.overtaken_us.get_or_insert(now_us) + GAP_TIMEOUT_US
         });
-        now_us - oldest_us
+        ages
     }
 
     /// Counts all remaining entries. Pending messages are lost if the caller `has_waited`, and otherwise unverified.

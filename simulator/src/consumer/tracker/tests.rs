@@ -65,7 +65,7 @@ fn long_outage_is_latency_from_the_due_time_and_not_loss() {
         ..message(1)
     });
     tracker.expire(301 * SECOND);
-    assert_eq!(tracker.expire(601 * SECOND), 600 * SECOND);
+    assert_eq!(tracker.expire(601 * SECOND).oldest_us(), 600 * SECOND);
     tracker.delivered(delivery(1, 601 * SECOND));
     assert_eq!((tracker.counts.lost, tracker.latency.max() / SECOND), (0, 600));
 }

@@ -49,6 +49,13 @@ impl ScenarioValidator {
                 AbortOn::MethodFailedShareMax => ("method_failed_share_max", overall.method_failed_share_max.is_some()),
                 AbortOn::JobFailedShareMax => ("job_failed_share_max", overall.job_failed_share_max.is_some()),
                 AbortOn::JobDurationMax => ("job_duration_max", overall.job_duration_max.is_some()),
+                AbortOn::EndToEndP99 => ("end_to_end_p99", overall.end_to_end_p99.is_some()),
+                AbortOn::ConsumerDuplicatesMax => {
+                    ("consumer_duplicates_max", overall.consumer_duplicates_max.is_some())
+                }
+                // Every consumer has these two by default.
+                AbortOn::ConsumerLostMax => ("consumer_lost_max", !scenario.consumer.is_empty()),
+                AbortOn::ConsumerReorderedMax => ("consumer_reordered_max", !scenario.consumer.is_empty()),
             };
             if !is_set {
                 self.reject(

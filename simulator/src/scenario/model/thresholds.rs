@@ -102,7 +102,12 @@ pub struct ScopedThresholds {
 impl RunThresholds {
     /// The thresholds that are listed in `abort_on`.
     pub fn aborting(&self) -> Self {
-        let mut only = Self::default();
+        // These two default to 0, so they must be disabled explicitly.
+        let mut only = Self {
+            consumer_lost_max: Some(u64::MAX),
+            consumer_reordered_max: Some(u64::MAX),
+            ..Self::default()
+        };
         for on in &self.abort_on {
             match on {
                 AbortOn::LatencyP50 => only.latency_p50 = self.latency_p50,
@@ -120,6 +125,10 @@ impl RunThresholds {
                 AbortOn::MethodFailedShareMax => only.method_failed_share_max = self.method_failed_share_max,
                 AbortOn::JobFailedShareMax => only.job_failed_share_max = self.job_failed_share_max,
                 AbortOn::JobDurationMax => only.job_duration_max = self.job_duration_max,
+                AbortOn::EndToEndP99 => only.end_to_end_p99 = self.end_to_end_p99,
+                AbortOn::ConsumerLostMax => only.consumer_lost_max = self.consumer_lost_max,
+                AbortOn::ConsumerDuplicatesMax => only.consumer_duplicates_max = self.consumer_duplicates_max,
+                AbortOn::ConsumerReorderedMax => only.consumer_reordered_max = self.consumer_reordered_max,
             }
         }
         only
@@ -164,4 +173,8 @@ pub enum AbortOn {
     MethodFailedShareMax,
     JobFailedShareMax,
     JobDurationMax,
+    EndToEndP99,
+    ConsumerLostMax,
+    ConsumerDuplicatesMax,
+    ConsumerReorderedMax,
 }
