@@ -7,6 +7,7 @@ pub mod distributed;
 pub mod job_status;
 pub mod jobs;
 mod operator;
+mod operator_schedule;
 pub mod process;
 pub(crate) mod provision;
 mod run_loop;

@@ -14,6 +14,7 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 
 use super::api::{runtime, SimApiClient, SimApiReply, TenantApi};
+use super::operator_schedule::{OperatorSchedule, SimOperatorAction};
 use crate::drive::backlog::Backlog;
 use crate::drive::ingest::escape;
 use crate::drive::requests::RequestStats;
@@ -22,7 +23,6 @@ use crate::history::{HistoryOp, HistoryRecord, HistorySegmentHeader, HistoryWrit
 use crate::payloads::seeded_rng::{salt, SeededRng};
 use crate::plan::presence::PlannedPresence;
 use crate::plan::LoadPlan;
-use crate::profiles::DeviceProfile;
 
 /// Maximum number of concurrent twin requests. Further due requests wait, and the wait counts toward their latency.
 const CONCURRENCY: usize = 64;
@@ -32,24 +32,6 @@ const CALL_CONCURRENCY: usize = 512;
 const PENDING_MAX: usize = 16_384;
 /// After the operator is stopped, a request that has waited for this long is no longer sent, in µs.
 const STOP_WAIT_US: u64 = 1_000_000;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum SimOperatorAction {
-    WriteDesired,
-    Firmware,
-    Read,
-    Call,
-}
-
-impl SimOperatorAction {
-    fn kind(self) -> SimOpKind {
-        match self {
-            Self::WriteDesired | Self::Firmware => SimOpKind::DesiredWrite,
-            Self::Read => SimOpKind::OperatorRead,
-            Self::Call => SimOpKind::Method,
-        }
-    }
-}
 
 /// The operator's live statistics.
 #[derive(Default)]
@@ -185,121 +167,19 @@ struct SimOperatorContext {
     stop: Arc<AtomicBool>,
 }
 
-/// The operator's schedule: each kind of action at its rate, for a random device that supports it.
-struct OperatorSchedule {
-    actions: Vec<(SimOperatorAction, f64, f64, Vec<std::ops::Range<u32>>)>,
-    firmware: Vec<(u64, u32)>,
-    rng: SeededRng,
-    end_us: u64,
-}
-
-impl OperatorSchedule {
-    /// Actions due before `from_us` are skipped.
-    fn new(plan: &LoadPlan, from_us: u64) -> Self {
-        let scenario = &plan.loaded.scenario;
-        let subjects_where = |predicate: &dyn Fn(&DeviceProfile) -> bool| {
-            let fleets = 0..scenario.fleet.len();
-            let fleets = fleets.filter(|at| predicate(plan.loaded.profile(*at)));
-            fleets.map(|at| plan.roster.subjects_of(at)).collect::<Vec<_>>()
-        };
-        let obeys = |profile: &DeviceProfile| profile.twin.as_ref().is_some_and(|twin| !twin.obey.is_empty());
-        let operator = &scenario.operator;
-        let mut rng = SeededRng::fork(scenario.seed, &[salt("operator")]);
-        let mut actions = Vec::new();
-        for (action, rate, subjects) in [
-            (
-                SimOperatorAction::WriteDesired,
-                operator.desired_rate,
-                subjects_where(&obeys),
-            ),
-            (
-                SimOperatorAction::Read,
-                operator.read_rate,
-                subjects_where(&|profile| profile.twin.is_some()),
-            ),
-            (
-                SimOperatorAction::Call,
-                operator.method_rate,
-                subjects_where(&|profile| profile.methods.is_some()),
-            ),
-        ] {
-            if rate > 0.0 && !subjects.is_empty() {
-                let interval = 1e6 / rate;
-                let first = interval * rng.unit();
-                let skipped = ((from_us as f64 - first) / interval).ceil().max(0.0);
-                actions.push((action, interval, first + skipped * interval, subjects));
-            }
-        }
-        let end_us = plan.curve.end_us();
-        let mut firmware: Vec<(u64, u32)> = Vec::new();
-        for range in subjects_where(&|profile| profile.firmware.is_some()) {
-            for subject in range {
-                let (hit, position) = (rng.hit(operator.firmware_share), rng.unit());
-                if hit {
-                    // Schedule it early enough for the update to finish within the run.
-                    firmware.push(((end_us as f64 * (0.15 + 0.4 * position)) as u64, subject));
-                }
-            }
-        }
-        firmware.retain(|(at, _)| *at >= from_us);
-        firmware.sort_unstable();
-        firmware.reverse();
-        Self {
-            actions,
-            firmware,
-            rng,
-            end_us,
-        }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.actions.is_empty() && self.firmware.is_empty()
-    }
-
-    /// Returns the next action, its time in scenario µs, and the target subject.
-    fn next(&mut self) -> Option<(SimOperatorAction, u64, u32)> {
-        let first = self.actions.iter_mut().min_by(|a, b| a.2.total_cmp(&b.2));
-        let at = first.as_ref().map_or(u64::MAX, |action| action.2 as u64);
-        if self.firmware.last().is_some_and(|(due, _)| *due <= at) {
-            return self
-                .firmware
-                .pop()
-                .map(|(due, subject)| (SimOperatorAction::Firmware, due, subject));
-        }
-        let action = first.filter(|action| (action.2 as u64) < self.end_us)?;
-        action.2 += action.1;
-        let all: u32 = action.3.iter().map(|range| range.end - range.start).sum();
-        let mut position = self.rng.below(u64::from(all)) as u32;
-        for range in &action.3 {
-            let size = range.end - range.start;
-            if position < size {
-                return Some((action.0, at, range.start + position));
-            }
-            position -= size;
-        }
-        None
-    }
-}
-
 async fn run_schedule(context: &Arc<SimOperatorContext>, mut schedule: OperatorSchedule) {
-    let stop = &context.stop;
     let mut in_flight = tokio::task::JoinSet::new();
     let mut number = 0;
-    while let Some((action, at_us, subject)) = schedule.next() {
-        let due_us = context.clock.real_us(at_us);
-        loop {
-            let now = context.clock.now_us();
-            if stop.load(Ordering::Relaxed) {
-                break;
-            }
-            if now >= due_us {
-                break;
-            }
+    while !context.stop.load(Ordering::Relaxed) && !schedule.is_empty() {
+        let due_us = schedule
+            .next_due_us()
+            .map_or(u64::MAX, |at_us| context.clock.real_us(at_us));
+        let now = context.clock.now_us();
+        if now < due_us {
             tokio::time::sleep(Duration::from_micros((due_us - now).min(100_000))).await;
+            continue;
         }
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
+        let Some((action, subject)) = schedule.pop() else { break };
         while in_flight.try_join_next().is_some() {}
         number += 1;
         if in_flight.len() >= PENDING_MAX {
