@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::{HistoryOp, SimOpKind, SimOpOutcome};
 
+/// The only cause that is not a failure.
+pub const DEVICE_OFFLINE: &str = "device offline";
 /// Maximum number of distinct causes that are recorded per kind of request.
 const CAUSES_MAX: usize = 16;
 /// Significant bits of a recorded latency. It is rounded down by less than 1 %.
@@ -168,7 +170,7 @@ impl RequestStats {
             SimOpOutcome::Refused(404) if op.done_us.saturating_sub(op.sent_us) > LATE_NOT_FOUND_US => {
                 (&mut outcomes.unanswered, "late 404".into())
             }
-            SimOpOutcome::Refused(404) if may_be_offline => (&mut outcomes.device_offline, "device offline".into()),
+            SimOpOutcome::Refused(404) if may_be_offline => (&mut outcomes.device_offline, DEVICE_OFFLINE.into()),
             SimOpOutcome::Refused(0) => (&mut outcomes.unanswered, "connection failed".into()),
             SimOpOutcome::Refused(code @ ..=0xff) => (&mut outcomes.refused, format!("refused with {code:#04x}")),
             SimOpOutcome::Refused(status) => (&mut outcomes.refused, format!("refused with {status}")),

@@ -8,7 +8,7 @@ use super::attribution::{ProblemCause, RunConditions};
 use super::numbers::{grouped, millis, LatencyPercentiles};
 use super::verdict::{ThresholdCheck, ThresholdMeasurements};
 use crate::drive::backlog::BacklogAges;
-use crate::drive::requests::{RequestOutcomes, RequestStats, RequestTally, SimRequestKind};
+use crate::drive::requests::{RequestOutcomes, RequestStats, RequestTally, SimRequestKind, DEVICE_OFFLINE};
 use crate::scenario::{HumanDuration, ScopedThresholds};
 
 /// Results of one kind of request.
@@ -57,7 +57,9 @@ impl RequestResults {
     /// Describes the failures, if there were any.
     pub fn failures(&self) -> Option<String> {
         let (failed, all) = (grouped(self.outcomes.failed()), grouped(self.outcomes.evaluated()));
-        let (title, causes) = (self.kind.title(), list_counts(&self.causes));
+        let mut causes = self.causes.clone();
+        causes.remove(DEVICE_OFFLINE);
+        let (title, causes) = (self.kind.title(), list_counts(&causes));
         (self.outcomes.failed() > 0).then(|| format!("{failed} of {all} {title} failed ({causes})"))
     }
 
