@@ -70,7 +70,7 @@ pub struct Endpoints {
     /// The group key of the run's test devices. Like the token, it is sent to workers and omitted from reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generated_key: Option<SimDeviceKey>,
-    /// Node IDs in the order of `http`, if they came from a `cluster.json`.
+    /// Node IDs in the order of `http`, if they are known.
     pub nodes: Vec<u64>,
     /// The host names of the endpoints that have one. They are resolved again during the run.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -212,6 +212,9 @@ impl Endpoints {
             },
         };
         endpoints.generated_key.clone_from(&loaded.generated_key);
+        if !spec.node_ids.is_empty() {
+            endpoints.nodes.clone_from(&spec.node_ids);
+        }
         for (name, list, into) in [
             ("mqtt", &spec.mqtt, &mut endpoints.mqtt),
             ("ws", &spec.ws, &mut endpoints.ws),

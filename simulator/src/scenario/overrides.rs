@@ -12,6 +12,8 @@ pub struct ScenarioOverrides {
     pub mqtt: Vec<String>,
     pub ws: Vec<String>,
     pub http: Vec<String>,
+    /// The node ID of each `http` endpoint, if known.
+    pub node_ids: Vec<u64>,
     /// Drop the file's cluster, endpoints and TLS verification settings.
     pub replaces_target: bool,
     pub token_env: Option<String>,
@@ -45,6 +47,13 @@ impl ScenarioOverrides {
             let joined = base.join(file);
             std::path::absolute(&joined).unwrap_or(joined).display().to_string()
         };
+        // The code below edits `[[fleet]]` tables, so convert the form `fleet = [{ … }]`.
+        for key in ["fleet", "consumer"] {
+            let inline = document.get(key).filter(|item| item.is_array()).cloned();
+            if let Some(Ok(tables)) = inline.map(Item::into_array_of_tables) {
+                document.insert(key, Item::ArrayOfTables(tables));
+            }
+        }
         if let Some(seed) = self.seed {
             document["seed"] = value(i64::try_from(seed).unwrap_or(i64::MAX));
         }
@@ -140,6 +149,11 @@ impl ScenarioOverrides {
             target["tenant"] = value(tenant.as_str());
         }
         self.trust(target, absolute);
+        if !self.node_ids.is_empty() {
+            target["node_ids"] = value(self.node_ids.iter().map(|id| *id as i64).collect::<Array>());
+        } else if !self.http.is_empty() || self.cluster.is_some() || self.broker {
+            target.remove("node_ids");
+        }
         for (key, list) in [("mqtt", &self.mqtt), ("ws", &self.ws), ("http", &self.http)] {
             if !list.is_empty() {
                 target[key] = value(list.iter().collect::<Array>());
@@ -344,5 +358,38 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(changed(plain), None);
+    }
+
+    #[test]
+    fn paths_in_inline_arrays_become_absolute() {
+        let text = "fleet = [{ replay = { file = 't.csv' } }]\nconsumer = [{ key_file = 'k' }]\nname = 'x'";
+        let changed = ScenarioOverrides::default()
+            .apply(text, Path::new("/data/s.toml"))
+            .unwrap();
+        let parsed: toml::Value = toml::from_str(&changed).unwrap();
+        assert_eq!(parsed["fleet"][0]["replay"]["file"].as_str(), Some("/data/t.csv"));
+        assert_eq!(parsed["consumer"][0]["key_file"].as_str(), Some("/data/k"));
+    }
+
+    #[test]
+    fn node_ids_follow_the_http_endpoints() {
+        let (path, mut text) = (Path::new("/x.toml"), super::super::STARTER.to_owned());
+        let addresses = vec!["127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()];
+        for node_ids in [vec![2, 7], Vec::new()] {
+            let overrides = ScenarioOverrides {
+                mqtt: addresses.clone(),
+                ws: addresses.clone(),
+                http: addresses.clone(),
+                node_ids,
+                replaces_target: true,
+                ..Default::default()
+            };
+            text = overrides.apply(&text, path).unwrap();
+            let loaded = super::super::parse(path, text.clone()).unwrap();
+            assert_eq!(
+                crate::drive::Endpoints::resolve(&loaded).unwrap().nodes,
+                overrides.node_ids
+            );
+        }
     }
 }

@@ -69,6 +69,9 @@ pub fn resolve(args: &ScenarioOverrideArgs) -> Result<ScenarioOverrides, CliErro
         return Err(CliError::new(Exit::Usage, "--http would send the token in plain text")
             .advise("use https:// addresses, or omit --http"));
     }
+    if overrides.http.is_empty() {
+        overrides.node_ids = remote.cluster.nodes.iter().map(|node| node.id).collect();
+    }
     let fill = |list: &mut Vec<String>, address: fn(&DiscoveredNode) -> Option<&String>| {
         if list.is_empty() {
             list.extend(remote.cluster.nodes.iter().filter_map(address).cloned());

@@ -117,6 +117,9 @@ impl ScenarioValidator {
                 }
             }
         }
+        if !target.node_ids.is_empty() && target.node_ids.len() != target.http.len() {
+            self.reject("target.node_ids", "must have one ID for each entry of target.http");
+        }
         if target.kind == TargetKind::Mqtt {
             if !target.topic.contains("${device}") {
                 self.reject(

@@ -27,6 +27,10 @@ pub struct ScenarioTarget {
     /// HTTP API endpoints for ingest, operator requests and the audit: `host:port`, `http://…` or `https://…`.
     #[serde(default)]
     pub http: Vec<String>,
+    /// The node ID of each `http` endpoint, which labels its metrics. `--url` sets it. Default: the IDs in the
+    /// `cluster.json`, or else 1, 2, 3 and so on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_ids: Vec<u64>,
     /// The operator's bearer token. Prefer `token_env`.
     #[serde(default)]
     pub token: Option<String>,
