@@ -36,6 +36,7 @@ pub fn page(result: &SoakResult, status: &[String]) -> String {
         "seed",
         "verdict",
         "faults",
+        "skipped",
         "acknowledged",
         "latency p50",
         "p99",
@@ -89,6 +90,8 @@ fn tiles(result: &SoakResult, out: &mut String) {
         ("rounds with a violation", result.rounds_violated, true),
         ("inconclusive rounds", result.rounds_inconclusive, true),
         ("faults", result.counts.faults, false),
+        ("skipped faults", result.counts.faults_skipped, true),
+        ("failed requests", result.counts.requests_failed, false),
         ("acknowledged messages", result.counts.acknowledged, false),
         ("deliveries to consumers", result.counts.consumer_received, false),
         ("lost deliveries", result.counts.consumer_lost, true),
@@ -157,6 +160,7 @@ fn round_row(round: &SoakRound, has_report: bool) -> Vec<String> {
         round.seed.to_string(),
         format!("<span class=\"{class}\">{}</span>", round.verdict),
         grouped(round.counts.faults),
+        grouped(round.counts.faults_skipped),
         grouped(round.counts.acknowledged),
     ];
     let latencies = [round.latency_p50_ms, round.latency_p99_ms, round.end_to_end_p99_ms];

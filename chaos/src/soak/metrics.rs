@@ -19,6 +19,11 @@ pub fn text(result: &SoakResult) -> String {
             counts.faults,
         ),
         (
+            "faults_skipped_total",
+            "Faults that were skipped, cancelled or never triggered in finished rounds.",
+            counts.faults_skipped,
+        ),
+        (
             "acked_total",
             "Messages acknowledged in finished rounds.",
             counts.acknowledged,

@@ -13,7 +13,7 @@ use simulator::run::directory::RunDir;
 
 use super::resources::ResourceHistory;
 use crate::drill::Drill;
-use crate::run::{DrillResult, DrillRunOptions, DrillVerdict};
+use crate::run::{DrillResult, DrillRunOptions, DrillVerdict, FaultRecord};
 
 /// Number of recent rounds that are listed.
 const ROUNDS_MAX: usize = 200;
@@ -26,6 +26,12 @@ pub struct SoakCounts {
     pub acknowledged: u64,
     /// Faults that took effect.
     pub faults: u64,
+    /// Faults that were skipped, cancelled or never triggered.
+    #[serde(default)]
+    pub faults_skipped: u64,
+    /// Failed connects, twin operations and method calls.
+    #[serde(default)]
+    pub requests_failed: u64,
     pub consumer_received: u64,
     pub consumer_lost: u64,
     pub consumer_duplicates: u64,
@@ -40,6 +46,8 @@ pub struct SoakRound {
     pub reasons: Vec<String>,
     #[serde(flatten)]
     pub counts: SoakCounts,
+    /// Why the first skipped fault had no effect.
+    pub skip_example: Option<String>,
     pub latency_p50_ms: Option<f64>,
     pub latency_p99_ms: Option<f64>,
     /// Of the slowest consumer.
@@ -61,6 +69,7 @@ impl SoakRound {
             verdict: DrillVerdict::HarnessFailure,
             reasons: Vec::new(),
             counts: SoakCounts::default(),
+            skip_example: None,
             latency_p50_ms: None,
             latency_p99_ms: None,
             end_to_end_p99_ms: None,
@@ -71,6 +80,9 @@ impl SoakRound {
         (self.verdict, self.reasons) = (result.verdict, result.reasons.clone());
         self.counts.acknowledged = result.acknowledged;
         self.counts.faults = result.faults.iter().filter(|fault| fault.had_effect()).count() as u64;
+        self.counts.faults_skipped = (result.faults.len() + result.cancelled_faults.len()) as u64 - self.counts.faults;
+        self.counts.requests_failed = result.requests.iter().map(|it| it.outcomes.failed()).sum();
+        self.skip_example = result.faults.iter().find_map(FaultRecord::ineffective_reason);
         let Some(load) = load.filter(|load| load.latency_ms.count > 0) else {
             return;
         };
@@ -187,6 +199,8 @@ impl SoakResult {
         }
         self.counts.acknowledged += round.counts.acknowledged;
         self.counts.faults += round.counts.faults;
+        self.counts.faults_skipped += round.counts.faults_skipped;
+        self.counts.requests_failed += round.counts.requests_failed;
         self.counts.consumer_received += round.counts.consumer_received;
         self.counts.consumer_lost += round.counts.consumer_lost;
         self.counts.consumer_duplicates += round.counts.consumer_duplicates;
@@ -200,19 +214,35 @@ impl SoakResult {
     /// Decides the verdict. `early_end` is the reason if the test did not last as long as planned.
     pub(super) fn finish(&mut self, early_end: Option<String>) {
         self.is_finished = true;
-        if !self.failed_rounds.is_empty() {
-            return;
+        if self.failed_rounds.is_empty() {
+            self.reasons = vec![format!(
+                "{} rounds passed in {}, with {} faults and {} acknowledged messages",
+                self.rounds_passed,
+                format_duration(self.elapsed_us),
+                grouped(self.counts.faults),
+                grouped(self.counts.acknowledged)
+            )];
+            match early_end {
+                Some(reason) => self.reasons.insert(0, reason),
+                None => self.verdict = DrillVerdict::Pass,
+            }
         }
-        self.reasons = vec![format!(
-            "{} rounds passed in {}, with {} faults and {} acknowledged messages",
-            self.rounds_passed,
-            format_duration(self.elapsed_us),
-            grouped(self.counts.faults),
-            grouped(self.counts.acknowledged)
-        )];
-        match early_end {
-            Some(reason) => self.reasons.insert(0, reason),
-            None => self.verdict = DrillVerdict::Pass,
+        let SoakCounts {
+            faults,
+            faults_skipped,
+            requests_failed,
+            ..
+        } = self.counts;
+        if faults_skipped > 0 {
+            let example = self.rounds.iter().find_map(|round| round.skip_example.as_ref());
+            let example = example.map_or(String::new(), |example| format!(" (e.g. {example})"));
+            let planned = faults + faults_skipped;
+            self.reasons
+                .push(format!("{faults_skipped} of {planned} faults tested nothing{example}"));
+        }
+        if requests_failed > 0 {
+            self.reasons
+                .push(format!("{} requests failed", grouped(requests_failed)));
         }
     }
 
@@ -220,7 +250,7 @@ impl SoakResult {
     pub(super) fn junit(&self) -> String {
         let (name, reasons) = (escape(&self.name), escape(&self.reasons.join("; ")));
         let (failures, errors, element) = match self.verdict {
-            DrillVerdict::Pass => (0, 0, String::new()),
+            DrillVerdict::Pass => (0, 0, format!("<system-out>{reasons}</system-out>")),
             DrillVerdict::Violation => (1, 0, format!("<failure message=\"{reasons}\"/>")),
             DrillVerdict::HarnessFailure => (0, 1, format!("<error message=\"{reasons}\"/>")),
         };
@@ -286,6 +316,29 @@ mod tests {
         assert!(result.junit().contains("<failure"));
         for report in [result.junit(), crate::soak::html::page(&result, &[])] {
             assert!(report.contains("round 51: violation: &lt;script&gt;") && !report.contains("<script>"));
+        }
+    }
+
+    #[test]
+    fn skipped_faults_and_failed_requests_reach_every_summary() {
+        let mut round = SoakRound::new(1, 0, Duration::ZERO);
+        (round.verdict, round.skip_example) = (Pass, Some("no netem".into()));
+        (
+            round.counts.faults,
+            round.counts.faults_skipped,
+            round.counts.requests_failed,
+        ) = (2, 1, 4);
+        let mut result = SoakResult::default();
+        result.add(round.clone());
+        result.add(round);
+        result.finish(None);
+        for text in [
+            result.reasons.concat(),
+            result.junit(),
+            crate::soak::html::page(&result, &[]),
+        ] {
+            assert!(text.contains("2 of 6 faults tested nothing (e.g. no netem)"), "{text}");
+            assert!(text.contains("8 requests failed"), "{text}");
         }
     }
 }
