@@ -25,3 +25,4 @@ pub mod run;
 pub mod site;
 pub mod soak;
 pub mod test_devices;
+mod test_rule;

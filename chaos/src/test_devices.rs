@@ -3,7 +3,6 @@
 
 use std::io::Write;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use simulator::consumer::leftovers;
@@ -11,12 +10,10 @@ use simulator::run::directory::RunDir;
 use simulator::scenario::LoadedScenario;
 use simulator::target::devices::{TestDevices, TestDevicesError};
 
-use crate::agent::{AgentHandle, InjectionRequest};
-use crate::fault_step::{FaultStep, InjectionOutcome};
+use crate::agent::AgentHandle;
+use crate::fault_step::FaultStep;
 use crate::run::DrillError;
 
-/// Longer than any drill.
-const TTL_MS: u64 = 366 * 86_400_000;
 /// Time for a killed drill to release its lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -39,21 +36,8 @@ impl DrillDevices {
         if devices.is_none() && loaded.scenario.consumer.is_empty() {
             return Ok(None);
         }
-        // The rounds of a soak test share one fault agent, whose journal must not accumulate their entries.
-        static ROUNDS: AtomicU64 = AtomicU64::new(0);
-        let previous = ROUNDS.fetch_add(1, Ordering::Relaxed);
-        let [previous, entry] = [previous, previous + 1].map(|round| format!("test-devices-{round}"));
-        agent.heal(&previous)?;
-        agent.inject(&InjectionRequest {
-            fault: entry.clone(),
-            deeds: vec![FaultStep::TestDevices { dir }],
-            ttl_ms: TTL_MS,
-            stays: true,
-        })?;
-        match agent.await_outcome(&entry)? {
-            InjectionOutcome::Installed(_) => devices.iter().try_for_each(|devices| devices.0.create())?,
-            other => return Err(DrillError::Load(other.detail().to_owned())),
-        }
+        agent.register_cleanup("test-devices", FaultStep::TestDevices { dir })?;
+        devices.iter().try_for_each(|devices| devices.0.create())?;
         Ok(devices)
     }
 }

@@ -294,12 +294,13 @@ fn a_skipped_fault_is_predicted_and_reported() {
 }
 
 #[test]
-fn the_heal_command_runs_after_the_drill_and_its_fault_agent_are_killed() {
+fn the_fault_and_the_rule_are_removed_after_the_drill_and_its_fault_agent_are_killed() {
     let (dir, cluster) = (DrillDirectory::new(), TestCluster::up(1));
     dir.write_drill(
         "50m",
         "[[fault]]\nkind = 'command'\nat = '0s'\nfor = '50m'\n\
-         with = { inject = 'echo $$ > broken; sleep 280', heal = 'rm -f broken', timeout = '5m' }\n",
+         with = { inject = 'echo $$ > broken; sleep 280', heal = 'rm -f broken', timeout = '5m' }\n\
+         [rule]\nraise = 'body.temperature > 85'\n",
     );
     let drill = ChildGuard(dir.command("run", &cluster).spawn().unwrap());
     let pid = eventually("the inject command runs", DEADLINE, || {
@@ -310,10 +311,13 @@ fn the_heal_command_runs_after_the_drill_and_its_fault_agent_are_killed() {
     });
     let inject = chaos::process::ProcessHandle::from_pid(pid).unwrap();
     let journals = || chaos::agent::pending_cleanups(&dir.path("state")).unwrap();
+    let rules = || cluster.get::<Value>(1, "/api/v1/rules").unwrap().to_string();
+    assert!(rules().contains("-watch"));
     journals()[0].agent.unwrap().kill().unwrap();
     drop(drill);
     eventually_true("the fault is healed and its inject command has ended", DEADLINE, || {
         !dir.path("broken").exists() && !inject.is_alive() && journals().is_empty()
     });
     assert!(dir.read("out/junit.xml").contains("<error"));
+    assert!(!rules().contains("-watch"));
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 use super::{finish, AgentMessage, AgentRequest, FaultOwner, HealReport, InjectionRequest};
-use crate::fault_step::InjectionOutcome;
+use crate::fault_step::{FaultStep, InjectionOutcome};
 use crate::process::ProcessHandle;
 use crate::site::TargetCluster;
 
@@ -18,6 +18,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(20);
 const INJECT_TIMEOUT: Duration = Duration::from_secs(240);
 /// Time allowed for cleanup. A replaced node must receive its state from its peers.
 const HEAL_TIMEOUT: Duration = Duration::from_secs(600);
+/// Longer than any drill.
+const CLEANUP_TTL_MS: u64 = 366 * 86_400_000;
 
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
@@ -28,6 +30,8 @@ pub enum AgentError {
     /// Another drill or injection is using this cluster.
     #[error("{0}")]
     Busy(String),
+    #[error("failed to register a cleanup: {0}")]
+    NotRegistered(String),
     #[error("failed to heal {0}: {1}")]
     CleanupFailed(String, String),
     #[error("the fault agent did not {what} within {waited:?}")]
@@ -51,6 +55,9 @@ pub struct AgentHandle {
     child: Child,
     input: Option<ChildStdin>,
     responses: Arc<(Mutex<AgentResponses>, Condvar)>,
+    /// The names of the registered cleanups that have not run.
+    cleanups: Vec<String>,
+    cleanups_registered: u64,
 }
 
 impl AgentHandle {
@@ -88,6 +95,8 @@ impl AgentHandle {
             child,
             input,
             responses,
+            cleanups: Vec::new(),
+            cleanups_registered: 0,
         };
         let me =
             ProcessHandle::from_pid(std::process::id()).map_err(|error| AgentError::Start(io::Error::other(error)))?;
@@ -126,6 +135,42 @@ impl AgentHandle {
         // The rounds of a soak test reuse fault names.
         self.lock().outcomes.remove(&request.fault);
         self.send(&AgentRequest::Inject(request.clone()))
+    }
+
+    /// Journals the cleanup of a resource that the drill is about to create. It runs at the latest when the agent exits.
+    ///
+    /// # Errors
+    /// Fails if the cleanup was not journaled.
+    pub fn register_cleanup(&mut self, kind: &str, step: FaultStep) -> Result<(), AgentError> {
+        self.cleanups_registered += 1;
+        let name = format!("{kind}-{}", self.cleanups_registered);
+        self.inject(&InjectionRequest {
+            fault: name.clone(),
+            deeds: vec![step],
+            ttl_ms: CLEANUP_TTL_MS,
+            stays: true,
+        })?;
+        let outcome = self.await_outcome(&name)?;
+        self.take_outcome(&name);
+        self.cleanups.push(name);
+        match outcome {
+            InjectionOutcome::Installed(_) => Ok(()),
+            other => Err(AgentError::NotRegistered(other.detail().to_owned())),
+        }
+    }
+
+    /// Runs the registered cleanups and waits for them. One that fails is retried at shutdown.
+    ///
+    /// # Errors
+    /// Fails if the agent has exited or times out.
+    pub fn run_cleanups(&mut self) -> Result<(), AgentError> {
+        while let Some(name) = self.cleanups.pop() {
+            self.heal(&name)?;
+            self.wait("clean up", HEAL_TIMEOUT, |responses| {
+                responses.healed.iter().position(|report| report.fault == name)
+            })?;
+        }
+        Ok(())
     }
 
     /// The outcome of an injection, if it has been reported.

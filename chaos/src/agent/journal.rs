@@ -66,6 +66,8 @@ pub struct FaultJournal {
     site: TargetCluster,
     owner: FaultOwner,
     open: BTreeMap<String, OpenFault>,
+    /// The file is never truncated below this length, which includes the newest `Begin` line.
+    length_min: u64,
 }
 
 /// The directory for this user's journals: `HOLDFAST_WARDEN_STATE`, or else the user's state directory.
@@ -115,6 +117,7 @@ impl FaultJournal {
             site: site.clone(),
             owner: who.clone(),
             open: BTreeMap::new(),
+            length_min: 0,
         };
         let written = journal.site(site).and_then(|()| File::open(dir)?.sync_all());
         if let Err(error) = written {
@@ -132,6 +135,7 @@ impl FaultJournal {
             site: leftover.site,
             owner: leftover.owner,
             open: leftover.open,
+            length_min: u64::MAX,
         }
     }
 
@@ -148,7 +152,9 @@ impl FaultJournal {
             boot: boot_id(),
             who: self.owner.clone(),
         };
-        self.put(&line).map(drop)
+        let (at, length) = self.put(&line)?;
+        self.length_min = at + length as u64;
+        Ok(())
     }
 
     pub fn path(&self) -> &Path {
@@ -271,6 +277,14 @@ impl FaultJournal {
             // Overwriting in place needs no new space, so it works on a full disk.
             healed_line.resize(length.saturating_sub(1).max(healed_line.len()), b' ');
             self.file.write_all_at(&healed_line, at)?;
+        }
+        // Remove the healed lines at the end, so that the journal of a long-running agent stays small.
+        let open_lines = self.open.values().flat_map(|open| &open.lines);
+        let needed = open_lines
+            .map(|(at, length)| at + *length as u64)
+            .fold(self.length_min, u64::max);
+        if needed < self.file.metadata()?.len() {
+            self.file.set_len(needed)?;
         }
         self.file.sync_data()
     }

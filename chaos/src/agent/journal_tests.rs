@@ -204,3 +204,24 @@ fn failed_cleanup_stays_in_journal() {
             && CleanupAction::Repair { node: 1 }.is_needed_after_reboot()
     );
 }
+
+#[test]
+fn healed_faults_do_not_accumulate() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut journal = begin(dir.path());
+    let entry = || open(&[CleanupAction::UndrainAll], &[]);
+    journal.record_planned("environment", entry()).unwrap();
+    journal.site(&site()).unwrap();
+    let before = fs::read(journal.path()).unwrap();
+    for [first, second] in [["a", "b"], ["b", "a"]] {
+        journal.record_planned("a", entry()).unwrap();
+        journal.record_planned("b", entry()).unwrap();
+        journal.record_healed(first).unwrap();
+        assert!(pending_cleanups(dir.path()).unwrap()[0]
+            .open
+            .keys()
+            .eq([second, "environment"]));
+        journal.record_healed(second).unwrap();
+        assert_eq!(fs::read(journal.path()).unwrap(), before);
+    }
+}

@@ -15,6 +15,8 @@ use super::plan::PlannedFault;
 pub struct LoadTarget {
     pub mqtt: Vec<String>,
     pub http: Vec<String>,
+    /// The node ID of each `http` endpoint.
+    pub node_ids: Vec<u64>,
     /// The trusted root certificates. If set, endpoints without a scheme use TLS.
     pub ca: Option<std::path::PathBuf>,
     /// Name of the environment variable that holds the token.
@@ -52,6 +54,7 @@ pub fn problems(drill: &Drill) -> Vec<(String, String)> {
     let load_target = LoadTarget {
         mqtt: vec!["127.0.0.1:1".into()],
         http: vec!["127.0.0.1:1".into()],
+        node_ids: Vec::new(),
         ca: None,
         token_env: "TOKEN".into(),
         prefix: "x".into(),
@@ -103,6 +106,8 @@ pub fn scenario(drill: &Drill, seed: u64, plan: &[PlannedFault], load_target: &L
     }
     target.insert("mqtt".into(), list(&load_target.mqtt));
     target.insert("http".into(), list(&load_target.http));
+    let node_ids = load_target.node_ids.iter().map(|id| Value::Integer(*id as i64));
+    target.insert("node_ids".into(), Value::Array(node_ids.collect()));
     target.insert("token_env".into(), load_target.token_env.clone().into());
     if let Some(ca) = &load_target.ca {
         let roots = ("roots_file".to_owned(), ca.display().to_string().into());

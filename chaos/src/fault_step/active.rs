@@ -133,6 +133,7 @@ impl ActiveStep {
             FaultStep::Flush { node } => operator::flush(site, node),
             FaultStep::Mount { path, bytes } => files::mount(&path, bytes),
             FaultStep::TestDevices { .. } => InjectionOutcome::Installed("devices created by the drill".into()),
+            FaultStep::TestRule { .. } => InjectionOutcome::Installed("rule created by the drill".into()),
             FaultStep::Own { .. } => InjectionOutcome::Installed("cluster started by the drill".into()),
             FaultStep::Elsewhere => InjectionOutcome::Installed("injected by the simulated fleet".into()),
             FaultStep::Impossible { why } => InjectionOutcome::Skipped(why),

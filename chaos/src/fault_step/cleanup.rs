@@ -94,6 +94,11 @@ pub enum CleanupAction {
     DeleteDevices {
         dir: PathBuf,
     },
+    /// Deletes the drill's rule, unless the drill still holds `lock`.
+    DeleteRule {
+        name: String,
+        lock: PathBuf,
+    },
     /// Kills the processes of a cluster created for the drill and deletes its directory.
     TearDown {
         dir: PathBuf,
@@ -129,6 +134,8 @@ pub enum CleanupError {
     Devices(PathBuf, simulator::target::devices::TestDevicesError),
     #[error(transparent)]
     Kubernetes(#[from] crate::kubernetes::KubernetesError),
+    #[error("failed to delete the drill's rule {0}: {1}")]
+    Rule(String, HttpError),
     #[error("failed to unmount {0}")]
     Unmount(PathBuf),
 }
@@ -179,6 +186,7 @@ impl CleanupAction {
             Self::DeleteDevices { dir } => {
                 crate::test_devices::delete(dir, &site.token).map_err(|error| CleanupError::Devices(dir.clone(), error))
             }
+            Self::DeleteRule { name, lock } => crate::test_rule::delete(site, name, lock),
             Self::TearDown { dir } => tear_down(dir),
         }
     }
@@ -195,6 +203,7 @@ impl CleanupAction {
                 | Self::Undrain { .. }
                 | Self::UndrainAll
                 | Self::DeleteDevices { .. }
+                | Self::DeleteRule { .. }
                 | Self::Certificate { .. }
                 | Self::MoveBack { .. }
         )
@@ -230,6 +239,7 @@ impl CleanupAction {
                 | Self::Undrain { .. }
                 | Self::UndrainAll
                 | Self::DeleteDevices { .. }
+                | Self::DeleteRule { .. }
                 | Self::Certificate { .. }
                 | Self::Pod { .. }
                 | Self::Command { .. }

@@ -108,6 +108,10 @@ impl ActiveStep {
             FaultStep::Scrub | FaultStep::Flush { .. } => Ok(Vec::new()),
             FaultStep::Mount { path, .. } => Ok(vec![CleanupAction::Unmount { path: path.clone() }]),
             FaultStep::TestDevices { dir } => Ok(vec![CleanupAction::DeleteDevices { dir: dir.clone() }]),
+            FaultStep::TestRule { name, lock } => Ok(vec![CleanupAction::DeleteRule {
+                name: name.clone(),
+                lock: lock.clone(),
+            }]),
             FaultStep::Own { dir } => Ok(vec![CleanupAction::TearDown { dir: dir.clone() }]),
             FaultStep::Impossible { why } => Err(TargetClusterError::Unknown(why.clone())),
         }

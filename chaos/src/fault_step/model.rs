@@ -161,6 +161,11 @@ pub enum FaultStep {
     TestDevices {
         dir: PathBuf,
     },
+    /// Registers the drill's rule, so that cleanup deletes it.
+    TestRule {
+        name: String,
+        lock: PathBuf,
+    },
     /// A fault that the simulated fleet injects, so the agent has nothing to do.
     Elsewhere,
     Impossible {

@@ -107,6 +107,11 @@ impl FaultRecord {
     pub fn had_effect(&self) -> bool {
         self.outcome == "installed" && self.hits != Some(0)
     }
+
+    /// Whether the fault was requested and has neither been skipped nor healed.
+    pub fn is_open(&self) -> bool {
+        self.outcome != "skipped" && self.healed_by.is_none()
+    }
 }
 
 /// The externally measured effect of a fault.

@@ -39,6 +39,10 @@ pub fn notifies_drill(rule: &toml::Table) -> bool {
 }
 
 impl DrillRuleMonitor {
+    pub fn rule_name(prefix: &str) -> String {
+        format!("{prefix}-watch")
+    }
+
     /// Creates the rule for the devices whose IDs start with `prefix`. Without a receiver, the actions that notify the
     /// drill's webhook are removed.
     ///
@@ -58,7 +62,7 @@ impl DrillRuleMonitor {
             }
         }
         let monitor = Self {
-            name: format!("{prefix}-watch"),
+            name: Self::rule_name(prefix),
             prefix: prefix.to_owned(),
             rule,
             feed_starts: feed_ends(http, nodes).ok(),

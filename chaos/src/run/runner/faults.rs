@@ -8,7 +8,7 @@ use super::super::abort::AbortTracker;
 use super::super::hypothesis::PhaseMeasurement;
 use super::super::observe::observe_each;
 use super::super::result::FaultRecord;
-use super::{cause, Attribution, DrillRunner, VerdictCause};
+use super::{cause, ordering, Attribution, DrillRunner, VerdictCause};
 use crate::agent::{AgentError, HealReport, HealTrigger, InjectionRequest};
 use crate::drill::{predict, resolve_targets, PlannedFault};
 use crate::fault_step::{FaultStep, InjectionOutcome};
@@ -17,6 +17,8 @@ use crate::site::{cluster_file, NodeHttpClient, TargetCluster};
 
 /// A fault's lease outlasts its duration by this much, so that it normally ends by an explicit heal and not by expiry.
 const GRACE_MS: u64 = 15_000;
+/// Slow upgrades extend the fault phase by at most this long, which the workload's recovery allowance covers.
+const EXTENSION_US_MAX: u64 = 240_000_000;
 
 impl DrillRunner<'_> {
     /// Injects the planned faults until the phase ends or the drill is aborted.
@@ -29,18 +31,19 @@ impl DrillRunner<'_> {
         self.probes.enter(ProbeStage::During);
         let delay_us = from_us.saturating_sub(phases.ramp.micros() + phases.steady.micros());
         self.stage.set_fleet_faults(FleetFaultState::Released { delay_us });
+        let (has_upgrade, mut late_us) = (self.plan.iter().any(ordering::is_upgrade), 0);
         while !self.check_abort() {
             let elapsed_us = self.now().saturating_sub(from_us);
-            let next = self
+            let overdue_us = self
                 .plan
                 .get(self.records.len())
-                .filter(|next| !self.awaits_command(next));
-            match next
-                .filter(|planned| planned.at.as_micros() as u64 <= elapsed_us)
-                .cloned()
-            {
+                .and_then(|next| elapsed_us.checked_sub(next.at.as_micros() as u64));
+            if let Some(overdue_us) = overdue_us.filter(|_| has_upgrade) {
+                late_us = overdue_us.min(EXTENSION_US_MAX);
+            }
+            match overdue_us.and(ordering::next_ready(&self.plan, &self.records)).cloned() {
                 Some(planned) => self.inject(&planned)?,
-                None if elapsed_us >= phases.faults.micros() => break,
+                None if elapsed_us >= phases.faults.micros() + late_us => break,
                 None => self.tick()?,
             }
             self.poll_faults()?;
@@ -52,16 +55,6 @@ impl DrillRunner<'_> {
             due: load.due,
         });
         Ok(())
-    }
-
-    /// Whether a command fault that was planned to end before `next` is still active, because its commands are slow.
-    fn awaits_command(&self, next: &PlannedFault) -> bool {
-        let is_overdue = |(planned, record): (&PlannedFault, &FaultRecord)| {
-            let is_open = record.outcome != "skipped" && record.healed_by.is_none();
-            planned.kind == "command" && is_open && planned.at + planned.length <= next.at
-        };
-        // The fleet starts its faults by itself.
-        next.entry.family != "load" && self.plan.iter().zip(&self.records).any(is_overdue)
     }
 
     /// Requests the fault and adds its record, unless the drill is aborted first.
@@ -317,8 +310,7 @@ impl DrillRunner<'_> {
 
     /// Heals the faults of a dead fault agent from its journal, either through its standby process or directly.
     fn heal_from_journal(&mut self) {
-        let open = |record: &FaultRecord| record.outcome != "skipped" && record.healed_by.is_none();
-        if !self.records.iter().any(open) {
+        if !self.records.iter().any(FaultRecord::is_open) {
             return;
         }
         self.reporter
@@ -326,7 +318,7 @@ impl DrillRunner<'_> {
         let failures = self.environment.agent.finish(false);
         let now = self.now();
         for at in 0..self.records.len() {
-            if !open(&self.records[at]) {
+            if !self.records[at].is_open() {
                 continue;
             }
             let record = &mut self.records[at];

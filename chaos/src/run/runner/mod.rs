@@ -3,6 +3,7 @@
 mod faults;
 mod jobs;
 mod liveness;
+mod ordering;
 mod residue;
 mod steady;
 
@@ -82,6 +83,7 @@ pub(super) struct DrillRunner<'a> {
     stage: LoadMonitor,
     load: Option<LoadThread>,
     _devices: Option<DrillDevices>,
+    _rule_lock: Option<fs::File>,
     observer: Option<LeaderObserver>,
     pub plan: Vec<PlannedFault>,
     log: JsonLinesWriter,
@@ -131,8 +133,15 @@ impl<'a> DrillRunner<'a> {
         let text = drill::scenario(drill, options.seed, &plan, &target);
         let loaded = scenario::parse(&options.out.join("scenario.toml"), text);
         let mut loaded = loaded.map_err(|error| DrillError::Load(error.to_string()))?;
+        // The rounds of a soak test share one fault agent, whose journal must not accumulate their entries.
+        environment.agent.run_cleanups()?;
         let devices = DrillDevices::create(&mut loaded, &options.out.join("run"), &mut environment.agent)?;
         let nodes = environment.site.current_nodes();
+        let rule_lock = drill.rule.as_ref().map(|_| {
+            let name = DrillRuleMonitor::rule_name(&options.prefix);
+            crate::test_rule::register(name, &options.out.join("drill.toml"), &mut environment.agent)
+        });
+        let rule_lock = rule_lock.transpose()?;
         let rule_monitor = drill.rule.as_ref().map(|rule| {
             DrillRuleMonitor::install((&http, &nodes), rule, &options.prefix, environment.receiver.as_ref())
         });
@@ -170,6 +179,7 @@ impl<'a> DrillRunner<'a> {
             stage,
             load: Some(load),
             _devices: devices,
+            _rule_lock: rule_lock,
             observer: Some(observer),
             plan,
             log,
@@ -364,6 +374,7 @@ fn load_target(
     Ok(LoadTarget {
         mqtt,
         http: nodes.iter().map(|node| node.http.clone()).collect(),
+        node_ids: nodes.iter().map(|node| node.id).collect(),
         ca: environment.site.ca.clone(),
         token_env: options.token_env.clone(),
         prefix: options.prefix.clone(),

@@ -236,6 +236,11 @@ fn rerun(args: &ChaosRunArgs, seed: u64) -> String {
         format!("--seed {seed}"),
     ];
     words.extend(args.devices.map(|devices| format!("--devices {devices}")));
+    words.extend(
+        args.former
+            .iter()
+            .map(|file| format!("--old-binary {}", file.display())),
+    );
     words.extend(args.brief.then(|| "--brief".to_owned()));
     words.extend(args.reach.dir.as_ref().map(|dir| format!("--dir {}", dir.display())));
     words.extend(args.reach.url.as_ref().map(|url| format!("--url {url}")));
