@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
 # Installs the clients, servers and linters that the tests need. `make setup` runs it after setup-rocksdb.sh.
 #
-#   .ci/setup.sh [--complete]
+#   .ci/setup.sh [--complete | --soak]
 #
 # A component that cannot be installed is listed in $cache/unavailable, and its tests print "not tested".
-# With --complete, as in continuous integration, that is an error. Safe to run repeatedly.
+# With --complete, as in continuous integration, that is an error. --soak also installs Trino.
+# Safe to run repeatedly.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/common.sh
@@ -15,6 +16,10 @@ paho='paho-mqtt==2.1.0'
 kafka=('confluent-kafka==2.16.2' 'kafka-python==3.0.13')
 # An SMTP server for alarm notifications.
 mail='aiosmtpd==1.4.6'
+# Independent readers of the archive (chdb is ClickHouse), and a PostgreSQL client.
+analytics=('pyarrow==27.0.0' 'duckdb==2.0.1' 'pyiceberg==0.12.0' 'chdb==4.5.1' 'psycopg[binary]==3.3.11' 'pytz==2025.2')
+# A distributed query engine that reads the archive through Iceberg. The download has 750 MB.
+trino='trino-server=434'
 # Azure's device SDK. It needs a separate environment because it requires a different paho-mqtt version.
 azure='azure-iot-device==2.14.0'
 # Azure's service SDKs, and their undeclared dependency six.
@@ -52,6 +57,9 @@ missing_packages() {
   { command -v mosquitto_pub && command -v mosquitto_sub; } >/dev/null || missing+=(mosquitto-clients)
   has_venv || missing+=(python3-venv)
   has_tool kcat || missing+=(kcat)
+  has_tool psql || missing+=(postgresql-client)
+  has_tool javac || missing+=(default-jdk-headless)
+  [ -f /usr/share/java/postgresql.jar ] || missing+=(libpostgresql-jdbc-java)
   has_tool npm || missing+=(nodejs npm)
   has_tool chromium || missing+=(chromium)
   command -v curl >/dev/null || missing+=(curl)
@@ -162,52 +170,19 @@ install_alertmanager() {
   chmod +x "$home/alertmanager"
 }
 
-# The backup tests use an S3-compatible object store, installed into the cache.
-install_store() {
-  local home=$cache/seaweedfs
-  if command -v weed >/dev/null; then return 0; fi
-  if [ -x "$home/bin/weed" ] && [ "$(cat "$home/wanted" 2>/dev/null)" = "$store" ]; then return 0; fi
+# install_conda COMPONENT PURPOSE PACKAGE…: installs conda-forge packages into $cache/COMPONENT.
+install_conda() {
+  local component=$1 purpose=$2 home=$cache/$1
+  shift 2
+  if [ "$(cat "$home/wanted" 2>/dev/null)" = "$*" ]; then return 0; fi
   if ! command -v micromamba >/dev/null; then
-    unavailable seaweedfs "backups to a real S3-compatible store: they need SeaweedFS (weed) or micromamba in PATH"
+    unavailable "$component" "$purpose: installing $* needs micromamba in PATH"
     return 0
   fi
-  log "installing $store into $home"
-  rm -rf "$home.new"
-  micromamba create --yes --quiet --prefix "$home.new" --channel conda-forge "$store" >/dev/null
-  printf '%s\n' "$store" >"$home.new/wanted"
+  log "installing $* into $home"
   rm -rf "$home"
-  mv "$home.new" "$home"
-}
-
-install_kubernetes() {
-  local home=$cache/kubernetes
-  if [ -x "$home/bin/kube-apiserver" ] && [ "$(cat "$home/wanted" 2>/dev/null)" = "${kubernetes[*]}" ]; then return 0; fi
-  if ! command -v micromamba >/dev/null; then
-    unavailable kubernetes "manifests and pod faults with a real Kubernetes API server: they need micromamba in PATH"
-    return 0
-  fi
-  log "installing ${kubernetes[*]} into $home"
-  rm -rf "$home.new"
-  micromamba create --yes --quiet --prefix "$home.new" --channel conda-forge "${kubernetes[@]}" >/dev/null
-  printf '%s\n' "${kubernetes[*]}" >"$home.new/wanted"
-  rm -rf "$home"
-  mv "$home.new" "$home"
-}
-
-install_cargo_deny() {
-  local home=$cache/cargo-deny
-  if command -v cargo-deny >/dev/null; then return 0; fi
-  if [ -x "$home/bin/cargo-deny" ] && [ "$(cat "$home/wanted" 2>/dev/null)" = "$deny" ]; then return 0; fi
-  if ! command -v micromamba >/dev/null; then
-    unavailable cargo-deny "the licences of dependencies: the check needs cargo-deny or micromamba in PATH"
-    return 0
-  fi
-  log "installing $deny into $home"
-  rm -rf "$home.new"
-  micromamba create --yes --quiet --prefix "$home.new" --channel conda-forge "$deny" >/dev/null
-  printf '%s\n' "$deny" >"$home.new/wanted"
-  rm -rf "$home"
-  mv "$home.new" "$home"
+  micromamba create --yes --quiet --prefix "$home" --channel conda-forge "$@" >/dev/null
+  printf '%s\n' "$*" >"$home/wanted"
 }
 
 install_packages
@@ -216,6 +191,7 @@ mkdir -p "$cache"
 install_paho
 install_pinned kafka "${kafka[@]}"
 install_pinned mail "$mail"
+install_pinned analytics "${analytics[@]}"
 install_azure
 install_azure_hub
 install_node_modules
@@ -223,6 +199,7 @@ install_node_modules
 install_pinned checkers "${checkers[@]}"
 install_prometheus
 install_alertmanager
-install_store
-install_kubernetes
-install_cargo_deny
+has_tool weed || install_conda seaweedfs 'backups and archives in a real S3-compatible store' "$store"
+install_conda kubernetes 'manifests and pod faults with a real Kubernetes API server' "${kubernetes[@]}"
+has_tool cargo-deny || install_conda cargo-deny 'the licences of dependencies' "$deny"
+[ "$mode" != --soak ] || install_conda trino 'the Iceberg catalog with Trino' "$trino"
