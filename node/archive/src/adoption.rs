@@ -1,0 +1,190 @@
+//! `archive adopt`: makes this cluster the writer of a folder, with the files that the folder's checkpoint lists.
+
+use std::collections::BTreeSet;
+
+use cluster::api::ManifestRecords;
+use node_objectstore::BlobStoreError;
+
+use crate::error::{ArchiveError, Result};
+use crate::manifest::{ConfirmedCheckpoint, Manifest, ManifestHeader};
+use crate::ownership::confirmed;
+use crate::tenant::{random_hex, TenantArchive};
+
+const RECORDS_PER_COMMIT: usize = 40;
+
+impl TenantArchive {
+    /// The header changes last, so an interrupted adoption can be repeated.
+    pub(crate) async fn adopt(&self) -> Result<()> {
+        let _maintenance = self.maintenance_lock.lock().await;
+        match self.check_ownership().await {
+            Err(ArchiveError::Paused(_)) => {}
+            other => return other.map(drop),
+        }
+        self.manifest_to_adopt(self.checkpoints().await?.last()).await?;
+        // From here on, no node of this cluster starts a checkpoint or commits a file.
+        let own = self
+            .update_header(|header| (header.is_loading, header.epoch) = (true, header.epoch + 1))
+            .await?;
+        let newest = self.checkpoints().await?.pop();
+        let adopted = self.manifest_to_adopt(newest.as_ref()).await?;
+        let (old, mut changes) = (own.content(), adopted.content());
+        for name in old.keys() {
+            changes.entry(name.clone()).or_insert(None);
+        }
+        changes.retain(|name, value| old.get(name) != Some(value));
+        for chunk in Vec::from_iter(changes).chunks(RECORDS_PER_COMMIT) {
+            self.update(|_| Ok(ManifestRecords::from_iter(chunk.to_vec()))).await?;
+        }
+        let (source, new_id, restored_ms) = (adopted.header.unwrap_or_default(), random_hex(16)?, self.restored_ms()?);
+        let or_new = |id: &String| if id.is_empty() { &new_id } else { id }.clone();
+        self.update_header(|header| {
+            *header = ManifestHeader {
+                id: or_new(&source.id),
+                lineage: or_new(&header.lineage),
+                predecessors: source.predecessors.clone(),
+                restored_ms,
+                epoch: header.epoch + 1,
+                checkpoints: Vec::from_iter(BTreeSet::from_iter(header.checkpoints.iter().chain(&newest).cloned())),
+                confirmed: newest.clone().map(|name| ConfirmedCheckpoint {
+                    name,
+                    data_version: source.data_version,
+                    positions: adopted.positions.clone(),
+                }),
+                data_version: header.data_version.max(source.data_version) + 1,
+                ..ManifestHeader::default()
+            };
+        })
+        .await?;
+        tracing::info!(tenant = self.name, files = adopted.files.len(), "adopted the archive");
+        self.publish().await.map(drop)
+    }
+
+    async fn manifest_to_adopt(&self, checkpoint: Option<&String>) -> Result<Manifest> {
+        let own = Manifest::clone(&*self.manifest().await?);
+        let Some(name) = checkpoint else {
+            let stored = self.folder().await?.list("").await?;
+            let has_own_files =
+                !own.files.is_empty() && own.files.keys().all(|path| stored.binary_search(path).is_ok());
+            let is_restored = own.header.as_ref().and_then(|header| header.restored_ms) != self.restored_ms()?;
+            return match self.has_data_files().await? {
+                false => Ok(Manifest { schema: own.schema, ..Manifest::default() }),
+                true if has_own_files && !is_restored => Ok(own),
+                true => Err(ArchiveError::Invalid("the location has Parquet files but no checkpoint; restore its manifest folder, or use an empty location".into())),
+            };
+        };
+        let stored = serde_json::from_slice(&self.folder().await?.get(name).await?);
+        let stored = stored.map_err(|error| BlobStoreError::Damaged {
+            object: name.clone(),
+            offset: 0,
+            reason: error.to_string(),
+        })?;
+        Ok(with_valid_positions(stored, name, &own, self.restored_ms()?))
+    }
+}
+
+/// Chooses the positions up to which the checkpoint's files contain this cluster's messages. In doubt it chooses earlier
+/// ones, which can repeat messages but loses none.
+fn with_valid_positions(mut stored: Manifest, name: &String, own: &Manifest, restored_ms: Option<u64>) -> Manifest {
+    let (theirs, ours) = (
+        stored.header.get_or_insert_default(),
+        own.header.clone().unwrap_or_default(),
+    );
+    theirs
+        .predecessors
+        .insert(theirs.restored_ms.unwrap_or(0), std::mem::take(&mut stored.positions));
+    if theirs.lineage != ours.lineage {
+        theirs.predecessors.clear();
+        return stored;
+    }
+    let is_from_copy = (&theirs.id, theirs.restored_ms, restored_ms) == (&ours.id, ours.restored_ms, ours.restored_ms)
+        && !ours.checkpoints.contains(name)
+        && confirmed(own).is_none_or(|own| *name > own.name);
+    let positions = match is_from_copy {
+        true => confirmed(own).map(|own| &own.positions),
+        false => theirs.predecessors.get(&ours.restored_ms.unwrap_or(0)),
+    };
+    stored.positions = positions.cloned().unwrap_or_default();
+    stored
+}
+
+#[cfg(test)]
+mod tests {
+    use actors::id::ShardId;
+
+    use super::*;
+    use crate::manifest::ShardPosition;
+
+    fn manifest((lineage, id): (&str, &str), restored_ms: Option<u64>, offset: u64) -> Manifest {
+        let at = |offset| {
+            [(
+                ShardId(0),
+                ShardPosition {
+                    offset,
+                    ..ShardPosition::default()
+                },
+            )]
+            .into()
+        };
+        let header = ManifestHeader {
+            id: id.into(),
+            lineage: lineage.into(),
+            predecessors: [(0, at(20))].into(),
+            restored_ms,
+            confirmed: Some(ConfirmedCheckpoint {
+                name: "5".into(),
+                data_version: 0,
+                positions: at(offset),
+            }),
+            ..ManifestHeader::default()
+        };
+        Manifest {
+            header: Some(header),
+            positions: at(offset),
+            ..Manifest::default()
+        }
+    }
+
+    #[test]
+    fn positions_in_the_feed_of_another_cluster_are_never_adopted() {
+        let own = manifest(("l", "a"), None, 10);
+        for (writer, stored, name, restored_ms, expected) in [
+            (
+                "the source of the backup",
+                manifest(("l", "a"), None, 30),
+                "9",
+                Some(2),
+                Some(30),
+            ),
+            (
+                "an earlier restore",
+                manifest(("l", "a"), Some(1), 30),
+                "9",
+                Some(2),
+                Some(20),
+            ),
+            ("a copy", manifest(("l", "a"), None, 30), "9", None, Some(10)),
+            (
+                "this cluster, earlier",
+                manifest(("l", "a"), None, 3),
+                "1",
+                None,
+                Some(3),
+            ),
+            (
+                "this cluster, in another location",
+                manifest(("l", "b"), None, 3),
+                "9",
+                None,
+                Some(3),
+            ),
+            ("an unrelated cluster", manifest(("m", "c"), None, 30), "9", None, None),
+        ] {
+            let adopted = with_valid_positions(stored, &name.to_owned(), &own, restored_ms);
+            assert_eq!(
+                adopted.positions.get(&ShardId(0)).map(|position| position.offset),
+                expected,
+                "{writer}"
+            );
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Removes a subject's rows from raw files and rollups.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use worker_protocol::file::DataFile;
+use worker_protocol::row::MessageRow;
+use worker_protocol::task::{DeviceRange, FileTask};
+
+use crate::error::{ArchiveError, Result};
+use crate::manifest::{FileCommit, Manifest};
+use crate::planner;
+use crate::task::{RowMatcher, TaskInput, TaskOutput};
+use crate::tenant::{retry_conflicts, TenantArchive};
+
+/// From 1970 to the year 9999, so that it can be converted to microseconds.
+const ALL_TIME: Range<i64> = 0..253_402_300_800_000;
+
+#[derive(Clone)]
+pub struct ErasureScope {
+    pub device: String,
+    /// Selects the device's raw rows, including by time.
+    pub matches: Arc<dyn Fn(&MessageRow) -> bool + Send + Sync>,
+    /// Rollup buckets that overlap this range of milliseconds are dropped, and rebuilt from the raw rows that remain.
+    pub time: Range<i64>,
+    /// Whether `matches` selects only some rows of that range. Then only the buckets of matching raw rows are rebuilt.
+    pub has_condition: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ErasedRows {
+    /// Raw files that contain such rows.
+    pub files: u64,
+    pub rows: u64,
+    /// A search counts only the buckets that lie entirely within the range.
+    pub rollup_rows: u64,
+}
+
+impl ErasureScope {
+    fn range(&self, time: Range<i64>) -> DeviceRange {
+        let device = self.device.clone();
+        DeviceRange { device, time }
+    }
+
+    fn bounded_time(&self) -> Range<i64> {
+        self.time.start.max(ALL_TIME.start)..self.time.end.min(ALL_TIME.end)
+    }
+}
+
+fn may_contain(file: &DataFile, range: &DeviceRange) -> bool {
+    let stats = &file.stats;
+    (&stats.device_min..=&stats.device_max).contains(&&range.device)
+        && stats.time_min < range.time.end
+        && stats.time_max >= range.time.start
+}
+
+impl TenantArchive {
+    pub(crate) async fn count(&self, scope: &ErasureScope) -> Result<ErasedRows> {
+        let (manifest, time) = (self.complete_manifest().await?, scope.bounded_time());
+        let mut found = ErasedRows::default();
+        for file in manifest.files.values() {
+            let range = match file.every_ms {
+                None => scope.range(ALL_TIME),
+                Some(_) if scope.has_condition => continue,
+                Some(every_ms) => scope.range(time.start..time.end - every_ms as i64 + 1),
+            };
+            let rows = self.count_in(file, &range, &mut |row| (scope.matches)(row)).await?;
+            match file.every_ms {
+                None => (found.files, found.rows) = (found.files + u64::from(rows > 0), found.rows + rows),
+                Some(_) => found.rollup_rows += rows,
+            }
+        }
+        Ok(found)
+    }
+
+    pub(crate) async fn erase(&self, scope: &ErasureScope) -> Result<ErasedRows> {
+        let mut erased = ErasedRows::default();
+        if self.context.settings.store.is_none() && self.manifest().await?.header.is_none() {
+            return Ok(erased);
+        }
+        let _maintenance = self.maintenance_lock.lock().await;
+        self.claim().await?;
+        self.update_header(|header| header.epoch += 1).await?;
+        let mut finished = BTreeSet::new();
+        // One commit per day suffices: a concurrent merge or rollup then commits only if its inputs were clean.
+        retry_conflicts(async || {
+            let manifest = self.manifest().await?;
+            let mut days = BTreeMap::<_, Vec<DataFile>>::new();
+            for file in manifest.files.values() {
+                let day = (file.policy.clone(), planner::day(file.stats.time_min));
+                days.entry(day).or_default().push(DataFile::clone(file));
+            }
+            days.retain(|day, _| !finished.contains(day));
+            for (day, files) in days {
+                erased = self.erase_day(&manifest, &files, scope, erased).await?;
+                finished.insert(day);
+            }
+            Ok(())
+        })
+        .await?;
+        self.clean_up(0).await?;
+        Ok(erased)
+    }
+
+    /// Replaces the raw files and rollups of one policy and day in one commit. Returns the new totals.
+    async fn erase_day(
+        &self,
+        manifest: &Manifest,
+        files: &[DataFile],
+        scope: &ErasureScope,
+        mut erased: ErasedRows,
+    ) -> Result<ErasedRows> {
+        let (mut commit, mut raw) = (FileCommit::replace(manifest, Vec::new(), Vec::new()), Vec::new());
+        let mut affected = (!scope.has_condition).then(|| scope.bounded_time());
+        let mut matches = |row: &MessageRow| {
+            let is_match = (scope.matches)(row);
+            if is_match {
+                let time = affected.get_or_insert(row.time..row.time);
+                *time = time.start.min(row.time)..time.end.max(row.time + 1);
+            }
+            is_match
+        };
+        for file in files.iter().filter(|file| file.every_ms.is_none()) {
+            let Some(output) = self.remove_from(file, &scope.range(ALL_TIME), &mut matches).await? else {
+                raw.push(file.clone());
+                continue;
+            };
+            (erased.files, erased.rows) = (erased.files + 1, erased.rows + output.rows);
+            raw.extend(output.files.clone());
+            commit.remove.push(file.clone());
+            commit.add.extend(output.files);
+        }
+        let Some(time) = affected else { return Ok(erased) };
+        for every_ms in files.iter().filter_map(|file| file.every_ms).collect::<BTreeSet<_>>() {
+            let floor = |time: i64| time - time.rem_euclid(every_ms as i64);
+            let buckets = scope.range(floor(time.start)..floor(time.end - 1) + every_ms as i64);
+            for file in files.iter().filter(|file| file.every_ms == Some(every_ms)) {
+                if let Some(output) = self.remove_from(file, &buckets, &mut |_| true).await? {
+                    erased.rollup_rows += output.rows;
+                    commit.remove.push(file.clone());
+                    commit.add.extend(output.files);
+                }
+            }
+            let is_replaced = commit.remove.iter().any(|file| file.every_ms == Some(every_ms));
+            let is_source =
+                |file: &&DataFile| is_replaced && file.rolled_up_ms.contains(&every_ms) && may_contain(file, &buckets);
+            for inputs in Vec::from_iter(raw.iter().filter(is_source).cloned()).chunks(planner::INPUTS_MAX) {
+                commit
+                    .add
+                    .extend(self.roll_up(manifest, inputs, every_ms, Some(buckets.clone())).await?);
+            }
+        }
+        if !commit.remove.is_empty() {
+            self.commit(commit).await?;
+        }
+        Ok(erased)
+    }
+
+    async fn count_in(&self, file: &DataFile, range: &DeviceRange, matches: RowMatcher<'_>) -> Result<u64> {
+        if range.time.is_empty() || !may_contain(file, range) {
+            return Ok(0);
+        }
+        let (input, range) = (file.clone(), range.clone());
+        Ok(self
+            .run_task(FileTask::Count { input, range }, TaskInput::Matcher(matches))
+            .await?
+            .rows)
+    }
+
+    /// `None` if the file has no such row.
+    async fn remove_from(
+        &self,
+        file: &DataFile,
+        range: &DeviceRange,
+        matches: RowMatcher<'_>,
+    ) -> Result<Option<TaskOutput>> {
+        let counted = self.count_in(file, range, matches).await?;
+        if counted == 0 {
+            return Ok(None);
+        }
+        let (input, range) = (file.clone(), range.clone());
+        let output = self
+            .run_task(FileTask::Remove { input, range }, TaskInput::Matcher(matches))
+            .await?;
+        let remaining = file.stats.rows.checked_sub(counted);
+        output.expect_rows(remaining.ok_or_else(|| ArchiveError::Worker("it counted too many rows".into()))?)?;
+        Ok(Some(output))
+    }
+}

@@ -1,0 +1,34 @@
+//! Archives telemetry as Parquet files, exactly once (`docs/adr/0093`).
+//!
+//! A tenant's *manifest* lists its files and, for each shard, the position up to which they contain its telemetry. Both
+//! change in one commit. This crate decides and commits; `holdfast-worker` processes encode and decode the files.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // file and network I/O use the real clock
+
+mod adoption;
+mod cleanup;
+mod erasure;
+mod error;
+mod flush;
+mod folder;
+mod iceberg;
+mod maintenance;
+mod manifest;
+mod ownership;
+mod planner;
+mod policy;
+mod reader;
+mod scheduler;
+mod service;
+mod snapshot;
+mod status;
+mod task;
+mod tenant;
+mod verification;
+mod worker;
+
+pub use erasure::{ErasedRows, ErasureScope};
+pub use error::ArchiveError;
+pub use policy::RetentionPolicy;
+pub use service::{Archive, ArchiveSettings};
+pub use snapshot::{TableSnapshot, UnarchivedRows};
+pub use worker::{WorkerProcess, WorkerProgram};

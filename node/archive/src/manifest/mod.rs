@@ -1,0 +1,154 @@
+//! A tenant's manifest, decoded from the JSON records that its shard stores. The records are a storage format.
+
+mod commit;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use actors::id::ShardId;
+use cluster::api::{ManifestHead, ManifestRecords, TelemetryScanCursor};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use worker_protocol::file::DataFile;
+use worker_protocol::schema::TableSchema;
+
+use crate::error::{ArchiveError, Result};
+pub use commit::FileCommit;
+
+pub const HEADER: &str = "header";
+pub const SCHEMA: &str = "schema";
+pub const SHARD: &str = "shard/";
+pub const FILE: &str = "file/";
+pub const REMOVED: &str = "removed/";
+
+/// The term and index of a log entry.
+pub type EntryId = (u64, u64);
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Manifest {
+    pub head: ManifestHead,
+    /// `None` until the archive is first written.
+    pub header: Option<ManifestHeader>,
+    pub schema: TableSchema,
+    pub positions: BTreeMap<ShardId, ShardPosition>,
+    pub files: BTreeMap<String, Arc<DataFile>>,
+    /// Replaced and expired files that are still in the store, with the time of their removal.
+    pub removed: BTreeMap<String, u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ManifestHeader {
+    /// Random, in hex. Identifies the sequence of files: it changes when an empty location is adopted.
+    pub id: String,
+    /// Random, in hex. Identifies the feeds to which positions refer. Restores and copies of a cluster share it.
+    pub lineage: String,
+    /// The last positions of the lineage's earlier writers, by their `restored_ms` or 0.
+    pub predecessors: BTreeMap<u64, BTreeMap<ShardId, ShardPosition>>,
+    /// The first start of the cluster that writes the archive, if that cluster was restored.
+    pub restored_ms: Option<u64>,
+    /// For each node UUID, its data directory and its archive location.
+    pub writers: BTreeMap<String, (String, String)>,
+    /// Work that began in an earlier epoch cannot commit.
+    pub epoch: u64,
+    /// Files that were created earlier cannot be committed, because they may have been deleted as orphans.
+    pub uploads_from_ms: u64,
+    /// The recent checkpoints that this cluster may have written, oldest first.
+    pub checkpoints: Vec<String>,
+    /// The newest checkpoint that is known to be in the store.
+    pub confirmed: Option<ConfirmedCheckpoint>,
+    /// Counts the commits that changed files or positions.
+    pub data_version: u64,
+    /// Set while `archive adopt` replaces the records.
+    pub is_loading: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ConfirmedCheckpoint {
+    pub name: String,
+    pub data_version: u64,
+    /// The feed is retained from here, so that the checkpoint and the feed together contain every message.
+    pub positions: BTreeMap<ShardId, ShardPosition>,
+}
+
+/// How much of a shard's telemetry is archived.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardPosition {
+    /// The next feed record.
+    pub offset: u64,
+    /// The entry of the record before it.
+    pub last_entry: EntryId,
+    /// Messages up to this entry come from the devices' rows instead of the feed.
+    pub backfill_through: EntryId,
+    pub backfill: Option<BackfillProgress>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackfillProgress {
+    /// Messages up to this entry were archived before.
+    pub after: EntryId,
+    pub cursor: Option<TelemetryScanCursor>,
+}
+
+impl Manifest {
+    /// Applies changed records.
+    pub fn load(&mut self, records: &ManifestRecords) -> Result<()> {
+        for (name, text) in records {
+            if name == HEADER {
+                self.header = parse(name, text)?;
+            } else if name == SCHEMA {
+                self.schema = parse(name, text)?.unwrap_or_default();
+            } else if let Some(Ok(shard)) = name.strip_prefix(SHARD).map(str::parse) {
+                set(&mut self.positions, ShardId(shard), parse(name, text)?);
+            } else if let Some(path) = name.strip_prefix(FILE) {
+                set(&mut self.files, path.to_owned(), parse(name, text)?);
+            } else if let Some(path) = name.strip_prefix(REMOVED) {
+                set(&mut self.removed, path.to_owned(), parse(name, text)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// All records except the header.
+    pub fn content(&self) -> ManifestRecords {
+        let mut records = ManifestRecords::from([record(SCHEMA, "", &self.schema)]);
+        records.extend(
+            self.positions
+                .iter()
+                .map(|(shard, position)| record(SHARD, shard.0, position)),
+        );
+        records.extend(self.files.iter().map(|(path, file)| record(FILE, path, file)));
+        records.extend(self.removed.iter().map(|(path, at)| record(REMOVED, path, at)));
+        records
+    }
+
+    pub fn file(&self, path: &str) -> Result<&DataFile> {
+        let file = self.files.get(path).map(|file| &**file);
+        file.ok_or_else(|| ArchiveError::NotFound(format!("the archive has no file {path}")))
+    }
+
+    /// Whether a shard whose feed ends at `end` may have unarchived messages.
+    pub fn is_behind(&self, shard: ShardId, end: u64) -> bool {
+        let position = self.positions.get(&shard);
+        position.is_none_or(|position| position.backfill.is_some() || position.offset < end)
+    }
+}
+
+pub fn record(prefix: &str, name: impl std::fmt::Display, value: &impl Serialize) -> (String, Option<String>) {
+    let text = serde_json::to_string(value).expect("manifest records have only text and integer keys");
+    (format!("{prefix}{name}"), Some(text))
+}
+
+fn parse<T: DeserializeOwned>(name: &str, text: &Option<String>) -> Result<Option<T>> {
+    let parsed = text.as_deref().map(serde_json::from_str).transpose();
+    parsed.map_err(|error| ArchiveError::Unavailable(format!("failed to decode the manifest record {name}: {error}")))
+}
+
+fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    };
+}

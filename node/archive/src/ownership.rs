@@ -1,0 +1,184 @@
+//! Ensures that only one cluster writes a tenant's folder.
+//!
+//! The writer stores copies of its manifest, *checkpoints*, in the folder. It commits the random name of each before it
+//! writes it, so a cluster that does not know the newest name is a restored, copied or unrelated one.
+
+use std::sync::Arc;
+
+use crate::error::{ArchiveError, Result};
+use crate::folder::{name_number, RANDOM_NAME_BYTES};
+use crate::manifest::{ConfirmedCheckpoint, Manifest, ManifestHeader};
+use crate::tenant::{random_hex, TenantArchive};
+
+const CHECKPOINTS: &str = "manifest";
+/// Names that are remembered, besides the one last seen in the store.
+const NAMES_MAX: usize = 16;
+
+impl TenantArchive {
+    /// Returns the manifest if this cluster may write, and creates the archive if the folder is unused.
+    pub(crate) async fn claim(&self) -> Result<Arc<Manifest>> {
+        let mut manifest = self.check_ownership().await?;
+        let (uuid, place) = self.writer()?;
+        if manifest
+            .header
+            .as_ref()
+            .is_none_or(|header| header.writers.get(&uuid) != Some(&place))
+        {
+            let (id, restored_ms) = (random_hex(16)?, self.restored_ms()?);
+            manifest = self
+                .update_header(|header| {
+                    if header.id.is_empty() {
+                        (header.id, header.lineage, header.restored_ms) = (id.clone(), id.clone(), restored_ms);
+                    }
+                    header.writers.insert(uuid.clone(), place.clone());
+                })
+                .await?;
+        }
+        if confirmed(&manifest).is_none() {
+            self.write_checkpoint().await?;
+            return self.check_ownership().await;
+        }
+        Ok(manifest)
+    }
+
+    /// Writes nothing. Fails with `Paused` if this cluster must not write.
+    pub(crate) async fn check_ownership(&self) -> Result<Arc<Manifest>> {
+        self.folder().await?;
+        let before = self.complete_manifest().await?;
+        let expected = confirmed(&before).map(|checkpoint| &checkpoint.name);
+        let mut newest = self.checkpoints().await?.pop();
+        if newest.as_ref() < expected {
+            // A listing is not atomic: it can miss both a new checkpoint and the one that it replaced.
+            newest = self.checkpoints().await?.pop();
+        }
+        let has_unknown_files = newest.is_none() && before.header.is_none() && self.has_data_files().await?;
+        let manifest = self.complete_manifest().await?;
+        let (header, restored_ms, (uuid, place)) = (manifest.header.as_ref(), self.restored_ms()?, self.writer()?);
+        let recorded = header.and_then(|header| header.writers.get(&uuid));
+        let is_restore_paused = self.cluster().definitions().borrow().restore().is_paused();
+        let cause = if header.map_or(is_restore_paused, |header| header.restored_ms != restored_ms) {
+            "this cluster was restored from a backup"
+        } else if recorded.is_some_and(|recorded| recorded.0 != place.0 && recorded.1 == place.1) {
+            "this node's data directory was copied or moved"
+        } else if newest.as_ref() < expected {
+            "this node does not find the latest checkpoint; check that archive.url is the same shared location on all nodes"
+        } else if newest.is_some_and(|name| header.is_none_or(|header| !header.checkpoints.contains(&name)))
+            || (has_unknown_files && header.is_none())
+        {
+            "another cluster has written to this location"
+        } else {
+            let is_pause = |error: &ArchiveError| matches!(error, ArchiveError::Paused(_));
+            self.health
+                .send_modify(|health| health.failures.retain(|_, error| !is_pause(error)));
+            return Ok(manifest);
+        };
+        Err(ArchiveError::Paused(format!(
+            "{cause}. If no other cluster uses the archive, run `holdfast archive adopt`"
+        )))
+    }
+
+    /// Brings the checkpoint and the Iceberg metadata up to date. Both are at least as new as the returned manifest.
+    pub(crate) async fn publish(&self) -> Result<Arc<Manifest>> {
+        let manifest = self.claim().await?;
+        let version = manifest.header.as_ref().map(|header| header.data_version);
+        if confirmed(&manifest).map(|checkpoint| checkpoint.data_version) != version {
+            self.write_checkpoint().await?;
+        }
+        self.publish_iceberg(&manifest).await?;
+        Ok(manifest)
+    }
+
+    async fn write_checkpoint(&self) -> Result<()> {
+        let (folder, stored) = (self.folder().await?, self.checkpoints().await?);
+        let (random, mut name) = (random_hex(RANDOM_NAME_BYTES)?, String::new());
+        let manifest = self
+            .update_header(|header| {
+                let previous = header.checkpoints.last().and_then(|name| name_number(name));
+                name = format!("{CHECKPOINTS}/{:013}-{random}.json", previous.unwrap_or(0) + 1);
+                remember(header, name.clone(), stored.last());
+            })
+            .await?;
+        if manifest.header.as_ref().is_some_and(|header| header.is_loading) {
+            return Err(ArchiveError::Conflict);
+        }
+        let content = serde_json::to_vec(&*manifest).expect("a manifest has only text and integer keys");
+        folder.put(&name, content).await?;
+        let checkpoint = ConfirmedCheckpoint {
+            name,
+            data_version: manifest.header.as_ref().map_or(0, |header| header.data_version),
+            positions: manifest.positions.clone(),
+        };
+        self.update_header(|header| {
+            let is_same_epoch = manifest
+                .header
+                .as_ref()
+                .is_some_and(|before| before.epoch == header.epoch);
+            if is_same_epoch
+                && header
+                    .confirmed
+                    .as_ref()
+                    .is_none_or(|confirmed| confirmed.name < checkpoint.name)
+            {
+                header.confirmed = Some(checkpoint.clone());
+            }
+        })
+        .await?;
+        folder
+            .delete(stored.iter().filter(|name| **name < checkpoint.name))
+            .await
+    }
+
+    /// Oldest first.
+    pub(crate) async fn checkpoints(&self) -> Result<Vec<String>> {
+        let mut names = self.folder().await?.list(CHECKPOINTS).await?;
+        names.retain(|name| name.ends_with(".json") && name_number(name).is_some());
+        Ok(names)
+    }
+
+    pub(crate) async fn has_data_files(&self) -> Result<bool> {
+        Ok(self
+            .folder()
+            .await?
+            .list("")
+            .await?
+            .iter()
+            .any(|path| path.ends_with(".parquet")))
+    }
+
+    /// See [`ManifestHeader::restored_ms`].
+    pub(crate) fn restored_ms(&self) -> Result<Option<u64>> {
+        let restore = self.cluster().definitions().borrow().restore();
+        match self.cluster().caught_up() && restore.restored_to.is_some() == restore.started_at.is_some() {
+            true => Ok(restore.started_at.map(|at| at.0)),
+            false => Err(ArchiveError::Unavailable("this node's catalog is not current".into())),
+        }
+    }
+
+    /// This node's entry in [`ManifestHeader::writers`].
+    fn writer(&self) -> Result<(String, (String, String))> {
+        let node = self.cluster().gateway().node;
+        let uuid = self
+            .cluster()
+            .catalog()
+            .nodes
+            .get(&node)
+            .map_or(0, |record| record.uuid);
+        let data_dir = self.context.settings.data_dir.display().to_string();
+        Ok((
+            format!("{node}-{uuid:032x}"),
+            (data_dir, self.url().ok_or(ArchiveError::Disabled)?),
+        ))
+    }
+}
+
+pub fn confirmed(manifest: &Manifest) -> Option<&ConfirmedCheckpoint> {
+    manifest.header.as_ref()?.confirmed.as_ref()
+}
+
+fn remember(header: &mut ManifestHeader, name: String, in_store: Option<&String>) {
+    if header.checkpoints.len() > NAMES_MAX {
+        let oldest = usize::from(header.checkpoints.first() == in_store);
+        header.checkpoints.remove(oldest);
+    }
+    header.checkpoints.push(name);
+}

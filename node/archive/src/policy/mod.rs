@@ -1,0 +1,131 @@
+//! Retention policies: which messages they select, and how long raw rows and rollups are kept.
+
+mod set;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use actors::event_time::TimeSource;
+use actors::expr::{Expr, ExprDialect};
+use actors::wire::duration;
+use node_api::retention::RetentionPolicySpec;
+use worker_protocol::file::DataFile;
+
+use crate::planner::DAY_MS;
+pub(crate) use set::{EventTimeRule, PolicySet};
+
+/// Applies to the messages that no other policy selects.
+const DEFAULT: &str = "default";
+const FOREVER: u64 = u64::MAX;
+const ROLLUPS_MAX: usize = 4;
+const NAME_BYTES_MAX: usize = 64;
+const CONDITION_FIELDS: [&str; 5] = ["stream", "device", "content_type", "properties", "body"];
+
+#[derive(Clone, Debug)]
+pub struct RetentionPolicy {
+    pub(crate) name: String,
+    priority: i32,
+    condition: Option<Expr>,
+    /// `None` is the arrival time.
+    time: Option<TimeSource>,
+    keep_ms: u64,
+    /// Retention by bucket width.
+    pub(crate) rollups: BTreeMap<u64, u64>,
+}
+
+impl RetentionPolicy {
+    /// # Errors
+    /// Names the invalid key.
+    pub fn parse(name: &str, spec: &RetentionPolicySpec) -> Result<Self, String> {
+        // The name becomes a folder.
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+        if !name.starts_with(|c: char| c.is_ascii_alphanumeric())
+            || name.len() > NAME_BYTES_MAX
+            || !name.chars().all(is_allowed)
+        {
+            return Err(format!("a policy name has up to {NAME_BYTES_MAX} letters, digits, `-`, `_` and `.`, and starts with a letter or digit"));
+        }
+        if name == DEFAULT && (spec.condition.is_some() || spec.priority.is_some()) {
+            return Err(
+                "the default policy applies to all remaining messages, so it takes no where or priority".into(),
+            );
+        }
+        if spec.rollups.len() > ROLLUPS_MAX {
+            return Err(format!("rollups: a policy can have at most {ROLLUPS_MAX}"));
+        }
+        let keep_ms = parse_keep("keep", spec.keep.as_deref())?;
+        let mut rollups = BTreeMap::new();
+        for rollup in &spec.rollups {
+            let every = duration::parse(rollup.every.trim()).map_err(|error| format!("rollups.every: {error}"))?;
+            let every_ms = every.as_millis() as u64;
+            if !every_ms.is_multiple_of(1_000) || !DAY_MS.is_multiple_of(every_ms) {
+                return Err("rollups.every: use whole seconds that divide a day, such as 1m, 15m, 1h or 1d".into());
+            }
+            let rollup_keep_ms = parse_keep("rollups.keep", rollup.keep.as_deref())?;
+            if rollups.insert(every_ms, rollup_keep_ms).is_some() {
+                return Err(format!("rollups.every: {} is listed twice", rollup.every));
+            }
+        }
+        let time = TimeSource::parse(spec.time_field.as_deref().unwrap_or("device"));
+        Ok(Self {
+            name: name.to_owned(),
+            priority: spec.priority.unwrap_or(0),
+            condition: spec.condition.as_deref().map(parse_condition).transpose()?,
+            time: time.map_err(|error| format!("time_field: {error}"))?,
+            keep_ms,
+            rollups,
+        })
+    }
+
+    /// Whether its messages are not archived at all.
+    pub(crate) fn discards(&self) -> bool {
+        self.keep_ms == 0 && self.rollups.is_empty()
+    }
+
+    /// Rollups that the policy no longer lists are kept.
+    pub(crate) fn keep_ms(&self, every_ms: Option<u64>) -> u64 {
+        every_ms.map_or(self.keep_ms, |every_ms| {
+            self.rollups.get(&every_ms).copied().unwrap_or(FOREVER)
+        })
+    }
+
+    /// A file expires with its newest row.
+    pub(crate) fn has_expired(&self, file: &DataFile, now_ms: u64) -> bool {
+        let end_ms = file.stats.time_max.max(0) as u64 + file.every_ms.unwrap_or(0);
+        end_ms.saturating_add(self.keep_ms(file.every_ms)) <= now_ms
+    }
+}
+
+fn parse_condition(text: &str) -> Result<Expr, String> {
+    let condition = Expr::parse(text, ExprDialect::Event).map_err(|error| format!("where: {error}"))?;
+    let mut names = condition.names().into_iter();
+    match names.find(|name| {
+        name.steps
+            .first()
+            .is_none_or(|first| !CONDITION_FIELDS.contains(&first.as_str()))
+    }) {
+        Some(name) => Err(format!(
+            "where: a policy cannot use {name}; use {}",
+            CONDITION_FIELDS.join(", ")
+        )),
+        None => Ok(condition),
+    }
+}
+
+fn parse_keep(key: &str, text: Option<&str>) -> Result<u64, String> {
+    let text = text.unwrap_or("forever").trim();
+    let count = |unit: char| text.strip_suffix(unit)?.trim().parse::<u16>().ok().map(u64::from);
+    // Years include their leap days, so that data is never deleted early.
+    let days = count('y')
+        .map(|years| years * 365 + years.div_ceil(4))
+        .or(count('w').map(|weeks| weeks * 7));
+    match (text, days, duration::parse(text)) {
+        ("forever", ..) => Ok(FOREVER),
+        (_, Some(days), _) => Ok(days * DAY_MS),
+        (.., Ok(duration)) => Ok(duration.as_millis() as u64),
+        _ => Err(format!(
+            "{key}: {text:?} is not a duration; write forever, or a whole number and s, m (minutes), h, d, w or y"
+        )),
+    }
+}

@@ -1,0 +1,177 @@
+//! Assigns each message its policy and its event time.
+
+use std::cell::OnceCell;
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use actors::event_time::{TimeError, TimeSource};
+use actors::expr::{lookup, ExprSubject, ExprValue, FieldPath, NotLoaded};
+use actors::feed::TelemetryRecord;
+use actors::id::TenantId;
+use cluster::catalog::definitions::{DefinitionKind, Definitions};
+use worker_protocol::row::MessageRow;
+
+use super::{RetentionPolicy, DEFAULT};
+
+/// How far a device's clock may be ahead.
+const EARLY_MS_MAX: u64 = 300_000;
+/// The end of the year 9999. Query engines reject later times.
+const TIME_MS_MAX: u64 = 253_402_300_799_999;
+
+/// A policy's `where` and `time_field`.
+pub type EventTimeRule = (Option<String>, String);
+
+pub(crate) struct PolicySet {
+    /// In the order of evaluation. The last one is the default.
+    policies: Vec<RetentionPolicy>,
+    lateness_ms_max: u64,
+}
+
+pub(crate) struct ClassifiedMessage {
+    pub row: MessageRow,
+    /// For [`PolicySet::at`].
+    pub policy: usize,
+    /// Whether the message's own time was invalid or out of range.
+    pub has_bad_time: bool,
+}
+
+impl PolicySet {
+    pub fn load(definitions: &Definitions, tenant: TenantId, max_lateness: Duration) -> Result<Self, String> {
+        let policies = definitions
+            .for_tenant(tenant, DefinitionKind::RetentionPolicy)
+            .map(|(name, definition)| {
+                let spec = serde_json::from_str(&definition.text).map_err(|error| error.to_string());
+                let policy = spec.and_then(|spec| RetentionPolicy::parse(name, &spec));
+                policy.map_err(|error| format!("the retention policy {name} is invalid: {error}"))
+            });
+        Self::new(policies.collect::<Result<_, _>>()?, max_lateness)
+    }
+
+    pub fn new(mut policies: Vec<RetentionPolicy>, max_lateness: Duration) -> Result<Self, String> {
+        if policies.iter().all(|policy| policy.name != DEFAULT) {
+            policies.push(RetentionPolicy::parse(DEFAULT, &Default::default())?);
+        }
+        policies.sort_by_key(|p| {
+            (
+                p.name == DEFAULT,
+                Reverse(p.priority),
+                p.condition.is_none(),
+                p.name.clone(),
+            )
+        });
+        let lateness_ms_max = max_lateness.as_millis() as u64;
+        Ok(Self {
+            policies,
+            lateness_ms_max,
+        })
+    }
+
+    pub fn at(&self, index: usize) -> &RetentionPolicy {
+        &self.policies[index]
+    }
+
+    /// `None` for a deleted policy, whose files are kept.
+    pub fn named(&self, name: &str) -> Option<&RetentionPolicy> {
+        self.policies.iter().find(|policy| policy.name == name)
+    }
+
+    pub fn rollup_widths(&self) -> impl Iterator<Item = u64> + '_ {
+        self.policies.iter().flat_map(|policy| policy.rollups.keys().copied())
+    }
+
+    /// See [`crate::Archive::event_time_rules`].
+    pub fn event_time_rules(&self) -> (Vec<EventTimeRule>, u64) {
+        let rules = self.policies.iter().map(|policy| {
+            let source = match &policy.time {
+                None => "stored".to_owned(),
+                Some(TimeSource::Device) => "device".to_owned(),
+                Some(TimeSource::Field(name)) => name.to_string(),
+            };
+            (policy.condition.as_ref().map(ToString::to_string), source)
+        });
+        (rules.collect(), self.lateness_ms_max)
+    }
+
+    pub fn classify(&self, record: TelemetryRecord) -> ClassifiedMessage {
+        let facts = MessageFacts {
+            record: &record,
+            body: OnceCell::new(),
+        };
+        let selects =
+            |policy: &RetentionPolicy| policy.condition.as_ref().is_none_or(|c| c.matches(&facts) == Ok(true));
+        let policy = self
+            .policies
+            .iter()
+            .position(selects)
+            .expect("the default policy has no condition");
+        let read = |source: &TimeSource| source.read(&record.telemetry, |name| facts.field(name));
+        let device_time = read(&TimeSource::Device);
+        let own_time = match self.policies[policy].time.as_ref().map_or(Ok(None), read) {
+            Err(TimeError::Missing) => device_time,
+            time => time,
+        };
+        let accepted = record.at.0.saturating_sub(self.lateness_ms_max)..=record.at.0 + EARLY_MS_MAX;
+        let time = own_time.ok().flatten().filter(|time| accepted.contains(&time.0));
+        let message = record.telemetry;
+        let row = MessageRow {
+            device: record.device.as_str().to_owned(),
+            seq: record.seq,
+            time: time.unwrap_or(record.at).0 as i64,
+            enqueued_at: record.at.0 as i64,
+            device_time: device_time.ok().flatten().map(|time| time.0.min(TIME_MS_MAX) as i64),
+            stream: message.stream,
+            content_type: message.content_type,
+            message_id: message.message_id,
+            properties: message.properties,
+            payload: message.body,
+        };
+        let has_bad_time = time.is_none() && own_time != Ok(None);
+        ClassifiedMessage {
+            row,
+            policy,
+            has_bad_time,
+        }
+    }
+}
+
+/// Parses the payload only if a policy refers to it.
+struct MessageFacts<'a> {
+    record: &'a TelemetryRecord,
+    body: OnceCell<serde_json::Value>,
+}
+
+impl MessageFacts<'_> {
+    fn field(&self, name: &FieldPath) -> ExprValue<'_> {
+        let message = &self.record.telemetry;
+        let Some((first, rest)) = name.steps.split_first() else {
+            return ExprValue::Null;
+        };
+        ExprValue::of_text(match (first.as_str(), rest) {
+            ("device", []) => Some(self.record.device.as_str()),
+            ("stream", []) => Some(&message.stream),
+            ("content_type", []) => message.content_type.as_deref(),
+            ("properties", [key]) => message
+                .properties
+                .iter()
+                .find(|(name, _)| name == key)
+                .map(|(_, value)| value.as_str()),
+            ("body", steps) => {
+                let json = message
+                    .body
+                    .strip_prefix("\u{feff}".as_bytes())
+                    .unwrap_or(&message.body);
+                let body = self
+                    .body
+                    .get_or_init(|| serde_json::from_slice(json).unwrap_or_default());
+                return ExprValue::of_json(lookup(body, steps));
+            }
+            _ => None,
+        })
+    }
+}
+
+impl ExprSubject for MessageFacts<'_> {
+    fn value(&self, name: &FieldPath) -> Result<ExprValue<'_>, NotLoaded> {
+        Ok(self.field(name))
+    }
+}

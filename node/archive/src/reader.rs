@@ -1,0 +1,205 @@
+//! Reads a shard's messages after an archived position, for flushes and for queries.
+//!
+//! Messages that precede the retained feed are *backfilled* from the devices' rows. Both sources carry the log entry of
+//! each message, which divides them exactly.
+
+use actors::feed::TelemetryRecord;
+use actors::id::{ShardId, TenantId};
+use actors::wire::codec;
+use cluster::api::{FeedExtent, FeedPage};
+use cluster::Cluster;
+
+use crate::error::{ArchiveError, Result};
+use crate::manifest::{BackfillProgress, EntryId, Manifest, ShardPosition};
+use crate::tenant::TenantArchive;
+
+const PAGE_BYTES: u64 = 1 << 20;
+
+pub(crate) struct ShardReader {
+    cluster: Cluster,
+    tenant: TenantId,
+    pub shard: ShardId,
+    /// The reader stops at its end.
+    extent: FeedExtent,
+    /// After the messages returned so far.
+    pub position: Option<ShardPosition>,
+    /// Fails if the feed is trimmed after `extent` was read. A query would miss those messages.
+    pub is_strict: bool,
+}
+
+impl TenantArchive {
+    pub(crate) fn reader(&self, manifest: &Manifest, shard: ShardId, extent: FeedExtent) -> ShardReader {
+        let (cluster, tenant) = (self.cluster().clone(), self.id);
+        let position = manifest.positions.get(&shard).cloned();
+        ShardReader {
+            cluster,
+            tenant,
+            shard,
+            extent,
+            position,
+            is_strict: false,
+        }
+    }
+}
+
+impl ShardReader {
+    /// `None` at the end. A page may be empty.
+    pub async fn next_page(&mut self) -> Result<Option<Vec<TelemetryRecord>>> {
+        let Some(mut position) = self.position.clone() else {
+            self.position = Some(self.start_backfill(&ShardPosition::default()).await?);
+            return Ok(Some(Vec::new()));
+        };
+        let mut records = Vec::new();
+        if let Some(BackfillProgress { after, cursor }) = position.backfill.take() {
+            let page = self.cluster.scan_telemetry(self.tenant, self.shard, cursor).await;
+            let page = page.map_err(ArchiveError::shard(self.shard))?;
+            position.backfill = page.next.map(|next| BackfillProgress {
+                after,
+                cursor: Some(next),
+            });
+            records = page.records;
+            records.retain(|record| after < entry(record) && entry(record) <= position.backfill_through);
+        } else if position.offset >= self.extent.end {
+            return Ok(None);
+        } else {
+            let page = self.read(position.offset).await?;
+            match page.oldest > position.offset {
+                true => position = self.start_backfill(&position).await?,
+                false => records = advance(&mut position, &page, self.extent.end)?,
+            }
+        }
+        self.position = Some(position);
+        Ok(Some(records))
+    }
+
+    /// Covers the messages between `position` and the start of the retained feed.
+    async fn start_backfill(&self, position: &ShardPosition) -> Result<ShardPosition> {
+        let (mut offset, mut through) = (position.offset, self.extent.applied);
+        let mut is_trimmed = self.extent.oldest > 0;
+        while offset < self.extent.end {
+            let page = self.read(offset).await?;
+            is_trimmed |= page.oldest > offset;
+            if let Some((first, record)) = decode(&page, self.extent.end)?.first() {
+                // Retention may have removed the first messages of this record's entry.
+                (offset, through) = (*first, (record.term, record.index - u64::from(!is_trimmed)));
+                break;
+            }
+            offset = next_offset(&page, offset, self.extent.end)?;
+        }
+        let after = position.last_entry.max(position.backfill_through);
+        Ok(ShardPosition {
+            offset,
+            last_entry: after,
+            backfill_through: through,
+            backfill: Some(BackfillProgress { after, cursor: None }),
+        })
+    }
+
+    async fn read(&self, offset: u64) -> Result<FeedPage> {
+        let page = self
+            .cluster
+            .telemetry_feed(self.tenant, self.shard, offset, PAGE_BYTES)
+            .await;
+        let page = page.map_err(ArchiveError::shard(self.shard))?;
+        match self.is_strict && page.oldest > offset.max(self.extent.oldest) {
+            true => Err(ArchiveError::Conflict),
+            false => Ok(page),
+        }
+    }
+}
+
+/// Moves `position` over a page, to the end of a log entry if possible, and returns the messages that it passed.
+fn advance(position: &mut ShardPosition, page: &FeedPage, end: u64) -> Result<Vec<TelemetryRecord>> {
+    let mut records = decode(page, end)?;
+    position.offset = next_offset(page, position.offset, end)?;
+    let last = records.last().map(|(_, record)| entry(record));
+    let complete = records.partition_point(|(_, record)| Some(entry(record)) < last);
+    if position.offset < end && complete > 0 {
+        position.offset = records[complete].0;
+        records.truncate(complete);
+    }
+    position.last_entry = records.last().map_or(position.last_entry, |(_, record)| entry(record));
+    let records = records.into_iter().map(|(_, record)| record);
+    Ok(records
+        .filter(|record| entry(record) > position.backfill_through)
+        .collect())
+}
+
+fn next_offset(page: &FeedPage, from: u64, end: u64) -> Result<u64> {
+    let next = Some(page.next().min(end)).filter(|next| *next > from);
+    next.ok_or_else(|| ArchiveError::Unavailable("a shard's leader changed while its feed was read; try again".into()))
+}
+
+/// Skips erased records, which are empty.
+pub fn decode(page: &FeedPage, end: u64) -> Result<Vec<(u64, TelemetryRecord)>> {
+    let records = page
+        .records()
+        .filter(|(offset, bytes)| *offset < end && !bytes.is_empty());
+    let decoded = records.map(|(offset, bytes)| match codec::decode(bytes) {
+        Ok(record) => Ok((offset, record)),
+        Err(error) => Err(ArchiveError::Unavailable(format!(
+            "failed to decode feed record {offset}: {error}"
+        ))),
+    });
+    decoded.collect()
+}
+
+fn entry(record: &TelemetryRecord) -> EntryId {
+    (record.term, record.index)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use actors::id::DeviceId;
+    use actors::time::Timestamp;
+    use cluster::api::FeedRun;
+
+    use super::*;
+
+    pub fn record(seq: u64, index: u64) -> TelemetryRecord {
+        let (device, at) = (DeviceId::parse("d").unwrap(), Timestamp(1_800_000_000_000));
+        TelemetryRecord {
+            device,
+            seq,
+            at,
+            term: 1,
+            index,
+            will: false,
+            telemetry: Default::default(),
+        }
+    }
+
+    #[test]
+    fn pages_of_any_size_return_each_message_after_the_backfill_once() {
+        // The log index of each record; 0 is an erased record. The last one is beyond the end.
+        let indexes = [3, 3, 4, 0, 4, 4, 5, 6, 6, 7];
+        for page_size in 1..=indexes.len() {
+            let mut position = ShardPosition {
+                backfill_through: (1, 3),
+                ..ShardPosition::default()
+            };
+            let mut seen = Vec::new();
+            while position.offset < 9 {
+                let mut run = FeedRun {
+                    first: position.offset,
+                    records: Vec::new(),
+                };
+                for (seq, index) in (0..).zip(indexes).skip(position.offset as usize).take(page_size) {
+                    let bytes = (index > 0).then(|| codec::encode(&record(seq, index)));
+                    actors::feed::append(&mut run.records, |out| out.extend(bytes.unwrap_or_default()));
+                }
+                let page = FeedPage {
+                    runs: vec![run],
+                    ..FeedPage::default()
+                };
+                seen.extend(
+                    advance(&mut position, &page, 9)
+                        .unwrap()
+                        .iter()
+                        .map(|record| record.seq),
+                );
+            }
+            assert_eq!((seen, position.last_entry), (vec![2, 4, 5, 6, 7, 8], (1, 6)));
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The archive's background work. Each node flushes the shards that it leads. The leader of the shard that stores a
+//! tenant's manifest also maintains its files. The activities run independently, so that a hung store delays no metric.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use actors::id::{ShardId, TenantId};
+use actors::level::Level;
+use cluster::api::FeedExtent;
+use tokio::time::Instant;
+
+use crate::error::{ArchiveError, Result};
+use crate::flush::BATCH_BYTES;
+use crate::tenant::TenantArchive;
+use crate::Archive;
+
+const TICK: Duration = Duration::from_secs(5);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
+const LAG_INTERVAL: Duration = Duration::from_secs(15);
+/// Assumed until the first flush.
+const ROW_BYTES: u64 = 256;
+
+pub async fn run(archive: Archive) {
+    let settings = &archive.context.settings;
+    let at_most = |interval: Duration| settings.flush_interval.min(interval);
+    let (started, mut flushes) = (Instant::now(), BTreeMap::<TenantId, FlushState>::new());
+    let flush = repeat(&archive, "flush", at_most(TICK), async |tenant: &TenantArchive| {
+        // The first flush is early, so that frequent restarts cannot postpone it.
+        let (due, pending) = (started + at_most(MAINTENANCE_INTERVAL), BTreeMap::new());
+        flushes
+            .entry(tenant.id)
+            .or_insert(FlushState { due, pending })
+            .step(tenant)
+            .await
+    });
+    let maintain = repeat(
+        &archive,
+        "maintenance",
+        at_most(MAINTENANCE_INTERVAL),
+        async |tenant: &TenantArchive| {
+            if is_coordinator(tenant) {
+                tenant.maintain(false).await?;
+            }
+            Ok(false)
+        },
+    );
+    let checkpoint = repeat(
+        &archive,
+        "checkpoint",
+        MAINTENANCE_INTERVAL,
+        async |tenant: &TenantArchive| {
+            // Maintenance ends with a checkpoint, but can take long.
+            if is_coordinator(tenant) {
+                tenant.publish().await?;
+            }
+            Ok(false)
+        },
+    );
+    let clean_up = repeat(
+        &archive,
+        "cleanup",
+        settings.delete_after / 4,
+        async |tenant: &TenantArchive| {
+            if is_coordinator(tenant) {
+                tenant.clean_up(settings.delete_after.as_millis() as u64).await?;
+                tenant.folder().await?.delete_incomplete_uploads().await;
+            }
+            Ok(false)
+        },
+    );
+    let measure = repeat(&archive, "lag", at_most(LAG_INTERVAL), export_metrics);
+    futures::join!(flush, maintain, checkpoint, clean_up, measure);
+}
+
+/// Runs `step` for each tenant in turn. The next round starts at once if a step returns `true`, and early if one failed.
+async fn repeat(
+    archive: &Archive,
+    activity: &'static str,
+    interval: Duration,
+    mut step: impl AsyncFnMut(&TenantArchive) -> Result<bool>,
+) {
+    let (cluster, mut pause) = (&archive.context.cluster, interval);
+    loop {
+        tokio::time::sleep(std::mem::replace(&mut pause, interval)).await;
+        if cluster.level() < Level::ARCHIVE || !cluster.caught_up() {
+            continue;
+        }
+        let tenants = cluster.tenants().borrow().clone();
+        for tenant in tenants.all().filter_map(|record| archive.tenant(record.id).ok()) {
+            let result = step(&tenant).await;
+            match result {
+                Ok(true) => pause = Duration::ZERO,
+                Ok(false) => {}
+                Err(_) => pause = pause.min(MAINTENANCE_INTERVAL),
+            }
+            record(
+                &tenant,
+                activity,
+                result.err().filter(|error| !matches!(error, ArchiveError::Conflict)),
+            );
+        }
+    }
+}
+
+/// Logs only the first of consecutive failures.
+fn record(tenant: &TenantArchive, activity: &'static str, failure: Option<ArchiveError>) {
+    let name = &tenant.name;
+    let has_failed = failure
+        .as_ref()
+        .is_some_and(|error| !matches!(error, ArchiveError::Paused(_)));
+    metrics::counter!("holdfast_archive_failures_total", "tenant" => name.clone()).increment(u64::from(has_failed));
+    tenant
+        .health
+        .send_modify(|health| match (health.failures.remove(activity), failure) {
+            (None, None) => {}
+            (Some(_), None) => tracing::info!(tenant = name, activity, "the archive has recovered"),
+            (previous, Some(error)) => {
+                if previous.is_none() {
+                    tracing::warn!(tenant = name, activity, %error, "failed to update the archive; will retry");
+                }
+                health.failures.insert(activity, error);
+            }
+        });
+}
+
+fn is_coordinator(tenant: &TenantArchive) -> bool {
+    tenant.cluster().leader(tenant.manifest_shard()) == Some(tenant.cluster().gateway().node)
+}
+
+struct FlushState {
+    due: Instant,
+    /// The rest of the current flush. Every shard reaches its extent before the next one starts.
+    pending: BTreeMap<ShardId, FeedExtent>,
+}
+
+impl FlushState {
+    /// Flushes at most one batch, and returns whether more is pending.
+    async fn step(&mut self, tenant: &TenantArchive) -> Result<bool> {
+        let (mut ends, manifest) = (tenant.cluster().led_telemetry_ends(tenant.id), tenant.cached_manifest());
+        ends.retain(|(shard, end)| manifest.is_behind(*shard, *end));
+        self.pending.retain(|shard, _| ends.iter().any(|(led, _)| led == shard));
+        if self.pending.is_empty() {
+            let offset = |shard| manifest.positions.get(shard).map_or(0, |position| position.offset);
+            let records: u64 = ends.iter().map(|(shard, end)| end.saturating_sub(offset(shard))).sum();
+            let bytes = records.saturating_mul(tenant.health.borrow().row_bytes.unwrap_or(ROW_BYTES));
+            if ends.is_empty() || (Instant::now() < self.due && bytes < BATCH_BYTES * 3 / 4) {
+                return Ok(false);
+            }
+            self.pending = tenant.extents(ends.iter().map(|(shard, _)| *shard).collect()).await?;
+            self.due = Instant::now() + tenant.context.settings.flush_interval;
+        }
+        tenant.flush_batch(&mut self.pending, &mut Default::default()).await?;
+        Ok(!self.pending.is_empty())
+    }
+}
+
+/// If the manifest cannot be read, the lag is measured against the cached one, so that it keeps growing.
+async fn export_metrics(tenant: &TenantArchive) -> Result<bool> {
+    let (ends, mut manifest) = (tenant.cluster().led_telemetry_ends(tenant.id), tenant.cached_manifest());
+    if ends
+        .iter()
+        .any(|(shard, end)| *end > 0 && manifest.is_behind(*shard, *end))
+    {
+        manifest = tenant.manifest().await.unwrap_or(manifest);
+    }
+    let set = |name: &'static str, value: u64| metrics::gauge!(name, "tenant" => tenant.name.clone()).set(value as f64);
+    let is_paused = tenant
+        .health
+        .borrow()
+        .failures
+        .values()
+        .any(|error| matches!(error, ArchiveError::Paused(_)));
+    set("holdfast_archive_paused", u64::from(is_paused));
+    let is_coordinator = is_coordinator(tenant);
+    let files = manifest.files.values().filter(|_| is_coordinator);
+    set("holdfast_archive_files", files.clone().count() as u64);
+    set("holdfast_archive_bytes", files.map(|file| file.bytes).sum());
+    let (_, seconds) = tenant.lag(&manifest, &ends).await?;
+    set("holdfast_archive_lag_seconds", seconds);
+    tenant.health.send_modify(|health| health.lag_seconds = seconds);
+    Ok(false)
+}

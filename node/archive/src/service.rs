@@ -1,0 +1,214 @@
+//! The handle through which the rest of the node uses the archive.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use actix_rt::{Arbiter, ArbiterHandle};
+use actors::id::TenantId;
+use cluster::Cluster;
+use node_api::archive::{ArchiveStatus, ArchiveVerification, ArchiveWork};
+use node_api::retention::ExpiryPreview;
+use node_objectstore::{BlobStore, BlobStoreSettings};
+use tokio::sync::{oneshot, OnceCell, Semaphore};
+
+use crate::error::{ArchiveError, Result};
+use crate::policy::EventTimeRule;
+use crate::tenant::TenantArchive;
+use crate::{scheduler, ErasedRows, ErasureScope, RetentionPolicy, TableSnapshot, WorkerProgram};
+
+/// The archive runs at a lower priority than device traffic.
+const NICE: i32 = 10;
+/// Concurrent file tasks per node: a flush, a compaction and one request.
+const WORKERS_MAX: usize = 3;
+
+#[derive(Clone, Debug)]
+pub struct ArchiveSettings {
+    /// Without a store nothing is archived, and snapshots contain only the retained telemetry.
+    pub store: Option<BlobStoreSettings>,
+    pub flush_interval: Duration,
+    /// An event time that precedes the arrival by more than this is replaced by the arrival time.
+    pub max_lateness: Duration,
+    /// How long replaced files remain for running queries.
+    pub delete_after: Duration,
+    /// Distinguishes this node from a copy of it.
+    pub data_dir: PathBuf,
+    pub worker: WorkerProgram,
+}
+
+/// What the archives of all tenants share.
+pub(crate) struct ArchiveContext {
+    pub cluster: Cluster,
+    pub settings: ArchiveSettings,
+    /// Opened at its first use, so that an unavailable directory does not keep the node from starting.
+    pub store: OnceCell<BlobStore>,
+    pub workers: Semaphore,
+}
+
+/// Cheap to clone. An operation whose future is dropped is cancelled, which is safe at any point.
+#[derive(Clone)]
+pub struct Archive {
+    pub(crate) context: Arc<ArchiveContext>,
+    tenants: Arc<Mutex<BTreeMap<TenantId, Arc<TenantArchive>>>>,
+    thread: ArbiterHandle,
+}
+
+impl Archive {
+    /// # Errors
+    /// Fails if the data directory cannot be resolved.
+    pub fn start(cluster: Cluster, mut settings: ArchiveSettings) -> std::io::Result<Self> {
+        settings.data_dir = settings.data_dir.canonicalize()?;
+        let context = ArchiveContext {
+            cluster,
+            settings,
+            store: OnceCell::new(),
+            workers: Semaphore::new(WORKERS_MAX),
+        };
+        let archive = Self {
+            context: Arc::new(context),
+            tenants: Arc::default(),
+            thread: Arbiter::new().handle(),
+        };
+        let scheduled = archive.clone();
+        archive.thread.spawn_fn(move || {
+            if let Err(error) = rustix::process::nice(NICE) {
+                tracing::warn!(%error, "failed to lower the priority of the archive thread");
+            }
+            if scheduled.is_enabled() {
+                actix_rt::spawn(scheduler::run(scheduled));
+            }
+        });
+        Ok(archive)
+    }
+
+    /// Abandons uncommitted work.
+    pub fn stop(&self) {
+        self.thread.stop();
+    }
+
+    pub fn is_enabled(&self) -> bool {
+        self.context.settings.store.is_some()
+    }
+
+    pub fn worker(&self) -> &WorkerProgram {
+        &self.context.settings.worker
+    }
+
+    /// One line for each tenant that this node cannot archive.
+    pub fn problems(&self) -> Vec<String> {
+        let tenants = self.tenants.lock().expect("lock is not poisoned");
+        tenants.values().filter_map(|tenant| tenant.problem()).collect()
+    }
+
+    pub async fn status(&self, tenant: TenantId) -> Result<ArchiveStatus> {
+        self.run(tenant, |archive| async move { archive.status().await }).await
+    }
+
+    /// Archives everything that was acknowledged before the call, in all shards.
+    pub async fn flush(&self, tenant: TenantId) -> Result<ArchiveWork> {
+        self.run(tenant, |archive| async move { archive.flush_all().await })
+            .await
+    }
+
+    /// Rolls up, expires and merges files now.
+    pub async fn compact(&self, tenant: TenantId) -> Result<ArchiveWork> {
+        self.run(tenant, |archive| async move { archive.maintain(true).await })
+            .await
+    }
+
+    /// Reads every file and checks it against the manifest.
+    pub async fn verify(&self, tenant: TenantId) -> Result<ArchiveVerification> {
+        self.run(tenant, |archive| async move { archive.verify().await }).await
+    }
+
+    /// Removes a damaged file, and its rows, from the archive.
+    pub async fn discard(&self, tenant: TenantId, path: String) -> Result<ArchiveWork> {
+        self.run(tenant, |archive| async move { archive.discard(&path).await })
+            .await
+    }
+
+    /// Makes this cluster the writer of a paused archive.
+    pub async fn adopt(&self, tenant: TenantId) -> Result<ArchiveStatus> {
+        self.run(tenant, |archive| async move { archive.adopt().await }).await?;
+        self.status(tenant).await
+    }
+
+    /// What storing `policy` under `name` would delete.
+    pub async fn expiry_preview(
+        &self,
+        tenant: TenantId,
+        name: &str,
+        policy: &RetentionPolicy,
+    ) -> Result<ExpiryPreview> {
+        self.tenant(tenant)?.expiry_preview(name, policy).await
+    }
+
+    /// How messages get their event time: the rules in the order of evaluation, and `max_lateness` in milliseconds.
+    pub fn event_time_rules(&self, tenant: TenantId) -> Result<(Vec<EventTimeRule>, u64)> {
+        Ok(self.tenant(tenant)?.policies()?.event_time_rules())
+    }
+
+    /// All telemetry that was acknowledged before the call.
+    pub async fn snapshot(&self, tenant: TenantId) -> Result<TableSnapshot> {
+        TableSnapshot::take(self.tenant(tenant)?).await
+    }
+
+    pub async fn iceberg_tables(&self, tenant: TenantId) -> Result<Vec<String>> {
+        self.tenant(tenant)?.iceberg_tables().await
+    }
+
+    /// The location and the JSON text of a table's current metadata.
+    pub async fn iceberg_table(&self, tenant: TenantId, name: &str) -> Result<(String, String)> {
+        let name = name.to_owned();
+        self.run(tenant, |archive| async move { archive.iceberg_table(&name).await })
+            .await
+    }
+
+    /// Removes rows from files and rollups, and deletes the replaced files. Idempotent. The rows must already be erased
+    /// from the shards; flushes that began earlier are refused.
+    pub async fn erase(&self, tenant: TenantId, scope: &ErasureScope) -> Result<ErasedRows> {
+        let scope = scope.clone();
+        self.run(tenant, |archive| async move { archive.erase(&scope).await })
+            .await
+    }
+
+    /// Searches the files for the rows of an erasure.
+    pub async fn count(&self, tenant: TenantId, scope: &ErasureScope) -> Result<ErasedRows> {
+        let scope = scope.clone();
+        self.run(tenant, |archive| async move { archive.count(&scope).await })
+            .await
+    }
+
+    pub(crate) fn tenant(&self, id: TenantId) -> Result<Arc<TenantArchive>> {
+        let known = self.context.cluster.tenants().borrow().clone();
+        let record = known
+            .get(id)
+            .ok_or_else(|| ArchiveError::NotFound("the tenant does not exist".into()))?;
+        let create = || Arc::new(TenantArchive::new(self.context.clone(), id, record.name.clone()));
+        let mut tenants = self.tenants.lock().expect("lock is not poisoned");
+        Ok(tenants.entry(id).or_insert_with(create).clone())
+    }
+
+    /// Runs an operation on the archive's thread.
+    async fn run<T: Send + 'static, F: Future<Output = Result<T>> + 'static>(
+        &self,
+        tenant: TenantId,
+        operation: impl FnOnce(Arc<TenantArchive>) -> F + Send + 'static,
+    ) -> Result<T> {
+        let archive = self.tenant(tenant)?;
+        let (mut sender, receiver) = oneshot::channel();
+        self.thread.spawn_fn(move || {
+            actix_rt::spawn(async move {
+                tokio::select! {
+                    result = operation(archive) => drop(sender.send(result)),
+                    () = sender.closed() => {}
+                }
+            });
+        });
+        receiver
+            .await
+            .unwrap_or_else(|_| Err(ArchiveError::Unavailable("the node is stopping".into())))
+    }
+}

@@ -1,0 +1,142 @@
+//! A consistent view of a tenant's telemetry for queries: the files of one manifest revision, and the messages after its
+//! positions. The two neither overlap nor leave a gap.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use actors::id::ShardId;
+use bytes::Bytes;
+use cluster::api::FeedExtent;
+use worker_protocol::file::DataFile;
+use worker_protocol::row::MessageRow;
+use worker_protocol::schema::{FieldKey, TableSchema};
+
+use crate::error::{ArchiveError, Result};
+use crate::manifest::{Manifest, ShardPosition};
+use crate::policy::PolicySet;
+use crate::reader::ShardReader;
+use crate::tenant::TenantArchive;
+
+#[derive(Clone)]
+pub struct TableSnapshot {
+    archive: Arc<TenantArchive>,
+    manifest: Arc<Manifest>,
+    policies: Arc<PolicySet>,
+    extents: BTreeMap<ShardId, FeedExtent>,
+}
+
+impl TableSnapshot {
+    pub(crate) async fn take(archive: Arc<TenantArchive>) -> Result<Self> {
+        // In this order, the manifest has the files of everything that was trimmed from the extents.
+        archive.require_level()?;
+        let extents = archive
+            .extents(archive.cluster().shard_map().shards().collect())
+            .await?;
+        let manifest = archive.complete_manifest().await?;
+        let policies = Arc::new(archive.policies()?);
+        Ok(Self {
+            archive,
+            manifest,
+            policies,
+            extents,
+        })
+    }
+
+    /// Without an archive, the snapshot contains only the telemetry that the shards retain.
+    pub fn has_archive(&self) -> bool {
+        self.archive.context.settings.store.is_some()
+    }
+
+    pub fn schema(&self) -> &TableSchema {
+        &self.manifest.schema
+    }
+
+    /// Raw and rollup files.
+    pub fn files(&self) -> impl Iterator<Item = &DataFile> {
+        self.manifest.files.values().map(|file| &**file)
+    }
+
+    /// The bucket widths of the policies and of existing rollup files, in milliseconds.
+    pub fn rollups(&self) -> Vec<u64> {
+        let stored = self.files().filter_map(|file| file.every_ms);
+        let widths: BTreeSet<u64> = stored.chain(self.policies.rollup_widths()).collect();
+        widths.into_iter().collect()
+    }
+
+    /// The shards that may have unarchived rows.
+    pub fn shards(&self) -> Vec<ShardId> {
+        let pending = self
+            .extents
+            .iter()
+            .filter(|(shard, extent)| self.manifest.is_behind(**shard, extent.end));
+        pending.map(|(shard, _)| *shard).collect()
+    }
+
+    /// Can be called repeatedly. A shard that does not exist has no rows.
+    pub fn reader(&self, shard: ShardId) -> UnarchivedRows {
+        self.reader_from(shard, 0)
+    }
+
+    pub fn feed_ends(&self) -> BTreeMap<ShardId, u64> {
+        self.extents
+            .iter()
+            .map(|(shard, extent)| (*shard, extent.end))
+            .collect()
+    }
+
+    /// Like [`Self::reader`], but may skip the rows of an earlier snapshot whose feed ended at `offset`.
+    pub fn reader_from(&self, shard: ShardId, offset: u64) -> UnarchivedRows {
+        let reader = self.extents.get(&shard).map(|extent| {
+            let mut reader = self.archive.reader(&self.manifest, shard, *extent);
+            reader.is_strict = self.has_archive();
+            let archived = reader.position.as_ref().map_or(0, |position| position.offset);
+            if offset > 0 && offset >= archived.max(extent.oldest) {
+                reader.position = Some(ShardPosition {
+                    offset,
+                    ..ShardPosition::default()
+                });
+            }
+            reader
+        });
+        let policies = self.policies.clone();
+        UnarchivedRows { reader, policies }
+    }
+
+    /// Reads part of a file of this snapshot, and verifies its checksums.
+    pub async fn read(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
+        let file = self.manifest.file(path)?;
+        self.archive.folder().await?.read(file, range).await
+    }
+
+    /// Commits columns for new fields, so that their names are final. Returns the current schema.
+    pub async fn add_fields(&self, fields: &[FieldKey]) -> Result<TableSchema> {
+        self.archive.add_fields(fields).await
+    }
+}
+
+/// The rows of one shard that are in no file of the snapshot.
+pub struct UnarchivedRows {
+    reader: Option<ShardReader>,
+    policies: Arc<PolicySet>,
+}
+
+impl UnarchivedRows {
+    /// About 1 MiB of rows, and never none. `None` at the end.
+    pub async fn next_page(&mut self) -> std::result::Result<Option<Vec<MessageRow>>, ArchiveError> {
+        let Some(reader) = &mut self.reader else {
+            return Ok(None);
+        };
+        while let Some(records) = reader.next_page().await? {
+            if !records.is_empty() {
+                return Ok(Some(
+                    records
+                        .into_iter()
+                        .map(|record| self.policies.classify(record).row)
+                        .collect(),
+                ));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,148 @@
+//! Reports the state and the lag of a tenant's archive.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use actors::feed::{FeedId, FeedTopic};
+use actors::id::ShardId;
+use actors::ports::CallError;
+use actors::time::Timestamp;
+use cluster::api::{partition_lag, FeedQuery};
+use node_api::archive::{ArchiveColumn, ArchiveState, ArchiveStatus};
+use node_base::rfc3339;
+
+use crate::error::{ArchiveError, Result};
+use crate::manifest::Manifest;
+use crate::reader;
+use crate::tenant::TenantArchive;
+
+/// A failure that is usually transient becomes a problem of the node at this lag.
+const LAG_SECONDS_MAX: u64 = 1_800;
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What this node's background work has observed.
+#[derive(Default)]
+pub(crate) struct ArchiveHealth {
+    /// The activities whose last attempt failed.
+    pub failures: BTreeMap<&'static str, ArchiveError>,
+    pub lag_seconds: u64,
+    /// The average in the last flush.
+    pub row_bytes: Option<u64>,
+}
+
+impl TenantArchive {
+    pub(crate) fn problem(&self) -> Option<String> {
+        let health = self.health.borrow();
+        let is_serious = |error: &&ArchiveError| {
+            matches!(error, ArchiveError::Paused(_) | ArchiveError::Store(_)) || health.lag_seconds >= LAG_SECONDS_MAX
+        };
+        health
+            .failures
+            .values()
+            .find(is_serious)
+            .map(|error| format!("tenant {}: {error}", self.name))
+    }
+
+    pub(crate) async fn status(&self) -> Result<ArchiveStatus> {
+        let Some(url) = self.url() else {
+            let reason = Some(ArchiveError::Disabled.to_string());
+            return Ok(ArchiveStatus {
+                reason,
+                ..ArchiveStatus::default()
+            });
+        };
+        let manifest = self.manifest().await?;
+        let mut status = summarize(&manifest);
+        let access = tokio::time::timeout(STORE_TIMEOUT, self.check_ownership()).await;
+        let access =
+            access.unwrap_or_else(|_| Err(ArchiveError::Unavailable("the object store did not respond".into())));
+        let failure = access.and(self.context.settings.worker.path()).err().or_else(|| {
+            let health = self.health.borrow();
+            health.failures.values().next().cloned()
+        });
+        (status.state, status.reason) = match failure {
+            None => (ArchiveState::Active, None),
+            Some(ArchiveError::Paused(reason)) => (ArchiveState::Paused, Some(reason)),
+            Some(error) => (ArchiveState::Failing, Some(error.to_string())),
+        };
+        if let Ok(extents) = self.extents(self.cluster().shard_map().shards().collect()).await {
+            let ends: Vec<_> = extents.iter().map(|(shard, extent)| (*shard, extent.end)).collect();
+            (status.lag_records, status.lag_seconds) = self.lag(&manifest, &ends).await.ok().unzip();
+        }
+        status.url = Some(url);
+        Ok(status)
+    }
+
+    /// The number of unarchived feed records, and the age of the oldest in seconds.
+    pub(crate) async fn lag(&self, manifest: &Manifest, ends: &[(ShardId, u64)]) -> Result<(u64, u64)> {
+        let (mut records, mut age_ms) = (0, 0);
+        let has_gaps = self.cluster().definitions().borrow().restore().restored_to.is_some();
+        for &(shard, end) in ends {
+            let (mut offset, mut bytes_max) = (manifest.positions.get(&shard).map_or(0, |position| position.offset), 1);
+            while offset < end {
+                let page = self.cluster().telemetry_feed(self.id, shard, offset, bytes_max).await;
+                let page = page.map_err(ArchiveError::shard(shard))?;
+                if let Some((first, record)) = reader::decode(&page, end)?.first() {
+                    age_ms = age_ms.max(self.now_ms().saturating_sub(record.at.0));
+                    records += self.count_records(shard, (*first, end), has_gaps).await?;
+                    break;
+                }
+                // Skips erased records.
+                (offset, bytes_max) = (if page.runs.is_empty() { end } else { page.next() }, 1 << 20);
+            }
+        }
+        Ok((records, age_ms / 1_000))
+    }
+
+    async fn count_records(&self, shard: ShardId, range: (u64, u64), has_gaps: bool) -> Result<u64> {
+        let feed = FeedId {
+            tenant: self.id,
+            topic: FeedTopic::Telemetry,
+        };
+        let read = |from| {
+            self.cluster().feed(
+                FeedQuery {
+                    shard,
+                    feed,
+                    from,
+                    bytes_max: 0,
+                    wait_ms: 0,
+                },
+                0,
+            )
+        };
+        let count = partition_lag(range, has_gaps, read).await;
+        count.ok_or_else(|| ArchiveError::shard(shard)(CallError::Unknown))
+    }
+}
+
+fn summarize(manifest: &Manifest) -> ArchiveStatus {
+    let (raw, rollups): (Vec<_>, Vec<_>) = manifest.files.values().partition(|file| file.every_ms.is_none());
+    let text = |time: i64| rfc3339::text(Timestamp(time.max(0) as u64));
+    let (columns, mut paths) = (manifest.schema.columns.iter(), BTreeSet::new());
+    let repeated = columns.clone().filter(|column| !paths.insert(&column.field.path));
+    let conflicts: BTreeSet<String> = repeated.map(|column| column.field.path.join(".")).collect();
+    let columns = columns.map(|column| ArchiveColumn {
+        name: column.name.clone(),
+        path: column.field.path.join("."),
+        kind: column.field.kind.name().to_owned(),
+    });
+    ArchiveStatus {
+        files: raw.len() as u64,
+        rows: raw.iter().map(|file| file.stats.rows).sum(),
+        bytes: raw.iter().map(|file| file.bytes).sum(),
+        rollup_files: rollups.len() as u64,
+        rollup_bytes: rollups.iter().map(|file| file.bytes).sum(),
+        oldest: raw.iter().map(|file| file.stats.time_min).min().map(text),
+        newest: raw.iter().map(|file| file.stats.time_max).max().map(text),
+        backfilling_shards: manifest
+            .positions
+            .values()
+            .filter(|position| position.backfill.is_some())
+            .count() as u64,
+        columns: columns.collect(),
+        conflicts: conflicts.into_iter().collect(),
+        overflow: manifest.schema.has_overflowed,
+        ..ArchiveStatus::default()
+    }
+}

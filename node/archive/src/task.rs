@@ -1,0 +1,157 @@
+//! Runs one file task in a worker process, and serves the worker's reads and writes.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::time::timeout;
+use worker_protocol::file::DataFile;
+use worker_protocol::frame;
+use worker_protocol::row::MessageRow;
+use worker_protocol::task::{FileTask, TaskRequest};
+
+use crate::error::{ArchiveError, Result};
+use crate::flush::FlushBatch;
+use crate::folder::FileUpload;
+use crate::tenant::TenantArchive;
+use crate::WorkerProcess;
+
+const MEMORY_BYTES: u64 = 2 << 30;
+/// A worker that sends nothing for this long is killed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub type RowMatcher<'a> = &'a mut dyn FnMut(&MessageRow) -> bool;
+
+pub(crate) enum TaskInput<'a> {
+    Files,
+    Rows(&'a mut FlushBatch),
+    Matcher(RowMatcher<'a>),
+}
+
+#[derive(Default)]
+pub(crate) struct TaskOutput {
+    /// Uploaded, but not committed.
+    pub files: Vec<DataFile>,
+    /// Counted or removed.
+    pub rows: u64,
+}
+
+impl TaskOutput {
+    /// Keeps a faulty worker from losing rows.
+    pub fn expect_rows(&self, expected: u64) -> Result<()> {
+        let written: u64 = self.files.iter().map(|file| file.stats.rows).sum();
+        match written == expected {
+            true => Ok(()),
+            false => Err(ArchiveError::Worker(format!(
+                "it wrote {written} rows instead of {expected}"
+            ))),
+        }
+    }
+}
+
+impl TenantArchive {
+    pub(crate) async fn run_task(&self, task: FileTask, input: TaskInput<'_>) -> Result<TaskOutput> {
+        let _permit = self.context.workers.acquire().await;
+        let mut upload = None;
+        let result = self.serve(&task, input, &mut upload).await;
+        if let Some(upload) = upload {
+            upload.abort().await;
+        }
+        result
+    }
+
+    async fn serve(
+        &self,
+        task: &FileTask,
+        mut input: TaskInput<'_>,
+        upload: &mut Option<FileUpload>,
+    ) -> Result<TaskOutput> {
+        let (folder, mut output) = (self.folder().await?, TaskOutput::default());
+        let mut worker = self.context.settings.worker.spawn("files", MEMORY_BYTES)?;
+        worker.send(task).await?;
+        loop {
+            match (worker.receive().await?, &mut input, task) {
+                (TaskRequest::NextRows, TaskInput::Rows(batch), _) => worker.send(&batch.next_rows().await?).await?,
+                (TaskRequest::AddFields(fields), ..) => worker.send(&self.add_fields(&fields).await?).await?,
+                (TaskRequest::Read { path, range }, ..) => {
+                    let file = inputs(task).iter().find(|file| file.path == path);
+                    worker
+                        .send(&folder.read(file.ok_or_else(unexpected)?, range).await?)
+                        .await?;
+                }
+                (TaskRequest::Match(rows), TaskInput::Matcher(matches), _) => {
+                    worker.send(&rows.iter().map(matches).collect::<Vec<bool>>()).await?;
+                }
+                (TaskRequest::Create { partition }, input, _) => {
+                    let template = match input {
+                        TaskInput::Rows(batch) => batch.template(partition),
+                        _ => template(task),
+                    };
+                    *upload = Some(folder.create(&template.ok_or_else(unexpected)?, self.now_ms())?);
+                }
+                (TaskRequest::Append(bytes), ..) => upload.as_mut().ok_or_else(unexpected)?.append(bytes).await?,
+                (TaskRequest::Close(stats), ..) => output
+                    .files
+                    .push(upload.take().ok_or_else(unexpected)?.finish(stats).await?),
+                (TaskRequest::PutMetadata { name, content }, _, FileTask::Iceberg(table))
+                    if name.starts_with(&table.prefix) && !name.contains('/') =>
+                {
+                    folder.put(&format!("{}/metadata/{name}", table.name), content).await?;
+                }
+                (TaskRequest::Done(result), ..) => {
+                    output.rows = result.map_err(ArchiveError::Worker)?;
+                    let _ = timeout(EXIT_TIMEOUT, worker.child.wait()).await;
+                    return Ok(output);
+                }
+                _ => return Err(unexpected()),
+            }
+        }
+    }
+}
+
+impl WorkerProcess {
+    async fn send(&mut self, message: &impl Serialize) -> Result<()> {
+        let sent = timeout(IDLE_TIMEOUT, frame::send(&mut self.socket, message)).await;
+        self.explain(sent.unwrap_or_else(|elapsed| Err(elapsed.into()))).await
+    }
+
+    async fn receive(&mut self) -> Result<TaskRequest> {
+        let received = timeout(IDLE_TIMEOUT, frame::receive(&mut self.socket)).await;
+        self.explain(received.unwrap_or_else(|elapsed| Err(elapsed.into())))
+            .await
+    }
+
+    /// Prefers the exit status to the I/O error that it caused.
+    async fn explain<T>(&mut self, result: std::io::Result<T>) -> Result<T> {
+        match result {
+            Ok(value) => Ok(value),
+            Err(error) => Err(ArchiveError::Worker(
+                match timeout(EXIT_TIMEOUT, self.child.wait()).await {
+                    Ok(Ok(status)) => format!("it ended with {status}"),
+                    _ => error.to_string(),
+                },
+            )),
+        }
+    }
+}
+
+/// The only files that the worker may read.
+fn inputs(task: &FileTask) -> &[DataFile] {
+    match task {
+        FileTask::Merge { inputs, .. } | FileTask::RollUp { inputs, .. } => inputs,
+        FileTask::Count { input, .. } | FileTask::Remove { input, .. } => std::slice::from_ref(input),
+        FileTask::Encode { .. } | FileTask::Iceberg(_) => &[],
+    }
+}
+
+fn template(task: &FileTask) -> Option<DataFile> {
+    let mut template = inputs(task).first()?.clone();
+    if let FileTask::RollUp { every_ms, .. } = task {
+        (template.every_ms, template.rolled_up_ms) = (Some(*every_ms), Vec::new());
+    }
+    Some(template)
+}
+
+fn unexpected() -> ArchiveError {
+    ArchiveError::Worker("it sent a request that its task does not allow".into())
+}

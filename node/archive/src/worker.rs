@@ -1,0 +1,72 @@
+//! Starts `holdfast-worker` processes.
+
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use tokio::net::UnixStream;
+use tokio::process::{Child, Command};
+
+use crate::error::{ArchiveError, Result};
+
+const NAME: &str = "holdfast-worker";
+
+/// The location of the worker. It is searched at each start, so that it can be installed while the node runs.
+#[derive(Clone, Debug)]
+pub struct WorkerProgram {
+    candidates: Vec<PathBuf>,
+}
+
+/// Dropping `child` kills the process.
+pub struct WorkerProcess {
+    pub socket: UnixStream,
+    pub child: Child,
+}
+
+impl WorkerProgram {
+    /// Without a path, the worker is searched next to this executable and then in `PATH`.
+    pub fn new(path: Option<PathBuf>) -> Self {
+        let candidates = path.map(|path| vec![path]).unwrap_or_else(|| {
+            let sibling = std::env::current_exe().map(|own| own.with_file_name(NAME));
+            let search_path = std::env::var_os("PATH").unwrap_or_default();
+            let folders = std::env::split_paths(&search_path).filter(|folder| folder.is_absolute());
+            sibling
+                .into_iter()
+                .chain(folders.map(|folder| folder.join(NAME)))
+                .collect()
+        });
+        Self { candidates }
+    }
+
+    /// # Errors
+    /// `WorkerMissing` if it is not installed.
+    pub fn path(&self) -> Result<&PathBuf> {
+        self.candidates.iter().find(|path| path.is_file()).ok_or_else(|| {
+            let expected = self.candidates.first().cloned().unwrap_or_else(|| NAME.into());
+            ArchiveError::WorkerMissing(format!("{} does not exist", expected.display()))
+        })
+    }
+
+    /// `mode` is `files` or `sql`.
+    ///
+    /// # Errors
+    /// `WorkerMissing` if it cannot be executed.
+    pub fn spawn(&self, mode: &str, memory_bytes: u64) -> Result<WorkerProcess> {
+        let path = self.path()?;
+        let start = || -> std::io::Result<WorkerProcess> {
+            let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+            ours.set_nonblocking(true)?;
+            let child = Command::new(path)
+                .args([mode, "--protocol", &worker_protocol::VERSION.to_string()])
+                .args(["--memory-bytes", &memory_bytes.to_string()])
+                .env_clear()
+                .stdin(OwnedFd::from(theirs))
+                .stdout(Stdio::null())
+                .kill_on_drop(true)
+                .spawn()?;
+            let socket = UnixStream::from_std(ours)?;
+            Ok(WorkerProcess { socket, child })
+        };
+        start().map_err(|error| ArchiveError::WorkerMissing(format!("{}: {error}", path.display())))
+    }
+}

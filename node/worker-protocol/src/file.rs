@@ -1,0 +1,39 @@
+//! The files of an archive. The manifest stores these types as JSON, so a new field needs a default.
+
+use serde::{Deserialize, Serialize};
+
+/// A committed Parquet file. Immutable.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataFile {
+    /// Relative to the tenant's folder.
+    pub path: String,
+    /// The retention policy of its rows.
+    pub policy: String,
+    /// The bucket width of a rollup file. `None` for raw telemetry.
+    pub every_ms: Option<u64>,
+    /// The bucket widths for which rollup files already include the rows of this raw file. Sorted.
+    pub rolled_up_ms: Vec<u64>,
+    pub bytes: u64,
+    /// The low 32 bits of the XXH3-64 of each 256 KiB. The node checks every read against them.
+    pub checksums: Vec<u32>,
+    pub created_ms: u64,
+    pub stats: FileStats,
+}
+
+/// Inclusive bounds of `time` (or `bucket`), in milliseconds, and of `device`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileStats {
+    pub rows: u64,
+    pub time_min: i64,
+    pub time_max: i64,
+    pub device_min: String,
+    pub device_max: String,
+}
+
+/// The name of a rollup's table, such as `telemetry_1h`.
+pub fn rollup_table(every_ms: u64) -> String {
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
+    let unit = units.into_iter().find(|(ms, _)| every_ms.is_multiple_of(*ms));
+    let (ms, suffix) = unit.unwrap_or((1, "ms"));
+    format!("telemetry_{}{suffix}", every_ms / ms)
+}

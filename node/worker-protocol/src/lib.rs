@@ -1,0 +1,15 @@
+//! The interface between a node and its `holdfast-worker` processes (`docs/adr/0092`).
+//!
+//! A node starts `holdfast-worker files|sql --protocol N --memory-bytes N` with an empty environment and a Unix socket
+//! as standard input. The worker has no credentials: it reads and writes only through the node. Messages are
+//! [frames](frame). They are never stored, so both programs must have the same [`VERSION`].
+
+pub mod file;
+pub mod frame;
+pub mod row;
+pub mod schema;
+pub mod sql;
+pub mod task;
+
+/// Increment it whenever a message changes.
+pub const VERSION: u32 = 1;

@@ -1,0 +1,270 @@
+//! Messages of `holdfast-worker sql`, which runs one query at a time and keeps no session state (`docs/adr/0094`).
+//!
+//! The node sends [`SqlWorkerSettings`], then [`SqlCommand`]s. The worker sends `(query number, SqlWorkerMessage)`. If
+//! the node cannot serve a [`DataRequest`], or the query is cancelled, it kills the worker.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::ops::{Range, RangeInclusive};
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::file::DataFile;
+use crate::row::MessageRow;
+use crate::schema::{FieldKey, TableSchema};
+
+/// The largest distance between the first and the last byte of a [`DataRequest::Read`].
+pub const READ_SPAN_BYTES_MAX: u64 = 8 << 20;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SqlWorkerSettings {
+    /// The tenant's name.
+    pub database: String,
+    pub spill_dir: PathBuf,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum SqlCommand {
+    Query { number: u64, query: SqlQuery },
+    Reply { id: u64, reply: DataReply },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SqlQuery {
+    /// One statement.
+    pub text: String,
+    pub parameters: Vec<SqlParameter>,
+    /// `None` only describes the statement.
+    pub encoding: Option<RowEncoding>,
+    /// The values of `current_setting()`, by lower-case name.
+    pub settings: Vec<(String, String)>,
+}
+
+/// A parameter in PostgreSQL's text or binary format.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SqlParameter {
+    /// 0 if the client did not specify a type.
+    pub type_oid: u32,
+    pub is_binary: bool,
+    pub value: Option<Vec<u8>>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum RowEncoding {
+    /// Each row is a comma, a JSON array and a newline.
+    Json,
+    /// Each row is a `DataRow` message, in the formats of a `Bind` message.
+    Postgres(Vec<i16>),
+}
+
+/// Whether item `index` is binary, given no format code, one for all items, or one for each.
+pub fn is_binary_format(codes: &[i16], index: usize) -> bool {
+    codes.get(if codes.len() == 1 { 0 } else { index }) == Some(&1)
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum SqlWorkerMessage {
+    Request {
+        id: u64,
+        request: DataRequest,
+    },
+    Description(ResultDescription),
+    /// Whole rows.
+    Rows(#[serde(with = "serde_bytes")] Vec<u8>),
+    Done(Result<(), SqlError>),
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ResultDescription {
+    pub parameter_oids: Vec<u32>,
+    pub columns: Vec<ResultColumn>,
+    pub notices: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResultColumn {
+    pub name: String,
+    pub type_oid: u32,
+    pub type_name: String,
+}
+
+/// The worker chooses a new `cursor` for each scan, and repeats the request until the reply is `End`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum DataRequest {
+    /// A query has one snapshot, which all its other requests use.
+    Snapshot,
+    /// The reply concatenates the ranges.
+    Read {
+        path: String,
+        ranges: Vec<Range<u64>>,
+    },
+    Messages {
+        cursor: u64,
+        shard: u16,
+        scan: MessageScan,
+    },
+    /// Commits the fields found by scanning the `Uninspected` messages of all shards.
+    AddFields(Vec<FieldKey>),
+    Records {
+        cursor: u64,
+        table: RecordTable,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum DataReply {
+    Snapshot(SnapshotListing),
+    Bytes(#[serde(with = "serde_bytes")] Vec<u8>),
+    Messages(Vec<MessageRow>),
+    Schema(TableSchema),
+    Records(Vec<Vec<RecordValue>>),
+    End,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SnapshotListing {
+    pub has_archive: bool,
+    pub schema: TableSchema,
+    pub files: Vec<DataFile>,
+    /// Bucket widths in milliseconds.
+    pub rollups: Vec<u64>,
+    /// The shards with unarchived messages.
+    pub shards: Vec<u16>,
+}
+
+/// Selects unarchived messages.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum MessageScan {
+    /// Those that may have fields without a column.
+    Uninspected,
+    Within(ScanBounds),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScanBounds {
+    /// `None` selects all devices.
+    pub devices: Option<BTreeSet<String>>,
+    pub time_ms: RangeInclusive<i64>,
+}
+
+/// A table of current state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RecordTable {
+    Devices,
+    Alarms,
+    JobExecutions,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordType {
+    Text,
+    Integer,
+    Boolean,
+    /// An `Integer` value: milliseconds since 1970.
+    Time,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum RecordValue {
+    Null,
+    Text(String),
+    Integer(i64),
+    Boolean(bool),
+}
+
+impl RecordTable {
+    pub const ALL: [Self; 3] = [Self::Devices, Self::Alarms, Self::JobExecutions];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Devices => "devices",
+            Self::Alarms => "alarms",
+            Self::JobExecutions => "job_executions",
+        }
+    }
+
+    pub fn columns(self) -> &'static [(&'static str, RecordType)] {
+        use RecordType::{Boolean, Integer, Text, Time};
+        match self {
+            Self::Devices => &[
+                ("id", Text),
+                ("status", Text),
+                ("connected", Boolean),
+                ("created_at", Time),
+                ("updated_at", Time),
+                ("last_telemetry_at", Time),
+                ("last_seq", Integer),
+                ("gateway", Text),
+                ("enrolled", Text),
+                ("model", Text),
+                ("tags", Text),
+                ("desired", Text),
+                ("reported", Text),
+            ],
+            Self::Alarms => &[
+                ("device", Text),
+                ("rule", Text),
+                ("number", Integer),
+                ("state", Text),
+                ("severity", Text),
+                ("group_key", Text),
+                ("shadow", Boolean),
+                ("since", Time),
+                ("raised_at", Time),
+                ("ended_at", Time),
+                ("acknowledged_at", Time),
+                ("acknowledged_by", Text),
+                ("snoozed_until", Time),
+                ("rule_values", Text),
+            ],
+            Self::JobExecutions => &[
+                ("job", Text),
+                ("job_name", Text),
+                ("device", Text),
+                ("state", Text),
+                ("reason", Text),
+                ("since", Time),
+                ("detail", Text),
+            ],
+        }
+    }
+}
+
+/// Why a query failed. The client sees the message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SqlError {
+    pub kind: SqlErrorKind,
+    pub message: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SqlErrorKind {
+    Invalid,
+    ReadOnly,
+    TooLong,
+    Busy,
+    OutOfMemory,
+    Timeout,
+    Cancelled,
+    /// A shard, the store, a file or the worker.
+    Unavailable,
+    Internal,
+}
+
+impl SqlErrorKind {
+    pub fn error(self, message: impl ToString) -> SqlError {
+        SqlError {
+            kind: self,
+            message: message.to_string(),
+        }
+    }
+}
+
+impl fmt::Display for SqlError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for SqlError {}

@@ -1,0 +1,85 @@
+//! Messages of `holdfast-worker files`, which runs one task and exits.
+//!
+//! The node sends a [`FileTask`]. The worker then sends [`TaskRequest`]s, one at a time, and reads the reply that each
+//! one names. If the node cannot serve a request, it kills the worker.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use crate::file::{DataFile, FileStats};
+use crate::row::MessageRow;
+use crate::schema::{FieldKey, TableSchema};
+
+/// Raw files are sorted by device, time and seq; rollup files by device, field and bucket. No task writes an empty file.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum FileTask {
+    /// Reads [`TaskRequest::NextRows`] until the end, and writes one raw file per partition.
+    Encode { schema: TableSchema },
+    /// Merges raw files, or rollup files of one width, into one file, with bounded memory.
+    Merge { schema: TableSchema, inputs: Vec<DataFile> },
+    /// Aggregates the numeric columns of raw files into one rollup file. `only` selects rows by device and time.
+    RollUp {
+        schema: TableSchema,
+        inputs: Vec<DataFile>,
+        every_ms: u64,
+        only: Option<DeviceRange>,
+    },
+    /// Counts the matching rows of a file. For a rollup file, those are the rows whose bucket is in the range; for a
+    /// raw file, those in the range that [`TaskRequest::Match`] confirms.
+    Count { input: DataFile, range: DeviceRange },
+    /// Copies a file without the rows that `Count` counts.
+    Remove { input: DataFile, range: DeviceRange },
+    /// Writes the Iceberg metadata of a table with [`TaskRequest::PutMetadata`], the table metadata last.
+    Iceberg(IcebergTable),
+}
+
+/// The rows of one device whose `time` or `bucket` is in a range of milliseconds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceRange {
+    pub device: String,
+    pub time: Range<i64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct IcebergTable {
+    /// The URL of the tenant's folder, without a trailing slash: `s3://…` or `file:///…`.
+    pub tenant_url: String,
+    /// Metadata files are in `NAME/metadata/` below that folder.
+    pub name: String,
+    pub uuid: u128,
+    /// The snapshot id and sequence number.
+    pub revision: u64,
+    pub updated_ms: u64,
+    /// Unique to this snapshot. The table metadata is `PREFIX.metadata.json`, and the other files start with it too.
+    pub prefix: String,
+    /// `None` for a rollup table.
+    pub schema: Option<TableSchema>,
+    pub files: Vec<DataFile>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum TaskRequest {
+    /// Reply: `Vec<(u32, MessageRow)>`, the rows with their partition numbers. Empty at the end.
+    NextRows,
+    /// Commits columns for new fields, most frequent first. Reply: [`TableSchema`].
+    AddFields(Vec<FieldKey>),
+    /// Reads at most 64 MiB of an input. Reply: `serde_bytes::ByteBuf`.
+    Read { path: String, range: Range<u64> },
+    /// Reply: `Vec<bool>`, one per row.
+    Match(Vec<MessageRow>),
+    /// Starts a file. Only one is open at a time. `partition` is 0 except in `Encode`. No reply.
+    Create { partition: u32 },
+    /// Appends to the open file. No reply.
+    Append(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// Completes the open file. No reply.
+    Close(FileStats),
+    /// `name` has no folder. No reply.
+    PutMetadata {
+        name: String,
+        #[serde(with = "serde_bytes")]
+        content: Vec<u8>,
+    },
+    /// The last message: the number of rows counted or removed (0 for other tasks), or why the task failed.
+    Done(Result<u64, String>),
+}
