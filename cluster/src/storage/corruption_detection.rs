@@ -79,6 +79,18 @@ impl StateStore for CorruptionDetectingState {
         checked(self.store.flush(), &self.on_corruption)
     }
 
+    fn compact(&self, from: &[u8], to: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        checked(self.store.compact(from, to), &self.on_corruption)
+    }
+
+    fn write_position(&self) -> u64 {
+        self.store.write_position()
+    }
+
+    fn has_view_before(&self, position: u64) -> bool {
+        self.store.has_view_before(position)
+    }
+
     fn unflushed_bytes(&self) -> u64 {
         self.store.unflushed_bytes()
     }
@@ -135,6 +147,14 @@ impl LogStore for CorruptionDetectingLog {
 
     fn check_files(&self) -> io::Result<()> {
         checked(self.store.check_files(), &self.on_corruption)
+    }
+
+    fn start_rewrite(&self) {
+        self.store.start_rewrite();
+    }
+
+    fn is_rewriting(&self) -> bool {
+        self.store.is_rewriting()
     }
 
     fn durable_changes(&self) -> u64 {

@@ -162,6 +162,14 @@ pub trait LogStore: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Starts to replace all files, so that none contains an entry whose purge or truncation has completed.
+    fn start_rewrite(&self) {}
+
+    /// Whether a file from before the last [`Self::start_rewrite`] still exists.
+    fn is_rewriting(&self) -> bool {
+        false
+    }
+
     /// Number of changes known to be on disk. It only increases, also across restarts, so a lower value indicates data
     /// loss.
     fn durable_changes(&self) -> u64;
@@ -245,6 +253,25 @@ pub trait StateStore: Send + Sync + 'static {
     /// The disk is full or failed; what is durable is unknown.
     fn flush(&self) -> io::Result<()>;
 
+    /// Removes deleted and overwritten values from the files, for a first part of `from..to`, and returns the start of
+    /// the remainder. Values that a view can still read are retained. Blocks.
+    ///
+    /// # Errors
+    /// The disk is full or failed.
+    fn compact(&self, _from: &[u8], _to: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        Ok(None)
+    }
+
+    /// A number that increases with every write.
+    fn write_position(&self) -> u64 {
+        0
+    }
+
+    /// Whether an open view may keep values in the files that were deleted before this [`Self::write_position`].
+    fn has_view_before(&self, _position: u64) -> bool {
+        false
+    }
+
     /// Bytes held in memory that a flush would write.
     fn unflushed_bytes(&self) -> u64;
 
@@ -264,4 +291,17 @@ pub trait StateView: Send + 'static {
     /// # Errors
     /// `InvalidData` if the data is corrupt.
     fn scan(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()>;
+
+    /// The first pair of `from..to`.
+    ///
+    /// # Errors
+    /// `InvalidData` if the data is corrupt.
+    fn first(&self, from: &[u8], to: &[u8]) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
+        let mut first = None;
+        self.scan(from, to, &mut |key, value| {
+            first = Some((key.to_vec(), value.to_vec()));
+            false
+        })?;
+        Ok(first)
+    }
 }

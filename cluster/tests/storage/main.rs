@@ -51,6 +51,7 @@ macro_rules! state_contract_tests {
     };
 }
 
+mod erasure;
 mod full_disk;
 mod log_contract;
 mod memory;

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rocksdb::{
-    DBCompressionType, DBRawIteratorWithThreadMode, FlushOptions, Options, ReadOptions, Snapshot, WriteBatch,
-    WriteOptions, DB,
+    BottommostLevelCompaction, CompactOptions, DBCompressionType, DBRawIteratorWithThreadMode, FlushOptions, Options,
+    ReadOptions, Snapshot, WriteBatch, WriteOptions, DB,
 };
 use self_cell::self_cell;
 
@@ -21,6 +21,9 @@ use super::{
 use crate::storage::disk_space::{self, HasSpace};
 use crate::storage::fault::DiskFaults;
 use crate::storage::{sealed, StateBatch, StateOp, StateStore, StateView, StorageOpenError};
+
+/// Bytes of files that start within one part of a manual compaction. A part cannot be cancelled.
+const COMPACTION_PART_BYTES: usize = 256 << 20;
 
 #[derive(Clone)]
 pub struct StateOptions {
@@ -121,6 +124,52 @@ impl StateStore for RocksState {
         let mut options = FlushOptions::default();
         options.set_wait(true);
         self.db.flush_opt(&options).map_err(|e| io_error(&e))
+    }
+
+    fn compact(&self, from: &[u8], to: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        if !(self.has_space)() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let files = self.db.live_files().map_err(|e| io_error(&e))?.into_iter();
+        let mut files: Vec<_> = files.filter_map(|file| Some((file.start_key?, file.size))).collect();
+        files.retain(|(start, _)| from < &start[..] && &start[..] < to);
+        files.sort_unstable();
+        let mut bytes = 0;
+        let next = files.into_iter().find_map(|(start, size)| {
+            bytes += size;
+            (bytes > COMPACTION_PART_BYTES).then_some(start)
+        });
+        let mut options = CompactOptions::default();
+        options.set_exclusive_manual_compaction(false);
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        // RocksDB's C API returns no status for a compaction.
+        let errors = || {
+            self.db
+                .property_int_value("rocksdb.background-errors")
+                .map_err(|e| io_error(&e))
+        };
+        let errors_before = errors()?;
+        self.flush()?;
+        self.db
+            .compact_range_opt(Some(from), Some(next.as_deref().unwrap_or(to)), &options);
+        match errors()? == errors_before {
+            true => Ok(next),
+            false => Err(io::Error::other("a compaction of the state store failed")),
+        }
+    }
+
+    fn write_position(&self) -> u64 {
+        self.db.latest_sequence_number()
+    }
+
+    fn has_view_before(&self, position: u64) -> bool {
+        // The property is 0 if there is no snapshot.
+        let oldest = self.db.property_int_value("rocksdb.oldest-snapshot-sequence");
+        let is_older = oldest
+            .ok()
+            .flatten()
+            .is_none_or(|oldest| (1..position).contains(&oldest));
+        is_older || on_disk::checkpoint_dir(&self.dir).exists()
     }
 
     fn unflushed_bytes(&self) -> u64 {

@@ -227,6 +227,21 @@ impl LogStore for SegmentLog {
         }
     }
 
+    fn start_rewrite(&self) {
+        self.queue.request_rewrite();
+    }
+
+    fn is_rewriting(&self) -> bool {
+        let state = self.queue.lock();
+        let (is_rewriting, below) = (state.is_rewriting(), state.rewrite_below);
+        drop(state);
+        is_rewriting
+            || self
+                .shredder
+                .as_ref()
+                .is_some_and(|shredder| shredder.has_segment_below(below))
+    }
+
     fn durable_changes(&self) -> u64 {
         self.queue.lock().durable.changes
     }

@@ -51,6 +51,10 @@ pub struct LogQueueState {
     pub durable: LogMark,
     /// The reason for a permanent failure. Set once.
     pub failed: Option<String>,
+    /// The writer must start a rewrite of all segments.
+    pub is_rewrite_requested: bool,
+    /// Segments below this number may contain erased data. They are emptied and deleted, never reused.
+    pub rewrite_below: u32,
     closing: bool,
     /// The writer was woken, so the queued operations must be written without waiting for more.
     due: bool,
@@ -65,8 +69,19 @@ impl LogQueueState {
         all.filter(|op| op.shard() == shard).cloned().collect()
     }
 
+    pub fn is_rewriting(&self) -> bool {
+        self.is_rewrite_requested
+            || self
+                .files
+                .keys()
+                .next()
+                .is_some_and(|oldest| *oldest < self.rewrite_below)
+    }
+
+    /// A rewrite needs writes even if no operation is queued.
     fn has_batch(&self) -> bool {
-        !self.waiting.is_empty() && (self.due || self.closing)
+        (!self.waiting.is_empty() && (self.due || self.closing))
+            || (self.is_rewriting() && !self.closing && self.failed.is_none())
     }
 
     fn is_full(&self) -> bool {
@@ -136,6 +151,11 @@ impl LogWriteQueue {
             return;
         }
         drop(state);
+        self.notify_writer();
+    }
+
+    pub fn request_rewrite(&self) {
+        self.lock().is_rewrite_requested = true;
         self.notify_writer();
     }
 

@@ -4,6 +4,9 @@
 //! segment, which halves the sync time compared with a growing file because no file system metadata changes. An idle
 //! shard's entries would pin old segments forever, so the live entries of the oldest segment are relocated when they
 //! are few or when there are too many segments.
+//!
+//! Purged entries stay in a file until they are overwritten. An erasure therefore requests a *rewrite*, which relocates
+//! all live entries to new files and deletes the old ones.
 
 use std::collections::VecDeque;
 use std::io;
@@ -56,7 +59,39 @@ impl SegmentWriter {
         Ok(())
     }
 
+    /// Takes the next step of a rewrite, if there is one: starts a new file, or empties or deletes the oldest segment.
+    pub(super) fn advance_rewrite(&mut self) -> io::Result<()> {
+        let mut state = self.queue.lock();
+        if std::mem::take(&mut state.is_rewrite_requested) {
+            state.rewrite_below = self.end.up_to.segment + 1;
+        }
+        let Some(oldest) = state.files.keys().next().copied().filter(|_| state.is_rewriting()) else {
+            return Ok(());
+        };
+        if self.end.up_to.segment < state.rewrite_below {
+            drop(state);
+            return self.roll();
+        }
+        if state.index.live_in(oldest) > 0 {
+            if self.to_relocate.is_empty() {
+                self.to_relocate = state.index.entries_in(oldest).into();
+            }
+            return Ok(());
+        }
+        drop(state);
+        // The checkpoint of the current segment replaces the records in the oldest one.
+        if let Some(file) = &self.file {
+            file.sync().map_err(disk_space::permanent)?;
+        }
+        self.dir.discard(oldest)?;
+        self.forget_segment(oldest);
+        self.dir.sync().map_err(disk_space::permanent)
+    }
+
     fn next_file(&self, segment: u32) -> io::Result<Arc<dyn SegmentFile>> {
+        if self.queue.lock().is_rewriting() {
+            return self.dir.create(segment);
+        }
         let mut obsolete_prefix = obsolete_segments(&self.queue.lock());
         let next = obsolete_prefix.pop();
         // Oldest first, so that the remaining segments never have a gap.

@@ -22,6 +22,7 @@ const STEP_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Handle of the deletion thread. Dropping it stops the thread.
 pub struct SegmentDeleter {
+    spent_dir: PathBuf,
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -33,14 +34,26 @@ impl SegmentDeleter {
     /// The thread could not be spawned.
     pub fn start(dir: &Path) -> io::Result<Self> {
         let (stop, stopped) = mpsc::channel();
-        let dir = dir.to_owned();
+        let (dir, spent_dir) = (dir.to_owned(), dir.join(SPENT));
         let thread = std::thread::Builder::new()
             .name("log-shredder".into())
             .spawn(move || run(&dir, &stopped))?;
         Ok(Self {
             stop: Some(stop),
             thread: Some(thread),
+            spent_dir,
         })
+    }
+
+    /// Whether a segment with a lower number may still await its deletion.
+    pub fn has_segment_below(&self, limit: u32) -> bool {
+        let Ok(files) = self.spent_dir.read_dir() else {
+            return true;
+        };
+        let mut segments = files
+            .flatten()
+            .filter_map(|file| file.file_name().to_str()?.parse::<u32>().ok());
+        segments.any(|segment| segment < limit)
     }
 }
 

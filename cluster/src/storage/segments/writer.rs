@@ -80,9 +80,10 @@ impl SegmentWriter {
         // No final sync: it would report the log as durable before the I/O has completed.
     }
 
-    /// Writes `items`, or probes the disk if there are none.
+    /// Writes `items`, or probes the disk if there is nothing to write.
     fn execute(&mut self, items: &[QueuedLogOp]) -> io::Result<WriteOutcome> {
-        match items.is_empty() {
+        let is_idle = items.is_empty() && !self.queue.lock().is_rewriting();
+        match is_idle {
             true => self.probe().map(|()| WriteOutcome::default()),
             false => self.write_when_space_available(items),
         }
@@ -185,6 +186,7 @@ impl SegmentWriter {
         if let Some(reason) = self.queue.lock().failed.clone() {
             return Err(io::Error::other(reason));
         }
+        self.advance_rewrite()?;
         let required = batch::BATCH_OVERHEAD_MAX
             + items
                 .iter()
