@@ -4,6 +4,7 @@ mod alarms;
 mod archive;
 mod consumer_sessions;
 mod dead_letters;
+mod erasure;
 mod feed;
 mod job_executions;
 mod live;
@@ -33,6 +34,10 @@ pub use consumer_sessions::{ConsumerSession, SessionAction, SessionCommit};
 pub use dead_letters::{
     DeadLetterChange, DeadLetterCount, DeadLetterCounts, DeadLetterHeader, DeadLetterId, DeadLetterPage,
     DeadLetterQuery, DeadLetterRecord, RouteKey, DEAD_LETTERS_MAX, DEAD_LETTER_BYTES_MAX,
+};
+pub use erasure::{
+    ErasureQuery, ErasureRecord, ErasureSearchPage, ErasureSelection, ErasureStep, ErasureSubject, PurgeStatus,
+    ReplicaSection,
 };
 pub use feed::{
     partition_lag, ConditionalCommit, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedRun,

@@ -15,6 +15,7 @@ mod clock;
 pub mod config;
 mod disk;
 pub mod env;
+mod erasure;
 pub mod fatal;
 pub mod faults;
 mod feed;
@@ -39,6 +40,7 @@ mod testing;
 pub mod transport;
 
 pub use address::NodeAddress;
+pub use erasure::ErasureMatcher;
 pub use handle::Cluster;
 pub use node::replicas::own_version;
 pub use router::TraceSource;

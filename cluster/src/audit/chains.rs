@@ -13,6 +13,7 @@ use actors::time::Timestamp;
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
+use super::redaction::attestation_seq;
 use super::{AuditChainHead, AuditChainKind, AuditHash, AuditRecord, ChainId, GENESIS};
 use crate::raft::machine::RowWriter;
 use crate::storage::keys::KeySpace;
@@ -94,6 +95,54 @@ impl AuditChains {
         self.trim(key, &mut state, retention, rows)?;
         self.states.insert(key, (state, true));
         Ok(())
+    }
+
+    /// Redacts stored records and appends their attestation. Skips records that have expired or are already redacted.
+    ///
+    /// # Errors
+    /// Fails on a disk error or corrupt data.
+    pub fn redact(
+        &mut self,
+        key: AuditChainKey,
+        seqs: &[u64],
+        at: Timestamp,
+        rows: &mut RowWriter<'_>,
+    ) -> io::Result<()> {
+        let (tenant, shard) = (key.0, self.shard);
+        let Some(lane) = AuditChainKind::from_number(key.1) else {
+            return Ok(());
+        };
+        let (head, mut digests) = (self.load(key, rows.space)?.head, BTreeMap::new());
+        for &seq in seqs {
+            let row_key = rows.space.audit(tenant, key.1, seq);
+            let Some(bytes) = self.store.get(&row_key)? else {
+                continue;
+            };
+            let mut row: AuditRow = codec::decode(&bytes).map_err(invalid)?;
+            if attestation_seq(&row.record.object).is_some() {
+                continue;
+            }
+            let previous = match seq > head.first {
+                true => self.time_and_hash(key, seq - 1, rows.space)?.1,
+                false => head.anchor,
+            };
+            let chain = ChainId { tenant, shard, lane };
+            let is_intact = row.record.hash(chain, &previous) == row.hash;
+            row.record.redact(head.last + 1);
+            // A record that was tampered with must still fail verification.
+            let digest = is_intact.then(|| row.record.redacted_digest(chain, &previous, &row.hash));
+            digests.insert(seq, digest.unwrap_or_default());
+            rows.put(row_key, codec::encode(&row));
+        }
+        if digests.is_empty() {
+            return Ok(());
+        }
+        // The next ordinary record applies the retention limits.
+        let unlimited = AuditRetention {
+            records_max: u32::MAX,
+            age_secs: u32::MAX,
+        };
+        self.append((tenant, lane), AuditRecord::attestation(at, &digests), unlimited, rows)
     }
 
     fn trim(

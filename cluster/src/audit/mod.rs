@@ -8,6 +8,7 @@
 pub mod chains;
 mod read;
 mod record;
+pub mod redaction;
 pub mod verify;
 
 use std::fmt;

@@ -2,8 +2,10 @@
 //!
 //! The verifier is pure and trusts only the checkpoints that the caller saved earlier.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
+use super::redaction::attestation_seq;
 use super::{AuditChainHead, AuditHash, AuditRecord, ChainId, GENESIS};
 
 /// A record to verify, with its claimed hash and the claimed hash of its predecessor.
@@ -85,6 +87,8 @@ pub struct AuditChainVerifier {
     violation: Option<ChainViolation>,
     /// Known (seq, hash) pairs that the chain must contain.
     checkpoints: Vec<(u64, AuditHash)>,
+    /// The seqs and digests of redacted records, by the seq of the attestation that must list them.
+    unattested: BTreeMap<u64, Vec<(u64, String)>>,
 }
 
 impl AuditChainVerifier {
@@ -98,6 +102,7 @@ impl AuditChainVerifier {
             missing: None,
             violation: None,
             checkpoints,
+            unattested: BTreeMap::new(),
         };
         if head.first == 1 && head.anchor != GENESIS {
             verifier.fail(1, ChainViolationKind::Rewritten);
@@ -122,7 +127,7 @@ impl AuditChainVerifier {
         if self.violation.is_some() {
             return;
         }
-        if entry.record.hash(self.chain, &entry.before) != entry.hash {
+        if entry.record.hash(self.chain, &entry.before) != entry.hash && !self.defer_to_attestation(entry) {
             // An edited seq would otherwise look like a gap.
             let is_in_position = entry.before == self.before;
             return self.fail(if is_in_position { self.next } else { seq }, ChainViolationKind::Edited);
@@ -140,8 +145,28 @@ impl AuditChainVerifier {
         if seq > self.head.last {
             return self.fail(seq, ChainViolationKind::PastHead);
         }
+        if let Some(redacted) = self.unattested.remove(&seq) {
+            let digests = entry.record.attested_digests();
+            if let Some((seq, _)) = redacted.iter().find(|(seq, digest)| digests.get(seq) != Some(digest)) {
+                return self.fail(*seq, ChainViolationKind::Edited);
+            }
+        }
         self.verify_checkpoint(seq, entry.hash);
         (self.next, self.before) = (seq + 1, entry.hash);
+    }
+
+    /// Returns whether the record is redacted, so that a later record of this chain decides whether it is intact.
+    fn defer_to_attestation(&mut self, HashedAuditRecord { record, before, hash }: &HashedAuditRecord) -> bool {
+        let attestation = attestation_seq(&record.object).filter(|seq| record.seq < *seq && *seq <= self.head.last);
+        let Some(attestation) = attestation.filter(|_| record.before.is_empty() && record.after.is_empty()) else {
+            return false;
+        };
+        let digest = record.redacted_digest(self.chain, before, hash);
+        self.unattested
+            .entry(attestation)
+            .or_default()
+            .push((record.seq, digest));
+        true
     }
 
     fn verify_checkpoint(&mut self, seq: u64, hash: AuditHash) {

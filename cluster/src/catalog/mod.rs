@@ -10,6 +10,7 @@ mod audited;
 pub mod change;
 pub mod definitions;
 pub mod enrollment;
+pub(crate) mod erasure_records;
 pub mod erasures;
 pub mod group_windows;
 pub mod images;
@@ -54,6 +55,7 @@ pub use write::write_catalog;
 use rows::read;
 
 use crate::address::NodeAddress;
+use crate::api::ErasureStep;
 use crate::audit::chains::AuditChains;
 use crate::raft::machine::{GroupApplication, GroupMeta, GroupShared, RaftPosition, RowWriter};
 use crate::raft::types::ApplyResult;
@@ -497,6 +499,18 @@ impl GroupApplication for CatalogApply {
             Err(error) => tracing::error!(index = at.index, %error, "failed to decode catalog command"),
         }
         Ok(applied)
+    }
+
+    fn erase(&mut self, step: ErasureStep, rows: &mut RowWriter<'_>) -> io::Result<bool> {
+        match step {
+            ErasureStep::PutRecord(record) => return erasure_records::put(&self.shared, &record, rows),
+            ErasureStep::DeleteRecord(tenant, id) => erasure_records::delete(tenant, id, rows),
+            ErasureStep::AuditRecords { tenant, lane, seqs, at } => {
+                self.chains.redact((tenant, lane), &seqs, at, rows)?
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
     }
 
     fn drain(&mut self, rows: &mut RowWriter<'_>) {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use actors::feed::FeedTopic;
+use actors::feed::{DecodedFeedRecord, FeedTopic};
 use actors::id::{DeviceKey, TenantId};
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
@@ -205,6 +205,31 @@ pub fn page(view: &dyn StateView, space: KeySpace, query: &DeadLetterQuery) -> i
         letter.record = record.ok_or_else(corrupt)?;
     }
     Ok(DeadLetterPage(letters))
+}
+
+/// Lists the dead letters of a device whose records satisfy `matches`. Blocks.
+///
+/// # Errors
+/// The disk failed or holds corrupt data.
+pub fn find(
+    view: &dyn StateView,
+    space: KeySpace,
+    key: &DeviceKey,
+    matches: impl Fn(&DecodedFeedRecord) -> bool,
+) -> io::Result<Vec<(RouteKey, DeadLetterId)>> {
+    let (mut own, mut found) = (Vec::new(), Vec::new());
+    let range = space.extras(&[HEADERS, &key.tenant.0.to_be_bytes()].concat());
+    scan(view, range, |(route, id, header): HeaderRow| {
+        own.extend((header.device == key.device).then_some((route, id)));
+        true
+    })?;
+    for (route, id) in own {
+        let bytes = view.get(&letter_key(space, RECORDS, &route, id))?.ok_or_else(corrupt)?;
+        if matches(&DecodedFeedRecord::decode(id.0, &bytes).map_err(|_| corrupt())?) {
+            found.push((route, id));
+        }
+    }
+    Ok(found)
 }
 
 fn scan<T: serde::de::DeserializeOwned>(

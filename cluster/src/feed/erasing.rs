@@ -1,20 +1,52 @@
-//! Removes the records of erased devices from the feeds of a restored shard.
+//! Removes erased records from the feeds.
 //!
 //! Each is replaced by an empty record, which readers skip, so that other records keep their offsets.
 
 use std::collections::BTreeMap;
 use std::io;
 
-use actors::feed::{self, DecodedFeedRecord};
+use actors::feed::{self, DecodedFeedRecord, FeedId};
 use actors::id::{DeviceId, DeviceKey};
 use actors::time::Timestamp;
 
 use super::trimming;
-use crate::raft::machine::GroupShared;
-use crate::storage::keys::KeyRange;
-use crate::storage::{StateBatch, StateOp};
+use crate::raft::machine::{GroupShared, RowWriter};
+use crate::storage::keys::{self, KeyRange};
+use crate::storage::{StateBatch, StateOp, StateView};
 
-/// Erases each device's records up to the given timestamp.
+/// Erases the records at the ascending `offsets`, as far as this replica retains them.
+///
+/// # Errors
+/// Fails on a disk error or corrupt data.
+pub fn erase_offsets(
+    view: &dyn StateView,
+    id: FeedId,
+    mut offsets: &[u64],
+    rows: &mut RowWriter<'_>,
+) -> io::Result<()> {
+    while let Some(next) = offsets.first() {
+        let KeyRange { from, to } = rows.space.feed_records_from(id, *next);
+        let Some((key, value)) = view.first(&from, &to)? else {
+            break;
+        };
+        let end = keys::parse_feed_records(&key).ok_or(io::ErrorKind::InvalidData)?;
+        let first = end - feed::split(&value).count() as u64;
+        let mut rewritten = Vec::with_capacity(value.len());
+        for (offset, record) in (first..).zip(feed::split(&value)) {
+            let retained = if offsets.binary_search(&offset).is_ok() {
+                &[]
+            } else {
+                record
+            };
+            feed::append(&mut rewritten, |out| out.extend_from_slice(retained));
+        }
+        rows.put(key, rewritten);
+        offsets = &offsets[offsets.iter().take_while(|offset| **offset < end).count()..];
+    }
+    Ok(())
+}
+
+/// Erases each device's records up to the given timestamp, in one pass. The shard must not be running.
 ///
 /// # Errors
 /// Fails on a disk error or corrupt data.

@@ -20,10 +20,10 @@ pub mod trimming;
 mod writing;
 
 pub use change::FeedChange;
-pub use erasing::erase;
+pub use erasing::{erase, erase_offsets};
 pub use groups::ConsumerGroupStore;
 pub use reading::{page, WAIT_MAX};
-pub use writing::FeedWriter;
+pub use writing::{FeedHead, FeedWriter};
 
 use actors::level::Level;
 

@@ -147,6 +147,7 @@ pub fn rpc_client(
         repair_summary: disk.repair_summary.clone(),
         scrubbing: Arc::default(),
         flush_requested: Arc::default(),
+        purges: Default::default(),
         snapshot_permits: Arc::new(tokio::sync::Semaphore::new(SNAPSHOT_SENDS_MAX)),
         meters: Arc::new(Meters::new(tokio::time::Instant::now().into_std())),
         images,

@@ -320,6 +320,16 @@ impl RaftGroup {
         self.propose_and_wait(Bytes::from(payload)).await
     }
 
+    /// Proposes a step of an erasure. A rejected step is reported as mismatched.
+    ///
+    /// # Errors
+    /// Fails if this node is not the leader or loses leadership.
+    pub async fn erase(&self, step: &crate::api::ErasureStep) -> ProposeResult {
+        let mut payload = vec![super::machine::PAYLOAD_ERASURE];
+        codec::encode_into(&mut payload, step);
+        self.propose_and_wait(Bytes::from(payload)).await
+    }
+
     /// Makes every replica compute a digest at the returned position.
     ///
     /// # Errors
@@ -468,6 +478,21 @@ impl RaftGroup {
         if self.learners().is_empty() && !self.lag().values().any(|lag| needs_more.contains(lag)) {
             let _ = self.raft.trigger().purge_log(first_kept.saturating_sub(1)).await;
         }
+    }
+
+    /// Starts to purge the entries before `index`, unless the log reader still needs them. Returns `false` if the state
+    /// must be flushed first.
+    pub async fn purge_before(&self, index: u64) -> bool {
+        let last = index.saturating_sub(1);
+        let flushed = self.raft.metrics().borrow_watched().snapshot.map(|id| id.index);
+        if flushed < Some(last) {
+            self.snapshot_metadata().await;
+            return false;
+        }
+        if self.log_reader_position().is_none_or(|read| read >= last) {
+            let _ = self.raft.trigger().purge_log(last).await;
+        }
+        true
     }
 
     pub fn voters(&self) -> Vec<NodeId> {

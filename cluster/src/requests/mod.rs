@@ -12,6 +12,7 @@ pub mod dead_letters;
 pub mod delivery_errors;
 pub mod devices;
 pub mod driver_contacts;
+pub mod erasure;
 pub mod feed;
 pub mod groups;
 pub mod images;

@@ -24,6 +24,7 @@ use super::devices::{
     CountDevices, FindDevices, ListDevices, ReadDeviceMessages, ReadFeedback, ReadLiveEvents, ReadReceipt,
     ReadTelemetry, TakeDeviceMessages,
 };
+use super::erasure::{ApplyErasureStep, CommitBarrier, GetErasureCutoff, PurgeFiles, ReadErasures, SearchReplica};
 use super::feed::{CheckGroupInactive, CommitIfUnchanged, ConsumerGroupList, ListGroups, ReadFeed, UpdateGroupOffsets};
 use super::groups::SumGroups;
 use super::images::{ImageChunk, ListStoredImages, ReadImage};
@@ -46,6 +47,7 @@ use crate::api::{
     RuleNodeStats, ScrubReport, TelemetryPage,
 };
 use crate::api::{DeadLetterCounts, DeadLetterPage, FeedExtent, ManifestPage, TelemetryScanPage};
+use crate::api::{ErasureRecord, ErasureSearchPage, PurgeStatus};
 use crate::audit::AuditReadResponse;
 use crate::catalog::jobs::JobTotals;
 use crate::freshness::FreshnessReport;
@@ -136,6 +138,12 @@ requests! {
     ReadManifest,
     ReadFeedExtent,
     ScanTelemetry,
+    GetErasureCutoff,
+    CommitBarrier,
+    ApplyErasureStep,
+    SearchReplica,
+    ReadErasures,
+    PurgeFiles,
 }
 
 one_of! {
@@ -185,6 +193,9 @@ one_of! {
         Manifest(ManifestPage),
         FeedExtent(FeedExtent),
         TelemetryScan(TelemetryScanPage),
+        ErasureSearch(ErasureSearchPage),
+        Erasures(Vec<ErasureRecord>),
+        Purge(PurgeStatus),
     }
 }
 

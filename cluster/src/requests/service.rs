@@ -7,10 +7,11 @@ use actors::device::{Command, CommandResponse};
 use actors::id::{DeviceKey, ShardId};
 use actors::ports::{CallError, ReplyTo};
 use actors::shell::LivePolicy;
-use tokio::sync::{oneshot, Notify, Semaphore};
+use tokio::sync::{oneshot, watch, Notify, Semaphore};
 
 use super::delivery_errors::DeliveryErrorLog;
 use super::driver_contacts::DriverContacts;
+use super::erasure::ShardPurges;
 use super::rebuilds::RebuildRegistry;
 use super::scrubbing::ScrubControl;
 use crate::active_consumers::ActiveConsumers;
@@ -49,6 +50,8 @@ pub struct RequestService {
     pub scrubbing: Arc<ScrubControl>,
     /// Signals a request for an immediate flush.
     pub flush_requested: Arc<Notify>,
+    /// Requests to remove erased data from the files, and their progress.
+    pub purges: watch::Sender<ShardPurges>,
     /// Limits concurrent snapshot transfers to replicas that lost their state.
     pub snapshot_permits: Arc<Semaphore>,
     pub admin: OnceLock<CatalogAdmin>,

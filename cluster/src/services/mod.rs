@@ -3,6 +3,7 @@
 
 mod archive;
 pub mod backup;
+mod erasure;
 pub(crate) mod feed;
 pub(crate) mod images;
 pub mod jobs;
@@ -18,4 +19,5 @@ pub fn start(cluster: &Cluster) {
     restore::start(cluster, arbiter);
     jobs::start(cluster, arbiter);
     rules::start(cluster, arbiter);
+    erasure::start(cluster, arbiter);
 }

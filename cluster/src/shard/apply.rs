@@ -26,12 +26,12 @@ use super::renumbering::Renumbering;
 use super::rows::{self, DeviceIndexEntries};
 use super::tallies::Tallies;
 use super::tombstones::VersionFloors;
-use crate::api::{ConsumerSession, DeadLetterChange, DeadLetterCount, FeedGroup, FeedGroupKey, RouteKey};
+use crate::api::{ConsumerSession, DeadLetterChange, DeadLetterCount, ErasureStep, FeedGroup, FeedGroupKey, RouteKey};
 use crate::audit::chains::AuditChains;
 use crate::audit::{AuditChainKind, AuditRecord, AuditRecordKind};
 use crate::feed::dead_letters::DeadLetters;
 use crate::feed::manifests::ManifestStore;
-use crate::feed::{ConsumerGroupStore, FeedChange, FeedWriter};
+use crate::feed::{erase_offsets, ConsumerGroupStore, FeedChange, FeedWriter};
 use crate::raft::machine::{CanonicalScan, FeedEnd, GroupApplication, GroupShared, RaftPosition, RowWriter};
 use crate::raft::types::ApplyResult;
 use crate::skip_index::SkipIndex;
@@ -466,6 +466,34 @@ impl GroupApplication for ShardApply {
                 false
             }
         })
+    }
+
+    fn erase(&mut self, step: ErasureStep, rows: &mut RowWriter<'_>) -> io::Result<bool> {
+        match step {
+            ErasureStep::Messages { device, seqs, until } => {
+                packs::erase(&*self.store.view(), &device, (&seqs, until), rows)?
+            }
+            ErasureStep::FeedRecords(feed, offsets) => {
+                // The newest batch would otherwise be served from memory, and written again.
+                self.feeds.release_stored_batches();
+                erase_offsets(&*self.store.view(), feed, &offsets, rows)?;
+            }
+            ErasureStep::DeadLetters(letters) => {
+                for (route, id) in letters {
+                    self.dead_letters.apply(&route, DeadLetterChange::Purge(Some(id)), rows);
+                }
+            }
+            ErasureStep::JobExecutions(device, jobs) => {
+                for job in jobs {
+                    rows.delete(rows.space.job_execution(job, &device));
+                }
+            }
+            ErasureStep::AuditRecords { tenant, lane, seqs, at } => {
+                self.chains.redact((tenant, lane), &seqs, at, rows)?
+            }
+            ErasureStep::PutRecord(_) | ErasureStep::DeleteRecord(..) => return Ok(false),
+        }
+        Ok(true)
     }
 
     fn dead_letter_counts(&self) -> Vec<DeadLetterCount> {

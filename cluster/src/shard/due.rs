@@ -162,6 +162,10 @@ fn trim(
         oldest_at = Some(message.enqueued_at);
         false
     })?;
+    if oldest_at.is_none() {
+        // The newest messages may have been erased.
+        before_seq = before_seq.max(state.telemetry.last_seq.saturating_add(1));
+    }
     Ok((before_seq > first || oldest_at != state.telemetry.oldest_at)
         .then_some(Command::TrimTelemetry { before_seq, oldest_at }))
 }

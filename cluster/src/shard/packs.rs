@@ -33,11 +33,11 @@ struct PackedMessageRef<'a> {
 }
 
 #[derive(Deserialize)]
-struct PackedMessage {
-    at: Timestamp,
+pub struct PackedMessage {
+    pub at: Timestamp,
     position: RaftPosition,
     will: bool,
-    telemetry: TelemetryMessage,
+    pub telemetry: TelemetryMessage,
 }
 
 /// The newest messages of a device, not yet in the store: consecutive, oldest first.
@@ -118,7 +118,7 @@ fn corrupt(what: impl std::fmt::Display) -> io::Error {
 }
 
 /// Calls `each` with the seq and encoding of every message in a pack, until it returns `false`.
-fn unpack<'a>(
+pub fn unpack<'a>(
     row_key: &[u8],
     value: &'a [u8],
     each: &mut dyn FnMut(u64, PackedMessage, &'a [u8]) -> bool,
@@ -163,6 +163,41 @@ pub fn messages(
         matches!(result, Ok(true))
     })?;
     result.map(|_| ())
+}
+
+/// Removes the messages with the ascending `seqs` that were stored by `until`. Their packs are split around the gaps.
+///
+/// # Errors
+/// A disk read failed or the data is corrupt.
+pub fn erase(
+    view: &dyn StateView,
+    key: &DeviceKey,
+    (mut seqs, until): (&[u64], Timestamp),
+    rows: &mut RowWriter<'_>,
+) -> io::Result<()> {
+    // Trimming would never delete a new pack below this seq.
+    let first_retained = rows::load(view, rows.space, key)?.telemetry.first_seq;
+    while let Some(next) = seqs.first() {
+        let KeyRange { from, to } = rows.space.telemetry_from(key, *next);
+        let Some((row_key, value)) = view.first(&from, &to)? else {
+            break;
+        };
+        rows.delete(row_key.clone());
+        let (mut pack, mut last) = (OpenPack::default(), *next);
+        unpack(&row_key, &value, &mut |seq, message, _| {
+            if seq < first_retained || (message.at <= until && seqs.binary_search(&seq).is_ok()) {
+                pack.close(key, rows);
+            } else {
+                let metadata = (seq, message.at, message.position, message.will);
+                pack.push(key, metadata, &message.telemetry, rows, |_| ());
+            }
+            last = seq;
+            true
+        })?;
+        pack.close(key, rows);
+        seqs = &seqs[seqs.iter().take_while(|seq| **seq <= last).count()..];
+    }
+    Ok(())
 }
 
 fn row(shard: ShardId, seq: u64, message: PackedMessage) -> TelemetryRow {

@@ -12,7 +12,7 @@ use actors::time::Timestamp;
 use bytes::Bytes;
 
 use super::meta::RaftPosition;
-use crate::api::{ConsumerSession, DeadLetterCount, FeedGroup, FeedGroupKey, FeedRun};
+use crate::api::{ConsumerSession, DeadLetterCount, ErasureStep, FeedGroup, FeedGroupKey, FeedRun};
 use crate::raft::types::ApplyResult;
 use crate::storage::keys::{KeyRange, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateView};
@@ -31,6 +31,8 @@ pub const PAYLOAD_CATALOG_VERSION: u8 = 7;
 pub const CATALOG_VERSION_ROW: &[u8] = b"catalog-version";
 /// Followed by the time of a restored shard's first start. Requires [`actors::level::Level::RESTORE_PAUSE`].
 pub const PAYLOAD_RENUMBER: u8 = 9;
+/// Followed by an [`ErasureStep`]. Requires [`actors::level::Level::DATA_ERASURE`].
+pub const PAYLOAD_ERASURE: u8 = 10;
 
 /// The applied end of a feed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -104,6 +106,11 @@ pub trait GroupApplication: Send + Sync + 'static {
 
     /// Applies a change to feeds or consumer offsets and returns whether it was accepted.
     fn change_feeds(&mut self, _payload: &[u8], _rows: &mut RowWriter<'_>) -> io::Result<bool> {
+        Ok(false)
+    }
+
+    /// Applies a step of an erasure and returns whether it was accepted. The store contains all earlier changes.
+    fn erase(&mut self, _step: ErasureStep, _rows: &mut RowWriter<'_>) -> io::Result<bool> {
         Ok(false)
     }
 

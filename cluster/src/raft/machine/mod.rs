@@ -16,7 +16,7 @@ mod write_back;
 
 pub use application::{
     CanonicalScan, FeedEnd, GroupApplication, RowWriter, PAYLOAD_APP, PAYLOAD_BARRIER, PAYLOAD_DELETE_JOB,
-    PAYLOAD_DIGEST, PAYLOAD_FEED, PAYLOAD_RENUMBER,
+    PAYLOAD_DIGEST, PAYLOAD_ERASURE, PAYLOAD_FEED, PAYLOAD_RENUMBER,
 };
 pub use application::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION};
 pub use digests::{hash_rows, DigestStatus};

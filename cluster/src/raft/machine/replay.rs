@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::meta::RaftPosition;
 use super::state_machine::{GroupMachine, BUFFERED_BYTES_MAX};
 use super::write_back::lock;
+use crate::api::ErasureStep;
 use crate::raft::log::log_id;
 use crate::raft::types::{EntryPayload, RaftPayload};
 
@@ -18,12 +19,24 @@ impl GroupMachine {
     pub fn replay(&mut self, at: RaftPosition, payload: Option<Bytes>) -> io::Result<()> {
         let payload = payload.map_or(EntryPayload::Blank, |bytes| EntryPayload::Normal(RaftPayload(bytes)));
         let mut core = lock(&self.core);
-        core.apply(self.shared.shard, log_id(at.term, at.index), &payload)?;
+        core.apply(&self.shared, log_id(at.term, at.index), &payload)?;
         core.app.chunk_applied();
         if core.buffered_bytes() >= BUFFERED_BYTES_MAX {
             core.write_back(&self.shared)?;
         }
         self.shared.publish(&core.meta);
         Ok(())
+    }
+
+    /// Applies an erasure step without a log entry, so that the restored position does not depend on the number of
+    /// steps.
+    ///
+    /// # Errors
+    /// Fails on a disk error or corrupt data.
+    pub fn erase(&mut self, step: ErasureStep) -> io::Result<()> {
+        let mut core = lock(&self.core);
+        core.erase(&self.shared, step)?;
+        core.written = None;
+        core.write_back(&self.shared)
     }
 }

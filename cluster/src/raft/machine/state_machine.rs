@@ -62,7 +62,7 @@ impl GroupMachine {
         {
             let mut core = lock(&self.core);
             for (entry, responder) in entries {
-                let (applied, digest) = core.apply(self.shared.shard, entry.log_id, &entry.payload)?;
+                let (applied, digest) = core.apply(&self.shared, entry.log_id, &entry.payload)?;
                 self.shared.record_mismatched(entry.log_id.index, &applied);
                 if let Some(responder) = responder {
                     responses.push((responder, applied));

@@ -9,9 +9,10 @@ use actors::wire::codec;
 use super::application::{
     BufferedOps, GroupApplication, RowWriter, PAYLOAD_APP, PAYLOAD_DELETE_JOB, PAYLOAD_DIGEST, PAYLOAD_FEED,
 };
-use super::application::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION, PAYLOAD_RENUMBER};
+use super::application::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION, PAYLOAD_ERASURE, PAYLOAD_RENUMBER};
 use super::meta::{GroupMeta, RaftPosition};
 use super::shared::GroupShared;
+use crate::api::ErasureStep;
 use crate::raft::types::{term_of, ApplyResult, EntryPayload, LogId, StoredMembership};
 use crate::storage::keys::{self, KeySpace};
 
@@ -41,12 +42,13 @@ impl MachineCore {
     /// Applies one entry. Also returns whether it requests a digest.
     pub(super) fn apply(
         &mut self,
-        shard: ShardId,
+        shared: &GroupShared,
         id: LogId,
         payload: &EntryPayload,
     ) -> io::Result<(ApplyResult, bool)> {
         let mut applied = ApplyResult::default();
         let mut digest = false;
+        let shard = shared.shard;
         match payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(m) => self.meta.membership = StoredMembership::new(Some(id), m.clone()),
@@ -99,11 +101,30 @@ impl MachineCore {
                         applied.mismatched.push(0);
                     }
                 }
+                Some(&PAYLOAD_ERASURE) => {
+                    let step = codec::decode(&payload.0[1..]).map_err(io::Error::other)?;
+                    if !self.erase(shared, step)? {
+                        applied.mismatched.push(0);
+                    }
+                    // Feeds and erasure records are read from the store without a write-back.
+                    self.meta.advance(id);
+                    return self.write_back(shared).map(|()| (applied, false));
+                }
                 _ => {}
             },
         }
         self.meta.advance(id);
         Ok((applied, digest))
+    }
+
+    /// Buffers the changes of an erasure step, which reads the rows that it rewrites from the store.
+    pub(super) fn erase(&mut self, shared: &GroupShared, step: ErasureStep) -> io::Result<bool> {
+        self.write_back(shared)?;
+        let mut rows = RowWriter {
+            space: self.space(shared.shard),
+            buffered: &mut self.buffered,
+        };
+        self.app.erase(step, &mut rows)
     }
 
     /// Writes all buffered changes and the applied index in one batch.

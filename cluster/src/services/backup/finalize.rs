@@ -12,6 +12,8 @@ use bytes::Bytes;
 
 use super::state_restore::GroupReplay;
 use super::RaftPosition;
+use crate::api::{ErasureSubject, ReplicaSection};
+use crate::erasure::{search_rows, ErasureMatcher};
 use crate::feed;
 use crate::raft::machine::{GroupShared, RowWriter, PAYLOAD_BARRIER};
 use crate::shard::batch::BatchBuilder;
@@ -46,7 +48,9 @@ pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) 
         let (space, view) = group.shared.pinned()?;
         let mut state = rows::load(&*view, space, key)?;
         let registration = state.registration.as_ref();
-        if registration.is_none_or(|registration| registration.created_at > *at) {
+        let is_registered = registration.is_some();
+        // A deleted device may still have notifications.
+        if registration.map_or(state.rules.is_none(), |registration| registration.created_at > *at) {
             continue;
         }
         // A deletion also cancels the device's job executions.
@@ -54,7 +58,7 @@ pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) 
             condition: Precondition::None,
         };
         let events = decide(key, &state, &delete, &Policy::default(), *at);
-        let mut events = events.unwrap_or_else(|_| vec![Event::DeviceDeleted]);
+        let mut events = events.unwrap_or_else(|_| Vec::from_iter(is_registered.then_some(Event::DeviceDeleted)));
         let version = state.version;
         if events.iter().all(|event| apply(&mut state, event, *at).is_ok()) {
             events.extend(discard_rule_state(key, &mut state, *at));
@@ -62,9 +66,50 @@ pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) 
         let mut batch = BatchBuilder::default();
         batch.push(key, version, *at, &events);
         group.apply_next(group.at.term, Some(batch.take()))?;
-        count += 1;
+        count += u64::from(is_registered);
+    }
+    for (device, until) in erased.iter().cloned() {
+        let subject = ErasureSubject {
+            device,
+            until,
+            messages: None,
+        };
+        let sections = [
+            ReplicaSection::JobExecutions,
+            ReplicaSection::AuditChanges,
+            ReplicaSection::AuditRefusals,
+        ];
+        group.erase_sections(subject, &sections)?;
     }
     Ok(count)
+}
+
+impl GroupReplay {
+    /// Removes the messages that a partial erasure selects.
+    ///
+    /// # Errors
+    /// Fails on a disk error, corrupt data or an invalid condition.
+    pub fn erase_messages(&mut self, subject: ErasureSubject) -> io::Result<()> {
+        let sections = [
+            ReplicaSection::Messages,
+            ReplicaSection::TelemetryFeed,
+            ReplicaSection::DeadLetters,
+        ];
+        self.erase_sections(subject, &sections)
+    }
+
+    fn erase_sections(&mut self, subject: ErasureSubject, sections: &[ReplicaSection]) -> io::Result<()> {
+        let matcher = ErasureMatcher::new(subject).map_err(io::Error::other)?;
+        for section in sections {
+            let mut next = Some(0);
+            while let Some(from) = next {
+                let page = search_rows(&self.shared, &matcher, *section, from)?;
+                page.step.map_or(Ok(()), |step| self.machine.erase(step))?;
+                next = page.next;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Removes erased devices from the feeds, and marks the shard to be renumbered at its first start. Returns the number

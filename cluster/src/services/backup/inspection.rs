@@ -7,7 +7,8 @@ use actors::device::RootId;
 use actors::id::DeviceKey;
 
 use super::{roots_of, GroupReplay};
-use crate::catalog::{erasures, ErasedDevice};
+use crate::api::ErasureSubject;
+use crate::catalog::{erasure_records, erasures, ErasedDevice};
 use crate::storage::keys::{self, KeyRange};
 
 impl GroupReplay {
@@ -36,6 +37,17 @@ impl GroupReplay {
     /// Fails on a disk error or corrupt data.
     pub fn erasures(&self) -> io::Result<Vec<ErasedDevice>> {
         erasures::read(&self.shared)
+    }
+
+    /// The erasures that select only some messages of a device. Valid only for the catalog group.
+    ///
+    /// # Errors
+    /// Fails on a disk error or corrupt data.
+    pub fn partial_erasures(&self) -> io::Result<Vec<ErasureSubject>> {
+        let subjects = erasure_records::all(&self.shared, false)?
+            .into_iter()
+            .map(|record| record.subject);
+        Ok(subjects.filter(|subject| subject.messages.is_some()).collect())
     }
 
     /// # Errors

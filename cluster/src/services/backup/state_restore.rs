@@ -58,6 +58,19 @@ impl StateRestore {
         })
     }
 
+    /// Removes deleted values from the files of a group. Call it when all groups have finished.
+    ///
+    /// # Errors
+    /// Fails if the disk is full or has an error.
+    pub fn compact(&self, shard: ShardId) -> io::Result<()> {
+        let range = keys::all_generations(shard);
+        let mut next = Some(range.from);
+        while let Some(from) = next {
+            next = self.store.compact(&from, &range.to)?;
+        }
+        Ok(())
+    }
+
     /// Starts the restore of a Raft group. Several groups may be restored concurrently.
     ///
     /// # Errors

@@ -1,0 +1,212 @@
+//! Searches one replica for the data of an erasure, page by page. All functions block.
+
+use std::io;
+
+use actors::feed::{self, DecodedFeedRecord, FeedId, FeedTopic};
+use actors::wire::codec::{self, FieldReader};
+
+use super::ErasureMatcher;
+use crate::api::{ErasureSearchPage, ErasureStep, ErasureSubject, ReplicaSection};
+use crate::audit::{redaction, AuditChainKind};
+use crate::feed::dead_letters;
+use crate::raft::group::RaftGroup;
+use crate::raft::machine::{GroupShared, PAYLOAD_APP};
+use crate::shard::job_executions::JobExecutionRow;
+use crate::shard::{batch, packs, rows};
+use crate::storage::keys::{self, KeyRange, KeySpace};
+use crate::storage::StateView;
+
+/// Bytes that one page reads.
+const SCANNED_BYTES_MAX: usize = 16 << 20;
+/// Bytes that one step rewrites. The shard applies no other entry meanwhile.
+const REWRITTEN_BYTES_MAX: usize = 1 << 20;
+/// The fixed cost of rewriting a row, in equivalent bytes.
+const ROW_COST_BYTES: usize = 1 << 10;
+
+/// Searches a section from the position `from`, which is 0 for the first page.
+///
+/// # Errors
+/// Fails on a disk error or corrupt data.
+pub(crate) fn search_rows(
+    shared: &GroupShared,
+    matcher: &ErasureMatcher,
+    section: ReplicaSection,
+    from: u64,
+) -> io::Result<ErasureSearchPage> {
+    let (space, view) = shared.pinned()?;
+    let search = RowSearch {
+        view: &*view,
+        space,
+        matcher,
+        subject: &matcher.subject,
+    };
+    match (section, matcher.is_whole_device()) {
+        (ReplicaSection::Messages, _) => search.messages(from),
+        (ReplicaSection::TelemetryFeed, _) => search.feed(FeedTopic::Telemetry, from),
+        (ReplicaSection::DeadLetters, _) => search.dead_letters(),
+        (ReplicaSection::Device, true) => search.device(),
+        (ReplicaSection::ChangeFeed, true) => search.feed(FeedTopic::Changes, from),
+        (ReplicaSection::JobExecutions, true) => search.job_executions(shared),
+        (ReplicaSection::AuditChanges, true) => search.audit(AuditChainKind::Changes, from),
+        (ReplicaSection::AuditRefusals, true) => search.audit(AuditChainKind::Refusals, from),
+        (ReplicaSection::RaftLog, _) | (_, false) => Ok(ErasureSearchPage::default()),
+    }
+}
+
+/// Counts the events in a shard's retained log.
+///
+/// # Errors
+/// Fails on a disk error or corrupt data.
+pub(crate) fn search_log(group: &RaftGroup, matcher: &ErasureMatcher, from: u64) -> io::Result<ErasureSearchPage> {
+    let end = group.applied_index() + 1;
+    let mut page = ErasureSearchPage::default();
+    for entry in group.log_entries(from.min(end), end, SCANNED_BYTES_MAX)? {
+        page.next = Some(entry.index + 1).filter(|next| *next < end);
+        let Some([PAYLOAD_APP, items @ ..]) = entry.payload.as_deref() else {
+            continue;
+        };
+        for item in batch::items(items)
+            .flatten()
+            .filter(|item| item.key == matcher.subject.device)
+        {
+            let events = item.events.iter();
+            page.found += events.filter(|event| matcher.matches_event(item.at, event)).count() as u64;
+        }
+    }
+    Ok(page)
+}
+
+struct RowSearch<'a> {
+    view: &'a dyn StateView,
+    space: KeySpace,
+    matcher: &'a ErasureMatcher,
+    subject: &'a ErasureSubject,
+}
+
+impl RowSearch<'_> {
+    fn device(&self) -> io::Result<ErasureSearchPage> {
+        let until = self.subject.until;
+        let state = rows::load(self.view, self.space, &self.subject.device)?;
+        let rules = state.rules.unwrap_or_default();
+        let all = rules
+            .pending
+            .iter()
+            .chain(rules.dead.iter().map(|dead| &dead.notification));
+        let notifications: Vec<u64> = all.filter(|n| n.alarm.since <= until).map(|n| n.number).collect();
+        let other = match state.registration {
+            Some(registration) => usize::from(registration.created_at <= until),
+            None => rules.all.len(),
+        };
+        Ok(ErasureSearchPage {
+            found: (notifications.len() + other) as u64,
+            notifications,
+            ..ErasureSearchPage::default()
+        })
+    }
+
+    /// Includes the expired messages at the start of the oldest pack.
+    fn messages(&self, from: u64) -> io::Result<ErasureSearchPage> {
+        let (device, until) = (self.subject.device.clone(), self.subject.until);
+        let (seqs, next) = self.scan(self.space.telemetry_from(&device, from), |key, value, seqs| {
+            let mut next = from;
+            packs::unpack(key, value, &mut |seq, message, _| {
+                if seq >= from && self.matcher.matches(message.at, &message.telemetry, None) {
+                    seqs.push(seq);
+                }
+                next = seq + 1;
+                true
+            })?;
+            Ok(next)
+        })?;
+        Ok(page(seqs, next, |seqs| ErasureStep::Messages { device, seqs, until }))
+    }
+
+    fn feed(&self, topic: FeedTopic, from: u64) -> io::Result<ErasureSearchPage> {
+        let (tenant, device) = (self.subject.device.tenant, self.subject.device.device.as_str());
+        let id = FeedId { tenant, topic };
+        let (offsets, next) = self.scan(self.space.feed_records_from(id, from), |key, value, offsets| {
+            let end = keys::parse_feed_records(key).ok_or(io::ErrorKind::InvalidData)?;
+            let first = end - feed::split(value).count() as u64;
+            // A record starts with its device, so most need not be decoded.
+            let records = (first..).zip(feed::split(value));
+            for (offset, bytes) in records.filter(|(_, bytes)| FieldReader(bytes).text() == Some(device)) {
+                let record = DecodedFeedRecord::decode(topic, bytes).map_err(io::Error::other)?;
+                if offset >= from && self.matcher.matches_record(&record) {
+                    offsets.push(offset);
+                }
+            }
+            Ok(end)
+        })?;
+        Ok(page(offsets, next, |offsets| ErasureStep::FeedRecords(id, offsets)))
+    }
+
+    fn dead_letters(&self) -> io::Result<ErasureSearchPage> {
+        let matches = |record: &DecodedFeedRecord| self.matcher.matches_record(record);
+        let letters = dead_letters::find(self.view, self.space, &self.subject.device, matches)?;
+        Ok(page(letters, None, ErasureStep::DeadLetters))
+    }
+
+    fn job_executions(&self, shared: &GroupShared) -> io::Result<ErasureSearchPage> {
+        let (device, mut jobs) = (&self.subject.device, Vec::new());
+        let all = shared.jobs_with_executions().into_iter();
+        for (_, job) in all.filter(|(tenant, _)| *tenant == device.tenant) {
+            if let Some(bytes) = self.view.get(&self.space.job_execution(job, device))? {
+                let row: JobExecutionRow = codec::decode(&bytes).map_err(io::Error::other)?;
+                jobs.extend((row.share.assigned_at <= self.subject.until).then_some(job));
+            }
+        }
+        Ok(page(jobs, None, |jobs| {
+            ErasureStep::JobExecutions(device.clone(), jobs)
+        }))
+    }
+
+    fn audit(&self, kind: AuditChainKind, from: u64) -> io::Result<ErasureSearchPage> {
+        let (tenant, lane, at) = (self.subject.device.tenant, kind.number(), self.subject.until);
+        let object = format!("device {}", self.subject.device.device);
+        let range = self.space.audit_range(tenant, lane, (from, u64::MAX));
+        let (mut seqs, mut next) = self.scan(range, |_, value, seqs| {
+            let row: crate::audit::chains::AuditRow = codec::decode(value).map_err(io::Error::other)?;
+            seqs.extend((row.record.object == object && row.record.since <= at).then_some(row.record.seq));
+            Ok(row.record.seq + 1)
+        })?;
+        next = seqs.get(redaction::RECORDS_MAX).copied().or(next);
+        seqs.truncate(redaction::RECORDS_MAX);
+        Ok(page(seqs, next, |seqs| ErasureStep::AuditRecords {
+            tenant,
+            lane,
+            seqs,
+            at,
+        }))
+    }
+
+    /// Visits rows until the page is full. `visit` adds a row's matches and returns the position after the row.
+    fn scan(
+        &self,
+        KeyRange { from, to }: KeyRange,
+        mut visit: impl FnMut(&[u8], &[u8], &mut Vec<u64>) -> io::Result<u64>,
+    ) -> io::Result<(Vec<u64>, Option<u64>)> {
+        let (mut found, mut next) = (Vec::new(), Ok(None));
+        let (mut scanned, mut rewritten) = (0, 0);
+        self.view.scan(&from, &to, &mut |key, value| {
+            let count = found.len();
+            let position = visit(key, value, &mut found);
+            scanned += key.len() + value.len();
+            if found.len() > count {
+                rewritten += ROW_COST_BYTES + value.len();
+            }
+            let is_full = scanned >= SCANNED_BYTES_MAX || rewritten >= REWRITTEN_BYTES_MAX;
+            next = position.map(|position| is_full.then_some(position));
+            matches!(next, Ok(None))
+        })?;
+        Ok((found, next?))
+    }
+}
+
+fn page<T>(found: Vec<T>, next: Option<u64>, step: impl FnOnce(Vec<T>) -> ErasureStep) -> ErasureSearchPage {
+    ErasureSearchPage {
+        found: found.len() as u64,
+        step: (!found.is_empty()).then(|| step(found)),
+        notifications: Vec::new(),
+        next,
+    }
+}

@@ -1,0 +1,179 @@
+//! Requests of the erasure coordinator. All require [`actors::level::Level::DATA_ERASURE`].
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use actors::feed::{FeedId, FeedTopic};
+use actors::id::{ShardId, TenantId};
+use actors::ports::CallError;
+use actors::wire::codec;
+use serde::{Deserialize, Serialize};
+
+use super::protocol::RequestRejection;
+use super::service::{barrier, read};
+use super::{NodeRequest, RequestService};
+use crate::api::{
+    ErasureQuery, ErasureRecord, ErasureSearchPage, ErasureStep, ErasureSubject, PurgeStatus, ReplicaSection,
+};
+use crate::catalog::erasure_records;
+use crate::erasure::{search_log, search_rows, ErasureMatcher};
+use crate::feed::FeedHead;
+use crate::raft::group::ProposeError;
+
+/// How long a replica may take to apply the entries that a search requires.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait for this node's clock to pass the timestamps of the previous leader.
+const CLOCK_SKEW_MS_MAX: u64 = 2_000;
+
+/// Asks a shard's leader for a time, in milliseconds, that separates stored data from future data.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct GetErasureCutoff {
+    pub shard: ShardId,
+    pub tenant: TenantId,
+}
+
+impl NodeRequest for GetErasureCutoff {
+    type Response = u64;
+
+    async fn handle(self, service: &RequestService) -> Result<u64, CallError> {
+        let (handle, tenant) = (service.shard_handle(self.shard)?, self.tenant);
+        barrier(&handle).await?;
+        let now = service.admin()?.clock.now().0;
+        let newest = read(|| {
+            let (space, view) = handle.group.shared.pinned()?;
+            FeedTopic::ALL.into_iter().try_fold(now, |newest, topic| {
+                let head = view.get(&space.feed_head(FeedId { tenant, topic }))?;
+                let head = head.map(|bytes| codec::decode::<FeedHead>(&bytes)).transpose();
+                Ok(newest.max(head.map_err(io::Error::other)?.unwrap_or_default().at.0))
+            })
+        })?;
+        let cutoff = newest.min(now + CLOCK_SKEW_MS_MAX);
+        tokio::time::sleep(Duration::from_millis(cutoff - now + 2)).await;
+        barrier(&handle).await?;
+        Ok(cutoff)
+    }
+}
+
+/// Commits an empty entry and returns its index.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CommitBarrier(pub ShardId);
+
+impl NodeRequest for CommitBarrier {
+    type Response = u64;
+
+    async fn handle(self, service: &RequestService) -> Result<u64, CallError> {
+        let committed = service.group(self.0)?.barrier().await;
+        Ok(committed.map_err(|error| call_error(self.0, error))?.at.index)
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ApplyErasureStep {
+    pub shard: ShardId,
+    pub step: ErasureStep,
+}
+
+impl NodeRequest for ApplyErasureStep {
+    type Response = Result<(), RequestRejection>;
+
+    async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
+        let committed = service.group(self.shard)?.erase(&self.step).await;
+        let committed = committed.map_err(|error| call_error(self.shard, error))?;
+        Ok(match committed.mismatched.is_empty() {
+            true => Ok(()),
+            false => Err(RequestRejection("the erasure was changed concurrently".to_owned())),
+        })
+    }
+}
+
+/// Searches the replica of the node that receives the request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SearchReplica {
+    pub shard: ShardId,
+    /// The replica first applies its log up to this index.
+    pub index: u64,
+    pub subject: Box<ErasureSubject>,
+    pub section: ReplicaSection,
+    /// 0 for the first page.
+    pub from: u64,
+}
+
+impl NodeRequest for SearchReplica {
+    type Response = ErasureSearchPage;
+
+    async fn handle(self, service: &RequestService) -> Result<ErasureSearchPage, CallError> {
+        let group = service.group(self.shard)?;
+        let applied = tokio::time::timeout(CATCH_UP_TIMEOUT, group.applied_beyond(self.index.saturating_sub(1)));
+        applied.await.map_err(|_| CallError::Unknown)?;
+        let search = move || {
+            let matcher = ErasureMatcher::new(*self.subject).map_err(io::Error::other)?;
+            match self.section {
+                ReplicaSection::RaftLog => search_log(&group, &matcher, self.from),
+                section => search_rows(&group.shared, &matcher, section, self.from),
+            }
+        };
+        service.scan(search).await
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReadErasures(pub ErasureQuery);
+
+impl NodeRequest for ReadErasures {
+    type Response = Vec<ErasureRecord>;
+
+    async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
+        service.admin()?.sync_catalog().await?;
+        let group = service.group(ShardId::CATALOG)?;
+        read(|| erasure_records::page(&group.shared, self.0))
+    }
+}
+
+/// Starts to remove, from the files of one node, a shard's log before `index` and the rows deleted by then. Repeat the
+/// request to poll.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PurgeFiles {
+    pub shard: ShardId,
+    pub index: u64,
+}
+
+/// The purges of one shard since the node started, by log index.
+#[derive(Clone, Debug, Default)]
+pub struct ShardPurge {
+    pub requested: u64,
+    pub completed: u64,
+    pub activity: String,
+}
+
+pub type ShardPurges = BTreeMap<ShardId, ShardPurge>;
+
+impl NodeRequest for PurgeFiles {
+    type Response = PurgeStatus;
+
+    async fn handle(self, service: &RequestService) -> Result<PurgeStatus, CallError> {
+        if service.quarantine.is_some() {
+            return Ok(PurgeStatus::Running("the node is quarantined; replace it".to_owned()));
+        }
+        let mut status = PurgeStatus::Done;
+        service.purges.send_modify(|purges| {
+            let purge = purges.entry(self.shard).or_default();
+            if purge.completed < self.index {
+                if purge.requested == purge.completed {
+                    "queued".clone_into(&mut purge.activity);
+                }
+                purge.requested = purge.requested.max(self.index);
+                status = PurgeStatus::Running(purge.activity.clone());
+            }
+        });
+        Ok(status)
+    }
+}
+
+fn call_error(shard: ShardId, error: ProposeError) -> CallError {
+    match error {
+        ProposeError::Rejected { leader } => CallError::NotLeader { shard, leader },
+        ProposeError::LeaseExpired => CallError::NotLeader { shard, leader: None },
+        ProposeError::Unknown => CallError::Unknown,
+    }
+}

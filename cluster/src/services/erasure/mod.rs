@@ -1,0 +1,80 @@
+//! The cluster API for erasures. The coordinator is in `node/erasure`.
+//!
+//! All requests require [`actors::level::Level::DATA_ERASURE`] and can be repeated. They fail with `NotLeader` or
+//! `Unknown` if the responsible node does not respond in time.
+
+mod purger;
+
+use std::time::Duration;
+
+use actors::id::{DeviceKey, NodeId, ShardId};
+use actors::ports::CallError;
+use actors::time::Timestamp;
+
+use crate::api::{ErasureQuery, ErasureRecord, ErasureSearchPage, ErasureStep, PurgeStatus};
+use crate::catalog::erasure_records;
+use crate::handle::Cluster;
+use crate::requests::erasure::{
+    ApplyErasureStep, CommitBarrier, GetErasureCutoff, PurgeFiles, ReadErasures, SearchReplica,
+};
+pub(super) use purger::start;
+
+const DEADLINE: Duration = Duration::from_secs(10);
+const SEARCH_DEADLINE: Duration = Duration::from_secs(30);
+
+impl Cluster {
+    /// Data that was acknowledged before the call was stored by the returned time, and data sent after it later.
+    pub async fn erasure_cutoff(&self, device: &DeviceKey) -> Result<Timestamp, CallError> {
+        let (shard, tenant) = (self.shard_of(device), device.tenant);
+        let request = GetErasureCutoff { shard, tenant };
+        self.running.rpc.leader(shard, request, DEADLINE).await.map(Timestamp)
+    }
+
+    /// Returns a log index above those of all acknowledged writes.
+    pub async fn commit_barrier(&self, shard: ShardId) -> Result<u64, CallError> {
+        self.running.rpc.leader(shard, CommitBarrier(shard), DEADLINE).await
+    }
+
+    /// Returns `false` if a record's revision is taken, possibly by an earlier attempt of this call.
+    pub async fn apply_erasure_step(&self, shard: ShardId, step: ErasureStep) -> Result<bool, CallError> {
+        let request = ApplyErasureStep { shard, step };
+        Ok(self.running.rpc.leader(shard, request, DEADLINE).await?.is_ok())
+    }
+
+    pub async fn search_replica(&self, node: NodeId, search: SearchReplica) -> Result<ErasureSearchPage, CallError> {
+        self.running.rpc.node(node, search, SEARCH_DEADLINE).await
+    }
+
+    /// See [`PurgeFiles`].
+    pub async fn purge_files(&self, node: NodeId, shard: ShardId, index: u64) -> Result<PurgeStatus, CallError> {
+        self.running.rpc.node(node, PurgeFiles { shard, index }, DEADLINE).await
+    }
+
+    /// Only an empty page is certain to be the last.
+    pub async fn read_erasures(&self, query: ErasureQuery) -> Result<Vec<ErasureRecord>, CallError> {
+        self.running
+            .rpc
+            .leader(ShardId::CATALOG, ReadErasures(query), DEADLINE)
+            .await
+    }
+
+    /// The unfinished erasures of all tenants, or `None` if this node does not lead the catalog. Blocks.
+    ///
+    /// # Errors
+    /// Fails on a disk error or corrupt data.
+    pub fn led_erasures(&self) -> std::io::Result<Option<Vec<ErasureRecord>>> {
+        let catalog = self.running.service.catalog.get().filter(|group| group.role().leading);
+        catalog
+            .map(|group| erasure_records::all(&group.shared, true))
+            .transpose()
+    }
+
+    /// Whether a node, possibly this one, is running and reachable.
+    pub fn is_node_online(&self, node: NodeId) -> bool {
+        self.running
+            .service
+            .admin
+            .get()
+            .is_some_and(|admin| (admin.is_connected)(node))
+    }
+}
