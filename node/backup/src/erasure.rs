@@ -1,9 +1,11 @@
-//! Erasure records for devices whose data was erased on request. A restore never recreates these devices.
+//! Erasure records for devices whose data was erased on request. A restore never recreates that data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use actors::id::DeviceKey;
 use actors::time::Timestamp;
+use actors::wire::codec;
+use cluster::api::ErasureSubject;
 use node_objectstore::{BlobStore, BlobStoreError};
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +39,25 @@ pub(crate) fn object_name(history: &BackupHistory, device: &DeviceKey, at: Times
     format!("{}/{}", history.erasure_folder(), file_name(device, at))
 }
 
+/// The record of an erasure that selects only some messages. Earlier versions can parse neither its name nor its
+/// content, so they do not mistake it for the erasure of a whole device.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PartialErasure {
+    pub subject: ErasureSubject,
+    pub lineage: Lineage,
+}
+
+const PARTIAL_SUFFIX: &str = ".partial.json";
+
+pub(crate) fn partial_object_name(history: &BackupHistory, subject: &ErasureSubject) -> String {
+    let (folder, time) = (history.erasure_folder(), time_text(subject.until));
+    format!("{folder}/{time}-{:016x}{PARTIAL_SUFFIX}", subject_hash(subject))
+}
+
+fn subject_hash(subject: &ErasureSubject) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&codec::encode(subject))
+}
+
 /// The erasures that apply to one backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Erasures {
@@ -44,6 +65,10 @@ pub struct Erasures {
     pub devices: Vec<(DeviceKey, Timestamp)>,
     /// Records that cannot be read. They still apply: the name of a record holds the time and a hash of the device.
     pub damaged: Vec<BlobStoreError>,
+    /// The erasures that select only some messages.
+    pub partial: BTreeSet<ErasureSubject>,
+    /// Their records that cannot be read, by the hash in the name.
+    pub(crate) damaged_partial: BTreeMap<u64, BlobStoreError>,
     /// The times of erasures that the backup's catalog lists and whose records are missing.
     unrecorded: Vec<Timestamp>,
     /// The error from reading that catalog, if any.
@@ -67,6 +92,14 @@ impl Erasures {
         // Keeps the last erasure of each device.
         listed.sort();
         self.devices = listed.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect();
+    }
+
+    /// A corrupt record of a partial erasure that is not known from another source, and so cannot be applied.
+    pub(crate) fn unknown_partial(&self) -> Option<&BlobStoreError> {
+        let is_unknown = |hash| self.partial.iter().all(|subject| subject_hash(subject) != hash);
+        self.damaged_partial
+            .iter()
+            .find_map(|(hash, error)| is_unknown(*hash).then_some(error))
     }
 
     /// Warnings about corrupt or missing erasure records for a restore to `point`.
@@ -114,14 +147,30 @@ pub async fn erasures(store: &BlobStore, history: &BackupHistory) -> Result<Eras
                 || are_related((history, &lineage), (&source, source_lineage))
                     && source_lineage.has_replaced(last_write, at)
         };
+        let (partial, records): (Vec<_>, Vec<_>) = records
+            .into_iter()
+            .partition(|record| record.name.ends_with(PARTIAL_SUFFIX));
+        let record_applies = |recorded: &Lineage, at| match source_lineage.ancestors.is_empty() {
+            true => applies(recorded, at),
+            false => applies(&source_lineage, at),
+        };
+        for record in partial {
+            match store.get_json::<PartialErasure>(&record.name).await {
+                Ok(erasure) => {
+                    let erasure = erasure.filter(|erasure| record_applies(&erasure.lineage, erasure.subject.until));
+                    found.partial.extend(erasure.map(|erasure| erasure.subject));
+                }
+                Err(error @ BlobStoreError::Damaged { .. }) => {
+                    let name = parse_name(&record.name).filter(|(at, _)| applies(&source_lineage, *at));
+                    found.damaged_partial.extend(name.map(|(_, hash)| (hash, error)));
+                }
+                Err(error) => return Err(error),
+            }
+        }
         for record in records {
             match store.get_json::<Erasure>(&record.name).await {
                 Ok(Some(erasure)) => {
-                    let source_lineage = match source_lineage.ancestors.is_empty() {
-                        true => &erasure.lineage,
-                        false => &source_lineage,
-                    };
-                    if applies(source_lineage, erasure.at) {
+                    if record_applies(&erasure.lineage, erasure.at) {
                         let at = devices.entry(erasure.device).or_default();
                         *at = erasure.at.max(*at);
                     }
@@ -146,9 +195,10 @@ fn hash(device: &DeviceKey) -> u64 {
     xxhash_rust::xxh3::xxh3_64(device.to_string().as_bytes())
 }
 
-/// The time and the device's hash in the name of a record.
+/// The time and the hash in the name of a record.
 pub(crate) fn parse_name(object: &str) -> Option<(Timestamp, u64)> {
-    let (time, hash) = object.rsplit('/').next()?.strip_suffix(".json")?.split_once('-')?;
+    let stem = object.strip_suffix(PARTIAL_SUFFIX).or(object.strip_suffix(".json"))?;
+    let (time, hash) = stem.rsplit('/').next()?.split_once('-')?;
     Some((parse_time(time)?, u64::from_str_radix(hash, 16).ok()?))
 }
 

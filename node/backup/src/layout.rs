@@ -6,6 +6,7 @@
 //!   log/TIME-NODE-BOOT-NUMBER.log        committed entries
 //!   reached/NODE.json                    backup progress of the shards that a node leads or has led
 //!   erased/TIME-HASH.json                erasure record of a device
+//!   erased/TIME-HASH.partial.json        erasure record of some messages of a device
 //!   drills/TIME.json                     restore drill report
 //!   roots/NODE.json                      path of a node's root key file
 //!   manifest.json                        the cluster, its retention period and its ancestor backups

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use actors::id::{DeviceKey, ShardId};
 use actors::time::Timestamp;
+use cluster::api::ErasureSubject;
 use cluster::faults::Faults;
 use metrics::gauge;
 use node_base::observe::metrics::names;
@@ -24,7 +25,7 @@ use crate::layout::{BackupHistory, FullBackupName};
 use crate::settings::BackupWriterSettings;
 use crate::store_faults::with_faults;
 use crate::writer::{BackupShardSource, BackupStoreFailure, BackupWriter, BackupWriterStatus};
-use crate::{full_backup_request, progress_file};
+use crate::{full_backup_request, progress_file, retention};
 
 /// Timeout for backup store operations made on behalf of an API request.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -212,6 +213,48 @@ impl BackupService {
             Ok(()) => Err(ErasureRecordError::Spooled(error)),
             Err(disk) => Err(ErasureRecordError::Lost(error, disk)),
         }
+    }
+
+    /// Records a partial erasure, so that every restore omits its messages.
+    ///
+    /// # Errors
+    /// See [`BlobStoreError`]. The caller must retry.
+    pub async fn erase_messages(&self, subject: &ErasureSubject) -> Result<(), BlobStoreError> {
+        let (store, history) = self.store_and_history()?;
+        let record = erasure::PartialErasure {
+            subject: subject.clone(),
+            lineage: self
+                .running
+                .get()
+                .map(|running| running.writer.lineage())
+                .unwrap_or_default(),
+        };
+        with_timeout(store.put_json(&erasure::partial_object_name(&history, subject), &record)).await
+    }
+
+    /// Whether the store has a record that covers the erasure, or no backup from before it.
+    ///
+    /// # Errors
+    /// See [`BlobStoreError`].
+    pub async fn applies_erasure(&self, subject: &ErasureSubject) -> Result<bool, BlobStoreError> {
+        let (store, history) = self.store_and_history()?;
+        let recorded = erasure::erasures(store, &history).await?;
+        let covers = |other: &ErasureSubject| {
+            other.device == subject.device && other.messages == subject.messages && other.until >= subject.until
+        };
+        Ok(recorded.erased_at(&subject.device) >= Some(subject.until)
+            || recorded.partial.iter().any(covers)
+            || subject.until < retention::erasure_cutoff(store, &history).await?)
+    }
+
+    /// Whether the uploads of writes up to `at` are incomplete, and not yet overdue.
+    pub fn is_uploading(&self, at: Timestamp, now: Timestamp) -> bool {
+        let restorable = self.running.get().and_then(|running| running.writer.state().restorable);
+        restorable <= Some(at) && now < at.plus_millis(3 * self.interval.as_millis() as u64)
+    }
+
+    pub fn retention(&self) -> Duration {
+        self.retention
     }
 
     /// The backup histories that this cluster was restored from, as far as this node knows.

@@ -101,7 +101,9 @@ pub async fn verify(
     report.windows = survey.windows();
     report.reported = progress_file::restorable(&survey.reached);
     report.damaged = survey.damaged;
-    report.damaged.extend(erasures(store, history).await?.damaged);
+    let erased = erasures(store, history).await?;
+    report.damaged.extend(erased.damaged);
+    report.damaged.extend(erased.damaged_partial.into_values());
     match store.get_json::<Manifest>(&history.manifest()).await {
         Ok(_) => {}
         Err(error @ BlobStoreError::Damaged { .. }) => report.damaged.push(error),

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use actors::device::RootId;
+use actors::id::{ShardId, ShardMap};
 use actors::time::Timestamp;
 use cluster::services::backup::{
     receipts_of, GroupReplay, GroupRowWriter, PlainLogEntry, ReplayOutcome, RestoredGroup, StateRestore,
@@ -27,6 +28,7 @@ pub(super) struct ShardRestoreContext {
     pub store: BlobStore,
     pub cache: LogObjectCache,
     pub erased: Arc<Erasures>,
+    pub shards: ShardMap,
     /// Entries after this time are not applied.
     pub until: Option<Timestamp>,
     pub progress: Arc<BackupRestoreProgress>,
@@ -75,7 +77,7 @@ pub(super) async fn restore(
     } else if context.until.is_none() {
         (group, compared) = compare(group, digest, false).await?;
     }
-    let group = replay(&context, group, plan, &mut receipts).await?;
+    let mut group = replay(&context, group, plan, &mut receipts).await?;
     let renewed = blocking(move || {
         // Of the final state: the log may have wrapped keys with another root key than the full backup has.
         let mut roots = group.roots()?;
@@ -90,6 +92,12 @@ pub(super) async fn restore(
             // Keeps the last erasure of each device.
             erased.sort();
             erased = erased.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect();
+        }
+        let shard = group.shard();
+        erased.retain(|(key, _)| shard == ShardId::CATALOG || context.shards.shard_of(key) == shard);
+        let partial = context.erased.partial.iter();
+        for subject in partial.filter(|subject| context.shards.shard_of(&subject.device) == shard) {
+            group.erase_messages(subject.clone())?;
         }
         group.finish(&erased, point)
     })
@@ -227,7 +235,7 @@ fn apply(
     }
 }
 
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, RestoreError> {
     let done = tokio::task::spawn_blocking(work).await;

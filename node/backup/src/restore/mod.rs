@@ -46,6 +46,8 @@ pub enum RestoreError {
     Unrestorable(#[from] RestorePlanError),
     #[error("the device was erased at {} and cannot be restored", node_base::rfc3339::text(*.0))]
     Erased(Timestamp),
+    #[error("{0}; this erasure cannot be applied: delete the record, restore, and repeat the erasure")]
+    UnknownErasure(BlobStoreError),
     #[error("failed to write the restored data: {0}")]
     Disk(#[from] std::io::Error),
 }
@@ -130,6 +132,9 @@ impl BackupRestoreRequest {
     ) -> Result<RestoredBackupState, RestoreError> {
         let mut source = RestoreSource::open(self).await?;
         let erased = Arc::new(self.all_erasures(work).await?);
+        if let Some(error) = erased.unknown_partial() {
+            return Err(RestoreError::UnknownErasure(error.clone()));
+        }
         let lineage = Lineage::read(&self.store, &self.history).await?;
         let mut attempt = 0;
         loop {
@@ -171,6 +176,7 @@ impl BackupRestoreRequest {
             store: self.store.clone(),
             cache: LogObjectCache::new(self.store.clone(), copies.clone()),
             erased,
+            shards: actors::id::ShardMap::new(survey.shard_count),
             until: self.to,
             progress: progress.clone(),
             roots: Mutex::default(),
@@ -187,6 +193,23 @@ impl BackupRestoreRequest {
             .try_collect()
             .await?;
         std::fs::remove_dir_all(&copies)?;
+        let partial = shared.erased.partial.iter().map(|subject| &subject.device);
+        let devices = shared.erased.devices.iter().map(|(key, _)| key).chain(partial);
+        let mut changed: BTreeSet<ShardId> = devices.map(|key| shared.shards.shard_of(key)).collect();
+        changed.extend(
+            groups
+                .iter()
+                .filter(|done| done.renewed.erased > 0)
+                .map(|done| done.renewed.shard),
+        );
+        // The erased data was written before it was deleted.
+        let compact = move || {
+            changed
+                .into_iter()
+                .try_for_each(|shard| restoration.compact(shard))
+                .map(|()| restoration)
+        };
+        let restoration = group::blocking(compact).await?;
         let roots = std::mem::take(&mut *shared.roots.lock().expect("root key set lock is not poisoned"));
         let access = self.access_report(work, &restoration).await;
         Ok(RestoredBackupState {

@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use actors::device::DeviceState;
-use actors::id::{DeviceKey, ShardId};
+use actors::id::{DeviceKey, ShardId, ShardMap};
 use actors::time::Timestamp;
+use cluster::api::ErasureSubject;
+use cluster::catalog::ErasedDevice;
 use cluster::services::backup::{GroupReplay, RevertedChange, StateRestore};
 use node_base::clock;
 
@@ -108,19 +110,22 @@ impl BackupRestoreRequest {
         }
         let mut all = erasures(&self.store, &self.history).await?;
         match listed {
-            Ok(listed) => all.add_unrecorded(listed),
+            Ok((devices, partial)) => {
+                all.add_unrecorded(devices);
+                all.partial.extend(partial);
+            }
             // Corruption after the restore point may be the reason for the restore.
             Err(error) => all.catalog_error = Some(error.to_string()),
         }
         Ok(all)
     }
 
-    async fn catalog_erasures(&self, scratch: &Path) -> Result<Vec<(DeviceKey, Timestamp)>, RestoreError> {
+    async fn catalog_erasures(&self, scratch: &Path) -> Result<(Vec<ErasedDevice>, Vec<ErasureSubject>), RestoreError> {
         let newest = self.reader_at(scratch, None).await?;
         // Nothing else is read at this point, so a fallback may choose an earlier one.
         newest.source.lock().await.is_pinned = false;
         let catalog = newest.read(ShardId::CATALOG).await?;
-        Ok(catalog.erasures()?)
+        Ok((catalog.erasures()?, catalog.partial_erasures()?))
     }
 
     async fn reader_at(&self, work: &Path, to: Option<Timestamp>) -> Result<ShardReader, RestoreError> {
@@ -134,6 +139,7 @@ impl BackupRestoreRequest {
                 store: self.store.clone(),
                 cache: LogObjectCache::new(self.store.clone(), copies),
                 erased: Arc::default(),
+                shards: ShardMap::new(source.survey.shard_count),
                 until: to,
                 progress: Arc::default(),
                 roots: Mutex::default(),

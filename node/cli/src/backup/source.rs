@@ -192,7 +192,9 @@ pub fn restore_failure(error: RestoreError) -> CliError {
         RestoreError::Unrestorable(reason) => CliError::new(Exit::BadInput, "nothing was restored")
             .because(reason)
             .advise("choose a restore point that `holdfast backup list` shows"),
-        erased @ RestoreError::Erased(_) => CliError::new(Exit::BadInput, "nothing was restored").because(erased),
+        erased @ (RestoreError::Erased(_) | RestoreError::UnknownErasure(_)) => {
+            CliError::new(Exit::BadInput, "nothing was restored").because(erased)
+        }
         RestoreError::Disk(error) => CliError::disk("the restore failed".to_owned(), &error)
             .advise("fix the cause and run the command again; the restore starts from the beginning"),
     }
