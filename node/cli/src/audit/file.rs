@@ -1,7 +1,7 @@
 //! Audit log export format: one JSON object per line. A header with the totals comes first, then each chain's head
 //! followed by its records in order.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, BufWriter, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use node_api::audit::{ChainItem, ChainView};
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
+use super::blocks::BlockDigest;
 use super::source::ChainConsumer;
 use crate::failure::{CliError, Exit};
 
@@ -35,6 +36,9 @@ pub struct SavedHeads {
     /// The start of the newest restore in the log. Only a later restore can explain a head that does not match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_restore_ms: Option<actors::time::Timestamp>,
+    /// By chain. Missing in the files of earlier versions.
+    #[serde(default)]
+    pub blocks: BTreeMap<String, Vec<BlockDigest>>,
 }
 
 /// Writes an export to a new file, which appears only once it is complete and is readable only by its owner.

@@ -1,5 +1,6 @@
 //! `holdfast audit …`: lists, exports and verifies the audit log.
 
+mod blocks;
 mod file;
 mod newest;
 mod restores;
@@ -195,7 +196,7 @@ async fn check(args: &AuditVerifyArgs, output: OutputMode) -> Result<(), CliErro
     };
     let has_no_saved_heads = saved.chains.is_empty();
     let restores = restores::RestoreHistory::after(saved.last_restore_ms);
-    let mut verifier = verify::AuditVerifier::new(saved.chains, restores);
+    let mut verifier = verify::AuditVerifier::new(saved, restores);
     let mut progress = ProgressLine::new();
     let mut nodes = verify::ComparedNodes::default();
     let (heads, records) = match &args.file {
@@ -213,24 +214,31 @@ async fn check(args: &AuditVerifyArgs, output: OutputMode) -> Result<(), CliErro
         }
     };
     drop(progress);
-    let chains = heads.len();
+    let (chains, redacted) = (heads.len(), verifier.redacted_records());
+    if verifier.has_uncovered_redactions() {
+        output::warn("the saved heads predate redaction support and do not cover the redacted chains; save new heads");
+    }
     if let Some(path) = &args.save_heads {
         let heads = file::SavedHeads {
             chains: heads,
             last_restore_ms: verifier.restores.newest(),
+            blocks: verifier.blocks(),
         };
         file::write_heads(path, &heads)?;
     }
     let restored_to = verifier.restores.point().map(node_base::rfc3339::text);
     if output == OutputMode::Json {
         output::json(&json!({
-            "sound": true, "chains": chains, "records": records,
+            "sound": true, "chains": chains, "records": records, "redacted": redacted,
             "compared_with_nodes": nodes.compared, "nodes_not_compared": nodes.unreachable,
             "restored_to": restored_to, "chains_rolled_back": verifier.rolled_back,
         }));
         return Ok(());
     }
     output::line(&format!("{records} records of {chains} chains are intact"));
+    if redacted > 0 {
+        output::line(&format!("erasures have redacted the values of {redacted} records"));
+    }
     if let Some(point) = restored_to.filter(|_| !verifier.rolled_back.is_empty()) {
         output::line(&format!(
             "a restore to {point} discarded later records, so the saved heads of these chains cannot be compared: {}; \

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use cluster::audit::redaction::attestation_seq;
 use node_api::audit::{ChainItem, ChainParams, ChainView, ChainsParams};
 use node_api::client::ApiClient;
 
 use crate::failure::{CliError, Exit};
 
-/// Attempts to read a chain whose oldest records expire during the read.
+/// Attempts to read a chain whose oldest records expire, or whose records are redacted, during the read.
 const ATTEMPTS: usize = 5;
 
 /// A consumer of audit chain records.
@@ -49,20 +50,20 @@ pub async fn chain(
     for _ in 0..ATTEMPTS {
         reader.start_chain(&head)?;
         let current = records(client, &head, None, &mut |item| reader.on_record(item)).await?;
-        if current.first <= head.first {
-            return Ok(head);
+        match current {
+            Some(current) => head = current,
+            None => return Ok(head),
         }
-        // Older records expired during the read; restart from the new first record.
-        head = current;
     }
     Err(
         CliError::new(Exit::Unavailable, format!("failed to read chain {}", head.chain))
-            .because("its oldest records expire faster than they can be read")
-            .advise("increase retention.audit_records"),
+            .because("its records expire or are redacted faster than they can be read")
+            .advise("wait for running erasures to finish, or increase retention.audit_records"),
     )
 }
 
-/// Passes the records covered by `head` to `each`, stopping if any have expired. Returns the most recently seen head.
+/// Passes the records covered by `head` to `each`. Stops and returns the current head if any have since expired or been
+/// redacted.
 ///
 /// # Errors
 /// As [`heads`], or an error from `each`.
@@ -71,9 +72,8 @@ pub async fn records(
     head: &ChainView,
     node: Option<u64>,
     each: &mut dyn FnMut(&ChainItem) -> Result<(), CliError>,
-) -> Result<ChainView, CliError> {
+) -> Result<Option<ChainView>, CliError> {
     let mut after = head.first.saturating_sub(1);
-    let mut latest = head.clone();
     while after < head.last {
         let params = ChainParams {
             after: Some(after.to_string()),
@@ -82,9 +82,11 @@ pub async fn records(
             timeout_ms: None,
         };
         let page = client.read_audit_chain(&head.chain, &params).await?.body;
-        latest = page.head;
-        if latest.first > head.first {
-            break;
+        let mut attestations = page.items.iter().filter_map(|item| attestation_seq(&item.object));
+        let is_redacted = attestations.any(|seq| head.last < seq && seq <= page.head.last);
+        let is_moved = node.is_some() && page.head.last == 0;
+        if page.head.first > head.first || is_redacted || is_moved {
+            return Ok(Some(page.head));
         }
         let Some(last) = page.items.last() else { break };
         after = last.seq.max(after + 1);
@@ -92,7 +94,7 @@ pub async fn records(
             each(item)?;
         }
     }
-    Ok(latest)
+    Ok(None)
 }
 
 /// Returns the node ids and whether each node is up.

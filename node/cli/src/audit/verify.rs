@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use cluster::audit::redaction::attestation_seq;
 use cluster::audit::verify::{AuditChainVerifier, ChainViolation, ChainViolationKind, HashedAuditRecord};
 use cluster::audit::{AuditChainHead, AuditHash, AuditRecord, AuditRecordKind, ChainId, GENESIS};
 use node_api::audit::{ChainItem, ChainView};
@@ -9,7 +10,8 @@ use node_api::client::ApiClient;
 
 use actors::time::Timestamp;
 
-use super::file::violation;
+use super::blocks::{BlockDigest, BlockDigester};
+use super::file::{violation, SavedHeads};
 use super::restores::RestoreHistory;
 use super::source::{self, ChainConsumer};
 use crate::failure::{CliError, Exit};
@@ -33,6 +35,7 @@ impl ComparedNodes {
 #[derive(Default)]
 pub struct AuditVerifier {
     saved_heads: Vec<ChainView>,
+    saved_blocks: BTreeMap<String, Vec<BlockDigest>>,
     /// Chain heads of the replicas to compare, by node.
     replicas: BTreeMap<u64, BTreeMap<String, ChainView>>,
     chains: Vec<ChainVerification>,
@@ -50,6 +53,10 @@ struct ChainVerification {
     /// Sequence number of the saved head, and the time of the record that now has that number.
     saved: (u64, Option<Timestamp>),
     records: usize,
+    redacted: usize,
+    /// Whether a record that the saved head covers was redacted after the head was saved.
+    has_new_redactions: bool,
+    blocks: BlockDigester,
     /// Hashes of the records at the boundaries of the replicas.
     hashes: BTreeMap<u64, String>,
 }
@@ -82,6 +89,12 @@ impl ChainConsumer for AuditVerifier {
             },
             checker: Some(AuditChainVerifier::new(chain_id(&chain.chain)?, head(chain)?, known)),
             records: 0,
+            redacted: 0,
+            has_new_redactions: false,
+            blocks: BlockDigester {
+                saved: self.saved_blocks.get(&chain.chain).cloned().unwrap_or_default(),
+                ..BlockDigester::default()
+            },
             hashes: ends
                 .flat_map(|(first, last)| [first - 1, last])
                 .map(|seq| (seq, String::new()))
@@ -96,11 +109,17 @@ impl ChainConsumer for AuditVerifier {
         let mut chains = self.chains.iter_mut().rev();
         if let Some(chain) = chains.find(|chain| chain.head.chain == item.chain) {
             chain.records += 1;
+            chain.blocks.observe(item);
+            if let Some(attestation) = attestation_seq(&item.object) {
+                chain.redacted += 1;
+                chain.has_new_redactions |= (item.seq..attestation).contains(&chain.saved.0);
+            }
             let parsed = parse_record(item)?;
             for checker in chain.checker.iter_mut().chain(&mut chain.unanchored) {
                 checker.verify_next(&parsed);
             }
-            if item.seq == chain.saved.0 {
+            // A restore appends attestations, which have the times of their erasures.
+            if item.seq == chain.saved.0 && item.who != "erasure" {
                 chain.saved.1 = Some(parsed.record.at);
             }
             self.restores.observe(item);
@@ -113,10 +132,11 @@ impl ChainConsumer for AuditVerifier {
 }
 
 impl AuditVerifier {
-    /// `saved_heads` are the chain heads from the previous verification.
-    pub fn new(saved_heads: Vec<ChainView>, restores: RestoreHistory) -> Self {
+    /// `saved` are the chain heads from the previous verification.
+    pub fn new(saved: SavedHeads, restores: RestoreHistory) -> Self {
         Self {
-            saved_heads,
+            saved_heads: saved.chains,
+            saved_blocks: saved.blocks,
             restores,
             ..Self::default()
         }
@@ -171,9 +191,40 @@ impl AuditVerifier {
                 }
             }
             result.map_err(|fault| to_failure(&fault, ""))?;
+            let name = &chain.head.chain;
+            if let Some(block) = chain
+                .blocks
+                .mismatch
+                .as_ref()
+                .filter(|_| !self.rolled_back.contains(name))
+            {
+                let reason = format!(
+                    "records {name}:{} to {} do not match the saved heads",
+                    block.first, block.last
+                );
+                return Err(violation("the audit log was tampered with or is corrupt".to_owned()).because(reason));
+            }
         }
         let heads = self.chains.iter().map(|chain| chain.head.clone()).collect();
         Ok((heads, self.chains.iter().map(|chain| chain.records).sum()))
+    }
+
+    pub fn blocks(&self) -> BTreeMap<String, Vec<BlockDigest>> {
+        let chains = self.chains.iter();
+        chains
+            .map(|chain| (chain.head.chain.clone(), chain.blocks.current.clone()))
+            .collect()
+    }
+
+    pub fn redacted_records(&self) -> usize {
+        self.chains.iter().map(|chain| chain.redacted).sum()
+    }
+
+    /// Whether records were redacted after an earlier version saved the heads, which then no longer cover them.
+    pub fn has_uncovered_redactions(&self) -> bool {
+        self.chains
+            .iter()
+            .any(|chain| chain.has_new_redactions && chain.blocks.saved.is_empty())
     }
 
     /// Compares the replicas on every node with the leaders' chains.
@@ -217,8 +268,8 @@ async fn compare(
         Ok(())
     };
     let current = source::records(client, &shared, Some(node), &mut take).await?;
-    // The oldest records expired during the read, or the replica was moved.
-    if current.first > shared.first || current.last == 0 {
+    // Records expired or were redacted during the read, or the replica was moved.
+    if current.is_some() {
         return Ok(());
     }
     checker
