@@ -13,7 +13,9 @@ use actors::level::Level;
 use actors::ports::CallError;
 use actors::wire::codec;
 use cluster::aligned_tick;
-use cluster::api::{DeadLetterChange, DeadLetterHeader, DeadLetterQuery, DeadLetterRecord, RouteKey};
+use cluster::api::{
+    DeadLetterChange, DeadLetterHeader, DeadLetterQuery, DeadLetterRecord, FeedQuery, FeedStart, RouteKey,
+};
 use cluster::catalog::DefinitionKind;
 use cluster::requests::dead_letters::{ChangeDeadLetters, CountDeadLetters, ListDeadLetters};
 use cluster::requests::NodeRequest;
@@ -74,6 +76,20 @@ pub async fn store(
     if route.backend.level() < Level::DEAD_LETTERS {
         route.metrics.unstored.increment(1);
         return Ok("it is only in the feed, because dead letters need `holdfast cluster upgrade --finish`");
+    }
+    let query = FeedQuery {
+        shard,
+        feed: route.feed(),
+        from: FeedStart::Number(item.number),
+        bytes_max: 1,
+        wait_ms: 0,
+    };
+    let page = route.backend.feed(query, 0).await?;
+    if page
+        .records()
+        .any(|(offset, bytes)| offset == item.number && bytes.is_empty())
+    {
+        return Ok("it was erased during its delivery");
     }
     let record = match &item.record {
         DecodedFeedRecord::Telemetry(sent) => codec::encode(&**sent),
