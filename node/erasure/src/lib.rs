@@ -1,0 +1,18 @@
+//! Erases a device's data from every storage tier (`docs/adr/0095`).
+//!
+//! An erasure is a record in the catalog. The coordinator on the catalog's leader repeats its unfinished steps, all of
+//! which are idempotent, until every tier has confirmed.
+
+mod attempt;
+mod coordinator;
+mod error;
+mod progress;
+mod replicas;
+mod report;
+mod request;
+mod search;
+mod service;
+
+pub use error::ErasureError;
+pub use request::ErasureRequest;
+pub use service::ErasureService;

@@ -1,0 +1,102 @@
+//! The progress of an erasure, which is stored in its record as JSON.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use actors::id::NodeId;
+use actors::time::Timestamp;
+use cluster::api::ErasureRecord;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum StorageTier {
+    Rows,
+    Feeds,
+    AuditLog,
+    RaftLog,
+    Archive,
+    Rollups,
+    Backups,
+}
+
+impl StorageTier {
+    pub const ALL: [Self; 7] = [
+        Self::Rows,
+        Self::Feeds,
+        Self::AuditLog,
+        Self::RaftLog,
+        Self::Archive,
+        Self::Rollups,
+        Self::Backups,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Rows => "rows",
+            Self::Feeds => "feeds",
+            Self::AuditLog => "audit_log",
+            Self::RaftLog => "raft_log",
+            Self::Archive => "archive",
+            Self::Rollups => "rollups",
+            Self::Backups => "backups",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum TierStatus {
+    #[default]
+    NotStarted,
+    Waiting(String),
+    Failed(String),
+    Done,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TierProgress {
+    pub status: TierStatus,
+    pub records: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ErasureProgress {
+    pub created_by: String,
+    pub tiers: BTreeMap<StorageTier, TierProgress>,
+    /// The nodes that no longer serve the data, with the log index up to which they must purge their files.
+    pub erased_nodes: BTreeMap<NodeId, u64>,
+    /// When the last of them was added.
+    pub erased_at: Timestamp,
+    /// When the catalog's audit chains must be searched for the last time.
+    pub audit_due: Option<Timestamp>,
+    /// The last restore of the cluster that made this progress.
+    pub restored_to: Option<Timestamp>,
+    pub purged_nodes: BTreeSet<NodeId>,
+    /// Set if only these nodes remain.
+    pub offline_nodes: Vec<NodeId>,
+}
+
+impl ErasureProgress {
+    /// Progress that cannot be parsed starts again.
+    pub fn of(record: &ErasureRecord) -> Self {
+        serde_json::from_str(&record.progress).unwrap_or_default()
+    }
+
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("strings and numbers always serialize")
+    }
+
+    pub fn tier(&mut self, tier: StorageTier) -> &mut TierProgress {
+        self.tiers.entry(tier).or_default()
+    }
+
+    pub fn set(&mut self, tiers: &[StorageTier], status: &TierStatus) {
+        tiers.iter().for_each(|tier| self.tier(*tier).status.clone_from(status));
+    }
+
+    pub fn are_done(&self, tiers: &[StorageTier]) -> bool {
+        let is_done = |tier| self.tiers.get(tier).is_some_and(|tier| tier.status == TierStatus::Done);
+        tiers.iter().all(is_done)
+    }
+}

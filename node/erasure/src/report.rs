@@ -1,0 +1,121 @@
+//! Builds the reports of erasures and searches.
+
+use cluster::api::{ErasureRecord, ErasureSubject};
+use node_api::erasures::{ErasureState, ErasureTierView, ErasureView};
+use node_base::rfc3339;
+
+use crate::coordinator::RECORD_RETENTION_DAYS;
+use crate::progress::{ErasureProgress, StorageTier, TierStatus};
+use crate::ErasureService;
+
+pub(crate) fn id_text(id: u64) -> String {
+    format!("{id:016x}")
+}
+
+/// The tiers that a search has covered.
+pub(crate) fn search_tiers(found: ErasureProgress) -> Vec<ErasureTierView> {
+    let tiers = found.tiers.into_iter().map(|(tier, found)| {
+        let state = match (found.status, found.records) {
+            (TierStatus::Failed(error), _) => ("failed", Some(error)),
+            (_, 0) => ("clean", None),
+            _ => ("found", None),
+        };
+        tier_view(tier, state, found.records)
+    });
+    tiers.collect()
+}
+
+fn tier_view(tier: StorageTier, (state, detail): (&str, Option<String>), records: u64) -> ErasureTierView {
+    ErasureTierView {
+        tier: tier.name().to_owned(),
+        state: state.to_owned(),
+        records,
+        detail,
+    }
+}
+
+impl ErasureService {
+    pub(crate) fn view(&self, record: &ErasureRecord) -> ErasureView {
+        let (subject, mut progress) = (&record.subject, ErasureProgress::of(record));
+        let selection = subject.messages.clone().unwrap_or_default();
+        let tiers = StorageTier::ALL.map(|tier| {
+            let current = progress.tier(tier).clone();
+            let state = match current.status {
+                TierStatus::NotStarted => ("pending", None),
+                TierStatus::Waiting(reason) => ("pending", Some(reason)),
+                TierStatus::Failed(error) => ("retrying", Some(error)),
+                TierStatus::Done => ("done", self.remark(tier).map(str::to_owned)),
+            };
+            tier_view(tier, state, current.records)
+        });
+        let offline = progress.offline_nodes.iter();
+        let offline = offline.map(|node| format!("Node {node} is offline and keeps its copy until it returns."));
+        ErasureView {
+            id: Some(id_text(record.id)),
+            state: match (record.finished_at, progress.offline_nodes.is_empty()) {
+                (Some(_), _) => ErasureState::Done,
+                (None, true) => ErasureState::Running,
+                (None, false) => ErasureState::Waiting,
+            },
+            device: subject.device.device.to_string(),
+            from: selection.from.map(rfc3339::text),
+            to: selection.to.map(rfc3339::text),
+            condition: selection.condition,
+            created_at: rfc3339::text(subject.until),
+            finished_at: record.finished_at.map(rfc3339::text),
+            tiers: tiers.into(),
+            out_of_reach: offline.chain(self.out_of_reach(subject)).collect(),
+            created_by: progress.created_by,
+        }
+    }
+
+    fn remark(&self, tier: StorageTier) -> Option<&'static str> {
+        match tier {
+            StorageTier::Backups if self.backups.is_some() => Some("every restore applies the erasure"),
+            StorageTier::Backups => Some("backup.url is not set"),
+            StorageTier::Archive | StorageTier::Rollups if !self.archive.is_enabled() => Some("archive.url is not set"),
+            _ => None,
+        }
+    }
+
+    fn out_of_reach(&self, subject: &ErasureSubject) -> Vec<String> {
+        let mut copies = vec![
+            "Route and notification destinations, feed consumers and query clients keep what they received.".to_owned(),
+            "Exported backups and audit logs, versioned buckets and the disks of removed nodes are not changed."
+                .to_owned(),
+        ];
+        if let Some(backups) = &self.backups {
+            // Full backups are taken five times per retention period.
+            let expiry = subject
+                .until
+                .plus_millis(backups.retention().as_millis() as u64 / 5 * 6);
+            let expiry = rfc3339::text(expiry);
+            copies.push(format!(
+                "Backup files contain the data until they expire, at about {expiry}."
+            ));
+        }
+        if subject
+            .messages
+            .as_ref()
+            .is_some_and(|selection| selection.condition.is_some())
+        {
+            copies.push(
+                "A condition cannot read payloads that are not JSON, or rollups whose raw rows have expired."
+                    .to_owned(),
+            );
+        }
+        copies.push(match subject.messages {
+            Some(_) => {
+                "The twin, alarms, rejected messages and audit log are erased only with the whole device.".to_owned()
+            }
+            None => {
+                "The device id remains in its deletion event, node logs, records of rejected requests, jobs and rules."
+                    .to_owned()
+            }
+        });
+        copies.push(format!(
+            "This erasure's record keeps the device id and condition for {RECORD_RETENTION_DAYS} days."
+        ));
+        copies
+    }
+}

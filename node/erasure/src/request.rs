@@ -1,0 +1,68 @@
+//! Validates an erasure request. An erasure cannot be undone, so a doubtful request is rejected.
+
+use actors::audit::AuditOrigin;
+use actors::expr::{Expr, ExprDialect};
+use actors::id::DeviceKey;
+use actors::time::Timestamp;
+use cluster::api::ErasureSelection;
+use node_base::rfc3339;
+
+const CONDITION_FIELDS: [&str; 5] = ["body", "properties", "stream", "content_type", "message_id"];
+
+/// See [`node_api::erasures::CreateErasureBody`].
+#[derive(Clone, Debug)]
+pub struct ErasureRequest {
+    pub device: DeviceKey,
+    pub from: Option<Timestamp>,
+    pub to: Option<Timestamp>,
+    pub condition: Option<String>,
+    pub dry_run: bool,
+    pub force: bool,
+    pub by: AuditOrigin,
+}
+
+impl ErasureRequest {
+    /// The selected messages, without time rules; `None` for the whole device.
+    pub(crate) fn selection(&self) -> Result<Option<ErasureSelection>, String> {
+        if actors::rules::is_group(&self.device.device) {
+            return Err("this id belongs to a group rule, not to a device".to_owned());
+        }
+        if let Some((from, to)) = self.from.zip(self.to).filter(|(from, to)| from >= to) {
+            let (from, to) = (rfc3339::text(from), rfc3339::text(to));
+            return Err(format!("from ({from}) must be before to ({to})"));
+        }
+        let condition = self.condition.as_deref().map(|text| parse_condition(text, self.force));
+        let selection = ErasureSelection {
+            from: self.from,
+            to: self.to,
+            condition: condition.transpose().map_err(|error| format!("where: {error}"))?,
+            ..ErasureSelection::default()
+        };
+        Ok((selection != ErasureSelection::default()).then_some(selection))
+    }
+}
+
+/// Returns the canonical text.
+fn parse_condition(text: &str, force: bool) -> Result<String, String> {
+    let condition = Expr::parse(text, ExprDialect::Event).map_err(|error| error.to_string())?;
+    for name in condition.names() {
+        if name
+            .steps
+            .first()
+            .is_none_or(|first| !CONDITION_FIELDS.contains(&first.as_str()))
+        {
+            return Err(format!(
+                "an erasure cannot use {name}; use {}",
+                CONDITION_FIELDS.join(", ")
+            ));
+        }
+    }
+    if !force && condition.selects_event(&serde_json::Value::Null) {
+        return Err(
+            "the condition is true for a message that has none of its fields, so a mistyped name would erase \
+                    every message; if this is intended, add --force (\"force\": true)"
+                .to_owned(),
+        );
+    }
+    Ok(condition.to_string())
+}
