@@ -1,0 +1,63 @@
+//! `holdfast-worker files`: writes, merges and rewrites the archive's Parquet files and its Iceberg metadata.
+//!
+//! The SQL worker uses [`columns`] and [`RowBuffer`] too, so that a message has the same columns before and after it
+//! is archived.
+
+mod buffer;
+pub mod columns;
+mod erase;
+mod iceberg;
+pub mod json;
+mod merge;
+mod node;
+mod raw;
+mod reader;
+mod rollup;
+mod rollup_file;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use std::io;
+use std::os::unix::net::UnixStream;
+
+use worker_protocol::frame;
+use worker_protocol::task::{FileTask, TaskRequest};
+
+pub use buffer::RowBuffer;
+use node::NodeConnection;
+
+/// The node receives only the text of an error.
+type TaskError = Box<dyn std::error::Error>;
+type TaskResult<T> = Result<T, TaskError>;
+
+/// Runs one task and reports its outcome to the node.
+///
+/// # Errors
+/// Fails if the connection to the node is lost.
+pub fn run(mut socket: UnixStream) -> io::Result<()> {
+    let task = frame::read(&mut socket)?;
+    let node = NodeConnection(&socket);
+    let outcome = execute(node, task).map_err(|error| error.to_string());
+    node.send(&TaskRequest::Done(outcome))
+}
+
+fn execute(node: NodeConnection<'_>, task: FileTask) -> TaskResult<u64> {
+    match task {
+        FileTask::Encode { schema } => raw::encode(node, schema)?,
+        FileTask::Merge { schema, inputs } => match inputs.iter().any(|file| file.every_ms.is_some()) {
+            true => rollup_file::merge(node, &inputs)?,
+            false => raw::merge(node, &schema, &inputs)?,
+        },
+        FileTask::RollUp {
+            schema,
+            inputs,
+            every_ms,
+            only,
+        } => rollup::roll_up(node, &schema, &inputs, every_ms, only.as_ref())?,
+        FileTask::Count { input, range } => return erase::count(node, &input, &range),
+        FileTask::Remove { input, range } => return erase::remove(node, &input, &range),
+        FileTask::Iceberg(table) => iceberg::write_metadata(node, &table)?,
+    }
+    Ok(0)
+}

@@ -1,0 +1,84 @@
+//! Iterates over the rows of several sorted files in their common order, holding one batch of each.
+
+use arrow::array::RecordBatch;
+
+use crate::reader::{BatchStream, DeviceBounds, FileReader};
+use crate::TaskResult;
+
+/// The typed columns of a batch from a sorted file.
+pub trait SortedColumns: Sized {
+    fn from_batch(batch: &RecordBatch) -> TaskResult<Self>;
+    fn precedes(&self, row: usize, other: &Self, other_row: usize) -> bool;
+}
+
+pub struct MergedRows<'a, C> {
+    cursors: Vec<FileCursor<'a, C>>,
+    /// The positions of the cursors that have rows left, sorted by their current rows.
+    order: Vec<usize>,
+}
+
+struct FileCursor<'a, C> {
+    batches: BatchStream<'a>,
+    columns: C,
+    row: usize,
+    rows: usize,
+}
+
+impl<'a, C: SortedColumns> MergedRows<'a, C> {
+    /// Can also yield rows outside of `devices`.
+    pub fn new(files: &'a [FileReader<'_>], devices: DeviceBounds<'a>) -> TaskResult<Self> {
+        let mut merged = Self {
+            cursors: Vec::new(),
+            order: Vec::new(),
+        };
+        for file in files {
+            let mut batches = file.fixed_columns(devices);
+            let Some(batch) = batches.next().transpose()? else {
+                continue;
+            };
+            merged.order.insert(0, merged.cursors.len());
+            merged.cursors.push(FileCursor {
+                batches,
+                columns: C::from_batch(&batch)?,
+                row: 0,
+                rows: batch.num_rows(),
+            });
+            merged.reposition_first();
+        }
+        Ok(merged)
+    }
+
+    /// `None` after the last row.
+    pub fn current(&self) -> Option<(&C, usize)> {
+        let cursor = &self.cursors[*self.order.first()?];
+        Some((&cursor.columns, cursor.row))
+    }
+
+    /// Requires a current row.
+    pub fn advance(&mut self) -> TaskResult<()> {
+        let cursor = &mut self.cursors[self.order[0]];
+        cursor.row += 1;
+        if cursor.row == cursor.rows {
+            let Some(batch) = cursor.batches.next().transpose()? else {
+                self.order.remove(0);
+                return Ok(());
+            };
+            (cursor.columns, cursor.row, cursor.rows) = (C::from_batch(&batch)?, 0, batch.num_rows());
+        }
+        self.reposition_first();
+        Ok(())
+    }
+
+    fn reposition_first(&mut self) {
+        let first = &self.cursors[self.order[0]];
+        let precedes = |other: &usize| {
+            let other = &self.cursors[*other];
+            other.columns.precedes(other.row, &first.columns, first.row)
+        };
+        // Consecutive rows usually come from one file, which this detects with one comparison.
+        if self.order.get(1).is_some_and(precedes) {
+            let position = self.order[1..].partition_point(precedes);
+            self.order[..=position].rotate_left(1);
+        }
+    }
+}

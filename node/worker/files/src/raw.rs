@@ -1,0 +1,128 @@
+//! Encodes and merges files of raw telemetry.
+
+use arrow::array::{Array as _, BinaryArray, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use worker_protocol::file::DataFile;
+use worker_protocol::row::MessageRow;
+use worker_protocol::schema::TableSchema;
+use worker_protocol::task::TaskRequest;
+
+use crate::buffer::{MessageView, RowBuffer};
+use crate::columns::raw_schema;
+use crate::json::FieldExtractor;
+use crate::merge::{MergedRows, SortedColumns};
+use crate::node::NodeConnection;
+use crate::reader::{column, DeviceBounds, FileReader};
+use crate::writer::{FileWriter, BATCH_BYTES, BATCH_ROWS};
+use crate::TaskResult;
+
+pub fn encode(node: NodeConnection<'_>, mut schema: TableSchema) -> TaskResult<()> {
+    let mut buffer = RowBuffer::new(&schema);
+    loop {
+        let rows: Vec<(u32, MessageRow)> = node.call(&TaskRequest::NextRows)?;
+        if rows.is_empty() {
+            break;
+        }
+        rows.iter().for_each(|(partition, row)| buffer.push_to(*partition, row));
+    }
+    let fields = buffer.new_fields();
+    if !fields.is_empty() && !schema.has_overflowed {
+        schema = node.call(&TaskRequest::AddFields(fields))?;
+    }
+    for (partition, rows) in buffer.partitions() {
+        let layout = buffer.layout(&schema, buffer.used_columns(&schema, &rows))?;
+        let mut writer = FileWriter::new(node, partition);
+        let (mut pending, mut bytes) = (Vec::new(), 0);
+        for row in buffer.sorted(&rows) {
+            pending.push(row);
+            bytes += buffer.row_bytes(row);
+            if pending.len() == BATCH_ROWS || bytes >= BATCH_BYTES {
+                writer.write(&buffer.batch(&layout, pending.drain(..))?)?;
+                bytes = 0;
+            }
+        }
+        writer.write(&buffer.batch(&layout, pending.into_iter())?)?;
+        writer.finish()?;
+    }
+    Ok(())
+}
+
+/// Extracts the JSON columns from the payloads again. Reading them would need a decompressor for every column of every
+/// input, which for a wide table takes more than a gigabyte.
+pub fn merge(node: NodeConnection<'_>, schema: &TableSchema, inputs: &[DataFile]) -> TaskResult<()> {
+    let files = FileReader::open_all(node, inputs)?;
+    let table = raw_schema(schema);
+    let is_used = |column: &usize| files.iter().any(|file| file.has_column(table.field(*column).name()));
+    let mut buffer = RowBuffer::with_extractor(FieldExtractor::for_columns(schema));
+    let layout = buffer.layout(schema, (0..table.fields().len()).filter(is_used).collect())?;
+    let mut rows = MergedRows::<RawColumns>::new(&files, DeviceBounds::default())?;
+    let (mut writer, mut bytes) = (FileWriter::new(node, 0), 0);
+    while let Some((columns, row)) = rows.current() {
+        buffer.push_view(0, &columns.message(row));
+        bytes += buffer.row_bytes(buffer.len() - 1);
+        rows.advance()?;
+        if buffer.len() == BATCH_ROWS || bytes >= BATCH_BYTES || rows.current().is_none() {
+            writer.write(&buffer.batch(&layout, 0..buffer.len())?)?;
+            buffer.clear();
+            bytes = 0;
+        }
+    }
+    writer.finish()
+}
+
+pub struct RawColumns {
+    device: StringArray,
+    seq: Int64Array,
+    time: TimestampMicrosecondArray,
+    enqueued_at: TimestampMicrosecondArray,
+    device_time: TimestampMicrosecondArray,
+    stream: StringArray,
+    content_type: StringArray,
+    message_id: StringArray,
+    properties: StringArray,
+    payload: BinaryArray,
+}
+
+impl RawColumns {
+    pub fn message(&self, row: usize) -> MessageView<'_> {
+        MessageView {
+            device: self.device.value(row),
+            seq: self.seq.value(row),
+            time: self.time.value(row) / 1000,
+            enqueued_at: self.enqueued_at.value(row) / 1000,
+            device_time: self
+                .device_time
+                .is_valid(row)
+                .then(|| self.device_time.value(row) / 1000),
+            stream: self.stream.value(row),
+            content_type: self.content_type.is_valid(row).then(|| self.content_type.value(row)),
+            message_id: self.message_id.is_valid(row).then(|| self.message_id.value(row)),
+            properties: self.properties.value(row).as_bytes(),
+            payload: self.payload.value(row),
+        }
+    }
+
+    fn key(&self, row: usize) -> (&str, i64, i64) {
+        (self.device.value(row), self.time.value(row), self.seq.value(row))
+    }
+}
+
+impl SortedColumns for RawColumns {
+    fn from_batch(batch: &RecordBatch) -> TaskResult<Self> {
+        Ok(Self {
+            device: column(batch, "device")?,
+            seq: column(batch, "seq")?,
+            time: column(batch, "time")?,
+            enqueued_at: column(batch, "enqueued_at")?,
+            device_time: column(batch, "device_time")?,
+            stream: column(batch, "stream")?,
+            content_type: column(batch, "content_type")?,
+            message_id: column(batch, "message_id")?,
+            properties: column(batch, "properties")?,
+            payload: column(batch, "payload")?,
+        })
+    }
+
+    fn precedes(&self, row: usize, other: &Self, other_row: usize) -> bool {
+        self.key(row) < other.key(other_row)
+    }
+}

@@ -1,0 +1,91 @@
+//! Payloads become typed columns, and none is rejected.
+
+use arrow::array::AsArray as _;
+use serde_json::Value;
+use worker_protocol::schema::{TableSchema, COLUMNS_MAX};
+
+use super::{lines, message, seeded_random, MemoryNode};
+use crate::RowBuffer;
+
+fn fields(payload: &[u8]) -> String {
+    let mut schema = TableSchema::default();
+    let mut buffer = RowBuffer::new(&schema);
+    buffer.push(&message("d", 1, 0, payload));
+    schema.extend(&buffer.new_fields());
+    let batch = buffer.to_batch(&schema, None).unwrap();
+    let names = schema.columns.iter().map(|column| &column.name);
+    names
+        .map(|name| format!("{name}={}", lines(&batch, name)[0]))
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+#[test]
+fn scalar_fields_become_columns() {
+    let deep = |open: &str, close: &str| format!(r#"{{"a":{}1{},"b":2}}"#, open.repeat(50_000), close.repeat(50_000));
+    let (objects, arrays) = (deep(r#"{"a":"#, "}"), deep("[", "]"));
+    let utf16: Vec<_> = "\u{feff}{\"a\":\"é\"}"
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes)
+        .collect();
+    let cases: &[(&[u8], &str)] = &[
+        (br#"{"a":-1.5,"b":{"c":true},"d":[1],"e":null}"#, "a=-1.5 b_c=true"),
+        (br#"{"\u0061":"x\ty"}"#, "a=x\ty"),
+        (b"21.5\r\n", "value=21.5"),
+        (b"\xef\xbb\xbf{\"a\":1}", "a=1.0"),
+        (&utf16, ""),
+        (br#"{"a":1,"a":2}"#, "a=2.0"),
+        (br#"{"a":1e999,"b":{"c":"\ud800","d":2}}"#, "b_d=2.0"),
+        (objects.as_bytes(), "b=2.0"),
+        (arrays.as_bytes(), "b=2.0"),
+        (br#"{"a":1,"b":"#, ""),
+        (br#"{"a":1} x"#, ""),
+        (b"\xff\xfe\x00", ""),
+        (b"", ""),
+    ];
+    for (number, (payload, expected)) in cases.iter().enumerate() {
+        assert_eq!(fields(payload), *expected, "case {number}");
+    }
+}
+
+#[test]
+fn mutated_payloads_are_kept_and_agree_with_a_full_parse() {
+    let (mut random, mut node) = (seeded_random(), MemoryNode::default());
+    let mutated = |seq| {
+        let mut payload = br#"{"a":[1,{"x":2}],"b":{"c":"text","v":12.25},"d":false}"#.to_vec();
+        let alphabet = b"{}[]\",:\\-.19 ad\x00\xff";
+        for _ in 0..random(4) {
+            let position = random(payload.len());
+            payload[position] = alphabet[random(alphabet.len())];
+        }
+        message("d", seq, 0, payload)
+    };
+    let rows: Vec<_> = (0..5000).map(mutated).collect();
+    let files = node.encode(&rows, 1);
+    let batch = node.read(&files[0]);
+    let values = lines(&batch, "b_v");
+    for (index, row) in rows.iter().enumerate() {
+        let parsed: Value = serde_json::from_slice(&row.payload).unwrap_or_default();
+        assert_eq!(
+            values[index].parse().ok(),
+            parsed["b"]["v"].as_f64(),
+            "{}",
+            row.payload.escape_ascii()
+        );
+        assert_eq!(batch["payload"].as_binary::<i32>().value(index), row.payload);
+    }
+}
+
+#[test]
+fn frequent_fields_get_a_column_when_the_table_overflows() {
+    let mut node = MemoryNode::default();
+    let keys: Vec<_> = (0..2000).map(|number| format!("\"k{number}\":1")).collect();
+    let mut rows = vec![message("d", 1, 0, format!("{{{}}}", keys.join(",")))];
+    rows.extend([2, 3].map(|seq| message("d", seq, 0, r#"{"z":5}"#)));
+    let files = node.encode(&rows, 1);
+    assert_eq!(
+        (node.schema.columns.len(), node.schema.has_overflowed),
+        (COLUMNS_MAX, true)
+    );
+    assert_eq!(lines(&node.read(&files[0]), "z"), ["", "5.0", "5.0"]);
+}
