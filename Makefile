@@ -24,10 +24,13 @@ export ROCKSDB_LIB_DIR ROCKSDB_STATIC CARGO_TARGET_DIR HOLDFAST_PYTHON HOLDFAST_
 
 export CARGO ?= cargo
 FLAGS := --release --locked
+# holdfast-worker is a separate Cargo workspace (docs/adr/0092).
+WORKER := --manifest-path node/worker/Cargo.toml
+WORKER_TARGET_DIR := $(CARGO_TARGET_DIR)-worker
 RUNNER := $(HOLDFAST_PYTHON) .ci/tests.py $(if $(ONLY),--only '$(ONLY)') $(if $(LANES),--lanes $(LANES))
 TESTS := ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(RUNNER)
 
-.PHONY: build-simulation help setup setup-build setup-rocksdb build planted package names docs demo check test soak simulate simulate-planted chaos fuzz bench verify fmt clippy deny python node console console-check pictures
+.PHONY: build-simulation help setup setup-build setup-rocksdb build build-node build-worker planted package names docs demo check test soak simulate simulate-planted chaos fuzz bench verify fmt clippy deny python node console console-check pictures
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' Makefile
@@ -41,7 +44,13 @@ setup-rocksdb:
 setup: setup-rocksdb ## install the test dependencies (as root), or list the missing ones
 	@.ci/setup.sh $(SETUP_MODE)
 
-build: setup-build ## build bin/holdfast
+build: build-node build-worker ## build bin/holdfast and bin/holdfast-worker
+
+build-worker: setup-build ## build only bin/holdfast-worker, which the archive and SQL need
+	$(CARGO) build $(FLAGS) $(WORKER) --target-dir $(WORKER_TARGET_DIR)
+	@mkdir -p bin && cp -f $(WORKER_TARGET_DIR)/release/holdfast-worker bin/holdfast-worker.new && mv -f bin/holdfast-worker.new bin/holdfast-worker
+
+build-node: setup-build ## build only bin/holdfast
 	$(CARGO) build $(FLAGS) -p holdfast
 	@mkdir -p bin && cp -f $(CARGO_TARGET_DIR)/release/holdfast bin/holdfast.new && mv -f bin/holdfast.new bin/holdfast
 
@@ -60,7 +69,7 @@ docs: setup ## regenerate the CLI, configuration, metrics and OpenAPI references
 	HOLDFAST_BLESS=1 $(TESTS) --only node/http
 	HOLDFAST_BLESS=1 $(TESTS) --only node/cli
 
-demo: build ## run three nodes under load, kill one (kill -9) and verify the data
+demo: build-node ## run three nodes under load, kill one (kill -9) and verify the data
 	bin/holdfast demo
 
 check: fmt clippy setup ## check formatting and lints, and run the unit tests of changed crates
@@ -69,6 +78,7 @@ check: fmt clippy setup ## check formatting and lints, and run the unit tests of
 test: setup ## run the test suite, without the long test matrices
 	$(TESTS)
 
+soak: SETUP_MODE := --soak
 soak: build setup ## run all tests and the long matrices (crashes, power failures, catch-up) on the release build
 	HOLDFAST_SOAK=1 $(RUNNER) --shipped --program $(CURDIR)/bin/holdfast --ignored --lanes 1 --timeout 14400
 
@@ -114,13 +124,16 @@ verify: fmt clippy deny python node console-check test ## run all checks require
 
 fmt:
 	$(CARGO) fmt --all -- --check
+	$(CARGO) fmt $(WORKER) -p holdfast-worker -p worker-files -p worker-sql -- --check
 
 clippy: setup-rocksdb
 	ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(CARGO) clippy --profile quick --locked --workspace --all-targets -- -D warnings
+	$(CARGO) clippy $(WORKER) --target-dir $(WORKER_TARGET_DIR) --profile quick --locked --workspace --all-targets -- -D warnings
 
 # Advisories are not checked, because their database needs network access.
 deny: setup ## check the licences of dependencies, and banned crates
 	PATH="$$PATH:$(HOLDFAST_CACHE)/cargo-deny/bin" cargo-deny --locked --log-level error check licenses bans
+	PATH="$$PATH:$(HOLDFAST_CACHE)/cargo-deny/bin" cargo-deny $(WORKER) --locked --log-level error check --config $(CURDIR)/deny.toml licenses bans
 
 node: setup
 	cd tests/node && NODE_PATH=$(HOLDFAST_CACHE)/node/node_modules $(HOLDFAST_CACHE)/node/node_modules/.bin/eslint .

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -11,13 +12,24 @@ from pathlib import Path
 from jobs import Program
 
 ROOT = Path(__file__).resolve().parent.parent
+# holdfast-worker is a separate workspace with its own target directory.
+WORKER = ROOT / "node/worker"
 # A test file with this name is one binary with a module for each sibling file. The modules run in parallel.
 MERGED = "all"
 
 
-def workspace_packages(cargo: str) -> list[str]:
+def cargo_environment(workspace: Path, is_shipped: bool) -> dict[str, str]:
+    environment = dict(os.environ)
+    if workspace == WORKER and "CARGO_TARGET_DIR" in environment:
+        environment["CARGO_TARGET_DIR"] = str(ROOT / f"{environment['CARGO_TARGET_DIR']}-worker")
+    if workspace == ROOT and not is_shipped:
+        environment["RUSTC_WORKSPACE_WRAPPER"] = str(ROOT / ".ci/rustc.sh")
+    return environment
+
+
+def workspace_packages(cargo: str, workspace: Path) -> list[str]:
     metadata = subprocess.run(
-        [cargo, "metadata", "--no-deps", "--format-version=1"], stdout=subprocess.PIPE, check=True, cwd=ROOT
+        [cargo, "metadata", "--no-deps", "--format-version=1"], stdout=subprocess.PIPE, check=True, cwd=workspace
     )
     return [package["name"] for package in json.loads(metadata.stdout)["packages"]]
 
@@ -34,19 +46,19 @@ class BuildFailed(Exception):
         self.is_source_error = is_source_error
 
 
-def build(is_shipped: bool, more: list[str]) -> tuple[list[Program], Path | None]:
-    """Runs cargo. Returns the test binaries, and the holdfast binary if it was built too.
+def build(workspace: Path, is_shipped: bool, more: list[str]) -> tuple[list[Program], Path | None]:
+    """Runs cargo. Returns the test binaries, and the workspace's executable if it was built too.
 
     Always builds the entire workspace: for a subset, cargo would recompile dependencies with fewer features.
     """
     cargo = os.environ.get("CARGO", "cargo")
     command = [cargo, "test", profile(is_shipped), "--locked", "--workspace", "--no-run", "--message-format=json"]
     command += more
-    environment = os.environ if is_shipped else {**os.environ, "RUSTC_WORKSPACE_WRAPPER": str(ROOT / ".ci/rustc.sh")}
+    environment = cargo_environment(workspace, is_shipped)
     programs: list[Program] = []
     product: Path | None = None
     is_source_error = False
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT, env=environment) as process:
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=workspace, env=environment) as process:
         assert process.stdout is not None
         for line in process.stdout:
             message = json.loads(line)
@@ -64,22 +76,34 @@ def build(is_shipped: bool, more: list[str]) -> tuple[list[Program], Path | None
                     is_merged = Path(target["src_path"]).stem == MERGED
                     name += f"::{MERGED if is_merged else target['name']}"
                 programs.append(Program(name, path, package))
-            elif target["name"] == "holdfast":
+            elif target["name"] in ("holdfast", "holdfast-worker"):
                 product = path
     if process.returncode != 0:
         raise BuildFailed(is_source_error)
     return programs, product
 
 
-def build_surely(is_shipped: bool, more: list[str]) -> tuple[list[Program], Path | None]:
+def build_workspace(workspace: Path, is_shipped: bool, more: list[str]) -> tuple[list[Program], Path | None]:
     """Builds the tests. A killed compiler can leave objects that fail to link; if so, cleans and rebuilds."""
     try:
-        return build(is_shipped, more)
+        return build(workspace, is_shipped, more)
     except BuildFailed as failed:
         if failed.is_source_error:
             raise
     print("the build failed without a source error; rebuilding the workspace packages", file=sys.stderr, flush=True)
     cargo = os.environ.get("CARGO", "cargo")
-    ours = [f"--package={package}" for package in workspace_packages(cargo)]
-    subprocess.run([cargo, "clean", profile(is_shipped), "--locked", *ours], check=True, cwd=ROOT)
-    return build(is_shipped, more)
+    ours = [f"--package={package}" for package in workspace_packages(cargo, workspace)]
+    environment = cargo_environment(workspace, is_shipped)
+    subprocess.run([cargo, "clean", profile(is_shipped), "--locked", *ours], check=True, cwd=workspace, env=environment)
+    return build(workspace, is_shipped, more)
+
+
+def build_all(is_shipped: bool, more: list[str]) -> tuple[list[Program], Path | None]:
+    """Builds both workspaces, and copies the worker next to the holdfast binary, where a node looks for it."""
+    programs, product = build_workspace(ROOT, is_shipped, more)
+    worker_programs, worker = build_workspace(WORKER, is_shipped, more)
+    if product and worker:
+        installed = product.with_name(worker.name)
+        installed.unlink(missing_ok=True)  # a running executable cannot be overwritten
+        shutil.copy2(worker, installed)
+    return programs + worker_programs, product

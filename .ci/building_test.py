@@ -9,7 +9,7 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
-from building import BuildFailed, build_surely
+from building import ROOT, BuildFailed, build_workspace
 
 CARGO = """#!/bin/sh
 cd {directory}
@@ -36,7 +36,7 @@ class Building(unittest.TestCase):
             cargo.chmod(0o755)
             try:
                 with mock.patch.dict(os.environ, CARGO=str(cargo)):
-                    build_surely(is_shipped=True, more=[])
+                    build_workspace(ROOT, is_shipped=True, more=[])
             finally:
                 self.called = (directory / "called").read_text().split()
             return (directory / "cleaned").read_text().strip()

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from building import MERGED, BuildFailed, build_surely
+from building import MERGED, BuildFailed, build_all
 from jobs import Job, Program, Running
 
 # Each worker (lane) gets its own slice of this range, which is below the kernel's ephemeral ports.
@@ -154,7 +154,7 @@ def main() -> int:
     options, began = arguments(), time.monotonic()
     memory = Memory(Path(os.environ.get("HOLDFAST_CACHE", Path.home() / ".cache/holdfast")) / "tests.json")
     try:
-        programs, product = build_surely(options.shipped, options.cargo)
+        programs, product = build_all(options.shipped, options.cargo)
     except BuildFailed as failed:
         sys.exit(str(failed))
     built = time.monotonic()

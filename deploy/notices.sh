@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prints the licences of all libraries compiled into the binary. Each licence text appears once, with its crates.
+# Prints the licences of all libraries compiled into both binaries. Each text appears once, with its crates.
 set -euo pipefail
 shopt -s nullglob
 export LC_ALL=C
@@ -7,17 +7,19 @@ cd "$(dirname "$0")/.."
 cargo=${CARGO:-cargo}
 rule=$(printf '%080d' 0 | tr 0 -)
 
+in_both_workspaces() { "$cargo" "$@" --manifest-path node/Cargo.toml && "$cargo" "$@" --manifest-path node/worker/Cargo.toml; }
+
 host=$(rustc -vV | sed -n 's/^host: //p')
-manifests=$("$cargo" metadata --locked --format-version 1 --filter-platform "$host" |
+manifests=$(in_both_workspaces metadata --locked --format-version 1 --filter-platform "$host" |
   grep -o '"manifest_path":"[^"]*"' | cut -d '"' -f 4)
 # Lines of "name vVERSION|licence", excluding build and test dependencies. Workspace crates show a path and are
 # dropped.
-crates=$("$cargo" tree --locked -p holdfast --edges normal,no-proc-macro --prefix none --format '{p}|{l}' |
-  grep -v ' (/' | sed 's/ (\*)$//' | sort -u)
+crates=$(in_both_workspaces tree --locked --edges normal,no-proc-macro --prefix none --format '{p}|{l}' |
+  grep -v -e ' (/' -e '^$' | sed 's/ (\*)$//' | sort -u)
 
 declare -A users file_of
 digests=()
-printf 'Holdfast contains these libraries, under their licences:\n\n'
+printf 'Holdfast contains these libraries, under their licences. Their source code is at https://crates.io.\n\n'
 while IFS='|' read -r package licence; do
   name=${package% *} version=${package##* v}
   printf '%s %s: %s\n' "$name" "$version" "${licence:-see below}"

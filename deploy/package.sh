@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Packages a binary for hosts without Rust or the sources. Produces a tarball, a .deb and their checksums.
+# Packages Holdfast for hosts without Rust or the sources. Produces a tarball, a .deb and their checksums.
 #
 #   deploy/package.sh BINARY DIR          `make package` passes bin/holdfast and dist
 #
-# Packages are reproducible: the same sources and binary produce identical files. `make soak` checks this.
+# holdfast-worker must be in the same directory as BINARY.
+# Packages are reproducible: the same sources and binaries produce identical files. `make soak` checks this.
 set -euo pipefail
 export LC_ALL=C
 program=$(realpath "$1") out=$(mkdir -p "$2" && realpath "$2")
@@ -21,6 +22,9 @@ case $machine in
   *) architecture=$machine ;;
 esac
 version=$("$program" --version | awk 'NR == 1 { print $2 }')
+worker=$(dirname "$program")/holdfast-worker
+[ -x "$worker" ] || fail "$worker is missing; run make build"
+[ "$("$worker" --version)" = "holdfast-worker $version" ] || fail "$worker is not version $version; run make build"
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || stat -c %Y Cargo.lock)}
 export SOURCE_DATE_EPOCH
 umask 022
@@ -33,6 +37,7 @@ share=$tree/share doc=$tree/share/doc/holdfast
 mkdir -p "$tree/bin" "$tree/lib/systemd/system" "$share/man/man1" "$doc" \
   "$share/bash-completion/completions" "$share/zsh/site-functions" "$share/fish/vendor_completions.d"
 strip --strip-all --remove-section=.comment -o "$tree/bin/holdfast" "$program"
+strip --strip-all --remove-section=.comment -o "$tree/bin/holdfast-worker" "$worker"
 "$program" man --dir "$share/man/man1" >/dev/null
 gzip -9n "$share"/man/man1/*
 "$program" completions bash >"$share/bash-completion/completions/holdfast"
@@ -45,7 +50,7 @@ deploy/notices.sh >"$doc/THIRD-PARTY"
 mkdir "$doc/deploy"
 cp -r deploy/config deploy/systemd deploy/kubernetes deploy/prometheus deploy/grafana "$doc/deploy/"
 chmod -R u=rwX,go=rX "$tree"
-chmod 755 "$tree/bin/holdfast"
+chmod 755 "$tree"/bin/*
 
 rm -f "$out"/holdfast[-_]*"$machine".tar.gz "$out"/holdfast[-_]*"_$architecture".deb
 tarball=holdfast-$version-linux-$machine.tar.gz
@@ -73,7 +78,7 @@ mv "$deb/usr/share/zsh/site-functions" "$deb/usr/share/zsh/vendor-completions"
 install -m 0644 deploy/debian/default "$deb/etc/default/holdfast"
 install -m 0755 deploy/debian/postinst deploy/debian/prerm deploy/debian/postrm "$deb/DEBIAN/"
 echo /etc/default/holdfast >"$deb/DEBIAN/conffiles"
-glibc=$(readelf --version-info "$tree/bin/holdfast" | grep -o 'GLIBC_[0-9.]*' | sort -Vu | tail -n 1)
+glibc=$(readelf --version-info "$tree"/bin/* | grep -o 'GLIBC_[0-9.]*' | sort -Vu | tail -n 1)
 libraries="libc6 (>= ${glibc#GLIBC_}), libgcc-s1"
 if readelf --dynamic "$tree/bin/holdfast" | grep -q 'libstdc++'; then
   libraries="$libraries, libstdc++6 (>= $(g++ -dumpversion | cut -d. -f1))"

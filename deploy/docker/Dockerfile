@@ -1,4 +1,4 @@
-# Container image for one Holdfast node, built from the Debian package.
+# Container image for one Holdfast node, built from the Debian package, which includes holdfast-worker.
 #
 #   make package
 #   docker build -f deploy/docker/Dockerfile -t holdfast:0.2.0 .

@@ -240,8 +240,10 @@ spec:
             - name: HOLDFAST_TOKEN
               valueFrom: { secretKeyRef: { name: holdfast, key: operator-token } }
           # The backup's location and keys, as HOLDFAST_BACKUP_* variables (docs/backup.md).
+          # Likewise the archive's, as HOLDFAST_ARCHIVE_* variables (docs/archive.md).
           envFrom:
             - secretRef: { name: holdfast-backup, optional: true }
+            - secretRef: { name: holdfast-archive, optional: true }
           ports:
             - { name: mqtt, containerPort: 1883 }
             - { name: ws, containerPort: 8083 }
@@ -282,9 +284,10 @@ spec:
                   - /bin/sh
                   - -c
                   - holdfast cluster drain "$((${POD_NAME##*-} + 1))" --url "$HOLDFAST_URL" --wait 20s
+          # The limit includes 10 GiB, the sum of the hard limits of all archive and SQL workers (docs/deploy.md).
           resources:
             requests: { cpu: "1", memory: 2Gi }
-            limits: { memory: 4Gi }
+            limits: { memory: 14Gi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -180,6 +180,14 @@ fn image_tags_match_the_version() {
     }
 }
 
+/// The worker's workspace has its own version field.
+#[test]
+fn the_worker_has_the_same_version() {
+    let worker = harness::program().with_file_name("holdfast-worker");
+    let (_, output) = deploy::run(Command::new(worker).arg("--version"));
+    assert_eq!(output.trim(), concat!("holdfast-worker ", env!("CARGO_PKG_VERSION")));
+}
+
 /// Packaging is reproducible, and the packaged binary runs.
 #[test]
 #[ignore = "part of make soak"]
@@ -207,6 +215,7 @@ fn packages_are_reproducible_and_complete() {
     let (runs, output) = deploy::run(Command::new(root.join("usr/bin/holdfast")).arg("--version"));
     assert!(runs && output.starts_with("holdfast "), "{output}");
     for part in [
+        "bin/holdfast-worker",
         "lib/systemd/system/holdfast.service",
         "share/man/man1/holdfast-node.1.gz",
         "share/doc/holdfast/copyright",
