@@ -1,6 +1,7 @@
 //! Converts the `[backup]` configuration section to backup store and backup writer settings.
 
 use node_auth::identity::SecurityMode;
+use node_config::backup_location::{BackupLocation, ObjectStoreConfig};
 use node_config::NodeConfig;
 use node_objectstore::{BlobStoreSettings, RedactedString, S3Settings};
 
@@ -12,10 +13,22 @@ const SPOOL: &str = "backup";
 /// `None` if backups are disabled.
 pub fn store_settings(config: &NodeConfig) -> Option<BlobStoreSettings> {
     let location = config.backup.url.as_ref()?;
-    let store = &config.backup.store;
+    Some(blob_store_settings(
+        location,
+        &config.backup.store,
+        config.security.mode,
+    ))
+}
+
+/// The client settings for a configured location.
+pub fn blob_store_settings(
+    location: &BackupLocation,
+    store: &ObjectStoreConfig,
+    mode: SecurityMode,
+) -> BlobStoreSettings {
     let text =
         |secret: &cluster::config::ClusterSecret| RedactedString(String::from_utf8_lossy(&secret.0).into_owned());
-    Some(BlobStoreSettings {
+    BlobStoreSettings {
         location: location.to_string(),
         s3: S3Settings {
             endpoint: store.endpoint.as_ref().map(ToString::to_string),
@@ -24,10 +37,10 @@ pub fn store_settings(config: &NodeConfig) -> Option<BlobStoreSettings> {
             secret_access_key: store.secret_access_key.as_ref().map(text),
             session_token: None,
             ca_file: store.ca_file.clone(),
-            allow_http: config.security.mode == SecurityMode::Development,
+            allow_http: mode == SecurityMode::Development,
             virtual_hosted: false,
         },
-    })
+    }
 }
 
 pub fn writer_settings(config: &NodeConfig) -> BackupWriterSettings {

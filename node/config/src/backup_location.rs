@@ -1,4 +1,4 @@
-//! Parses backup locations: a directory, or a bucket in an S3-compatible object store.
+//! Parses backup and archive locations: a directory, or a bucket in an S3-compatible object store.
 //!
 //! Only validates syntax; performs no I/O.
 
@@ -13,7 +13,7 @@ use reqwest::Url;
 /// Maximum length of a key prefix, in bytes.
 const PREFIX_BYTES_MAX: usize = 256;
 
-/// The location of a backup store.
+/// The location of a backup store or an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupLocation {
     Directory(PathBuf),
@@ -41,6 +41,12 @@ pub struct ObjectStoreConfig {
 }
 
 impl BackupLocation {
+    /// Whether one location contains the other. Symbolic links are not resolved.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|location| PathBuf::from(location.to_string()));
+        own.starts_with(&other) || other.starts_with(&own)
+    }
+
     /// Parses `s3://BUCKET/PREFIX`, `file:///DIRECTORY` or a path. Relative paths are resolved against `base`.
     ///
     /// # Errors
@@ -65,7 +71,7 @@ impl BackupLocation {
                 quoted(text)
             )),
             _ => Err(format!(
-                "{} is not a valid backup location; use a directory or s3://BUCKET/PREFIX",
+                "{} is not a valid location; use a directory or s3://BUCKET/PREFIX",
                 quoted(text)
             )),
         }
@@ -160,7 +166,7 @@ mod tests {
             ("s3://fleet/a//b", "is not a valid prefix"),
             ("s3://fleet/../other", "is not a valid prefix"),
             ("s3://fleet/a?b", "is not a valid prefix"),
-            ("gs://fleet", "is not a valid backup location"),
+            ("gs://fleet", "is not a valid location"),
             ("https://store.example/fleet", "as the endpoint"),
             ("file://host/share", "is not a valid directory URL"),
         ] {

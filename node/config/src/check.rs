@@ -11,7 +11,7 @@ use node_auth::tls::check_private;
 
 use super::reader::{ConfigReader, ValueSource};
 use super::{security, ListenRemote, NodeConfig};
-use crate::backup_location::is_remote_plaintext;
+use crate::backup_location::{is_remote_plaintext, ObjectStoreConfig};
 
 pub fn validate(reader: &mut ConfigReader<'_>, config: &NodeConfig, allow_unsafe: bool) {
     members(reader, config);
@@ -29,7 +29,9 @@ pub fn validate(reader: &mut ConfigReader<'_>, config: &NodeConfig, allow_unsafe
         reader.reject("devices", "auto_register", reason);
     }
     peer_tls(reader, config);
-    backup(reader, config);
+    store_endpoint(reader, config, "backup", &config.backup.store);
+    store_endpoint(reader, config, "archive", &config.archive.store);
+    archive(reader, config);
     if config.limits.packet_ids_max < usize::from(config.limits.receive_maximum) {
         let reason = format!(
             "{} is less than limits.receive_maximum ({}): a resent packet could be stored twice",
@@ -46,6 +48,7 @@ fn secret_files(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         ("cluster", "join_token"),
         ("security", "operator_token"),
         ("backup", "secret_access_key"),
+        ("archive", "secret_access_key"),
     ];
     // Skip the permission check if the configuration has not been written to a file yet.
     let permission_error = match config.file.exists() {
@@ -62,6 +65,7 @@ fn secret_files(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         ("cluster", "join_token_file"),
         ("security", "operator_token_file"),
         ("backup", "secret_access_key_file"),
+        ("archive", "secret_access_key_file"),
     ];
     let directory = config.file.parent().unwrap_or(Path::new("")).to_owned();
     for (section, name) in files {
@@ -258,14 +262,27 @@ fn peer_tls(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
 }
 
 /// In production, a remote object store must use TLS.
-fn backup(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
-    let endpoint = config.backup.store.endpoint.as_ref();
+fn store_endpoint(reader: &mut ConfigReader<'_>, config: &NodeConfig, section: &str, store: &ObjectStoreConfig) {
+    let endpoint = store.endpoint.as_ref();
     let plaintext = endpoint.filter(|endpoint| is_remote_plaintext(endpoint));
     if let (Some(endpoint), SecurityMode::Production) = (plaintext, config.security.mode) {
         let reason = format!(
             "traffic to {endpoint} is not encrypted; use https:// (set ca_file if the object store uses a private CA)"
         );
-        reader.reject("backup", "endpoint", reason);
+        reader.reject(section, "endpoint", reason);
+    }
+}
+
+fn archive(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
+    let Some(url) = &config.archive.url else { return };
+    if config.feed.age.is_zero() {
+        let reason = "0s disables the feeds, from which the archive is written; increase it, or remove archive.url";
+        reader.reject("feed", "retention", reason);
+    }
+    let is_same_store = config.archive.store.endpoint == config.backup.store.endpoint;
+    if is_same_store && config.backup.url.as_ref().is_some_and(|backup| backup.overlaps(url)) {
+        let reason = format!("{url} overlaps backup.url; use a separate directory or prefix for each");
+        reader.reject("archive", "url", reason);
     }
 }
 

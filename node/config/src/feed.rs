@@ -11,8 +11,8 @@ const DAY: u64 = 24 * 3600;
 pub(super) fn read(reader: &mut ConfigReader<'_>) -> FeedLimits {
     let default = FeedLimits::default();
     FeedLimits {
-        is_archived: false,
         age: reader.duration(SECTION, "retention", default.age, secs(0)..=secs(7 * DAY)),
         bytes: reader.bytes(SECTION, "retention_bytes", default.bytes, 1 << 20..=1 << 44),
+        ..default
     }
 }

@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // reloads and certificate checks use the real clock
 
 pub mod aliases;
+pub mod archive;
 mod artifacts;
 pub mod backup;
 pub mod backup_location;
@@ -17,6 +18,7 @@ mod feed;
 mod hints;
 mod members;
 mod messages;
+mod object_store;
 mod reader;
 mod schema;
 mod security;
@@ -76,6 +78,10 @@ pub struct NodeConfig {
     pub raft: RaftSection,
     pub storage: Storage,
     pub backup: backup::Backup,
+    pub archive: archive::ArchiveSection,
+    pub sql: archive::SqlSection,
+    /// The `holdfast-worker` executable. If `None`, it is searched next to this executable and then in `PATH`.
+    pub worker_path: Option<PathBuf>,
     pub security: Security,
     pub azure: Azure,
     pub tls: TlsSection,
@@ -138,6 +144,9 @@ pub struct Listen {
     /// AMQP listener for Azure clients, if enabled. `amqps` is the TLS variant.
     pub amqp: Option<SocketAddr>,
     pub amqps: Option<SocketAddr>,
+    /// PostgreSQL protocol listeners for SQL clients, if enabled.
+    pub postgres: Option<SocketAddr>,
+    pub postgres_tls: Option<SocketAddr>,
     /// Address advertised to Kafka clients, if different from the one that peers use.
     pub kafka_advertised: Option<NodeAddress>,
     pub remote: ListenRemote,
@@ -160,6 +169,7 @@ impl Listen {
         all.extend(self.ws.map(|address| ("ws", address)));
         all.extend(self.kafka.map(|address| ("kafka", address)));
         all.extend(self.amqp.map(|address| ("amqp", address)));
+        all.extend(self.postgres.map(|address| ("postgres", address)));
         all
     }
 
@@ -170,6 +180,7 @@ impl Listen {
             ("wss", self.wss),
             ("kafkas", self.kafkas),
             ("amqps", self.amqps),
+            ("postgres_tls", self.postgres_tls),
         ];
         let given = |(name, address): (_, Option<SocketAddr>)| Some((name, address?));
         all.into_iter().filter_map(given).collect()

@@ -17,8 +17,8 @@ use node_base::observe::logs::{LogFormat, FILTER_DEFAULT};
 use super::reader::ConfigReader;
 use super::seeds::{self, SeedNode};
 use super::{
-    artifacts, backup, destinations, feed, members, messages, security, tls, Chaos, ClusterSection, DevicesSection,
-    LimitsSection, Listen, LogSection, NodeConfig, NodeSection, RaftSection, Retention, Storage,
+    archive, artifacts, backup, destinations, feed, members, messages, security, tls, Chaos, ClusterSection,
+    DevicesSection, LimitsSection, Listen, LogSection, NodeConfig, NodeSection, RaftSection, Retention, Storage,
 };
 use crate::destinations::Destinations;
 
@@ -64,6 +64,9 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
         messages: messages::read(reader),
         artifacts: artifacts::read(reader),
         feed: feed::read(reader),
+        archive: archive::read(reader, &directory, &data_dir),
+        sql: archive::read_sql(reader),
+        worker_path: archive::read_worker_path(reader, &directory),
         destinations: Destinations::new(),
         security: security::read(reader, &directory),
         azure: security::azure(reader),
@@ -78,6 +81,7 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
         settings: Vec::new(),
         warnings: Vec::new(),
     };
+    config.feed.is_archived = config.archive.url.is_some();
     config.destinations = destinations::section::read(reader, &directory, config.security.mode);
     config
 }
@@ -165,6 +169,8 @@ fn listen(reader: &mut ConfigReader<'_>) -> Listen {
         kafkas: optional_address(reader, "kafkas", "127.0.0.1:9093"),
         amqp: optional_address(reader, "amqp", "127.0.0.1:5672"),
         amqps: optional_address(reader, "amqps", "127.0.0.1:5671"),
+        postgres: optional_address(reader, "postgres", "127.0.0.1:5432"),
+        postgres_tls: optional_address(reader, "postgres_tls", "127.0.0.1:5433"),
         kafka_advertised: kafka_advertised(reader),
         remote: tls::remote(reader),
         ws_origins: origins(reader),

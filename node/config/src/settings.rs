@@ -175,10 +175,13 @@ pub fn changes(old: &NodeConfig, new: &NodeConfig) -> Vec<ConfigChange> {
     }
     changes.extend(destination_changes(old, new));
     // Compare secrets by content, because their displayed value or file path does not change.
-    let secrets: [(&str, SecretAccessor); 3] = [
+    let secrets: [(&str, SecretAccessor); 4] = [
         ("cluster.secret", |config| Some(&config.cluster.secret)),
         ("security.operator_token", |config| {
             config.security.operator_token.as_ref()
+        }),
+        ("archive.secret_access_key", |config| {
+            config.archive.store.secret_access_key.as_ref()
         }),
         ("backup.secret_access_key", |config| {
             config.backup.store.secret_access_key.as_ref()

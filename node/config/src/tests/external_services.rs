@@ -41,7 +41,7 @@ fn backup_location_is_directory_or_bucket() {
             "backup.endpoint: is not a valid object store endpoint",
         ),
         ("depot = \"data/backup\"".to_owned(), "is inside node.data_dir"),
-        ("depot = \"ftp://a/b\"".to_owned(), "is not a valid backup location"),
+        ("depot = \"ftp://a/b\"".to_owned(), "is not a valid location"),
         ("drill = \"yearly\"".to_owned(), "backup.drill: \"yearly\" is unknown"),
         ("interval = \"1h\"".to_owned(), "1s to 10m is allowed"),
     ] {
@@ -235,4 +235,47 @@ fn destinations_are_validated() {
         .clone();
     assert_eq!(mail.map(|mail| mail.to.len()), Some(2));
     assert_rejected(&format!("destinations = 5\n{SMALL}"), &[], "must be a section");
+}
+
+#[test]
+fn the_archive_needs_feeds_and_its_own_location() {
+    let archive = with("archive", "url = \"/srv/none/../archive\"");
+    let config = read(&archive, &[("HOLDFAST_BACKUP_URL", "/srv/archive-backup")]).expect("accepted");
+    assert_eq!(
+        config.archive.url,
+        Some(BackupLocation::Directory("/srv/archive".into()))
+    );
+    assert!(config.feed.is_archived && !read(SMALL, &[]).expect("accepted").feed.is_archived);
+    for (variable, expected) in [
+        (
+            ("HOLDFAST_FEED_RETENTION", "0s"),
+            "feed.retention: 0s disables the feeds",
+        ),
+        (("HOLDFAST_BACKUP_URL", "/srv"), "overlaps backup.url"),
+        (("HOLDFAST_BACKUP_URL", "/srv/archive/default"), "overlaps backup.url"),
+        (("HOLDFAST_ARCHIVE_URL", "data/archive"), "is inside node.data_dir"),
+    ] {
+        assert_rejected(&archive, &[variable], expected);
+    }
+}
+
+#[test]
+fn archive_and_postgres_credentials_are_not_exposed() {
+    let text = with("security", "mode = \"production\"\nkeys_at_rest = \"plain\"")
+        + "[archive]\nurl = \"s3://fleet\"\naccess_key_id = \"a\"\nsecret_access_key = \"test-secret\"\n";
+    let config = read(&text, &[]).expect("accepted");
+    assert!(!format!("{:?} {:?}", config.settings, config.archive).contains("test-secret"));
+    for (variable, expected) in [
+        (
+            ("HOLDFAST_ARCHIVE_ENDPOINT", "http://store.example"),
+            "archive.endpoint: traffic to",
+        ),
+        (("HOLDFAST_LISTEN_POSTGRES", "0.0.0.0:5432"), "is not encrypted"),
+        (
+            ("HOLDFAST_LISTEN_POSTGRES_TLS", "127.0.0.1:5433"),
+            "needs tls.cert_file",
+        ),
+    ] {
+        assert_rejected(&text, &[variable], expected);
+    }
 }
