@@ -94,8 +94,8 @@ pub struct TelemetryState {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct DeleteParams {
-    /// If true, also exclude the device from all restores. The response is sent once the backup store has recorded the
-    /// erasure. Idempotent.
+    /// If true, also erase the device's data from feeds, the archive, the audit log and all restores. The response is
+    /// sent once the erasure is recorded. Idempotent.
     #[serde(default)]
     pub erase: bool,
     /// Deadline in milliseconds, 100 to 60000.

@@ -73,6 +73,9 @@ pub struct TelemetryParams {
     pub from: Option<String>,
     /// Rows enqueued before this time.
     pub to: Option<String>,
+    /// The time that `from` and `to` compare: `stored` (the default), or `device` with the stored time for messages
+    /// that have none. With `device`, a page can be empty although `next` is set.
+    pub time: Option<String>,
     /// 1 to 1000, default 100. A page also ends at 4 MiB of payload.
     pub limit: Option<String>,
     /// Deadline in milliseconds, 100 to 60000.

@@ -4,9 +4,10 @@ use reqwest::Method;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{device_path, escape, json_body, ApiClient, ApiRequest, ApiResponse, ClientError, PageRange};
+use super::{device_path, escape, json_body, ApiClient, ApiRequest, ApiResponse, ClientError, PageRange, ERASURE_WAIT};
 use crate::credentials::{CredentialsBody, DeviceKeysView, RotateBody};
 use crate::devices::{DeviceResource, DeviceUpdateBody};
+use crate::erasures::ErasureView;
 use crate::methods::{MethodRequest, MethodResponse};
 use crate::query::{DeviceCountView, DeviceListParams, DeviceListView, QueryBody};
 use crate::twins::{TwinResponse, TwinUpdateBody, TwinWritten};
@@ -53,17 +54,20 @@ impl ApiClient {
         self.merge_patch(&device_path(id, ""), patch, etag).await?.parse()
     }
 
-    /// Deletes a device, if it still has `etag`. With `erase`, it is also excluded from all restores.
+    /// Deletes a device, if it still has `etag`. With `erase`, the node also starts an erasure, waits for it up to
+    /// [`ERASURE_WAIT`] and returns its report; older nodes only exclude the device from restores.
     pub async fn delete_device(
         &self,
         id: &str,
         erase: bool,
         etag: Option<String>,
-    ) -> Result<ApiResponse<()>, ClientError> {
+    ) -> Result<ApiResponse<Option<ErasureView>>, ClientError> {
         let path = device_path(id, if erase { "?erase=true" } else { "" });
+        let mut headers = if_match(etag);
+        headers.extend(erase.then(|| ("prefer", format!("wait={}", ERASURE_WAIT.as_secs()))));
         let request = ApiRequest {
             path: &path,
-            headers: if_match(etag),
+            headers,
             body: None,
         };
         self.send(Method::DELETE, request).await?.parse()

@@ -4,6 +4,7 @@
 //! other request could be applied twice.
 
 mod alarms;
+mod archive;
 mod artifacts;
 mod audit;
 mod backups;
@@ -14,6 +15,7 @@ mod deliveries;
 mod destinations;
 mod devices;
 mod enrollments;
+mod erasures;
 mod error;
 mod feeds;
 mod jobs;
@@ -30,11 +32,13 @@ mod rewrap;
 mod routes;
 mod rules;
 mod session;
+mod sql;
 mod tables;
 mod telemetry;
 mod tenants;
 mod tokens;
 
+use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,6 +62,10 @@ use crate::TENANT_HEADER;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for uploads. The node disconnects clients that send too slowly.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+/// For [`ApiClient::with_deadline`]: queries, and operations that read or rewrite the archive.
+pub const LONG_OPERATION_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// How long [`ApiClient::delete_device`] asks the node to wait for an erasure.
+pub const ERASURE_WAIT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const UNAUTHORIZED: u16 = 401;
 const JSON: &str = "application/json";
@@ -238,7 +246,7 @@ impl ApiClient {
     /// As [`Self::get`]. The error states whether the outcome is unknown.
     pub async fn send(&self, method: Method, request: ApiRequest<'_>) -> Result<ApiResponse, ClientError> {
         let path = request.path;
-        let response = self.send_unchecked(&method, request).await?;
+        let response = self.send_unchecked(&method, request, ApiResponse::read).await?;
         let mut checked = check_status(response, &method, path);
         if let Err(ClientError::Status(response)) = &mut checked {
             response.is_token_quoted =
@@ -310,11 +318,16 @@ impl ApiClient {
         }))
     }
 
-    /// Returns the first response of any node, whatever its status.
+    /// Returns the first response of any node, whatever its status, as converted by `read`.
     ///
     /// # Errors
     /// No node responded.
-    async fn send_unchecked(&self, method: &Method, request: ApiRequest<'_>) -> Result<ApiResponse, ClientError> {
+    async fn send_unchecked<T, F: Future<Output = Result<T, reqwest::Error>>>(
+        &self,
+        method: &Method,
+        request: ApiRequest<'_>,
+        read: fn(reqwest::Response) -> F,
+    ) -> Result<T, ClientError> {
         let mut errors = Vec::new();
         let mut cause = TransportFailure::NoResponse;
         for node in &self.endpoints {
@@ -324,7 +337,8 @@ impl ApiClient {
                 continue;
             }
             let url = format!("{base}{}", request.path);
-            match self.attempt(method, &url, &request).await {
+            let attempt = async { read(self.attempt(method, &url, &request).await?).await };
+            match attempt.await {
                 Ok(response) => return Ok(response),
                 Err(error) if error.is_connect() || *method == Method::GET => {
                     if is_tls_failure(&error) {
@@ -348,13 +362,13 @@ impl ApiClient {
         method: &Method,
         url: &str,
         request: &ApiRequest<'_>,
-    ) -> Result<ApiResponse, reqwest::Error> {
+    ) -> Result<reqwest::Response, reqwest::Error> {
         let mut tokens = self.tokens.iter();
         loop {
             let token = tokens.next().map_or("", String::as_str);
             let response = self.attempt_as(token, method, url, request).await?;
             // A 401 means that nothing was applied, so the next token can be tried.
-            if response.status != UNAUTHORIZED || tokens.len() == 0 {
+            if response.status() != UNAUTHORIZED || tokens.len() == 0 {
                 return Ok(response);
             }
         }
@@ -366,7 +380,7 @@ impl ApiClient {
         method: &Method,
         url: &str,
         request: &ApiRequest<'_>,
-    ) -> Result<ApiResponse, reqwest::Error> {
+    ) -> Result<reqwest::Response, reqwest::Error> {
         let mut builder = self
             .http
             .request(method.clone(), url)
@@ -376,7 +390,7 @@ impl ApiClient {
         if let Some((content_type, body)) = &request.body {
             builder = builder.header("content-type", *content_type).body(body.to_string());
         }
-        ApiResponse::read(self.add_tenant_header(builder).send().await?).await
+        self.add_tenant_header(builder).send().await
     }
 }
 

@@ -19,6 +19,7 @@ impl ApiClient {
         let filters = [
             ("from", params.from),
             ("to", params.to),
+            ("time", params.time),
             ("timeout_ms", params.timeout_ms),
         ];
         let range = PageRange {

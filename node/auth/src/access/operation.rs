@@ -34,6 +34,7 @@ operations! {
     ReadFeedback "read a device's feedback" => DevicesRead;
     ConsumeFeedback "consume the feedback queue" => MessagesWrite;
     WriteTelemetry "write telemetry" => TelemetryWrite;
+    QuerySql "run SQL queries" => DevicesRead;
 }
 
 #[cfg(test)]

@@ -66,6 +66,8 @@ permissions! {
     TenantsWrite = "tenants:write";
     /// Read the audit log.
     AuditRead = "audit:read";
+    /// Erase stored data, read erasure reports, and change retention policies.
+    DataErase = "data:erase";
 }
 
 impl Permission {
@@ -78,7 +80,7 @@ impl Permission {
         use Permission::*;
         match self {
             DevicesRead | DevicesWrite | CredentialsManage | TwinsWrite | TelemetryWrite | MessagesWrite
-            | MethodsInvoke | TokensRead | TokensWrite | AuditRead => true,
+            | MethodsInvoke | TokensRead | TokensWrite | AuditRead | DataErase => true,
             ClusterRead | ClusterWrite | NodeRead | NodeWrite | BackupRead | BackupWrite | BackupCopy | ChaosWrite
             | MetricsRead | TenantsRead | TenantsWrite => false,
         }

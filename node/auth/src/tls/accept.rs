@@ -29,6 +29,7 @@ pub enum TlsListenerKind {
     Https,
     Kafkas,
     Amqps,
+    Postgres,
 }
 
 impl TlsListenerKind {
@@ -39,6 +40,7 @@ impl TlsListenerKind {
             Self::Https => "https",
             Self::Kafkas => "kafkas",
             Self::Amqps => "amqps",
+            Self::Postgres => "postgres_tls",
         }
     }
 }

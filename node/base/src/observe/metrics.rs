@@ -131,6 +131,42 @@ metrics_table! {
          is unhealthy (reason clock).";
     FEATURE_LEVEL Gauge "holdfast_feature_level" [] "levels"
         "The feature level that this node uses; see docs/upgrade.md.";
+    ARCHIVE_LAG Gauge "holdfast_archive_lag_seconds" ["tenant"] "seconds"
+        "Age of the oldest unarchived message in the shards that this node leads.";
+    ARCHIVE_PAUSED Gauge "holdfast_archive_paused" ["tenant"] "1"
+        "1 while this cluster does not write to the archive, until `holdfast archive adopt`.";
+    ARCHIVE_FILES Gauge "holdfast_archive_files" ["tenant"] "files"
+        "Files in the tenant's archive. Aggregate nodes with max.";
+    ARCHIVE_BYTES Gauge "holdfast_archive_bytes" ["tenant"] "bytes"
+        "Size of the tenant's archive. Aggregate nodes with max.";
+    ARCHIVE_ROWS Counter "holdfast_archive_rows_total" ["tenant"] "rows"
+        "Messages that this node has archived.";
+    ARCHIVE_WRITTEN_BYTES Counter "holdfast_archive_written_bytes_total" ["tenant"] "bytes"
+        "Bytes that this node has written to the archive.";
+    ARCHIVE_BAD_TIME Counter "holdfast_archive_bad_time_total" ["tenant"] "rows"
+        "Messages archived at their arrival time because their event time was implausible.";
+    ARCHIVE_FAILURES Counter "holdfast_archive_failures_total" ["tenant"] "failures"
+        "Failed flushes and compactions. They are retried.";
+    SQL_QUERIES Counter "holdfast_sql_queries_total" ["outcome"] "queries"
+        "SQL queries by outcome: ok, invalid, busy, out_of_memory, timeout, cancelled, unavailable or internal.";
+    SQL_QUERY_SECONDS Histogram "holdfast_sql_query_seconds" [] "seconds"
+        "Duration of SQL queries.";
+    SQL_WORKERS Gauge "holdfast_sql_workers" [] "processes"
+        "Running SQL worker processes.";
+    SQL_READ_BYTES Counter "holdfast_sql_read_bytes_total" [] "bytes"
+        "Archive bytes read by SQL queries.";
+    POSTGRES_CONNECTIONS Gauge "holdfast_postgres_connections" [] "connections"
+        "Open PostgreSQL protocol connections.";
+    ERASURES_PENDING Gauge "holdfast_erasures_pending" [] "erasures"
+        "Unfinished erasures; reported by the catalog leader.";
+    ERASURE_OLDEST_PENDING Gauge "holdfast_erasure_oldest_pending_seconds" [] "seconds"
+        "Age of the oldest unfinished erasure; reported by the catalog leader.";
+    ERASURES_COMPLETED Counter "holdfast_erasures_completed_total" [] "erasures"
+        "Erasures that every storage tier has confirmed.";
+    ERASURE_FAILURES Counter "holdfast_erasure_failures_total" ["tier"] "failures"
+        "Failed attempts to erase data from a storage tier. They are retried.";
+    ERASED_RECORDS Counter "holdfast_erased_records_total" ["tier"] "records"
+        "Records removed by erasures.";
     BACKUP_RESTORABLE_AGE Gauge "holdfast_backup_restorable_age_seconds" [] "seconds"
         "Age of the latest restore point in the backup store; +Inf if there is none.";
     BACKUP_FAILURES Counter "holdfast_backup_failures_total" [] "failures"
@@ -517,6 +553,8 @@ mod tests {
                         names::CLOCK_OFFSET,
                         names::CATALOG_LEASE_AGE,
                         names::BACKUP_RESTORABLE_AGE,
+                        names::ARCHIVE_LAG,
+                        names::ERASURE_OLDEST_PENDING,
                         names::LOG_UNSYNCED_AGE,
                         names::PEER_ROUND_TRIP
                     ]

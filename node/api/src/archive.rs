@@ -1,0 +1,88 @@
+//! The state of a tenant's Parquet archive, and the results of operations on it.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ArchiveState {
+    /// `archive.url` is not set.
+    #[default]
+    Disabled,
+    Active,
+    /// This cluster does not write to the archive until `holdfast archive adopt`.
+    Paused,
+    /// The last attempt failed, and will be retried.
+    Failing,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct ArchiveStatus {
+    pub state: ArchiveState,
+    /// Why the archive is not active.
+    pub reason: Option<String>,
+    /// The tenant's folder.
+    pub url: Option<String>,
+    /// Files, rows and bytes of raw telemetry.
+    pub files: u64,
+    pub rows: u64,
+    pub bytes: u64,
+    pub rollup_files: u64,
+    pub rollup_bytes: u64,
+    /// The range of event times.
+    pub oldest: Option<String>,
+    pub newest: Option<String>,
+    /// Feed records that are not archived yet; null if a shard did not respond.
+    pub lag_records: Option<u64>,
+    /// The age of the oldest of them; null if a shard did not respond.
+    pub lag_seconds: Option<u64>,
+    /// Shards whose earlier telemetry is still being backfilled.
+    pub backfilling_shards: u64,
+    /// The columns of JSON fields.
+    pub columns: Vec<ArchiveColumn>,
+    /// Fields that have several columns, because their type changed.
+    pub conflicts: Vec<String>,
+    /// Whether the column limit was exceeded. Further fields are only in `payload`.
+    pub overflow: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ArchiveColumn {
+    pub name: String,
+    pub path: String,
+    /// `number`, `boolean` or `text`.
+    #[serde(rename = "type")]
+    pub kind: String,
+}
+
+/// What one flush or compaction changed. It excludes concurrent background work.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ArchiveWork {
+    pub files_written: u64,
+    pub rows_written: u64,
+    pub bytes_written: u64,
+    pub files_removed: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct ArchiveVerification {
+    /// Files and bytes that were read.
+    pub files: u64,
+    pub bytes: u64,
+    pub damaged: Vec<DamagedArchiveFile>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct DamagedArchiveFile {
+    /// Relative to the tenant's folder.
+    pub path: String,
+    pub rows: u64,
+    pub reason: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DiscardFileBody {
+    /// The path that the verification reported.
+    pub path: String,
+}

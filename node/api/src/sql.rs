@@ -1,0 +1,35 @@
+//! SQL queries: `POST /api/v1/sql`.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SqlRequest {
+    /// One read-only statement of at most 64 KiB.
+    #[serde(alias = "sql")]
+    pub query: String,
+    /// The values of `$1`, `$2` and so on: strings, numbers, booleans or null.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub parameters: Vec<Value>,
+}
+
+/// Streamed with one row per line. If a query fails after the first MiB of its result, the last line is
+/// `{"error":"…"}` and the response is aborted, so a partial result is never valid JSON.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SqlResult {
+    pub columns: Vec<SqlColumn>,
+    /// Limitations of the result, such as that the cluster has no archive.
+    pub notices: Vec<String>,
+    /// One value per column. Timestamps are RFC 3339 strings in UTC; binary values are `\x` and hexadecimal digits.
+    pub rows: Vec<Vec<Value>>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SqlColumn {
+    pub name: String,
+    /// The PostgreSQL type, such as `text`, `int8`, `float8`, `bool` or `timestamptz`.
+    #[serde(rename = "type")]
+    pub kind: String,
+}
