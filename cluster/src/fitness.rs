@@ -51,6 +51,7 @@ pub enum UnhealthyReason {
     Link,
     Certificate,
     PeerCertificate,
+    Archive,
 }
 
 /// The description and consequences of a reason.
@@ -64,7 +65,7 @@ struct ReasonInfo {
 }
 
 impl UnhealthyReason {
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Quarantined,
         Self::Removed,
         Self::Stopping,
@@ -87,6 +88,7 @@ impl UnhealthyReason {
         Self::Link,
         Self::Certificate,
         Self::PeerCertificate,
+        Self::Archive,
     ];
 
     fn info(self) -> ReasonInfo {
@@ -97,6 +99,7 @@ impl UnhealthyReason {
             Self::Stopping => ("stopping", "the node is stopping", false, No),
             Self::Draining => ("draining", "the node is draining", false, No),
             Self::Starting => ("starting", "the node has just started and is catching up", true, No),
+            Self::Archive => ("archive", "the node cannot write to the archive", true, Welcome),
             Self::Isolated => ("isolated", "the node cannot reach a majority of the cluster", false, No),
             Self::Leaderless => ("leaderless", "the node cannot reach any shard leader", true, No),
             Self::CatalogBehind => ("catalog_behind", "the node's catalog is behind", false, No),

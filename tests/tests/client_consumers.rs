@@ -200,6 +200,7 @@ impl PermissionProbe<'_> {
                 client.send(&raw::publish(5, "devices/pump/telemetry", 1, false, b"1"));
                 Some(client.puback(1)).filter(|code| *code != 0).map_or(Ok(()), Err)
             }),
+            ("run SQL queries", "HTTP") => self.http("POST", "sql", "SELECT 1"),
             _ => panic!("no test case for {operation:?} over {protocol}, which the table lists"),
         }
     }

@@ -8,7 +8,7 @@ use node_api::backups::{
 };
 use node_backup::drill_monitor::DrillStatus;
 use node_backup::drills::DrillReport;
-use node_backup::service::{BackupOverview, BackupService, ErasureRecordError, FullBackupProgress};
+use node_backup::service::{BackupOverview, BackupService, FullBackupProgress};
 use node_backup::writer::BackupHealthProblem;
 use node_base::clock::now;
 use node_base::rfc3339;
@@ -148,23 +148,7 @@ pub async fn create(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
 /// Fails if the erasure has not been written to the backup store.
 pub async fn erase(context: &HttpRequestContext, device: DeviceKey) -> Result<(), HttpProblem> {
     let backups = service(context)?;
-    backups.erase(device, now()).await.map_err(|error| {
-        let (kind, advice) = match &error {
-            ErasureRecordError::Spooled(_) => (
-                ProblemKind::BackupStoreUnavailable,
-                "this node will upload the erasure when the backup store is reachable; repeat the request to confirm \
-                 it",
-            ),
-            ErasureRecordError::Lost(..) => (
-                ProblemKind::BackupStoreUnavailable,
-                "backups still contain the device; repeat the request",
-            ),
-        };
-        HttpProblem::new(
-            kind,
-            format!("the device was deleted, but writing the erasure to the backup store failed: {error}; {advice}"),
-        )
-    })
+    backups.erase(device, now()).await.map_err(HttpProblem::from)
 }
 
 /// # Errors

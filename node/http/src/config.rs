@@ -9,6 +9,7 @@ use std::time::Duration;
 use actors::id::TenantId;
 use cluster::config::ClusterSecret;
 use futures::future::LocalBoxFuture;
+use node_archive::Archive;
 use node_auth::identity::HubHosts;
 use node_auth::provisioning::Registrar;
 use node_auth::tls::ServerTls;
@@ -19,7 +20,9 @@ use node_backup::BackupService;
 use node_base::audit::AuditBuffer;
 use node_base::limiter::ShardLimiters;
 use node_config::destinations::{Destination, Destinations};
+use node_erasure::ErasureService;
 use node_images::ImageServer;
+use node_sql::SqlService;
 
 use super::seal::SessionCookieCipher;
 
@@ -90,6 +93,8 @@ pub struct HttpConfig {
     pub hub: HubHosts,
     /// The backup service, if backups are enabled.
     pub backups: Option<Arc<BackupService>>,
+    /// `None` if the node is quarantined.
+    pub data_services: Option<DataServices>,
     /// Serves firmware images; `None` if unavailable.
     pub images: Option<Arc<ImageServer>>,
     /// Data source for CLI commands that write a backup themselves.
@@ -102,6 +107,20 @@ pub struct HttpConfig {
     pub seal: Arc<SessionCookieCipher>,
     /// While this is set, `/readyz` fails; other requests are served. Default: not set.
     pub starting: Arc<AtomicBool>,
+}
+
+/// The services that archive, query and erase stored data.
+#[derive(Clone)]
+pub struct DataServices {
+    pub archive: Archive,
+    pub sql: SqlService,
+    pub erasures: ErasureService,
+}
+
+impl fmt::Debug for DataServices {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DataServices").finish_non_exhaustive()
+    }
 }
 
 /// The HTTP/1.1 over TLS listener. Its connections count towards `connections_max`.
@@ -147,6 +166,7 @@ impl HttpConfig {
             registrar: None,
             hub: HubHosts::default(),
             backups: None,
+            data_services: None,
             images: None,
             origin: None,
             destinations: Arc::default(),

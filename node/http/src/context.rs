@@ -1,6 +1,6 @@
 //! The per-request context of handlers: the backend, the caller and the deadline.
 
-use std::future::{ready, Future, Ready};
+use std::future::{pending, ready, Future, Ready};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -24,10 +24,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::auth::{Caller, JoinBearer, Principal};
-use super::config::HttpConfig;
+use super::auth::{wait_until_invalid, Caller, JoinBearer, Principal};
+use super::config::{DataServices, HttpConfig};
 use super::connection_share::ConnectionShares;
 use super::events::LiveEdge;
+use super::header_timeout::HeaderTracker;
 use super::health_tracker::HealthIssueTracker;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::reloadable::ReloadableSettings;
@@ -245,6 +246,17 @@ impl HttpRequestContext {
         );
     }
 
+    /// Records a request in the tenant's audit log. Call it before the operation, because the client may disconnect.
+    pub fn audit_request(&self, object: &str, request: &Value) {
+        let details = AuditDetails {
+            object: object.to_owned(),
+            before: String::new(),
+            after: bounded_text(request),
+        };
+        let kind = (self.tenant, cluster::audit::AuditRecordKind::Changed);
+        self.app.config.audit.note(kind, self.actor(), details, now());
+    }
+
     /// Records a bulk read of secrets in the audit log. A single read is recorded by the device actor.
     pub fn audit_read(&self, object: &str) {
         let details = AuditDetails {
@@ -318,6 +330,35 @@ impl HttpRequestContext {
         let reservation = reservation.map_err(|_| budget_exhausted())?;
         self.request.extensions_mut().insert(reservation);
         Ok(())
+    }
+
+    /// # Errors
+    /// Returns 503 if the node is quarantined.
+    pub fn data_services(&self) -> Result<&DataServices, HttpProblem> {
+        let quarantined = || HttpProblem::new(ProblemKind::NotReady, "this node is quarantined; use another node");
+        self.app.config.data_services.as_ref().ok_or_else(quarantined)
+    }
+
+    /// Awaits a long operation without a deadline.
+    ///
+    /// # Errors
+    /// Cancels the operation if the client disconnects or its credential becomes invalid.
+    pub async fn until_abandoned<T>(&self, operation: impl Future<Output = T>) -> Result<T, HttpProblem> {
+        let backend = &self.app.backend;
+        let invalid = wait_until_invalid(self.principal.caller.clone(), backend.access(), backend.tenants());
+        let disconnected = async {
+            match self.request.conn_data::<HeaderTracker>() {
+                Some(connection) => connection.closed().await,
+                None => pending().await,
+            }
+        };
+        let (kind, cause) = tokio::select! {
+            biased;
+            () = invalid => (ProblemKind::Unauthenticated, "the token is no longer valid"),
+            () = disconnected => (ProblemKind::BadRequest, "the client closed the connection"),
+            result = operation => return Ok(result),
+        };
+        Err(HttpProblem::new(kind, format!("the request was cancelled: {cause}")))
     }
 
     /// Awaits a backend call until the deadline.

@@ -10,6 +10,8 @@ use actors::level::Level;
 use actors::ports::{CallError, CallReply};
 use cluster::api::{DevicePage, DeviceQuery, FoundPage};
 use node_api::devices::{ConnectionState, DeleteParams, DeviceResource, DeviceUpdateBody, TelemetryState};
+use node_api::erasures::ErasureView;
+use node_auth::access::permission::Permission;
 use node_base::rfc3339;
 
 use super::body::{HttpRequestBody, JSON, MERGE_PATCH};
@@ -17,7 +19,7 @@ use super::context::{params, unexpected_reply, HttpRequestContext};
 use super::etag::{self, IfMatchHeader};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{limit, receipt};
-use super::{backups, cursor};
+use super::{backups, cursor, erasures};
 
 /// Default page size.
 const LIMIT_DEFAULT: u32 = 100;
@@ -194,13 +196,20 @@ pub async fn patch(
 #[utoipa::path(delete, path = "/api/v1/devices/{id}", tag = "devices", operation_id = "deleteDevice",
     params(("id" = String, Path, description = "Device id"),
         ("If-Match" = Option<String>, Header, description = "The etag the registration must have, or *"),
+        ("Prefer" = Option<String>, Header, description = "With `erase`: `wait=SECONDS`, at most 60, waits until the data is unreadable and returns the report"),
         DeleteParams),
-    responses((status = 204, description = "The device is deleted with its twin and telemetry; with `erase`, also from every backup")))]
+    responses((status = 204, description = "The device is deleted with its twin and telemetry; with `erase`, `Location` is the erasure of its remaining data. Without the permission `data:erase` there is none, and the device is only excluded from restores"),
+        (status = 200, description = "With `Prefer`: the erasure, which may still be running", body = ErasureView)))]
 pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let params: DeleteParams = params(&context.request)?;
     let condition = if_match(&context)?;
-    if params.erase {
+    // Without the permission or the feature level of erasures, the device is only excluded from restores.
+    let may_erase = context.principal.permissions.has(Permission::DataErase);
+    let erasures = erasures::service(&context)
+        .ok()
+        .filter(|service| params.erase && may_erase && service.is_supported());
+    if params.erase && erasures.is_none() {
         // Check before deleting, so that the request is not left half done.
         backups::service(&context)?;
     }
@@ -210,11 +219,15 @@ pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Resul
         Err(problem) if params.erase && problem.kind == ProblemKind::DeviceNotFound => None,
         deleted => deleted?.receipt,
     };
+    let mut response = HttpResponse::NoContent();
+    receipt(&mut response, deleted);
+    if let Some(service) = erasures {
+        let erasure = service.erase_deleted(device, context.actor()).await?;
+        return Ok(erasures::respond_to_delete(&context, service, response, erasure).await);
+    }
     if params.erase {
         backups::erase(&context, device).await?;
     }
-    let mut response = HttpResponse::NoContent();
-    receipt(&mut response, deleted);
     Ok(response.finish())
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::web::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
 use tokio::time::Sleep;
 
 use super::parse_errors;
@@ -38,6 +39,8 @@ struct HeaderTrackerState {
     served: Cell<usize>,
     /// Runs while request headers are incomplete.
     timer: RefCell<Option<Pin<Box<Sleep>>>>,
+    /// Whether the client has closed its side of the connection.
+    closed: watch::Sender<bool>,
 }
 
 /// Marks a request as being served until it is dropped.
@@ -63,6 +66,12 @@ impl<T> HeaderTimeoutStream<T> {
 }
 
 impl HeaderTracker {
+    /// Completes when the client has closed its side. The HTTP library lets handlers run on in that case.
+    pub async fn closed(&self) {
+        // `self` holds the sender, so this cannot fail.
+        let _ = self.0.closed.subscribe().wait_for(|closed| *closed).await;
+    }
+
     /// Records that a request's headers are complete, and stops the timer.
     pub fn complete(&self) -> ActiveRequestGuard {
         self.0.served.set(self.0.served.get() + 1);
@@ -82,6 +91,9 @@ impl<T: AsyncRead + Unpin> AsyncRead for HeaderTimeoutStream<T> {
         let this = self.get_mut();
         let before = buf.filled().len();
         let polled = Pin::new(&mut this.stream).poll_read(cx, buf);
+        if polled.is_ready() && buf.filled().len() == before && buf.remaining() > 0 {
+            this.tracker.0.closed.send_replace(true);
+        }
         if this.tracker.0.served.get() > 0 {
             return polled;
         }

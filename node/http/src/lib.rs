@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // sockets need real time
 
 mod alarms;
+mod archive;
 mod artifacts;
 mod audit;
 mod auth;
@@ -29,6 +30,7 @@ mod devices;
 mod dps;
 mod drills;
 mod enrollments;
+mod erasures;
 mod etag;
 mod events;
 mod feed_routes;
@@ -37,6 +39,7 @@ mod filter;
 mod header_timeout;
 mod health_tracker;
 mod history;
+mod iceberg;
 mod ingest;
 mod jobs;
 mod large_body;
@@ -59,6 +62,7 @@ mod reloadable;
 mod respond;
 mod response_budget;
 mod restore;
+mod retention;
 mod rewrap;
 mod router;
 mod rules;
@@ -68,6 +72,7 @@ mod selection;
 mod series;
 mod server;
 mod session;
+mod sql;
 mod stale_catalog;
 mod telemetry;
 mod tenants;
@@ -79,7 +84,7 @@ mod worker;
 #[cfg(test)]
 mod tests;
 
-pub use config::{BadHttpConfig, HttpConfig, HttpTls, OperatorToken};
+pub use config::{BadHttpConfig, DataServices, HttpConfig, HttpTls, OperatorToken};
 pub use node_auth::access::permission::AccessRole;
 pub use seal::SessionCookieCipher;
 pub use server::{serve, HttpServer};

@@ -14,6 +14,10 @@ use actors::device::{RandomUnavailableError, Refusal};
 use actors::ports::CallError;
 use cluster::api::MethodError;
 use cluster::quota::QuotaKind;
+use node_archive::ArchiveError;
+use node_backup::service::ErasureRecordError;
+use node_erasure::ErasureError;
+use node_sql::{SqlError, SqlErrorKind};
 use serde_json::{Map, Value};
 
 /// Media type of every error body.
@@ -64,6 +68,7 @@ kinds! {
     TelemetryInvalid = 400 "telemetry-invalid" "The message is invalid";
     MessageInvalid = 400 "message-invalid" "The message is invalid";
     BadFault = 400 "bad-fault" "The fault lease is invalid";
+    BadQuery = 400 "bad-query" "The SQL query is invalid or not read-only";
     Unauthenticated = 401 "unauthenticated" "Authentication failed";
     Forbidden = 403 "forbidden" "The token does not permit this";
     LinkRefused = 403 "link-refused" "The link is not valid";
@@ -87,6 +92,8 @@ kinds! {
     DestinationNotFound = 404 "destination-not-found" "The tenant has no such destination";
     RuleNotFound = 404 "rule-not-found" "The tenant has no such rule or table";
     AlarmNotFound = 404 "alarm-not-found" "There is no such alarm or notification";
+    RetentionPolicyNotFound = 404 "retention-policy-not-found" "The tenant has no such retention policy";
+    ErasureNotFound = 404 "erasure-not-found" "The tenant has no such erasure";
     RunNotFound = 404 "run-not-found" "The node has no such drill run";
     ShardNotFound = 404 "shard-not-found" "The cluster has no such shard";
     NotConnected = 404 "not-connected" "The device is not connected";
@@ -101,12 +108,18 @@ kinds! {
     LeasesFull = 409 "leases-full" "The node's limit on fault leases is reached";
     DrillRunning = 409 "drill-running" "Another drill is running";
     BackupNotConfigured = 409 "no-depot" "Backups are not configured";
+    ArchiveDisabled = 409 "archive-disabled" "The archive is not configured";
+    ArchivePaused = 409 "archive-paused" "The archive is paused";
+    ConfirmationRequired = 409 "confirmation-required" "The change deletes data and must be confirmed";
     PreconditionFailed = 412 "precondition-failed" "The precondition failed";
     TooLarge = 413 "too-large" "The document is too large";
     HeadTooLarge = 431 "head-too-large" "The request headers are too large";
     ConfigRefused = 422 "config-refused" "The configuration was rejected";
     KeyReused = 422 "idempotency-key-reused" "The idempotency key belongs to another message";
     DigestMismatch = 422 "other-digest" "The digest does not match";
+    QueryOutOfMemory = 422 "query-out-of-memory" "The query exceeded its memory limit";
+    QueryTimeout = 422 "query-timeout" "The query exceeded its time limit";
+    NothingToErase = 422 "nothing-to-erase" "The erasure matches no stored data";
     RangeNotSatisfiable = 416 "range-not-satisfiable" "The range is outside the image";
     UnsupportedMediaType = 415 "unsupported-media-type" "The content type is not supported here";
     /// Nothing was committed.
@@ -123,6 +136,11 @@ kinds! {
     Unavailable = 503 "unavailable" "The read did not finish in time";
     KeyOutOfReach = 503 "key-out-of-reach" "The required root key is not available";
     BackupStoreUnavailable = 503 "depot-unavailable" "The backup store is unavailable";
+    /// Files that the operation had already committed remain. It is safe to repeat.
+    ArchiveUnavailable = 503 "archive-unavailable" "The archive's store, shard or worker is unavailable";
+    QueryUnavailable = 503 "query-unavailable" "The query's data or worker is unavailable";
+    /// The erasure may have been created. It is safe to repeat.
+    ErasureUnavailable = 503 "erasure-unavailable" "A storage tier is unavailable";
     NotReady = 503 "not-ready" "The node is not ready";
     DiskFull = 507 "disk-full" "The node's disk is nearly full";
     BadResponse = 502 "bad-answer" "The device's response is invalid";
@@ -163,6 +181,68 @@ impl From<RandomUnavailableError> for HttpProblem {
         Self::new(
             ProblemKind::Internal,
             format!("failed to generate a secret: {error}; nothing was changed; check this node's machine"),
+        )
+    }
+}
+
+impl From<ArchiveError> for HttpProblem {
+    fn from(error: ArchiveError) -> Self {
+        let kind = match error {
+            ArchiveError::Disabled => ProblemKind::ArchiveDisabled,
+            ArchiveError::Paused(_) => ProblemKind::ArchivePaused,
+            ArchiveError::Invalid(_) => ProblemKind::InvalidBody,
+            ArchiveError::NotFound(_) => ProblemKind::NotFound,
+            _ => ProblemKind::ArchiveUnavailable,
+        };
+        Self::new(kind, error.to_string())
+    }
+}
+
+impl From<SqlError> for HttpProblem {
+    fn from(error: SqlError) -> Self {
+        let kind = match error.kind {
+            SqlErrorKind::Invalid | SqlErrorKind::ReadOnly => ProblemKind::BadQuery,
+            SqlErrorKind::TooLong => ProblemKind::TooLarge,
+            SqlErrorKind::Busy => ProblemKind::Overloaded,
+            SqlErrorKind::OutOfMemory => ProblemKind::QueryOutOfMemory,
+            SqlErrorKind::Timeout => ProblemKind::QueryTimeout,
+            SqlErrorKind::Cancelled | SqlErrorKind::Unavailable => ProblemKind::QueryUnavailable,
+            SqlErrorKind::Internal => ProblemKind::Internal,
+        };
+        Self::new(kind, error.message)
+    }
+}
+
+impl From<ErasureError> for HttpProblem {
+    fn from(error: ErasureError) -> Self {
+        let kind = match error {
+            ErasureError::Invalid(_) => ProblemKind::InvalidBody,
+            ErasureError::NoMatch(_) => ProblemKind::NothingToErase,
+            ErasureError::NotFound(_) => ProblemKind::ErasureNotFound,
+            ErasureError::Conflict(_) => ProblemKind::ClusterConflict,
+            ErasureError::Unavailable(_) => ProblemKind::ErasureUnavailable,
+            ErasureError::Backup(error) => return error.into(),
+        };
+        Self::new(kind, error.to_string())
+    }
+}
+
+impl From<ErasureRecordError> for HttpProblem {
+    fn from(error: ErasureRecordError) -> Self {
+        let (kind, advice) = match &error {
+            ErasureRecordError::Spooled(_) => (
+                ProblemKind::BackupStoreUnavailable,
+                "this node will upload the erasure when the backup store is reachable; repeat the request to confirm \
+                 it",
+            ),
+            ErasureRecordError::Lost(..) => (
+                ProblemKind::BackupStoreUnavailable,
+                "backups still contain the device; repeat the request",
+            ),
+        };
+        Self::new(
+            kind,
+            format!("the device was deleted, but writing the erasure to the backup store failed: {error}; {advice}"),
         )
     }
 }

@@ -15,10 +15,10 @@ use super::dead_letters;
 use super::destinations;
 use super::problem::{HttpProblem, ProblemKind};
 use super::{
-    alarms, artifacts, audit, azure, backtest, backup_export, backups, cluster, configurations, console, credentials,
-    deliveries, devices, dps, drills, enrollments, events, feed_routes, feeds, history, ingest, jobs, leases,
-    membership, messages, methods, node, policies, probes, query, rejections, restore, rewrap, rules, series, session,
-    telemetry, tenants, tokens, twin,
+    alarms, archive, artifacts, audit, azure, backtest, backup_export, backups, cluster, configurations, console,
+    credentials, deliveries, devices, dps, drills, enrollments, erasures, events, feed_routes, feeds, history, iceberg,
+    ingest, jobs, leases, membership, messages, methods, node, policies, probes, query, rejections, restore, retention,
+    rewrap, rules, series, session, sql, telemetry, tenants, tokens, twin,
 };
 
 macro_rules! resources {
@@ -160,6 +160,22 @@ resources! { ApiPaths describes API, api, "/api",
         delete Token(MessagesWrite) => dead_letters::purge_one
     }
     "/v1/routes/{name}/dead-letters/{id}/replay" { post Token(MessagesWrite) => dead_letters::replay_one }
+    "/v1/sql" { post Token(Operation::QuerySql.permission()) => sql::post }
+    "/v1/archive" { get Token(DevicesRead) => archive::status }
+    "/v1/archive/flush" { post Token(DevicesWrite) => archive::flush }
+    "/v1/archive/compact" { post Token(DevicesWrite) => archive::compact }
+    "/v1/archive/verify" { post Token(DevicesWrite) => archive::verify }
+    "/v1/archive/discard" { post Token(DataErase) => archive::discard }
+    "/v1/archive/adopt" { post Token(ClusterWrite) => archive::adopt }
+    "/v1/retention-policies" { get Token(DevicesRead) => retention::list }
+    "/v1/retention-policies/{name}" {
+        get Token(DevicesRead) => retention::get,
+        put Token(DataErase) => retention::put,
+        delete Token(DataErase) => retention::delete
+    }
+    "/v1/erasures" { get Token(DataErase) => erasures::list, post Token(DataErase) => erasures::create }
+    "/v1/erasures/{id}" { get Token(DataErase) => erasures::get }
+    "/v1/erasures/{id}/verify" { post Token(DataErase) => erasures::verify }
     "/v1/rules" { get Token(DevicesRead) => rules::list }
     "/v1/rules/{name}" {
         get Token(DevicesRead) => rules::get,
@@ -310,6 +326,21 @@ resources! { AZURE, azure_service, "",
     "/statistics/service" { get Token(DevicesRead) => azure::query::service }
 }
 
+// The Iceberg REST catalog, with Iceberg's error format.
+resources! { ICEBERG, iceberg_catalog, "/iceberg",
+    "/v1/config" { get Token(DevicesRead) => iceberg::config }
+    "/v1/namespaces" { get Token(DevicesRead) => iceberg::list_namespaces }
+    "/v1/namespaces/{namespace}" {
+        get Token(DevicesRead) => iceberg::get_namespace,
+        head Token(DevicesRead) => iceberg::namespace_exists
+    }
+    "/v1/namespaces/{namespace}/tables" { get Token(DevicesRead) => iceberg::list_tables }
+    "/v1/namespaces/{namespace}/tables/{table}" {
+        get Token(DevicesRead) => iceberg::get_table,
+        head Token(DevicesRead) => iceberg::table_exists
+    }
+}
+
 pub fn register(config: &mut web::ServiceConfig) {
     for resource in open() {
         config.service(resource);
@@ -324,6 +355,14 @@ pub fn register(config: &mut web::ServiceConfig) {
                 .wrap(from_fn(azure::convert_errors)),
         );
     }
+    let catalog = web::scope("/iceberg")
+        .service(iceberg_catalog())
+        .default_service(web::to(iceberg::unsupported));
+    config.service(
+        catalog
+            .wrap(from_fn(authenticate))
+            .wrap(from_fn(iceberg::convert_errors)),
+    );
     // The scope is matched on the decoded path, so no encoding of /api bypasses authentication, and unauthenticated
     // clients cannot discover paths.
     let mut scope = web::scope("/api").default_service(web::to(not_found));
@@ -349,6 +388,7 @@ async fn method_not_allowed(request: HttpRequest) -> Result<HttpResponse, HttpPr
         .chain(OPEN)
         .chain(PROVISIONING)
         .chain(AZURE)
+        .chain(ICEBERG)
         .filter(|(_, path, _)| *path == pattern);
     let allow = methods
         .map(|(method, ..)| method.as_str())

@@ -32,12 +32,14 @@ const SESSION_PATH: &str = "/api/v1/session";
 const FAULT_LEASES_PATH: &str = "/api/v1/chaos/leases";
 
 /// Collections below `/api/v1/` whose items are in the catalog.
-const CATALOG_COLLECTIONS: [&str; 10] = [
+const CATALOG_COLLECTIONS: [&str; 12] = [
     "artifacts",
     "configurations",
     "enrollments",
+    "erasures",
     "jobs",
     "policies",
+    "retention-policies",
     "routes",
     "rules",
     "tables",

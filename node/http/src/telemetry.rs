@@ -15,7 +15,7 @@ use node_live::telemetry::telemetry_item;
 use super::body::HttpRequestBody;
 use super::context::{params, HttpRequestContext};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
-use super::respond::{bad_param, limit, number};
+use super::respond::{bad_param, limit, number, LIMIT_MAX};
 
 const LIMIT_DEFAULT: u32 = 100;
 /// Maximum payload bytes per page. A page always contains at least one row.
@@ -56,10 +56,26 @@ fn telemetry_query(params: &TelemetryParams) -> Result<TelemetryQuery, HttpProbl
     responses((status = 200, description = "Rows ordered by seq", body = TelemetryList)))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
-    let query = telemetry_query(&params::<TelemetryParams>(&context.request)?)?;
+    let params: TelemetryParams = params(&context.request)?;
+    let mut query = telemetry_query(&params)?;
+    // Rows are not ordered by device time, so that range is applied to each page.
+    let (from, to) = match params.time.as_deref() {
+        None | Some("stored") => (None, None),
+        Some("device") => (query.from.take(), query.to.take()),
+        Some(other) => return Err(bad_param("time", other, "stored or device")),
+    };
+    let limit = query.limit as usize;
+    if from.is_some() || to.is_some() {
+        query.limit = LIMIT_MAX;
+    }
     context.reserve_page().await?;
     let page = context.app.backend.telemetry(&device, query, context.remaining());
-    let page = truncate_page(context.finish(page, AccessKind::Read).await?, PAGE_BYTES_MAX);
+    let mut page = context.finish(page, AccessKind::Read).await?;
+    page.rows.retain(|row| {
+        let time = row.telemetry.device_time.unwrap_or(row.enqueued_at);
+        from.is_none_or(|from| time >= from) && to.is_none_or(|to| time < to)
+    });
+    let page = truncate_page(keep_first(page, limit), PAGE_BYTES_MAX);
     Ok(HttpResponse::Ok().json(TelemetryList {
         items: page.rows.into_iter().map(telemetry_item).collect(),
         next: page.next,
@@ -67,13 +83,17 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
 }
 
 /// Truncates a page to the payload limit.
-fn truncate_page(mut page: TelemetryPage, bytes_max: usize) -> TelemetryPage {
+fn truncate_page(page: TelemetryPage, bytes_max: usize) -> TelemetryPage {
     let mut bytes = 0;
     let fits = |row: &TelemetryRow| {
         bytes += row.telemetry.bytes();
         bytes <= bytes_max
     };
     let keep = page.rows.iter().map(fits).take_while(|fits| *fits).count().max(1);
+    keep_first(page, keep)
+}
+
+fn keep_first(mut page: TelemetryPage, keep: usize) -> TelemetryPage {
     if keep < page.rows.len() {
         page.rows.truncate(keep);
         page.next = page.rows.last().map(|row| row.seq);

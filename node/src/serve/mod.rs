@@ -7,6 +7,7 @@ mod amqp;
 mod backup;
 mod bootstrap;
 mod consumer_lag;
+mod data_services;
 mod files;
 mod first_token;
 mod health_monitor;

@@ -23,7 +23,7 @@ use node_base::observe::metrics::{names, MetricsExporter};
 use node_base::signals;
 use node_config::control::Control;
 use node_config::{ListenRemote, NodeConfig};
-use node_http::{HttpConfig, HttpServer};
+use node_http::{DataServices, HttpConfig, HttpServer};
 use node_images::ImageServer;
 use node_kafka::KafkaServer;
 use node_mqtt::{MqttGateway, Registry};
@@ -32,8 +32,8 @@ use tracing::{error, info, warn};
 
 use super::listeners::ListenerDependencies;
 use super::{
-    amqp, backup, bootstrap, files, first_token, health_monitor, history_sampler, join, kafka, keys, listeners,
-    machine, notify, reload, restart, root_key, routes, tls, ServeError,
+    amqp, backup, bootstrap, data_services, files, first_token, health_monitor, history_sampler, join, kafka, keys,
+    listeners, machine, notify, reload, restart, root_key, routes, tls, ServeError,
 };
 
 /// Time beyond the stop deadline after which the process exits anyway.
@@ -255,10 +255,11 @@ async fn wait_for_stop(
     stop.await;
 }
 
-/// Servers for protocols other than MQTT and HTTP.
+/// Servers for protocols other than MQTT and HTTP, and the services behind them.
 struct ProtocolServers {
     kafka: Option<KafkaServer>,
     amqp: Option<AmqpServer>,
+    data: Option<DataServices>,
 }
 
 impl ProtocolServers {
@@ -269,6 +270,9 @@ impl ProtocolServers {
         }
         if let Some(amqp) = self.amqp {
             amqp.stop();
+        }
+        if let Some(services) = &self.data {
+            data_services::stop(services);
         }
     }
 }
@@ -305,6 +309,13 @@ fn edges(
         .map_err(listen("MQTT", config.listen.mqtt))?;
     let servers = ProtocolServers {
         kafka: kafka::start(control, cluster, tls, (audit.clone(), authenticator.clone()))?,
+        data: data_services::start(
+            config,
+            cluster,
+            backups.clone(),
+            tls,
+            (audit.clone(), authenticator.clone()),
+        )?,
         amqp: amqp::start(control, tls, (audit.clone(), authenticator), gateway.pipes())?,
     };
     if let Some(amqp) = &servers.amqp {
@@ -317,6 +328,7 @@ fn edges(
         starting,
         origin: backup::origin(config, cluster),
         backups,
+        data_services: servers.data.clone(),
         images: Some(images),
         tls: listeners::http_tls(config, tls, gateway.websockets()),
         ..listeners::http_config(config)?
@@ -407,6 +419,8 @@ fn log_listeners(config: &NodeConfig, cluster: &Cluster) {
         kafkas = config.listen.kafkas.map(tracing::field::display),
         amqp = config.listen.amqp.map(tracing::field::display),
         amqps = config.listen.amqps.map(tracing::field::display),
+        postgres = config.listen.postgres.map(tracing::field::display),
+        postgres_tls = config.listen.postgres_tls.map(tracing::field::display),
         "listening"
     );
     if config.listen.remote == ListenRemote::All {

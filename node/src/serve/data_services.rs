@@ -1,0 +1,101 @@
+//! Starts the archive, the SQL service with its PostgreSQL listeners, and the erasure service.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::fitness::UnhealthyReason;
+use cluster::Cluster;
+use node_archive::{Archive, ArchiveSettings, WorkerProgram};
+use node_auth::consumer_auth::ConsumerAuthenticator;
+use node_auth::tls::ServerTls;
+use node_backup::configured::blob_store_settings;
+use node_backup::BackupService;
+use node_base::audit::AuditBuffer;
+use node_config::NodeConfig;
+use node_erasure::ErasureService;
+use node_http::DataServices;
+use node_sql::{PostgresSettings, SqlService, SqlSettings};
+
+use super::ServeError;
+
+/// Subdirectory of the data directory for the temporary files of large sorts and aggregations.
+const SPILL: &str = "sql-spill";
+const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns `None` if the node is quarantined.
+///
+/// # Errors
+/// `Listen` if a PostgreSQL address is in use; `Disk` if the data directory cannot be resolved.
+pub fn start(
+    config: &NodeConfig,
+    cluster: &Cluster,
+    backups: Option<Arc<BackupService>>,
+    tls: Option<&Arc<ServerTls>>,
+    (audit, authenticator): (Arc<AuditBuffer>, Arc<ConsumerAuthenticator>),
+) -> Result<Option<DataServices>, ServeError> {
+    if cluster.quarantine().is_some() {
+        return Ok(None);
+    }
+    let archive = start_archive(config, cluster)?;
+    let settings = SqlSettings {
+        memory_bytes: config.sql.memory_bytes,
+        timeout: config.sql.timeout,
+        spill_dir: config.node.data_dir.join(SPILL),
+    };
+    let sql = SqlService::start(settings, archive.clone(), authenticator.backend.clone());
+    if let Some(addr) = config.listen.postgres.or(config.listen.postgres_tls) {
+        let settings = PostgresSettings {
+            listen: config.listen.postgres,
+            listen_tls: config.listen.postgres_tls,
+            tls: tls.cloned(),
+            handshake_timeout: config.limits.tls_handshake_timeout,
+            authenticator,
+            audit,
+        };
+        let what = "PostgreSQL protocol";
+        sql.listen(settings)
+            .map_err(|source| ServeError::Listen { what, addr, source })?;
+    }
+    let erasures = ErasureService::start(cluster.clone(), archive.clone(), backups);
+    Ok(Some(DataServices { archive, sql, erasures }))
+}
+
+/// Cancels running queries and abandons uncommitted work.
+pub fn stop(services: &DataServices) {
+    services.sql.stop();
+    services.erasures.stop();
+    services.archive.stop();
+}
+
+fn start_archive(config: &NodeConfig, cluster: &Cluster) -> Result<Archive, ServeError> {
+    let section = &config.archive;
+    let store = |url| blob_store_settings(url, &section.store, config.security.mode);
+    let settings = ArchiveSettings {
+        store: section.url.as_ref().map(store),
+        flush_interval: section.flush_interval,
+        max_lateness: section.max_lateness,
+        delete_after: section.delete_after,
+        data_dir: config.node.data_dir.clone(),
+        worker: WorkerProgram::new(config.worker_path.clone()),
+    };
+    let archive = Archive::start(cluster.clone(), settings).map_err(|source| ServeError::Disk {
+        what: "failed to start the archive".to_owned(),
+        source,
+    })?;
+    if archive.is_enabled() {
+        actix_rt::spawn(report_health(archive.clone(), cluster.clone()));
+    }
+    Ok(archive)
+}
+
+async fn report_health(archive: Archive, cluster: Cluster) {
+    loop {
+        let detail = match &archive.problems()[..] {
+            [] => None,
+            [only] => Some(only.clone()),
+            all @ [first, ..] => Some(format!("{} tenants, such as {first}", all.len())),
+        };
+        cluster.health().report(UnhealthyReason::Archive, detail);
+        cluster::aligned_tick::sleep(HEALTH_INTERVAL).await;
+    }
+}
