@@ -55,7 +55,12 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
     let found = ClusterDirectory::find(&path)?;
     let lock = ClusterDirectory::lock(&path)?;
     let mut directory = match found {
-        Some(directory) if directory.file.nodes.len() == 1 => directory,
+        Some(directory) if directory.file.nodes.len() == 1 => {
+            if args.no_archive {
+                directory.ensure_no_archive()?;
+            }
+            directory
+        }
         Some(directory) => {
             let message = format!(
                 "{} holds a cluster of {} nodes",
@@ -77,9 +82,10 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
                     zones: None,
                 },
             )?
+            .with_sql(!args.no_archive)
         }
     };
-    apply_ports(&mut directory, args)?;
+    let ports_changed = apply_ports(&mut directory, args)?;
     let me = current_process();
     let node = &mut directory.file.nodes[0];
     if let Some(other) = running(node) {
@@ -96,6 +102,9 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
     directory.previous_token = None;
     directory.save()?;
     directory.write_node_files()?;
+    if ports_changed {
+        directory.rewrite_node_file(&directory.file.nodes[0])?;
+    }
     drop(lock);
     let drills = args.allow_drills || directory.file.allow_drills;
     let variables = drills.then_some(ALLOW_DRILLS);
@@ -130,8 +139,8 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
     ended
 }
 
-/// Applies port options. A single node has no peers, so its ports may change between runs.
-fn apply_ports(directory: &mut ClusterDirectory, args: &DevArgs) -> Result<(), CliError> {
+/// Applies port options, and returns whether they changed. A single node has no peers, so its ports may change.
+fn apply_ports(directory: &mut ClusterDirectory, args: &DevArgs) -> Result<bool, CliError> {
     let requested = args.base_port.map(|base_port| {
         ClusterDirectory::plan_new(
             &directory.path,
@@ -145,21 +154,25 @@ fn apply_ports(directory: &mut ClusterDirectory, args: &DevArgs) -> Result<(), C
         )
     });
     let requested = requested.transpose()?.map(|design| design.file.nodes[0].clone());
+    let current = &directory.file.nodes[0];
+    let postgres = match &requested {
+        Some(moved) if moved.peer != current.peer && current.postgres.is_some() => {
+            directory.free_postgres_address(moved)
+        }
+        _ => current.postgres,
+    };
     let node = &mut directory.file.nodes[0];
     let before = node.clone();
     if let Some(requested) = requested {
         (node.mqtt, node.http, node.peer, node.ws) = (requested.mqtt, requested.http, requested.peer, requested.ws);
         node.kafka = node.kafka.and(requested.kafka);
         node.amqp = node.amqp.and(requested.amqp);
+        node.postgres = postgres;
         node.tls = node.tls.and(requested.tls);
     }
     node.mqtt = args.mqtt.unwrap_or(node.mqtt);
     node.http = args.http.unwrap_or(node.http);
-    if *node != before && node.config.exists() {
-        let removed = std::fs::remove_file(&node.config);
-        removed.map_err(|e| CliError::disk(format!("cannot replace {}", node.config.display()), &e))?;
-    }
-    Ok(())
+    Ok(*node != before)
 }
 
 fn current_process() -> Option<(u32, u64)> {
@@ -183,11 +196,15 @@ fn print_endpoints(directory: &ClusterDirectory, console: Option<&str>) {
         format!("\x20 consumers  {address}   (Kafka protocol, SASL PLAIN: any user, the token as password)\n")
     });
     let kafka_line = kafka_line.unwrap_or_default();
+    let sql_line = node
+        .postgres
+        .map(|address| format!("\x20 sql        postgresql://{address}/default   (any user, the token as password)\n"));
+    let sql_line = sql_line.unwrap_or_default();
     output::line(&format!(
         "holdfast is ready; Ctrl-C stops it\n\
          \x20 devices    mqtt://{}   (development mode: no credentials, this machine only)\n\
          \x20            ws://{}/mqtt\n{devices}\x20 operators  http://{}\n\
-         {operators}{kafka_line}\x20 console    {}   (single-use sign-in link)\n\
+         {operators}{kafka_line}{sql_line}\x20 console    {}   (single-use sign-in link)\n\
          \x20 data       {dir}\ntry\n\x20 mosquitto_pub -h {host} -p {port} -V 5 -q 1 -i lamp-1 -t \
          devices/lamp-1/telemetry -m '{{\"lit\":true}}'\n\x20 holdfast device telemetry lamp-1 --dir {dir}",
         node.mqtt,

@@ -207,6 +207,7 @@ impl TestCluster {
                 tls: None,
                 kafka: None,
                 amqp: None,
+                postgres: None,
                 pid_started: None,
                 zone: String::new(),
                 config: own.join("node.toml"),

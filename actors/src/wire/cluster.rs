@@ -32,6 +32,9 @@ pub struct LocalClusterFile {
     /// Node i listens on 127.0.1.i instead of 127.0.0.1.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub own_addresses: bool,
+    /// Whether the cluster was created with an archive in its directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub archive: bool,
     /// The original base port, if node 1 has since moved to another port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base_port: Option<u16>,
@@ -57,6 +60,9 @@ pub struct NodeEntry {
     /// The AMQP listener. Absent for clusters created before AMQP was supported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub amqp: Option<SocketAddr>,
+    /// The PostgreSQL listener. Absent for clusters created without it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub postgres: Option<SocketAddr>,
     pub zone: String,
     pub dir: PathBuf,
     pub config: PathBuf,
@@ -91,6 +97,7 @@ impl NodeEntry {
         ];
         all.extend(self.kafka.map(|address| ("Kafka", address)));
         all.extend(self.amqp.map(|address| ("AMQP", address)));
+        all.extend(self.postgres.map(|address| ("PostgreSQL", address)));
         if let Some(tls) = &self.tls {
             all.extend([
                 ("MQTT over TLS", tls.mqtts),

@@ -27,6 +27,9 @@ const NODE_IDENTITY: [&str; 7] = [
 /// Sections that describe a deployment. The others tune a node, which is useful in benchmarks and chaos drills.
 const DEPLOYMENT_SECTIONS: [&str; 6] = ["BACKUP_", "CLUSTER_", "DESTINATIONS_", "LISTEN_", "SECURITY_", "TLS_"];
 
+/// The other keys of `[archive]` describe its store.
+const ARCHIVE_TUNING: [&str; 3] = ["FLUSH_INTERVAL", "MAX_LATENESS", "DELETE_AFTER"];
+
 /// Reads a configuration that this binary generated, ignoring the environment.
 ///
 /// # Errors
@@ -103,6 +106,9 @@ fn describes_deployment(name: &str) -> bool {
     let key = name.strip_prefix(PREFIX).unwrap_or_default();
     NODE_IDENTITY.contains(&name)
         || key == "NODE_ZONE"
+        || key
+            .strip_prefix("ARCHIVE_")
+            .is_some_and(|key| !ARCHIVE_TUNING.contains(&key))
         || DEPLOYMENT_SECTIONS.iter().any(|section| key.starts_with(section))
 }
 
@@ -127,6 +133,8 @@ mod tests {
             ("HOLDFAST_BACKUP_DEPOT", true),
             ("HOLDFAST_SECURITY_ROOT_KEY", true),
             ("HOLDFAST_LISTEN_HTTP", true),
+            ("HOLDFAST_ARCHIVE_URL", true),
+            ("HOLDFAST_ARCHIVE_FLUSH_INTERVAL", false),
             ("HOLDFAST_NODE_WORKERS", false),
             ("HOLDFAST_RAFT_HEARTBEAT_MS", false),
             ("HOLDFAST_PLANTED", false),

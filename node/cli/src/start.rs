@@ -49,4 +49,7 @@ pub struct DevArgs {
     /// Allow drills to inject faults (`holdfast chaos`)
     #[arg(long)]
     pub allow_drills: bool,
+    /// Do not archive telemetry; applies to a new data directory
+    #[arg(long)]
+    pub no_archive: bool,
 }

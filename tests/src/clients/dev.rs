@@ -98,6 +98,7 @@ pub struct DevClusterNode {
     pub wss: SocketAddr,
     pub kafka: Option<SocketAddr>,
     pub amqp: Option<SocketAddr>,
+    pub postgres: Option<SocketAddr>,
     pub dir: PathBuf,
     pub config: PathBuf,
     pub log: PathBuf,

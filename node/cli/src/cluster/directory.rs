@@ -24,7 +24,7 @@ use crate::cert::{CaDirectory, NODE_DAYS, ROOT_DAYS};
 use crate::failure::{CliError, Exit};
 
 /// Ports of one node: MQTT +0, HTTP +1, peers +2, MQTT over WebSocket +3; over TLS MQTT +4, HTTP +5,
-/// MQTT over WebSocket +6; the rest reserved.
+/// MQTT over WebSocket +6; Kafka +7, AMQP +8 and +9. The PostgreSQL port is outside this block.
 pub const PORTS_PER_NODE: u16 = 10;
 pub const DEFAULT_BASE_PORT: u16 = 18830;
 pub const NODES_MAX: u16 = 64;
@@ -204,6 +204,7 @@ impl ClusterDirectory {
                 peer_tls: true,
                 allow_drills: false,
                 own_addresses: plan.own_addresses,
+                archive: false,
                 base_port: None,
             },
             path,
@@ -281,6 +282,14 @@ impl ClusterDirectory {
             }
         }
         Ok(())
+    }
+
+    /// Replaces a node's configuration after its addresses have changed. Only its `[archive]` section is kept.
+    ///
+    /// # Errors
+    /// The write fails (74).
+    pub fn rewrite_node_file(&self, node: &NodeEntry) -> Result<(), CliError> {
+        write_private(&node.config, self.node_toml(node).as_bytes())
     }
 
     /// Gives a new cluster an existing root key, which its node files then reference.
@@ -403,6 +412,9 @@ impl ClusterDirectory {
         new.zone = zone.map_or(new.zone, str::to_owned);
         new.joined = true;
         new.tls = new.tls.filter(|_| self.file.ca.is_some());
+        if self.file.nodes.iter().any(|node| node.postgres.is_some()) {
+            new.postgres = self.free_postgres_address(&new);
+        }
         Ok(new)
     }
 
@@ -421,7 +433,7 @@ impl ClusterDirectory {
              # Every key is explained in deploy/config/node.toml.\n\n\
              [node]\nid = {}\ndata_dir = \"data\"\nzone = \"{}\"\n\n\
              [cluster]\nid = \"{}\"\nsecret_file = \"../secret\"\njoin = [{}]\n\n\
-             {}\n\
+             {}\n{archive}\
              [security]\nmode = \"development\"\noperator_token_file = \"../token\"\n{root_key}\n\
              [devices]\nauto_register = true\n",
             node.id,
@@ -429,6 +441,7 @@ impl ClusterDirectory {
             self.file.cluster_id,
             join.join(", "),
             listen_toml(node, self.file.peer_tls),
+            archive = self.archive_toml(),
             root_key = self.root_key_toml(),
         )
     }
@@ -445,7 +458,7 @@ impl ClusterDirectory {
              [node]\nid = {}\ndata_dir = \"data\"\nzone = \"{}\"\nworkers = {}\n\n\
              [cluster]\nid = \"{}\"\nsecret_file = \"../secret\"\nshards = {}\nreplication = {}\n{begin}\
              members = [\n{}\n]\n\n\
-             {}\n\
+             {}\n{archive}\
              [security]\nmode = \"development\"\noperator_token_file = \"../token\"\n{root_key}\n\
              [devices]\nauto_register = true\n",
             node.id,
@@ -457,6 +470,7 @@ impl ClusterDirectory {
             members.join("\n"),
             listen_toml(node, self.file.peer_tls),
             begin = bootstrap_toml(node),
+            archive = self.archive_toml(),
             root_key = self.root_key_toml(),
         )
     }
@@ -520,7 +534,8 @@ fn listen_toml(node: &NodeEntry, peer_tls: bool) -> String {
     );
     let kafka = node.kafka.map(|address| format!("kafka = \"{address}\"\n"));
     let amqp = node.amqp.map(|address| format!("amqp = \"{address}\"\n"));
-    let plain = plain + &kafka.unwrap_or_default() + &amqp.unwrap_or_default();
+    let postgres = node.postgres.map(|address| format!("postgres = \"{address}\"\n"));
+    let plain = plain + &kafka.unwrap_or_default() + &amqp.unwrap_or_default() + &postgres.unwrap_or_default();
     let Some(tls) = &node.tls else { return plain };
     let peers = match peer_tls {
         true => "peer_mode = \"require\"\npeer_ca_file = \"../ca/ca.pem\"\n",
@@ -598,6 +613,7 @@ fn entry(path: &Path, base_port: u16, number: u16, own_addresses: bool) -> NodeE
         }),
         kafka: Some(at(7)),
         amqp: Some(at(8)),
+        postgres: None,
         zone: format!("zone-{number}"),
         config: dir.join("node.toml"),
         log: dir.join("node.log"),

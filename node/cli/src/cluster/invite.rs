@@ -25,13 +25,15 @@ use crate::{environment, value_parsers};
 /// Validity of the join token.
 pub(super) const TOKEN_TTL: Duration = Duration::from_secs(3_600);
 /// Files shared by all nodes. They are copied so that the directory is self-contained.
-const SHARED_FILES: [(&str, &str); 6] = [
+const SHARED_FILES: [(&str, &str); 8] = [
     ("cluster", "secret_file"),
     ("cluster", "join_ca_file"),
     ("tls", "peer_ca_file"),
     ("tls", "device_roots_file"),
     ("security", "operator_token_file"),
     ("security", "root_key_file"),
+    ("archive", "secret_access_key_file"),
+    ("archive", "ca_file"),
 ];
 /// Keys that are specific to the template node and are not copied.
 const NODE_SPECIFIC_KEYS: [(&str, &str); 4] = [
@@ -140,6 +142,9 @@ fn print_result(directory: &ClusterDirectory, node: &NodeEntry, until: &str, out
         node.config.display(),
         directory.path.display()
     ));
+    if !directory.archive_toml().is_empty() {
+        output::line("  archive     on another host, archive.url must name the same bucket or shared directory");
+    }
 }
 
 /// Writes the node's configuration, based on that of `template`.
@@ -192,6 +197,7 @@ fn node_settings(node: &NodeEntry) -> Vec<(&'static str, &'static str, String)> 
     listen.extend(node.kafka.map(|at| ("kafka", at)));
     listen.extend(node.amqp.map(|at| ("amqp", at)));
     listen.extend(amqps(node).map(|at| ("amqps", at)));
+    listen.extend(node.postgres.map(|at| ("postgres", at)));
     if let Some(tls) = &node.tls {
         listen.extend([("mqtts", tls.mqtts), ("https", tls.https), ("wss", tls.wss)]);
     }

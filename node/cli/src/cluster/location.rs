@@ -51,10 +51,12 @@ pub fn relocate(path: &Path, file: &mut LocalClusterFile) -> Option<PreviousLoca
 pub struct NodeFileSettings {
     pub data_dir: Option<PathBuf>,
     pub token: Option<String>,
-    listen: [Option<SocketAddr>; 9],
+    listen: [Option<SocketAddr>; 10],
 }
 
-const LISTEN: [&str; 9] = ["mqtt", "http", "peer", "ws", "mqtts", "https", "wss", "kafka", "amqp"];
+const LISTEN: [&str; 10] = [
+    "mqtt", "http", "peer", "ws", "mqtts", "https", "wss", "kafka", "amqp", "postgres",
+];
 
 impl NodeFileSettings {
     pub fn read(config: &Path) -> Self {
@@ -78,13 +80,14 @@ impl NodeFileSettings {
 
     /// Overrides the addresses recorded in `cluster.json` with the configured ones.
     pub fn apply_addresses(&self, node: &mut NodeEntry) {
-        let [mqtt, http, peer, ws, mqtts, https, wss, kafka, amqp] = self.listen;
+        let [mqtt, http, peer, ws, mqtts, https, wss, kafka, amqp, postgres] = self.listen;
         node.mqtt = mqtt.unwrap_or(node.mqtt);
         node.http = http.unwrap_or(node.http);
         node.peer = peer.unwrap_or(node.peer);
         node.ws = ws.unwrap_or(node.ws);
         node.kafka = kafka.or(node.kafka);
         node.amqp = amqp.or(node.amqp);
+        node.postgres = postgres.or(node.postgres);
         node.tls = node.tls.map(|tls| TlsEntry {
             mqtts: mqtts.unwrap_or(tls.mqtts),
             https: https.unwrap_or(tls.https),

@@ -2,6 +2,7 @@
 //! clusters.
 
 mod add;
+mod archive;
 mod backup;
 mod directory;
 mod drain;

@@ -51,6 +51,9 @@ pub struct UpArgs {
     /// Number of zones over which the nodes of a new cluster are distributed [default: one for each node]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub zones: Option<u16>,
+    /// Create the cluster without a Parquet archive in DIR/archive
+    #[arg(long)]
+    pub no_archive: bool,
     #[command(flatten)]
     pub dir: DirArg,
 }
@@ -72,7 +75,7 @@ pub async fn up(args: UpArgs, output: OutputMode) -> Result<(), CliError> {
         }
         None => {
             let plan = plan(&args)?;
-            ClusterDirectory::plan_new(path, plan)?
+            ClusterDirectory::plan_new(path, plan)?.with_sql(!args.no_archive)
         }
     };
     wait_for_killed_processes(&directory.file.nodes).await;
@@ -301,6 +304,9 @@ pub(super) fn plan(args: &UpArgs) -> Result<LocalClusterPlan, CliError> {
 /// Rejects options that differ from the existing cluster. Ports and shards are fixed at creation; nodes are added and
 /// removed with separate commands.
 fn check_fixed_options(directory: &ClusterDirectory, args: &UpArgs) -> Result<(), CliError> {
+    if args.no_archive {
+        directory.ensure_no_archive()?;
+    }
     let file = &directory.file;
     let nodes = u16::try_from(file.nodes.len()).unwrap_or(u16::MAX);
     let base_port = directory.base_port();
@@ -488,9 +494,11 @@ async fn report(directory: &ClusterDirectory, started: usize, output: OutputMode
             pid,
             node.mqtt.to_string(),
             format!("http://{}", node.http),
+            node.postgres
+                .map_or_else(|| "-".to_owned(), |address| address.to_string()),
         ]
     });
-    output::table(&["node", "pid", "mqtt", "http"], rows.collect());
+    output::table(&["node", "pid", "mqtt", "http", "postgres"], rows.collect());
     output::line("devices connect without credentials (development mode, loopback only)");
     if let Some(link) = console::local_link(directory).await {
         output::line(&format!("console: {link} (single-use sign-in link)"));
