@@ -2,6 +2,7 @@
 
 mod retries;
 
+mod archive_guarantees;
 mod chaos_agents;
 mod chaos_disaster;
 mod chaos_drills;
@@ -23,6 +24,7 @@ mod client_gateway;
 mod client_groups;
 mod client_guarantees;
 mod client_http;
+mod client_iceberg;
 mod client_identity;
 mod client_kafka;
 mod client_keys_at_rest;
@@ -36,11 +38,13 @@ mod client_raw;
 mod client_readers;
 mod client_rejections;
 mod client_routes;
+mod client_sql;
 mod client_tls;
 mod deploy_files;
 mod deploy_kubernetes;
 mod deploy_prometheus;
 mod deploy_restore;
+mod erasure;
 mod fault_catchup;
 mod fault_corruption;
 mod fault_disk_full;
@@ -58,6 +62,7 @@ mod fault_readers;
 mod fault_stale_catalog;
 mod fault_unhealthy;
 mod fault_unreachable;
+mod operator_archive;
 mod operator_artifacts;
 mod operator_audit;
 mod operator_backup;

@@ -131,6 +131,24 @@ fn from_response(response: &ErrorResponse) -> CliError {
             Exit::BadInput,
             "check the id; `holdfast status` shows the nodes, `holdfast cluster token list` the tokens",
         ),
+        404 if response.is("retention-policy-not-found") => (
+            Exit::BadInput,
+            "check the name; `holdfast retention list` shows the policies",
+        ),
+        404 | 409
+            if path.starts_with("/api/v1/archive")
+                || response.is("archive-disabled")
+                || response.is("archive-paused") =>
+        {
+            (Exit::BadInput, "")
+        }
+        503 if response.is("archive-unavailable") => {
+            (Exit::Unavailable, "it is safe to retry; see `holdfast archive status`")
+        }
+        404 if response.is("erasure-not-found") => {
+            (Exit::BadInput, "check the id; `holdfast erase list` shows the erasures")
+        }
+        503 if response.is("erasure-unavailable") => (Exit::Unavailable, "it is safe to retry"),
         404 => (
             Exit::BadInput,
             "check the name or id with the resource's `list` command, such as `holdfast device list`",

@@ -24,6 +24,15 @@ pub fn line<'a>(cells: impl IntoIterator<Item = &'a Value>) -> String {
     cells.into_iter().map(cell).collect::<Vec<_>>().join(",") + "\n"
 }
 
+/// Formats text without replacing line breaks. Empty text is quoted, to distinguish it from NULL.
+pub fn multiline_cell(text: &str) -> String {
+    let text = escape_formula(text);
+    match text.is_empty() || text.contains([',', ';', '"', '\t', '\n', '\r']) {
+        true => format!("\"{}\"", text.replace('"', "\"\"")),
+        false => text,
+    }
+}
+
 /// Formats the header row.
 pub fn header<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     line(&names.into_iter().map(Value::from).collect::<Vec<_>>())

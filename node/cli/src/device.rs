@@ -15,7 +15,7 @@ pub use watch::format_event;
 use actors::device::RegistrationStatus;
 use actors::id::DeviceId;
 use clap::{Args, Subcommand, ValueEnum};
-use node_api::client::ApiResponse;
+use node_api::client::{ApiResponse, ERASURE_WAIT};
 use node_api::devices::DeviceUpdateBody;
 use node_api::json_numbers;
 use node_api::telemetry::{TelemetryItem, TelemetryList, TelemetryParams};
@@ -108,7 +108,8 @@ pub enum DeviceCommand {
     Delete {
         #[command(flatten)]
         device: ConditionalDeviceArgs,
-        /// Also erase the device from all backups, so that it cannot be restored
+        /// Also erase its data from feeds, the archive, the audit log and all restores; without the permission
+        /// data:erase, only from restores
         #[arg(long)]
         erase: bool,
     },
@@ -162,6 +163,9 @@ pub enum DeviceCommand {
         /// Only messages before this time
         #[arg(long, value_name = "TIME")]
         to: Option<String>,
+        /// The time that --from and --to compare; messages without a device time use the stored one [default: stored]
+        #[arg(long, value_name = "SOURCE", value_parser = ["stored", "device"])]
+        time: Option<String>,
         /// Maximum number of messages, 1 to 1000
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
         limit: u32,
@@ -219,19 +223,7 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
         }
         DeviceCommand::Enable(device) => update(device, status_patch(RegistrationStatus::Enabled), output).await?,
         DeviceCommand::Disable(device) => update(device, status_patch(RegistrationStatus::Disabled), output).await?,
-        DeviceCommand::Delete {
-            device: ConditionalDeviceArgs { one, etag },
-            erase,
-        } => {
-            let response = client(&one.target)?.delete_device(&one.id, erase, etag).await?;
-            let from = if erase { ", also from every backup" } else { "" };
-            match output {
-                OutputMode::Table => output::line(&format!("device {} is deleted{from}", one.id)),
-                OutputMode::Json => {
-                    output::json(&json!({"id": one.id, "deleted": true, "erased": erase, "receipt": response.receipt}));
-                }
-            }
-        }
+        DeviceCommand::Delete { device, erase } => delete(device, erase, output).await?,
         DeviceCommand::Twin {
             one,
             desired,
@@ -264,15 +256,22 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
             after_seq,
             from,
             to,
+            time,
             limit,
         } => {
+            let by_device_time = time.as_deref() == Some("device");
             let params = TelemetryParams {
                 after_seq: after_seq.map(|seq| seq.to_string()),
                 from,
                 to,
+                time,
                 ..TelemetryParams::default()
             };
-            show_telemetry(output, &client(&one.target)?.telemetry(&one.id, params, limit).await?);
+            show_telemetry(
+                output,
+                by_device_time,
+                &client(&one.target)?.telemetry(&one.id, params, limit).await?,
+            );
         }
         DeviceCommand::Rejected(rejected) => rejected.run(output).await?,
         DeviceCommand::Series(series) => series.run(format).await?,
@@ -304,6 +303,40 @@ async fn update(device: ConditionalDeviceArgs, patch: DeviceUpdateBody, output: 
     let ConditionalDeviceArgs { one, etag } = device;
     let response = client(&one.target)?.update_device(&one.id, &patch, etag).await?;
     show_device(output, &response.raw);
+    Ok(())
+}
+
+async fn delete(device: ConditionalDeviceArgs, erase: bool, output: OutputMode) -> Result<(), CliError> {
+    let ConditionalDeviceArgs { one, etag } = device;
+    let mut client = client(&one.target)?;
+    if erase {
+        client = client.with_deadline(ERASURE_WAIT * 3);
+    }
+    let response = client.delete_device(&one.id, erase, etag).await?;
+    if erase && response.body.is_none() {
+        output::warn(
+            "warning: feeds, the archive and the audit log still hold the device's data; erasing it there needs the \
+             permission data:erase and a finished upgrade",
+        );
+    }
+    match output {
+        OutputMode::Table => {
+            let from = if erase && response.body.is_none() {
+                ", also from every backup"
+            } else {
+                ""
+            };
+            output::line(&format!("device {} is deleted{from}", one.id));
+            response.body.iter().for_each(super::erase::print_erasure);
+        }
+        OutputMode::Json => {
+            let mut result = json!({"id": one.id, "deleted": true, "erased": erase, "receipt": response.receipt});
+            if response.body.is_some() {
+                result["erasure"] = response.raw;
+            }
+            output::json(&result);
+        }
+    }
     Ok(())
 }
 
@@ -341,20 +374,22 @@ pub(super) fn show_device(output: OutputMode, device: &Value) {
     output::table(&["field", "value"], rows.collect());
 }
 
-fn show_telemetry(output: OutputMode, page: &ApiResponse<TelemetryList>) {
+fn show_telemetry(output: OutputMode, by_device_time: bool, page: &ApiResponse<TelemetryList>) {
     if output == OutputMode::Json {
         return output::json(&page.raw);
     }
     let row = |item: &TelemetryItem| {
+        let device_time = item.device_time.as_ref().filter(|_| by_device_time);
         vec![
             item.seq.to_string(),
-            item.enqueued_at.clone(),
+            device_time.unwrap_or(&item.enqueued_at).clone(),
             item.stream.clone(),
             item.content_type.clone().unwrap_or_default(),
             display_payload(item.body.as_deref(), item.body_base64.as_deref()),
         ]
     };
-    let header = ["seq", "enqueued_at", "stream", "content_type", "body"];
+    let time = if by_device_time { "time" } else { "enqueued_at" };
+    let header = ["seq", time, "stream", "content_type", "body"];
     output::table(&header, page.body.items.iter().map(row).collect());
     if let Some(next) = page.body.next {
         output::line(&format!("more results: continue with --after-seq {next}"));

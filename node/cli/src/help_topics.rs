@@ -11,6 +11,7 @@ pub const TOPICS: &[(&str, &[&str])] = &[
         &["device", "enrollment", "job", "configuration", "artifact"],
     ),
     ("Feeds and routing", &["feed", "group", "route", "destination"]),
+    ("SQL, archive and erasure", &["sql", "archive", "retention", "erase"]),
     ("Rules and alarms", &["rule", "table", "alarm", "delivery"]),
     (
         "Security and access control",

@@ -7,6 +7,7 @@
 mod agent;
 mod alarm;
 mod aliases;
+mod archive;
 mod artifact;
 mod audit;
 mod backup;
@@ -25,6 +26,7 @@ mod destination;
 mod device;
 mod enrollment;
 pub mod environment;
+mod erase;
 pub mod failure;
 mod feed;
 mod free_ports;
@@ -44,9 +46,11 @@ pub mod planted;
 mod policy;
 mod probe;
 mod remote_cluster;
+mod retention;
 mod route;
 mod rule;
 mod sim;
+mod sql;
 mod start;
 mod support;
 pub mod systemd;
@@ -153,6 +157,17 @@ enum CliCommand {
         after_help = "Example:\n  holdfast route put hot.toml\n  holdfast route list --dir /tmp/hf"
     )]
     Route(route::RouteCommand),
+    /// Query telemetry, rollups, devices, alarms and jobs with SQL
+    Sql(sql::SqlArgs),
+    /// Show and maintain the Parquet archive of telemetry
+    #[command(subcommand, after_help = "Example:\n  holdfast archive status --dir /tmp/hf")]
+    Archive(archive::ArchiveCommand),
+    /// Set how long archived telemetry and its rollups are kept
+    #[command(subcommand, after_help = "Example:\n  holdfast retention put vibration.toml")]
+    Retention(retention::RetentionCommand),
+    /// Erase a device's data from every storage tier, and verify it
+    #[command(subcommand, after_help = "Example:\n  holdfast erase create --device car-7 --wait")]
+    Erase(erase::EraseCommand),
     /// Manage rules that monitor devices, raise alarms and run actions
     #[command(
         subcommand,
@@ -302,7 +317,7 @@ fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
     let format = cli.output;
     let output = match &cli.command {
         // These commands decide per subcommand whether CSV output is supported.
-        CliCommand::Job(_) | CliCommand::Device(_) => OutputMode::default(),
+        CliCommand::Job(_) | CliCommand::Device(_) | CliCommand::Sql(_) => OutputMode::default(),
         _ => format.plain()?,
     };
     match cli.command {
@@ -328,6 +343,10 @@ fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
         CliCommand::Feed(command) => block_on(feed::run(command, output)),
         CliCommand::Group(command) => block_on(group::run(command, output)),
         CliCommand::Route(command) => block_on(route::run(command, output)),
+        CliCommand::Sql(args) => block_on(sql::run(args, format)),
+        CliCommand::Archive(command) => block_on(archive::run(command, output)),
+        CliCommand::Retention(command) => block_on(retention::run(command, output)),
+        CliCommand::Erase(command) => block_on(erase::run(command, output)),
         CliCommand::Rule(command) => block_on(rule::run(command, output)),
         CliCommand::Table(command) => block_on(table::run(command, output)),
         CliCommand::Alarm(command) => block_on(alarm::run(command, output)),

@@ -14,7 +14,7 @@ pub enum Format {
     #[default]
     Table,
     Json,
-    /// Only for device lists
+    /// Only for SQL results, time series and device lists
     Csv,
 }
 
@@ -27,8 +27,9 @@ impl Format {
         match self {
             Self::Table => Ok(OutputMode::Table),
             Self::Json => Ok(OutputMode::Json),
-            Self::Csv => Err(CliError::new(Exit::Usage, "this command does not print CSV")
-                .advise("use --output json; `holdfast device list` and `holdfast job devices` print CSV")),
+            Self::Csv => Err(CliError::new(Exit::Usage, "this command does not print CSV").advise(
+                "use --output json; `holdfast sql`, `holdfast device list` and `holdfast job devices` print CSV",
+            )),
         }
     }
 }
@@ -85,6 +86,12 @@ fn render_table(header: &[&str], mut rows: Vec<Vec<String>>, width: Option<u16>)
             cell.push('…');
         }
     }
+    render_full_table(header, rows, width)
+}
+
+/// Formats a table without truncating its cells. `width` defaults to that of the terminal.
+pub fn render_full_table(header: &[&str], mut rows: Vec<Vec<String>>, width: Option<u16>) -> String {
+    rows.iter_mut().flatten().for_each(escape_controls);
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
     table.set_content_arrangement(ContentArrangement::Dynamic);

@@ -1,4 +1,4 @@
-//! Reads job, configuration, route and rule files: TOML, or JSON if a patch needs `null`.
+//! Reads job, configuration, route, rule and retention files: TOML, or JSON if a patch needs `null`.
 //!
 //! Keys are validated locally so that errors have line numbers. The cluster validates the values.
 
@@ -209,6 +209,17 @@ pub fn route() -> Value {
         },
         "required": ["feed", "to"],
     })
+}
+
+/// Schema of a retention policy file, including the name that is sent in the URL path.
+pub fn retention_policy() -> Value {
+    let text = json!({ "type": "string" });
+    let table =
+        |properties: Value| json!({ "type": "object", "additionalProperties": false, "properties": properties });
+    table(json!({
+        "name": text, "where": text, "priority": { "type": "integer" }, "keep": text, "time_field": text,
+        "rollups": { "type": "array", "items": table(json!({ "every": text, "keep": text })) },
+    }))
 }
 
 /// Schema of a rule file, including the name that is sent in the URL path.

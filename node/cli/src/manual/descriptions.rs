@@ -342,7 +342,9 @@ pub const PROSE: &[(&str, &str)] = &[
     ),
     (
         "device delete",
-        "Deletes the registration, twin and stored telemetry of a device, and disconnects it. This cannot be undone.",
+        "Deletes the registration, twin and stored telemetry of a device, and disconnects it. This cannot be undone. \
+         Its messages stay in the feeds, the archive and backups unless you pass --erase, which starts an erasure, \
+         waits up to 30 s until the data is unreadable, and prints the report.",
     ),
     ("device enable", "Allows a disabled device to connect again."),
     (
@@ -571,5 +573,52 @@ pub const PROSE: &[(&str, &str)] = &[
     (
         "device telemetry",
         "Prints stored messages in seq order; seq has no gaps. JSON bodies are shown as JSON, others as base64.",
+    ),
+    (
+        "sql",
+        "Runs one read-only statement on the tenant's tables and prints the rows as they arrive. The table telemetry \
+         includes every acknowledged message, archived or not. NULL is printed as an empty cell. In CSV, text that a \
+         spreadsheet would evaluate as a formula gets a leading apostrophe; JSON is exact. Check the exit code: a \
+         query can fail after its first rows. Ctrl-C cancels the query.",
+    ),
+    (
+        "archive flush",
+        "Writes all telemetry that was acknowledged before the command to Parquet files, and returns when they are \
+         committed. Nodes do this every archive.flush_interval. Only Iceberg readers need it: SQL queries also see \
+         what is not flushed.",
+    ),
+    (
+        "archive compact",
+        "Runs the maintenance that nodes otherwise schedule themselves, and returns when it is committed. It can \
+         take minutes, and is safe to interrupt. Replaced files stay in the store for archive.delete_after.",
+    ),
+    (
+        "archive verify",
+        "Downloads every file of the tenant to one node and compares its size and checksum with the manifest. It can \
+         take minutes, and is safe to interrupt.",
+    ),
+    (
+        "archive adopt",
+        "A restored, copied or moved cluster does not write to the archive. This command loads the newest manifest \
+         from the store and resumes archiving; the previous writer pauses. Run it for each tenant, and only on the \
+         cluster that is to keep the archive. Needs the permission cluster:write.",
+    ),
+    (
+        "archive discard",
+        "Queries that need a damaged file fail. If the file cannot be restored, this command removes it from the \
+         manifest, so that they run without its rows. An intact file is refused. Needs the permission data:erase.",
+    ),
+    (
+        "retention put",
+        "A message belongs to the first policy that matches when it is archived. The policy named default applies to \
+         all other messages, and keeps them forever unless you change it. A change that shortens keep prints what \
+         would be deleted and fails without --yes. Needs the permission data:erase.",
+    ),
+    (
+        "erase create",
+        "Removes the data from device rows, Raft logs, feeds, the archive, rollups, future restores and the values \
+         that the audit log quotes. This cannot be undone; try --dry-run first. The erasure continues if this \
+         command or a node stops. If only offline nodes remain, --wait returns after 20 s with a warning. Needs the \
+         permission data:erase.",
     ),
 ];

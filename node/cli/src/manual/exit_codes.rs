@@ -151,6 +151,43 @@ const EXIT_CODES: &[(&str, &str)] = &[
         "0 success; 64 invalid command line; 65 invalid file or certificate, or the agent already exists; 69 an agent \
          is unreachable, or its port or state directory is in use; 74 disk error; 75 a fault could not be healed",
     ),
+    (
+        "sql",
+        "0 the result is complete; 64 invalid command line; 65 invalid query, it exceeded its time or memory limit, \
+         or permission denied; 69 a node, shard, file or the worker is unavailable, or the result is incomplete; 74 \
+         failed to write the output",
+    ),
+    (
+        "archive",
+        "0 success; 64 invalid command line; 65 the archive is not configured or paused, or permission denied; 69 a \
+         node, the store or the worker is unavailable",
+    ),
+    (
+        "archive status",
+        "0 the status was printed, whatever the state; 64 invalid command line; 65 permission denied; 69 a node or \
+         shard is unavailable",
+    ),
+    (
+        "archive verify",
+        "0 every file is intact; 1 a file is damaged or missing; 64 invalid command line; 65 the archive is not \
+         configured, or permission denied; 69 a node or the store is unavailable",
+    ),
+    (
+        "retention",
+        "0 success; 64 invalid command line; 65 rejected: invalid file, --yes is needed, no such policy, or \
+         permission denied; 69 no node is reachable, or the outcome is unknown (the message says which)",
+    ),
+    (
+        "erase",
+        "0 success; 64 invalid command line; 65 rejected: invalid value, nothing matches, no such erasure, or \
+         permission denied; 69 a node or storage tier is unavailable, or the outcome is unknown (the message says \
+         which)",
+    ),
+    (
+        "erase verify",
+        "0 nothing was found; 1 data was found, a tier could not be searched, or the erasure is not done; 64 invalid \
+         command line; 65 no such erasure, or permission denied; 69 no node is reachable",
+    ),
 ];
 
 /// The exit codes of the command at `path`, such as `cluster up`.
