@@ -26,7 +26,7 @@ groups:
 
       - alert: HoldfastNodeUnfit
         # Excludes reasons that have their own alert or that an operator requested.
-        expr: holdfast_node_unfit{reason!~"draining|stopping|leaderless|quarantined|certificate|peer_certificate|link"} == 1
+        expr: holdfast_node_unfit{reason!~"draining|stopping|leaderless|quarantined|certificate|peer_certificate|link|archive"} == 1
         for: 1m
         labels: { severity: page }
         annotations:
@@ -316,6 +316,48 @@ groups:
         annotations:
           summary: "{{ $labels.job }} was restored, and its jobs, routes and notifications are still paused"
           runbook: docs/operations.md#holdfastrestorepaused
+
+      - alert: HoldfastArchiveBehind
+        # Raise the threshold if archive.flush_interval is longer than 20 minutes.
+        expr: max by (job, tenant) (holdfast_archive_lag_seconds) > 1800
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The archive of tenant {{ $labels.tenant }} is more than 30 minutes behind"
+          runbook: docs/operations.md#holdfastarchivebehind
+
+      - alert: HoldfastArchiveFailing
+        expr: sum by (job, instance, tenant) (increase(holdfast_archive_failures_total[15m])) > 0
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} keeps failing to flush or compact the archive of tenant {{ $labels.tenant }}"
+          runbook: docs/operations.md#holdfastarchivefailing
+
+      - alert: HoldfastArchivePaused
+        expr: max by (job, tenant) (holdfast_archive_paused) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The archive of tenant {{ $labels.tenant }} is paused"
+          runbook: docs/operations.md#holdfastarchivepaused
+
+      - alert: HoldfastSqlFailing
+        # Invalid queries, and those that exceed a limit, are errors of the user.
+        expr: sum by (job, instance) (increase(holdfast_sql_queries_total{outcome=~"unavailable|internal"}[10m])) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "SQL queries keep failing on {{ $labels.instance }}"
+          runbook: docs/operations.md#holdfastsqlfailing
+
+      - alert: HoldfastErasureStalled
+        expr: max by (job) (holdfast_erasure_oldest_pending_seconds) > 86400
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "An erasure on {{ $labels.job }} has been unfinished for more than a day"
+          runbook: docs/operations.md#holdfasterasurestalled
 
       - alert: HoldfastConsumerLagGrowing
         # `max`, because a group's series moves with its coordinator. Routes have their own alerts.

@@ -470,6 +470,106 @@ tests:
         alertname: HoldfastRestorePaused
         exp_alerts: []
 
+  - name: an archive that falls behind and catches up
+    interval: 1m
+    input_series:
+      - series: 'holdfast_archive_lag_seconds{job="holdfast", instance="a", tenant="acme"}'
+        values: '0+60x40 0x10'
+    alert_rule_test:
+      - eval_time: 29m
+        alertname: HoldfastArchiveBehind
+        exp_alerts: []
+      - eval_time: 33m
+        alertname: HoldfastArchiveBehind
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: acme }
+            exp_annotations:
+              summary: The archive of tenant acme is more than 30 minutes behind
+              runbook: docs/operations.md#holdfastarchivebehind
+      - eval_time: 45m
+        alertname: HoldfastArchiveBehind
+        exp_alerts: []
+
+  - name: one archive failure, then continuous failures
+    interval: 1m
+    input_series:
+      - series: 'holdfast_archive_failures_total{job="holdfast", instance="a", tenant="acme"}'
+        values: '0 1x39 2+1x39 41x20'
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: HoldfastArchiveFailing
+        exp_alerts: []
+      - eval_time: 75m
+        alertname: HoldfastArchiveFailing
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, instance: a, tenant: acme }
+            exp_annotations:
+              summary: a keeps failing to flush or compact the archive of tenant acme
+              runbook: docs/operations.md#holdfastarchivefailing
+      - eval_time: 100m
+        alertname: HoldfastArchiveFailing
+        exp_alerts: []
+
+  - name: a paused archive that is adopted late
+    interval: 1m
+    input_series:
+      - series: 'holdfast_archive_paused{job="holdfast", instance="a", tenant="acme"}'
+        values: '1x20 0x10'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastArchivePaused
+        exp_alerts: []
+      - eval_time: 18m
+        alertname: HoldfastArchivePaused
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: acme }
+            exp_annotations:
+              summary: The archive of tenant acme is paused
+              runbook: docs/operations.md#holdfastarchivepaused
+      - eval_time: 25m
+        alertname: HoldfastArchivePaused
+        exp_alerts: []
+
+  - name: one failed query, then continuous failures
+    interval: 1m
+    input_series:
+      - series: 'holdfast_sql_queries_total{job="holdfast", instance="a", outcome="unavailable"}'
+        values: '0 1x19 2+1x19 21x20'
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: HoldfastSqlFailing
+        exp_alerts: []
+      - eval_time: 39m
+        alertname: HoldfastSqlFailing
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, instance: a }
+            exp_annotations:
+              summary: SQL queries keep failing on a
+              runbook: docs/operations.md#holdfastsqlfailing
+      - eval_time: 55m
+        alertname: HoldfastSqlFailing
+        exp_alerts: []
+
+  - name: an erasure that takes more than a day
+    interval: 1m
+    input_series:
+      - series: 'holdfast_erasure_oldest_pending_seconds{job="holdfast", instance="a"}'
+        values: '85800+60x20 0x10'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastErasureStalled
+        exp_alerts: []
+      - eval_time: 18m
+        alertname: HoldfastErasureStalled
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast }
+            exp_annotations:
+              summary: An erasure on holdfast has been unfinished for more than a day
+              runbook: docs/operations.md#holdfasterasurestalled
+      - eval_time: 25m
+        alertname: HoldfastErasureStalled
+        exp_alerts: []
+
   - name: a consumer group falls behind and loses records, while another catches up
     interval: 1m
     input_series:

@@ -19,7 +19,7 @@ const TOOLS: &str = "prometheus/usr/bin";
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Panels that show only errors, and are empty on a healthy cluster.
-const ERROR_PANELS: [&str; 2] = ["Rejected publishes", "Contained faults"];
+const ERROR_PANELS: [&str; 3] = ["Rejected publishes", "Contained faults", "Archive failures"];
 
 #[test]
 fn promtool_accepts_configuration_and_rules() {
@@ -96,6 +96,7 @@ fn prometheus_scrapes_the_cluster_and_fires_alerts() {
     let mut cluster = TestCluster::up(3);
     let targets: Vec<String> = cluster.http().iter().map(ToString::to_string).collect();
     let _load = BackgroundPublishers::start(&cluster);
+    cluster.command(&["sql", "SELECT count(*) FROM telemetry"]);
     let prometheus = Prometheus::start(write_test_config(&targets, &cluster.file.token));
 
     eventually("all targets are scraped", TIMEOUT, || {
