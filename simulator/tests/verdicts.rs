@@ -17,6 +17,7 @@ use simulator::report::compare::compare;
 use simulator::report::conclude::{conclude, AuditMode};
 use simulator::report::{compute, SimulatorReport, SimulatorVerdict};
 use simulator::run::directory::{JsonLinesWriter, RunDir, RunFile};
+use simulator::run::interruption::RunInterruptions;
 use simulator::run::window::StatsWindow;
 use tempfile::TempDir;
 
@@ -269,4 +270,62 @@ fn aborted_run_and_missing_data_pass_no_gate() {
     assert_eq!(gate(b.path(), "p99=+10%"), 75);
     assert_eq!(concluded(b.path()).verdict, SimulatorVerdict::Violation);
     assert!(!is_junit_green(b.path()));
+}
+
+#[test]
+fn refusals_exceed_latency_limits_unless_a_threshold_allows_them() {
+    for (thresholds, holds) in [
+        (["latency_p99 = '5s'", "", ""], false),
+        (["", "latency_p99 = '5s'", ""], false),
+        (["latency_p50 = '5s'", "", ""], true),
+        (["refused_share_max = 0.2", "", "latency_p99 = '5s'"], true),
+    ] {
+        let dir = run_with(thresholds, SimOpKind::Telemetry, SimOpOutcome::Refused(0x97), (7, 7));
+        let checks = concluded(dir.path()).checks;
+        assert_eq!(checks.iter().all(|check| check.holds), holds, "{checks:?}");
+    }
+}
+
+#[test]
+fn method_calls_that_all_return_errors_do_not_pass() {
+    let dir = run("kind = 'mqtt'", "", false);
+    let header = HistorySegmentHeader::new(1, "r0-operator", "t", 1);
+    let mut history = HistoryWriter::create(&dir.path().join("history"), header, None).unwrap();
+    let mut op = HistoryOp::new(0, SimOpKind::Method, 1);
+    op.version = 500;
+    history.record(&HistoryRecord::Op(op));
+    history.close().unwrap();
+    assert!(concluded(dir.path()).reasons[0].starts_with("none of the method calls succeeded"));
+}
+
+#[test]
+fn resuming_hides_neither_a_stall_nor_most_of_the_load() {
+    for (wait_us, resumed_at_secs, exit_code) in [(1_000, 32, 0), (6_000_000, 32, 75), (1_000, 500, 75)] {
+        let dir = run("kind = 'mqtt'", "", false);
+        let files = RunDir(dir.path().to_owned());
+        let mut window = files.windows().unwrap().remove(0);
+        window.states.backlog.telemetry.record(wait_us, 300);
+        files
+            .write("windows.jsonl", &serde_json::to_vec(&window).unwrap())
+            .unwrap();
+        let killed = RunFile {
+            planned_us: 100_000_000,
+            ..Default::default()
+        };
+        let scenario = toml::from_str("name = 't'").unwrap();
+        let resumed = RunFile {
+            planned_us: killed.planned_us,
+            interruptions: Some(RunInterruptions::on_resume(
+                &killed,
+                &files,
+                &scenario,
+                resumed_at_secs * 1_000_000,
+            )),
+            ..files.read_json("run.json").unwrap()
+        };
+        files.write_json("run.json", &resumed).unwrap();
+        let report = concluded(dir.path());
+        assert_eq!(report.verdict.exit_code(), exit_code, "{:?}", report.reasons);
+        assert!(report.reasons[0].contains("300 operations"), "{:?}", report.reasons);
+    }
 }

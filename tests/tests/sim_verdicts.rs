@@ -122,4 +122,22 @@ fn capacity_search_names_the_quota() {
     );
     assert_eq!(report["steps"][0]["bottlenecks"][0]["resource"], "quota", "{text}");
     assert!(text.contains("failed at ") && text.contains("bottleneck: "), "{text}");
+    assert_eq!(
+        simulator::run::clean::clean(&scenario.out().0, false)
+            .unwrap()
+            .not_of_the_run,
+        0
+    );
+}
+
+#[test]
+fn invalid_job_is_rejected_before_the_load() {
+    let cluster = DevCluster::up(1);
+    let scenario = ScenarioDirectory::new(9, "[[job]]\nat = '6s'\nuntil = '15s'\ndo.desired.a = 1");
+    let (code, text) = exit_and_output(&scenario.command("run", &cluster).output().unwrap());
+    assert!(
+        code == 65 && text.contains("job[0]") && text.contains("1m to 90d"),
+        "{code}: {text}"
+    );
+    assert!(!scenario.out().history().exists());
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 
 use super::bottleneck::{self, Bottleneck};
+use crate::consumer::{ConsumerProtocol, ConsumerResults};
 use crate::report::numbers::LatencyPercentiles;
 use crate::report::{ProblemCause, SimulatorReport, SimulatorVerdict, ThresholdCheck};
 use crate::run::directory::read_lines;
@@ -19,7 +20,7 @@ pub enum CapacityStepOutcome {
     Passed,
     /// The load was too high.
     Failed,
-    /// The audit found a violation or a consumer a wrong order, which no load excuses.
+    /// The audit found a violation or a consumer a gap or a wrong order, which no load excuses.
     GuaranteeViolated,
     #[default]
     Inconclusive,
@@ -91,9 +92,20 @@ fn outcome(report: &SimulatorReport, served_share: Option<f64>) -> (CapacityStep
     if report.audit.as_ref().is_some_and(|audit| !audit.is_clean()) {
         return (GuaranteeViolated, report.reasons.clone());
     }
-    // A message that a consumer misses may only be late, but lag does not explain a wrong order.
+    // A message that a consumer misses may only be late, but lag does not explain a gap or a wrong order.
     let is_reordered = |check: &ThresholdCheck| check.is_failed() && check.name.starts_with("reordered messages");
-    if report.checks.iter().any(is_reordered) {
+    let has_gap = |consumer: &ConsumerResults| {
+        // One member of a shared subscription can lag behind the others.
+        let is_ordered = consumer.count == 1 || consumer.protocol != ConsumerProtocol::Mqtt;
+        let name = format!("lost messages of the consumer {}", consumer.name);
+        is_ordered
+            && consumer.counts.gaps > 0
+            && report
+                .checks
+                .iter()
+                .any(|check| check.is_failed() && check.name == name)
+    };
+    if report.checks.iter().any(is_reordered) || report.consumers.iter().any(has_gap) {
         return (GuaranteeViolated, report.reasons.clone());
     }
     if let Some(reason) = &report.run.incomplete {

@@ -139,11 +139,7 @@ impl SimConsumers {
         let (mut pending, mut progress_at) = (u64::MAX, Instant::now());
         while pending > 0 && progress_at.elapsed() < self.drain && observer.control() != RunControl::Abort {
             std::thread::sleep(DRAIN_POLL);
-            let remaining = self
-                .groups
-                .iter()
-                .map(|group| group.context.tracker().counts.pending)
-                .sum();
+            let remaining = self.groups.iter().map(|group| group.context.tracker().awaited()).sum();
             if remaining < pending {
                 (pending, progress_at) = (remaining, Instant::now());
             }

@@ -14,10 +14,11 @@ pub struct PublishedMessage {
     pub due_us: u64,
     pub sent_us: u64,
     pub is_acked: bool,
+    pub is_qos0: bool,
 }
 
 /// Serialized without field names, because there is one record per message.
-type PublishedTuple = (u32, u64, u32, u64, u64, bool);
+type PublishedTuple = (u32, u64, u32, u64, u64, bool, bool);
 
 impl PublishedMessage {
     /// Returns `None` unless the operation is a telemetry message that was sent.
@@ -29,12 +30,13 @@ impl PublishedMessage {
             due_us: op.intended_us,
             sent_us: op.sent_us,
             is_acked: op.outcome == SimOpOutcome::Ok,
+            is_qos0: op.unconfirmed,
         })
     }
 }
 
 impl From<PublishedTuple> for PublishedMessage {
-    fn from((subject, n, digest, due_us, sent_us, is_acked): PublishedTuple) -> Self {
+    fn from((subject, n, digest, due_us, sent_us, is_acked, is_qos0): PublishedTuple) -> Self {
         Self {
             subject,
             n,
@@ -42,12 +44,21 @@ impl From<PublishedTuple> for PublishedMessage {
             due_us,
             sent_us,
             is_acked,
+            is_qos0,
         }
     }
 }
 
 impl From<PublishedMessage> for PublishedTuple {
     fn from(it: PublishedMessage) -> Self {
-        (it.subject, it.n, it.digest, it.due_us, it.sent_us, it.is_acked)
+        (
+            it.subject,
+            it.n,
+            it.digest,
+            it.due_us,
+            it.sent_us,
+            it.is_acked,
+            it.is_qos0,
+        )
     }
 }

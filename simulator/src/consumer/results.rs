@@ -26,6 +26,12 @@ pub struct DeliveryCounts {
     /// Acknowledged and not yet delivered: the consumer lag.
     pub pending: u64,
     pub lost: u64,
+    /// Lost although a later message of the same device arrived, so consumer lag does not explain them.
+    #[serde(default)]
+    pub gaps: u64,
+    /// QoS 0 messages that were not delivered. They are not lost, because they were never acknowledged.
+    #[serde(default)]
+    pub undelivered_qos0: u64,
     /// Deliveries that match no outstanding message.
     pub duplicates: u64,
     /// First deliveries that are out of order within their device.
@@ -122,9 +128,19 @@ impl ConsumerResults {
             if let (true, Some((who, reason))) = (check.is_failed(), cause) {
                 (check.who, check.skip_reason) = (Some(who), Some(reason));
             }
+            let is_unmeasured = check.holds && counts.undelivered_qos0 * 99 > counts.received;
+            if let Some(reason) = self.undelivered_qos0().filter(|_| is_unmeasured) {
+                check.mark_not_evaluated(&reason);
+            }
             checks.push(check);
         }
         checks
+    }
+
+    /// Describes the QoS 0 messages that did not arrive, if there are any.
+    pub fn undelivered_qos0(&self) -> Option<String> {
+        let (name, count) = (&self.name, self.counts.undelivered_qos0);
+        (count > 0).then(|| format!("the consumer {name} did not receive {} QoS 0 messages", grouped(count)))
     }
 
     fn check(&self, name: &str, limit: &str, value: String, holds: bool) -> ThresholdCheck {

@@ -180,6 +180,13 @@ fn validate(scenario: &LoadScenario, index: usize, reject: &mut dyn FnMut(&str, 
     {
         reject("listen", &format!("{listen:?} is not a valid ip:port"));
     }
+    if has_listen
+        && scenario.consumer[..index]
+            .iter()
+            .any(|other| other.listen == consumer.listen)
+    {
+        reject("listen", "is already the address of another consumer");
+    }
     for (at, broker) in consumer.brokers.iter().enumerate() {
         if let Err(reason) = parse_endpoint("kafka", broker) {
             reject(&format!("brokers[{at}]"), &reason);

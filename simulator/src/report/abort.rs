@@ -80,6 +80,7 @@ impl<'a> AbortEvaluator<'a> {
         // A latency that the generator's own delay explains is not a violation.
         let conditions = RunConditions {
             lag: (&total.lag).into(),
+            limits_refusals: self.scenario.thresholds.refused_share_max.is_some(),
             ..Default::default()
         };
         let mut latency = backlog.telemetry.merged_with(&total.latency);

@@ -47,6 +47,8 @@ pub struct RunConditions {
     /// after it.
     pub silent: Option<(u64, u64)>,
     pub ended_us: u64,
+    /// The run has a `refused_share_max`, so refused messages do not count against latency thresholds.
+    pub limits_refusals: bool,
 }
 
 /// The generator is too slow if it is saturated for more than this fraction of a run.

@@ -79,6 +79,14 @@ impl SimReportBuilder<'_> {
                 .iter()
                 .flat_map(|consumer| consumer.checks(thresholds, &conditions)),
         );
+        if run.has_lost_agent() {
+            for check in checks.iter_mut().filter(|check| check.is_failed()) {
+                check.mark_not_evaluated("an agent was lost");
+            }
+        }
+        let mut caveats = warnings::for_operator(&self.scenario.operator, &totals.requests);
+        caveats.extend(self.consumers.iter().filter_map(ConsumerResults::undelivered_qos0));
+        caveats.extend((!self.scenario.audit.enabled).then(|| "the audit was disabled".to_owned()));
         let (verdict, reasons) = verdict::verdict(&verdict::VerdictInputs {
             run: &run,
             counts: &counts,
@@ -89,6 +97,7 @@ impl SimReportBuilder<'_> {
             audit: audit.as_ref(),
             conditions: &conditions,
             harness_failures: &count_mismatches(&run, summary, &live),
+            caveats: &caveats,
             sends: self.sends,
         });
         let mut warnings = warnings::for_run(&run, thresholds, &counts, &latency, &conditions, &growth);
@@ -205,6 +214,7 @@ impl SimReportBuilder<'_> {
             lag,
             silent: is_silent.then_some((last_us, late)),
             ended_us: self.end_us,
+            limits_refusals: self.scenario.thresholds.refused_share_max.is_some(),
         }
     }
 }

@@ -120,7 +120,7 @@ fn load_earlier_audit(files: &RunDir, run: &RunFile) -> std::io::Result<AuditSte
 /// Returns the reason if the scenario is not audited.
 fn skip_reason(scenario: &LoadScenario) -> Option<&'static str> {
     if !scenario.audit.enabled {
-        return Some("the scenario disables the audit");
+        return Some("the scenario or --no-audit disables the audit");
     }
     match scenario.target.kind {
         TargetKind::Mqtt => Some("the target is a plain MQTT broker, which cannot be read back"),

@@ -61,7 +61,7 @@ impl LatencyMetrics {
             (
                 "telemetry",
                 &backlog.telemetry,
-                (total.latency.clone(), total.waited.len()),
+                (total.latency.clone(), total.waited.len() + total.counts.refused),
             ),
             ("connect", &backlog.connects, requests(&[SimRequestKind::Connect])),
             ("twin", &backlog.twins, requests(&SimRequestKind::TWINS)),

@@ -63,11 +63,11 @@ impl RequestResults {
         (self.outcomes.failed() > 0).then(|| format!("{failed} of {all} {title} failed ({causes})"))
     }
 
-    /// Returns a reason against a pass if the server served no request of this kind.
+    /// Returns a reason against a pass if no request of this kind succeeded.
     pub fn untested_reason(&self) -> Option<String> {
         let (title, causes) = (self.kind.title(), list_counts(&self.causes));
-        let is_untested = self.latency_ms.count == 0 && self.kind != SimRequestKind::Connect;
-        is_untested.then(|| format!("none of the {title} was served, so they were not tested ({causes})"))
+        let is_untested = self.outcomes.succeeded == 0 && self.kind != SimRequestKind::Connect;
+        is_untested.then(|| format!("none of the {title} succeeded, so they were not tested ({causes})"))
     }
 }
 

@@ -146,17 +146,31 @@ pub fn limits(
         0 => "nothing was acknowledged",
         _ => "QoS 0 messages are not acknowledged, so latency cannot be measured",
     };
-    for (name, limit, ms, own_ms) in [
-        ("latency p50", limits.latency_p50, latency.p50, conditions.lag.p50),
-        ("latency p99", limits.latency_p99, latency.p99, conditions.lag.p99),
-        ("latency p99.9", limits.latency_p999, latency.p999, conditions.lag.p999),
-        ("latency max", limits.latency_max, latency.max, conditions.lag.max),
+    let limits_refusals = conditions.limits_refusals || limits.refused_share_max.is_some();
+    for (name, limit, ms, own_ms, above_per_mille) in [
+        ("latency p50", limits.latency_p50, latency.p50, conditions.lag.p50, 500),
+        ("latency p99", limits.latency_p99, latency.p99, conditions.lag.p99, 10),
+        (
+            "latency p99.9",
+            limits.latency_p999,
+            latency.p999,
+            conditions.lag.p999,
+            1,
+        ),
+        ("latency max", limits.latency_max, latency.max, conditions.lag.max, 0),
     ] {
         let Some(limit) = limit else { continue };
         let (name, limit_ms) = (format!("{name}{}", measured.of), limit.as_secs_f64() * 1e3);
         let allowed = format!("at most {}", millis(limit_ms));
         if latency.count == 0 {
             found.push(ThresholdCheck::not_evaluated(&name, allowed, no_data_reason));
+            continue;
+        }
+        // A server that refuses messages responds quickly, but has not served them.
+        let due = latency.count + counts.refused;
+        if !limits_refusals && counts.refused * 1_000 > due * above_per_mille {
+            let value = format!("unbounded ({} of {} refused)", grouped(counts.refused), grouped(due));
+            found.push(ThresholdCheck::new(&name, allowed, value, false, ProblemCause::Product));
             continue;
         }
         let mut check = ThresholdCheck::new(&name, allowed, millis(ms), ms <= limit_ms, conditions.likely_cause());
@@ -314,6 +328,8 @@ pub struct VerdictInputs<'a> {
     pub conditions: &'a RunConditions,
     /// Failures of the simulator itself.
     pub harness_failures: &'a [String],
+    /// What the run did not test. A pass states it.
+    pub caveats: &'a [String],
     /// Whether the scenario sends any messages.
     pub sends: bool,
 }
@@ -334,19 +350,23 @@ pub fn verdict(case: &VerdictInputs<'_>) -> (SimulatorVerdict, Vec<String>) {
     );
     if case.unserved > 0 {
         summary += &format!(
-            "; {} due messages were never served, which no threshold forbids",
+            "; {} due messages were never served, which the thresholds allow",
             grouped(case.unserved)
         );
     }
     if case.counts.refused > 0 {
         summary += &format!(
-            "; {} messages were refused, which no threshold forbids",
+            "; {} messages were refused, which the thresholds allow",
             grouped(case.counts.refused)
         );
     }
     let failures = case.requests.iter().filter_map(RequestResults::failures);
     for failure in failures.chain(case.jobs.iter().filter_map(JobResults::failures)) {
-        summary += &format!("; {failure}, which no threshold forbids");
+        summary += &format!("; {failure}, which the thresholds allow");
+    }
+    let interruptions = case.run.interruptions.map(|it| it.describe(case.run.planned_us));
+    for caveat in interruptions.iter().chain(case.caveats) {
+        summary += &format!("; {caveat}");
     }
     (SimulatorVerdict::Pass, vec![summary])
 }
@@ -400,6 +420,8 @@ fn inconclusive_reasons(case: &VerdictInputs<'_>) -> Vec<String> {
     if let Some(reason) = &run.incomplete {
         reasons.push(format!("incomplete: {reason}"));
     }
+    let interruptions = run.interruptions.filter(|it| it.prevents_pass(run.planned_us));
+    reasons.extend(interruptions.map(|it| it.describe(run.planned_us)));
     if run.ended_us.is_none() {
         reasons
             .push("the run was interrupted or is still running; resume it with `holdfast sim run DIR --resume`".into());

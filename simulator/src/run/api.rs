@@ -16,9 +16,29 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub enum SimApiReply<T> {
     Ok(T),
     /// The request was rejected and had no effect.
-    Refused(u16),
+    Refused(u16, SimApiRefusal),
     /// The request may have taken effect.
     Unknown(String),
+}
+
+#[derive(Clone, Debug)]
+pub struct SimApiRefusal {
+    /// The status with the server's explanation.
+    pub message: String,
+    retry_after: Duration,
+}
+
+impl SimApiRefusal {
+    fn new(status: u16, body: &[u8], retry_after: Duration) -> Self {
+        let body: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+        // The Azure-compatible endpoints use `Message`.
+        let message = match body["detail"].as_str().or(body["Message"].as_str()) {
+            Some(detail) => format!("status {status}: {detail:.500}"),
+            None if status == 0 => "connection failed".into(),
+            None => format!("status {status}"),
+        };
+        Self { message, retry_after }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +55,8 @@ pub enum SimApiError {
     },
     #[error("request for {path} was rejected with status {status}: the token is invalid or lacks permission")]
     Forbidden { path: String, status: u16 },
+    #[error("a quota is exhausted: {0}")]
+    Quota(String),
     #[error("the cluster has no tenant {0:?}")]
     NoTenant(String),
     #[error("failed to register a device: {0}")]
@@ -243,7 +265,9 @@ impl<'a> TenantApi<'a> {
         let response = match request.send().await {
             Ok(response) => response,
             // The connection failed, so the request was not sent.
-            Err(error) if error.is_connect() => return SimApiReply::Refused(0),
+            Err(error) if error.is_connect() => {
+                return SimApiReply::Refused(0, SimApiRefusal::new(0, &[], Duration::ZERO))
+            }
             Err(error) => {
                 if error.is_timeout() {
                     self.api.avoid(at);
@@ -252,10 +276,15 @@ impl<'a> TenantApi<'a> {
             }
         };
         let status = response.status().as_u16();
+        let retry_after = response
+            .headers()
+            .get("retry-after")
+            .and_then(|value| value.to_str().ok()?.parse().ok())
+            .map_or(Duration::ZERO, Duration::from_secs);
         match (status, response.bytes().await) {
             (200..=299, Ok(bytes)) => SimApiReply::Ok(bytes.to_vec()),
             (504 | 500 | 502, _) => SimApiReply::Unknown(format!("status {status}")),
-            (_, Ok(_)) => SimApiReply::Refused(status),
+            (_, Ok(body)) => SimApiReply::Refused(status, SimApiRefusal::new(status, &body, retry_after)),
             (_, Err(error)) => SimApiReply::Unknown(error.to_string()),
         }
     }
@@ -296,18 +325,20 @@ impl<'a> TenantApi<'a> {
                     Ok(value) => return Ok(Some(value)),
                     Err(reason) => reason,
                 },
-                SimApiReply::Refused(404) => return Ok(None),
-                SimApiReply::Refused(status @ (401 | 403)) => {
+                SimApiReply::Refused(404, _) => return Ok(None),
+                SimApiReply::Refused(status @ (401 | 403), _) => {
                     return Err(SimApiError::Forbidden {
                         path: path.to_owned(),
                         status,
                     })
                 }
-                SimApiReply::Refused(409 | 412) if self.precondition.is_some() => {
+                SimApiReply::Refused(409 | 412, _) if self.precondition.is_some() => {
                     return Err(SimApiError::PreconditionFailed(path.to_owned()))
                 }
-                SimApiReply::Refused(0) => "connection failed".to_owned(),
-                SimApiReply::Refused(status) => format!("status {status}"),
+                SimApiReply::Refused(429, refusal) if refusal.retry_after > deadline => {
+                    return Err(SimApiError::Quota(refusal.message))
+                }
+                SimApiReply::Refused(_, refusal) => refusal.message,
                 SimApiReply::Unknown(reason) => {
                     unanswered += 1;
                     reason

@@ -71,11 +71,24 @@ struct CleanupConnectionBody {
     state: String,
 }
 
-/// Deletes the devices created by the run in `dir`. With `is_dry_run`, only counts them.
+/// Deletes the devices created by the run or the capacity search in `dir`. With `is_dry_run`, only counts them.
 ///
 /// # Errors
 /// Fails if `dir` does not contain a finished run, or no node responds.
 pub fn clean(dir: &Path, is_dry_run: bool) -> Result<RunCleanupCounts, CleanError> {
+    let steps = (1..).map(|number| dir.join(format!("step-{number:02}")));
+    let steps: Vec<_> = steps.take_while(|step| step.is_dir()).collect();
+    if steps.is_empty() {
+        return clean_run(dir, is_dry_run);
+    }
+    // A step that fails must not prevent the cleanup of the others.
+    let results: Vec<_> = steps.iter().map(|step| clean_run(step, is_dry_run)).collect();
+    // All steps use the same device IDs, so the step that deleted the most describes the search.
+    let counts = results.into_iter().collect::<Result<Vec<_>, _>>()?;
+    Ok(counts.into_iter().max_by_key(|step| step.deleted).unwrap_or_default())
+}
+
+fn clean_run(dir: &Path, is_dry_run: bool) -> Result<RunCleanupCounts, CleanError> {
     if !is_dry_run {
         crate::consumer::leftovers::remove(&RunDir(dir.to_owned()), None).map_err(CleanError::Consumers)?;
     }

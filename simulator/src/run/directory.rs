@@ -22,6 +22,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::distributed::LoadAgentSummary;
+use super::interruption::RunInterruptions;
 use super::window::StatsWindow;
 use crate::audit::AuditFindings;
 use crate::drive::Endpoints;
@@ -62,6 +63,9 @@ pub struct RunFile {
     pub notes: Vec<RunNote>,
     /// The reason why the run is incomplete, if so.
     pub incomplete: Option<String>,
+    /// `None` unless the run was resumed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interruptions: Option<RunInterruptions>,
     /// The threshold that aborted the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aborted: Option<String>,

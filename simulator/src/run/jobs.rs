@@ -94,6 +94,23 @@ pub fn count_mismatch(job: &Value, before: Option<u64>) -> Option<String> {
     })
 }
 
+pub(super) fn tenant<'a>(plan: &'a LoadPlan, job: &ScenarioJob) -> Option<&'a str> {
+    plan.tenant(
+        plan.loaded
+            .scenario
+            .fleet
+            .iter()
+            .position(|fleet| is_for(job, &fleet.name))?,
+    )
+}
+
+/// Whether the request is for a firmware job whose image the simulator generates.
+pub(super) fn needs_image(request: &Value) -> bool {
+    request
+        .pointer("/do/firmware")
+        .is_some_and(|firmware| firmware["artifact"].is_null())
+}
+
 /// The thread that starts a scenario's jobs. Dropping the handle stops it.
 pub struct SimJobRunner {
     stop: Arc<AtomicBool>,
@@ -188,23 +205,13 @@ impl SimJobTask {
         self.dir.write_json(FILE, &self.notes)
     }
 
-    fn tenant(&self, job: &ScenarioJob) -> Option<String> {
-        let fleets = self.plan.loaded.scenario.fleet.iter();
-        let mut targeted = fleets.enumerate().filter(|(_, fleet)| is_for(job, &fleet.name));
-        let (at, _) = targeted.next()?;
-        self.plan.tenant(at).map(str::to_owned)
-    }
-
     /// Creates a job exactly once. If the request is unanswered, looks the job up by name before retrying.
     async fn create_job(&self, number: usize) -> io::Result<SimJobRecord> {
         let job = &self.plan.loaded.scenario.job[number];
-        let tenant = self.tenant(job);
+        let tenant = tenant(&self.plan, job).map(str::to_owned);
         let api = self.api.for_tenant(tenant.as_deref());
         let mut request = self.build_request(number, job);
-        if request
-            .pointer("/do/firmware")
-            .is_some_and(|firmware| firmware["artifact"].is_null())
-        {
+        if needs_image(&request) {
             request["do"]["firmware"]["artifact"] = self.upload_image(number, api).await?.into();
         }
         let name = request["name"].as_str().unwrap_or_default();
@@ -214,13 +221,12 @@ impl SimJobTask {
                 SimApiReply::Ok(bytes) => {
                     id(&serde_json::from_slice(&bytes).unwrap_or_default()).ok_or("the response has no job ID")
                 }
-                SimApiReply::Refused(0 | 429 | 503) => Err("no node accepted the request"),
-                SimApiReply::Refused(status) => {
-                    let result = format!(
-                        "job[{number}] was rejected with status {status}; submit it with `holdfast job run` to see \
-                         the reason: {request}"
-                    );
-                    return Err(io::Error::other(result));
+                SimApiReply::Refused(0 | 429 | 503, _) => Err("no node accepted the request"),
+                SimApiReply::Refused(_, refusal) => {
+                    return Err(io::Error::other(format!(
+                        "job[{number}] was rejected: {}",
+                        refusal.message
+                    )));
                 }
                 SimApiReply::Unknown(_) => find(api, name).await.ok_or("the request was not answered"),
             };
@@ -326,7 +332,7 @@ impl SimJobTask {
                         io::Error::other("the firmware image was uploaded, but the response has no artifact ID")
                     });
                 }
-                SimApiReply::Refused(status) => format!("status {status}"),
+                SimApiReply::Refused(_, refusal) => refusal.message,
                 SimApiReply::Unknown(reason) => reason,
             };
             if started.elapsed() >= CREATE_TIMEOUT || self.stop.load(Ordering::Relaxed) {

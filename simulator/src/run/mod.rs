@@ -4,6 +4,8 @@ pub mod api;
 pub mod clean;
 pub mod directory;
 pub mod distributed;
+pub mod interruption;
+mod job_preflight;
 pub mod job_status;
 pub mod jobs;
 mod operator;
@@ -31,6 +33,7 @@ use crate::scenario::{LoadedScenario, LoopMode, TargetKind};
 use api::{SimApiClient, SimApiError};
 use directory::{GeneratorMachine, RunDir, RunFile, RunNote};
 use distributed::{LoadAgent, RemoteWorker};
+use interruption::RunInterruptions;
 use run_loop::RunLoop;
 
 /// Timeout for querying a node's version, which is only used to compare runs.
@@ -60,6 +63,8 @@ pub enum SimRunError {
     Preflight(#[from] SimPreflightError),
     #[error("failed to register the fleet: {0}")]
     Provision(SimApiError),
+    #[error("job[{0}] is invalid: {1}")]
+    InvalidJob(usize, String),
     /// An I/O error in the run directory.
     #[error("{0}")]
     Disk(io::Error),
@@ -148,9 +153,12 @@ pub fn run(
         preflight::check(&plan, &endpoints, &sources)?;
     }
     let unreachable = endpoints.unreachable(&plan.loaded)?;
+    if !options.resume {
+        job_preflight::check(&plan, &endpoints)?;
+    }
     let remote = RemoteWorker::prepare_all(&options.agents, &plan, &endpoints).map_err(SimRunError::Agents)?;
     let dir = RunDir(options.out.clone());
-    let previous = match options.resume {
+    let mut previous = match options.resume {
         true => Some(dir.read_json::<RunFile>("run.json").map_err(SimRunError::Disk)?),
         false => {
             dir.create(&plan.loaded.text).map_err(SimRunError::Disk)?;
@@ -171,6 +179,10 @@ pub fn run(
     let prepared_unix_us = clock::unix_us();
     prepare(&plan, &endpoints, observer)?;
     let consumers = SimConsumers::start(&plan, &endpoints, options.run, &dir, options.resume)?;
+    if let Some(run) = &mut previous {
+        let now_us = clock::unix_us().saturating_sub(run.begin_unix_us);
+        run.interruptions = Some(RunInterruptions::on_resume(run, &dir, scenario, now_us));
+    }
     let mut file = describe(&plan, &endpoints, options, previous);
     if file.prepared_unix_us == 0 {
         file.prepared_unix_us = prepared_unix_us;

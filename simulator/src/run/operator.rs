@@ -281,7 +281,7 @@ impl SimOperatorContext {
                 Ok(written) => op.version = written.versions.desired,
                 Err(_) => op.outcome = SimOpOutcome::Unknown,
             },
-            SimApiReply::Refused(status) => op.outcome = SimOpOutcome::Refused(status),
+            SimApiReply::Refused(status, _) => op.outcome = SimOpOutcome::Refused(status),
             SimApiReply::Unknown(_) => op.outcome = SimOpOutcome::Unknown,
         }
         op
@@ -298,7 +298,7 @@ impl SimOperatorContext {
                 Ok(read) => (op.version, op.other) = (read.versions.desired, read.versions.reported),
                 Err(_) => op.outcome = SimOpOutcome::Unknown,
             },
-            SimApiReply::Refused(status) => op.outcome = SimOpOutcome::Refused(status),
+            SimApiReply::Refused(status, _) => op.outcome = SimOpOutcome::Refused(status),
             SimApiReply::Unknown(_) => op.outcome = SimOpOutcome::Unknown,
         }
         op
@@ -317,7 +317,7 @@ impl SimOperatorContext {
                 op.version = response["status"].as_u64().unwrap_or(0);
                 op.other = response["payload"]["k"].as_u64().unwrap_or(0);
             }
-            SimApiReply::Refused(status) => op.outcome = SimOpOutcome::Refused(status),
+            SimApiReply::Refused(status, _) => op.outcome = SimOpOutcome::Refused(status),
             SimApiReply::Unknown(_) => op.outcome = SimOpOutcome::Unknown,
         }
         op

@@ -317,7 +317,7 @@ impl LoadedScenario {
 
     /// Notes about the traces to show before they are replayed.
     pub fn notes(&self) -> Vec<String> {
-        let mut notes = Vec::new();
+        let mut notes = check::ineffective_thresholds(&self.scenario);
         for (at, trace) in &self.traces {
             let fleet = &self.scenario.fleet[*at];
             let file = fleet.replay.as_ref().map_or("", |replay| replay.file.as_str());

@@ -37,7 +37,11 @@ pub fn run(args: &CleanArgs, output: OutputMode) -> Result<u8, CliError> {
             CleanError::Scenario(_) | CleanError::Broker | CleanError::NotFinished => Exit::BadInput,
             CleanError::Endpoints(_) | CleanError::Cluster(_) | CleanError::TestDevices(_) => Exit::Unavailable,
         };
-        CliError::new(exit, "failed to delete all devices of the run").because(&error)
+        CliError::new(
+            exit,
+            format!("failed to delete all devices of the run in {}", args.dir.display()),
+        )
+        .because(&error)
     })?;
     if output == OutputMode::Json {
         output::json(&json!(cleaned));

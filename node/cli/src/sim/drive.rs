@@ -212,6 +212,9 @@ pub(super) fn to_cli_error(error: SimRunError, out: &Path) -> CliError {
                 ))
         }
         SimRunError::Provision(error @ SimApiError::ForeignDevice(_)) => devices::foreign_device_error(error),
+        SimRunError::Provision(SimApiError::Quota(_)) => CliError::new(Exit::BadInput, "failed to start the run")
+            .because(&error)
+            .advise("use fewer devices, or raise the quota with `holdfast tenant update`"),
         SimRunError::Provision(_) => CliError::new(Exit::Unavailable, "failed to start the run")
             .because(&error)
             .advise("check the HTTP endpoints and the token in [target]"),
@@ -230,7 +233,7 @@ pub(super) fn to_cli_error(error: SimRunError, out: &Path) -> CliError {
             CliError::new(Exit::Unavailable, "an agent cannot run its share; no load was started").because(&error)
         }
         SimRunError::Start(_) => CliError::new(Exit::Harness, "failed to start the fleet").because(&error),
-        SimRunError::NotResumable(_) => CliError::new(Exit::BadInput, error.to_string()),
+        SimRunError::NotResumable(_) | SimRunError::InvalidJob(..) => CliError::new(Exit::BadInput, error.to_string()),
         SimRunError::AlreadyFinished(_) => {
             CliError::new(Exit::BadInput, error.to_string()).advise("start a new run without --resume")
         }

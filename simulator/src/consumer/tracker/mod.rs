@@ -147,6 +147,11 @@ impl DeliveryTracker {
         ages
     }
 
+    /// The number of acknowledged or QoS 0 messages that have not arrived yet.
+    pub fn awaited(&self) -> u64 {
+        self.counts.pending + self.undelivered.values().filter(|it| it.message.is_qos0).count() as u64
+    }
+
     /// Counts all remaining entries. Pending messages are lost if the caller `has_waited`, and otherwise unverified.
     pub fn finish(&mut self, now_us: u64, has_waited: bool) {
         // A worker that failed has not reported its last messages.
@@ -208,6 +213,7 @@ impl DeliveryTracker {
                 return true;
             }
             progress.is_ambiguous = true;
+            self.counts.undelivered_qos0 += u64::from(message.is_qos0);
             if message.is_acked {
                 self.counts.pending -= 1;
                 let uncertain = self.uncertain_matches.get_mut(&(message.subject, message.digest));
@@ -215,6 +221,7 @@ impl DeliveryTracker {
                     *count -= 1;
                 } else if is_lost && !self.has_discarded_delivery {
                     self.counts.lost += 1;
+                    self.counts.gaps += u64::from(message.n < progress.delivered_n);
                     self.latency
                         .saturating_record(now_us.saturating_sub(message.due_us).max(1));
                     self.lost.extend((self.lost.len() < EXAMPLES_MAX).then_some(message));

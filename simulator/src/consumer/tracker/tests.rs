@@ -6,7 +6,7 @@ use crate::payloads::SeededRng;
 const SECOND: u64 = 1_000_000;
 
 fn message(n: u64) -> PublishedMessage {
-    (0, n, n as u32, n * SECOND, n * SECOND, true).into()
+    (0, n, n as u32, n * SECOND, n * SECOND, true, false).into()
 }
 
 fn delivery(n: u64, at_us: u64) -> ConsumerDelivery {
@@ -137,4 +137,26 @@ fn unanswered_message_with_an_equal_payload_causes_no_loss() {
     });
     tracker.finish(9 * SECOND, true);
     assert_eq!((tracker.counts.received, tracker.counts.lost), (1, 0));
+}
+
+#[test]
+fn gaps_lag_and_undelivered_qos0_are_distinguished() {
+    let mut tracker = DeliveryTracker::new(100);
+    (1..=3).for_each(|n| tracker.published(message(n)));
+    tracker.published(PublishedMessage {
+        is_acked: false,
+        is_qos0: true,
+        ..message(4)
+    });
+    tracker.delivered(delivery(2, 2 * SECOND));
+    assert_eq!(tracker.awaited(), 3);
+    tracker.finish(9 * SECOND, true);
+    let counts = tracker.counts;
+    assert_eq!((counts.lost, counts.gaps, counts.undelivered_qos0), (2, 1, 1));
+    let results = crate::consumer::ConsumerResults {
+        counts,
+        ..Default::default()
+    };
+    let checks = results.checks(&toml::from_str("end_to_end_p99 = '1h'").unwrap(), &Default::default());
+    assert_eq!(checks.last().unwrap().status_label(), "NOT EVALUATED");
 }

@@ -196,7 +196,10 @@ fn unreliable_reason(name: &str, report: &SimulatorReport) -> Option<String> {
         let reason = reason.unwrap_or("it was interrupted or is still running");
         return Some(format!("the {name} run did not complete: {reason}"));
     }
+    let has_limit = report.checks.iter().any(|check| check.name == "share refused");
+    let has_many_refusals = !has_limit && report.counts.refused * 100 > report.counts.sent;
     let problem = match report.verdict {
+        SimulatorVerdict::Pass if has_many_refusals => "has more than 1 % refused messages, which its latencies omit",
         SimulatorVerdict::Pass => return None,
         SimulatorVerdict::Violation => "failed",
         SimulatorVerdict::HarnessFailure => "has no verdict",

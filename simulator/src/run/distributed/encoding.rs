@@ -21,6 +21,7 @@ pub fn encode(window: &mut StatsWindow, out: &mut Vec<u8>) {
                 it.due_us,
                 it.sent_us,
                 it.is_acked.into(),
+                it.is_qos0.into(),
             ],
             out,
         );
@@ -39,7 +40,7 @@ pub fn decode(mut bytes: &[u8], window: &mut StatsWindow) -> Option<()> {
         let (subject, n, digest) = (next()?.try_into().ok()?, next()?, next()?.try_into().ok()?);
         window
             .published
-            .push((subject, n, digest, next()?, next()?, next()? != 0).into());
+            .push((subject, n, digest, next()?, next()?, next()? != 0, next()? != 0).into());
     }
     bytes.is_empty().then_some(())
 }
@@ -81,7 +82,7 @@ mod tests {
                 original.lag.0.push((c, a));
                 original
                     .published
-                    .push((b as u32, a, c as u32, b, c, rng.hit(0.5)).into());
+                    .push((b as u32, a, c as u32, b, c, rng.hit(0.5), rng.hit(0.5)).into());
             }
             let (mut window, mut bytes) = (original.clone(), Vec::new());
             encode(&mut window, &mut bytes);

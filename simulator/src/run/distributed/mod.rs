@@ -87,6 +87,9 @@ pub struct LoadAgentSummary {
     /// Upper bound of the remaining error, including drift during the run.
     pub clock_error_us: u64,
     pub cpu_us: u64,
+    /// The longest time between two of its reports.
+    #[serde(default)]
+    pub longest_silence_us: u64,
     /// The agent stopped reporting before the end, so the rest of its share is missing.
     pub lost: bool,
 }

@@ -200,7 +200,7 @@ impl SharePoller {
             .map(|bytes| bytes / u64::from(scenario.run.workers));
         let mut history = HistoryReceiver::new(dir.clone(), part.clone(), bytes_max);
         let mut fleet_faults = FleetFaultState::Held;
-        let mut measured_at = Instant::now();
+        let (mut measured_at, mut reported_at) = (Instant::now(), Instant::now());
         loop {
             let current = self
                 .plan
@@ -216,7 +216,8 @@ impl SharePoller {
                 .and_then(|encoded| encoding::decode(encoded, &mut progress.window))
                 .ok_or("an agent sent invalid statistics")?;
             history.write(&progress.history, &bytes).map_err(unwritable)?;
-            self.publish(&mut progress);
+            self.publish(&mut progress, reported_at.elapsed());
+            reported_at = Instant::now();
             if progress.is_finished {
                 return history.sync().map_err(unwritable);
             }
@@ -235,7 +236,7 @@ impl SharePoller {
         }
     }
 
-    fn publish(&self, progress: &mut ShareProgress) {
+    fn publish(&self, progress: &mut ShareProgress, silence: Duration) {
         let mut state = lock(&self.state);
         if state.windows.len() >= WINDOWS_MAX {
             let mut merged = LoadStats::default();
@@ -245,6 +246,7 @@ impl SharePoller {
                 .push(StatsWindow::of(&merged, progress.window.states, 0, 0));
         }
         state.summary.cpu_us = progress.cpu_us;
+        state.summary.longest_silence_us = state.summary.longest_silence_us.max(silence.as_micros() as u64);
         state.snapshot = GeneratorSnapshot {
             until_us: progress.window.to_us,
             states: progress.window.states,

@@ -16,6 +16,7 @@ use crate::drive::{endpoints, sources, tls};
 
 pub use fleets::fleet_rate;
 pub use profiles::profile_problems;
+pub use thresholds::ineffective_thresholds;
 
 /// A validation error as key and reason.
 pub type KeyedError = (String, String);

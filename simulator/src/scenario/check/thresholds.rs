@@ -4,6 +4,27 @@ use super::ScenarioValidator;
 use crate::scenario::limits::RATE_MAX;
 use crate::scenario::{AbortOn, LoadScenario, ScopedThresholds};
 
+/// Warnings about thresholds that are valid, but that the scenario can never evaluate.
+pub fn ineffective_thresholds(scenario: &LoadScenario) -> Vec<String> {
+    let limits = &scenario.thresholds;
+    let mut found = Vec::new();
+    if (limits.method_p99.is_some() || limits.method_failed_share_max.is_some()) && scenario.operator.method_rate == 0.0
+    {
+        found.push("method thresholds need operator.method_rate; the run will have no verdict".into());
+    }
+    if (limits.job_duration_max.is_some() || limits.job_failed_share_max.is_some()) && scenario.job.is_empty() {
+        found.push("job thresholds need a [[job]]; the run will have no verdict".into());
+    }
+    let secs: f64 = scenario.phase.iter().map(|phase| phase.duration.as_secs_f64()).sum();
+    if limits
+        .abort_after
+        .is_some_and(|after| after.as_secs_f64() >= secs / scenario.compression)
+    {
+        found.push("the run ends before thresholds.abort_after, so abort_on has no effect".into());
+    }
+    found
+}
+
 impl ScenarioValidator {
     pub fn thresholds(&mut self, scenario: &LoadScenario) {
         let overall = &scenario.thresholds;
