@@ -123,7 +123,7 @@ def process_faults_take_effect_and_heal(hosts):
     for kind, node in [("process.stop", 2), ("process.kill", 3)]:
         fault = hold(kind, node)
         assert node_state(node) == "down"
-        release(fault)
+        assert "reverted externally" not in release(fault)
         assert node_state(node) == "running"
     verbs = [verb for verb in Path("systemctl.log").read_text().split() if verb != "show"]
     assert verbs[-3:] == ["stop", "reset-failed", "start"], verbs
@@ -156,6 +156,17 @@ def packet_faults_take_effect_and_heal(hosts):
     run(*on("host-1", "tc", "qdisc", "add", "dev", "eth0", "root", "handle", "7:", "htb"))
     inject("packet.rate", 1).expect(69, "root qdisc")
     run(*on("host-1", "tc", "qdisc", "del", "dev", "eth0", "root", "handle", "7:"))
+
+
+def externally_reverted_faults_are_reported(hosts):
+    fault = hold("packet.loss", 2)
+    run(*on("host-2", "nft", "flush", "ruleset"))
+    assert "reverted externally" in release(fault)
+    fault = hold("process.kill", 1)
+    controller("chaos", "status", *TARGET).expect(69, "process.kill")
+    run(*on("host-1", "sh", "-c", "agents/host-1/start.sh >/dev/null 2>&1 &"))
+    hosts.wait_until_healthy()
+    assert "reverted externally" in release(fault)
 
 
 def killed_controller_heals(hosts):
@@ -214,6 +225,40 @@ def built_in_drill_passes(hosts):
     assert "set_fleet_faults" in Path("agents/load-1/state/requests.jsonl").read_text()
 
 
+def another_machine_stops_a_drill_through_the_nodes(hosts):
+    running = controller("chaos", "run", "leader-churn", "--devices", "20", "--out", "stopped", *TARGET)
+    running.wait_for("steady")
+    target = [argument for argument in TARGET if argument not in AGENTS]
+    Command("load-1", "chaos", "heal", *target, env={**os.environ, "HOME": "/run/test/other"}).expect(0, "healed")
+    running.expect(75, "the fault agent has exited")
+
+
+def scheduler_skips_agent_faults_and_its_drill_ends_with_it(hosts):
+    schedule = ["chaos", "schedule", "leader-churn", "--once", *TARGET]
+    fault = hold("packet.loss", 2, "--with", "peer=clients")
+    Command("load-1", *schedule, env={**os.environ, "HOME": "/run/test/other"}).expect(0, "skipped")
+    release(fault)
+    hosts.wait_until_idle()
+    controller(*schedule).wait_for("steady").process.kill()
+    result = Path("chaos-schedule/run-1/result.json")
+    wait("the drill is interrupted", lambda: result.exists() and "interrupted" in result.read_text())
+
+
+def stalled_load_agent_is_not_a_cluster_outage(hosts):
+    Path("stall.toml").write_text(
+        "name = 'stall'\ntitle = 'Stall'\nphases = { ramp = '1s', steady = '2s', faults = '1m' }\n"
+        "workload.fleet = [{ name = 'a', profile = 'constant', count = 20, rate = 100 }]\n"
+        "fault = [{ kind = 'operator.scrub', at = '0s' }]\nabort = { throughput_share_min = 0.3, within = '3s' }\n"
+    )
+    running = controller("chaos", "run", "stall.toml", *TARGET).wait_for("installed")
+    for host in LOADS:
+        hosts.agents[host].send_signal(signal.SIGSTOP)
+    running.wait_for("aborted")
+    for host in LOADS:
+        hosts.agents[host].send_signal(signal.SIGCONT)
+    running.expect(75, "agent load-")
+
+
 def lost_agent_ends_the_drill(hosts):
     running = drill("lost").wait_for("installed")
     hosts.agents["load-1"].kill()
@@ -233,6 +278,7 @@ GROUPS = {
         denied_faults_start_nothing,
         process_faults_take_effect_and_heal,
         packet_faults_take_effect_and_heal,
+        externally_reverted_faults_are_reported,
         killed_controller_heals,
         lost_lease_is_reported,
         killed_agent_heals,
@@ -240,7 +286,13 @@ GROUPS = {
         another_machine_sees_and_heals_faults,
         disk_faults_take_effect_and_heal,
     ],
-    "drills": [built_in_drill_passes, lost_agent_ends_the_drill],
+    "drills": [
+        scheduler_skips_agent_faults_and_its_drill_ends_with_it,
+        built_in_drill_passes,
+        another_machine_stops_a_drill_through_the_nodes,
+        stalled_load_agent_is_not_a_cluster_outage,
+        lost_agent_ends_the_drill,
+    ],
 }
 
 

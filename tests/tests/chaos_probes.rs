@@ -204,7 +204,16 @@ fn probes_and_alerts_are_checked_against_prometheus() {
         alert("NodeDown")
     );
     dir.write_drill("9s", &tables);
-    let result = dir.run(&cluster, 1, &["did not fire during 1-process.kill"]);
+    let result = dir.run(
+        &cluster,
+        1,
+        &["did not fire during 1-process.kill (it was never pending"],
+    );
+    let checked = Command::new(program())
+        .args(["chaos", "check"])
+        .arg(dir.path("out"))
+        .output();
+    assert_eq!(checked.unwrap().status.code(), Some(1));
     let (alerts, probe) = (&result["alerts"], &result["probes"][0]);
     assert!(alerts[0]["holds"] == "yes" && alerts[1]["holds"] == "no", "{alerts:#}");
     assert!(

@@ -65,6 +65,21 @@ pub fn other_users(site: &TargetCluster, own: &str, faults: bool) -> Vec<String>
     found.iter().map(|id| lease_description(id)).collect()
 }
 
+/// Whether an operator has deleted the marker of this drill, or the lease of this `chaos inject`. Only these names are
+/// never reused by one fault agent.
+pub(crate) fn is_revoked(site: &TargetCluster, node: u64, lease: &str) -> bool {
+    let query = || {
+        let (client, address) = (NodeHttpClient::new(site).ok()?, site.node(node).ok()?.http);
+        let list = client
+            .call("GET", &address, "/api/v1/chaos/leases", None, REQUEST_TIMEOUT)
+            .ok()?;
+        let is_active = list["leases"].as_array()?.iter().any(|it| it["id"] == lease);
+        let ended = list["past"].as_array()?.iter().rfind(|it| it["id"] == lease)?;
+        Some(!is_active && ended["reason"] == "healed")
+    };
+    (lease.starts_with(MARKER_PREFIX) || lease.starts_with("inject-")) && query() == Some(true)
+}
+
 fn lease_description(id: &str) -> String {
     let parts: Vec<&str> = id.split('.').collect();
     let since = parts

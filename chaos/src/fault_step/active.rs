@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{kill, Signal};
+use nix::unistd::Pid;
 use simulator::payloads::seeded_rng::salt;
 
 use super::{
@@ -33,7 +35,7 @@ pub struct ActiveStep {
     /// For a lease on an agent: its connection. The agent heals the fault when it closes.
     session: Option<SessionKeepAlive>,
     started_at: Instant,
-    /// For finished proxy faults and pod isolations: how often they were triggered.
+    /// How often a finished fault was triggered, if this process counts it; 0 if it was reverted externally.
     hits: Option<u64>,
 }
 
@@ -146,6 +148,11 @@ impl ActiveStep {
         let site = &context.site;
         match &self.step {
             FaultStep::Lease { node, lease, fault, .. } => {
+                if crate::agent::remote::is_revoked(site, *node, lease) {
+                    // `chaos heal` ran on another machine. On this one, it would have sent the same signal.
+                    let _ = kill(Pid::this(), Signal::SIGTERM);
+                    return None;
+                }
                 // Leases do not survive a node restart; the renewal recreates the lease.
                 let _ = leases::put(site, *node, lease, fault, LEASE_MS);
                 Some(RENEW_EVERY)
@@ -215,7 +222,11 @@ impl ActiveStep {
         match &self.step {
             // All agents start to heal now, so that a slow one does not delay the others.
             FaultStep::OnAgent { lease, .. } if lease.fault != HostFault::Recover => drop(self.session.take()),
-            FaultStep::HostPackets { rules } => self.hits = rules.matched_packets(),
+            // A firewall reload can remove the rules, and a supervisor can restart the node.
+            FaultStep::HostPackets { rules } => self.hits = rules.matched_packets().or(Some(0)),
+            FaultStep::Kill { node } | FaultStep::Stop { node } if self.context.site.managed.is_some() => {
+                self.hits = self.context.site.process(*node).is_ok().then_some(0)
+            }
             _ => {}
         }
         if let FaultStep::Toxic { name, .. } = &self.step {
@@ -231,7 +242,12 @@ impl ActiveStep {
             FaultStep::Lease { node, lease, .. } | FaultStep::Flap { node, lease, .. } => {
                 leases::hits(&self.context.site, *node, lease, self.started_at)
             }
-            FaultStep::OnAgent { agent, lease } if matches!(lease.fault, HostFault::Packets { .. }) => {
+            FaultStep::OnAgent { agent, lease }
+                if matches!(
+                    lease.fault,
+                    HostFault::Packets { .. } | HostFault::Kill | HostFault::Stop
+                ) =>
+            {
                 controller::hits(agent, &lease.id)
             }
             _ => self.hits,

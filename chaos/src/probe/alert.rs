@@ -37,6 +37,16 @@ pub struct AlertRecord {
 }
 
 impl AlertRecord {
+    /// An abort shortens the faults, so an alert that has not fired proves nothing.
+    pub fn account_for_abort(&mut self) {
+        if self.holds == InvariantStatus::No && self.fired_us.is_none() {
+            (self.holds, self.detail) = (
+                InvariantStatus::NotJudged,
+                "the drill was aborted before the alert fired".into(),
+            );
+        }
+    }
+
     pub fn result(&self) -> InvariantResult {
         let failures = Vec::from_iter((self.holds == InvariantStatus::No).then(|| InvariantViolation {
             what: format!("alert {} {}", self.name, self.detail),
@@ -119,6 +129,12 @@ impl AlertTimeline {
                     record.detail = match expected.fire_within {
                         Some(limit) => format!("did not fire within {limit} of the start of {}", fault.id),
                         None => format!("did not fire during {}", fault.id),
+                    };
+                    let states = self.changes.iter().filter(|(at_us, _)| *at_us >= fault.from_us);
+                    record.detail += match states.filter_map(|(_, state)| state.as_ref().ok()).max() {
+                        Some(Firing) => " (it fired later)",
+                        Some(Pending) => " (it was only pending; the fault must outlast the rule's `for`)",
+                        _ => " (it was never pending; check the rule's name, labels and expression)",
                     };
                 }
                 Err(reason) => unknown = Some(reason),

@@ -107,7 +107,7 @@ pub struct HttpProbeSpec {
     pub method: Option<String>,
     pub body: Option<String>,
     /// Accepted status codes. Default: 200 to 299.
-    #[serde(default, deserialize_with = "one_or_many")]
+    #[serde(default, deserialize_with = "one_or_many", skip_serializing_if = "Vec::is_empty")]
     pub status: Vec<u16>,
     #[serde(alias = "body_contains")]
     pub contains: Option<String>,
@@ -204,6 +204,8 @@ fn one_or_many<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u16>, D
         list @ toml::Value::Array(_) => list,
         one => toml::Value::Array(vec![one]),
     };
-    list.try_into()
-        .map_err(|_| D::Error::custom("must be a status code such as 200, or a list of them"))
+    list.try_into::<Vec<u16>>()
+        .ok()
+        .filter(|codes| !codes.is_empty())
+        .ok_or_else(|| D::Error::custom("must be a status code such as 200, or a list of them"))
 }

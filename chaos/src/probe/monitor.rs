@@ -64,8 +64,12 @@ impl ProbeMonitor {
                 .push((expected.clone(), AlertTimeline::default()));
             monitor.spawn(
                 Duration::from_micros(SAMPLE_INTERVAL_US),
-                move |is_cancelled| client.sample(is_cancelled),
-                move |samples, stage, sample| samples.alerts[index].1.add(stage, clock(), sample),
+                move |is_cancelled| (clock(), client.sample(is_cancelled)),
+                move |samples, stage, (started_us, sample)| {
+                    // The state was unknown for as long as a failed query took.
+                    let at_us = if sample.is_ok() { clock() } else { started_us };
+                    samples.alerts[index].1.add(stage, at_us, sample);
+                },
             )?;
         }
         Ok(monitor)

@@ -15,7 +15,7 @@ use simulator::report::numbers::millis;
 use simulator::report::SimulatorReport;
 use simulator::run::directory::{read_lines, JsonLinesWriter, RunDir, RunFile};
 
-use super::interference::{Attribution, VerdictCause};
+use super::interference::{unplanned_restarts, Attribution, VerdictCause};
 use super::observe::observe;
 use super::result::{DrillResult, FaultRecord};
 use super::runner::{copy_logs, DrillRunner};
@@ -109,6 +109,10 @@ pub(super) fn conclude(
             record.measured = Some(measure::measure(record, &observations, &facts));
         }
     }
+    let samples: Vec<NodeSample> = read_lines(&run_dir.join("nodes.jsonl")).unwrap_or_default();
+    if runner.environment.site.dir.is_none() {
+        runner.causes.extend(unplanned_restarts(&samples, &runner.records));
+    }
     let evidence = DrillEvidence {
         findings: report.as_ref().and_then(|report| report.audit.clone()),
         audit_skip_reason,
@@ -117,18 +121,24 @@ pub(super) fn conclude(
         digests,
         presence: runner.presence.clone(),
         alarms: runner.alarms.take(),
-        memory: memory(&read_lines(&run_dir.join("nodes.jsonl")).unwrap_or_default()),
+        memory: memory(&samples),
         limits: invariant_limits(&runner, &run),
         leader_observations: observations,
         facts,
     };
     let mut results = check::check_all(&evidence, &runner.drill.checks.without);
     results.extend(run_invariants(&runner, &evidence, report.as_ref()));
-    let (probes, alerts) = (runner.probes.probes(), runner.probes.alerts(&evidence.faults));
+    let (probes, mut alerts) = (runner.probes.probes(), runner.probes.alerts(&evidence.faults));
+    if runner.aborted.is_some() {
+        alerts.iter_mut().for_each(AlertRecord::account_for_abort);
+    }
     results.extend(probes.iter().filter_map(ProbeRecord::result));
     results.extend(alerts.iter().map(AlertRecord::result));
     results.extend(report.iter().flat_map(workload::results));
     runner.causes.extend(harness_failures(&runner, &run));
+    if results.iter().any(|result| result.holds == check::InvariantStatus::No) {
+        runner.causes.extend(workload::stalled_agents(&run));
+    }
     let outage = verdict::outage(&runner.phases, &evidence.facts);
     let found = VerdictInput {
         causes: std::mem::take(&mut runner.causes),

@@ -1,8 +1,8 @@
 //! Detects node state changes that no fault of this drill caused, such as an operator stop, a supervisor restart or a
 //! crash, so that the verdict can attribute them correctly.
 //!
-//! The processes of a local cluster are checked several times a second. For a node known only by address, the cause
-//! cannot be determined.
+//! The processes of a local cluster are checked several times a second. For a node known only by address, its metrics
+//! reveal a restart, but not the cause.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,6 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use simulator::leak_detection::NodeSample;
 
 use super::result::FaultRecord;
 use crate::site::{cluster_file, NodeEntry, TargetCluster};
@@ -145,6 +146,31 @@ impl InterferenceDetector {
     }
 }
 
+/// Finds the restarts that no fault explains. A restart resets a node's CPU time.
+pub fn unplanned_restarts(samples: &[NodeSample], records: &[FaultRecord]) -> Vec<VerdictCause> {
+    let (mut latest, mut found) = (BTreeMap::new(), Vec::new());
+    for sample in samples {
+        let Some(&cpu_secs) = sample.metrics.get("cpu") else {
+            continue;
+        };
+        let previous = latest.insert(sample.node, (sample.at_us, cpu_secs));
+        let Some((at_us, _)) = previous.filter(|(_, before)| cpu_secs < *before) else {
+            continue;
+        };
+        let started = &records[..records.partition_point(|record| record.from_us <= sample.at_us)];
+        if !is_caused_by_drill(sample.node, at_us, started) {
+            let (node, secs) = (sample.node, at_us as f64 / 1e6);
+            found.push(VerdictCause {
+                by: Attribution::Unknown,
+                what: format!("node {node} exited after {secs:.1} s and was restarted, which this drill did not cause"),
+                at_us,
+                node: Some(node),
+            });
+        }
+    }
+    found
+}
+
 fn change(before: NodeProcessState, now: NodeProcessState, entry: &NodeEntry) -> Option<(Attribution, String)> {
     match (before, now) {
         (NodeProcessState::Running(_), NodeProcessState::Paused(_)) => {
@@ -259,5 +285,36 @@ mod tests {
         assert!(is_caused_by_drill(2, 2_000_000, &[record(&[2], true)]));
         assert!(!is_caused_by_drill(2, 90_000_000, &[record(&[2], true)]));
         assert!(!is_caused_by_drill(2, 2_000_000, &[record(&[1], false)]));
+    }
+
+    #[test]
+    fn remote_restart_is_reported_unless_a_fault_explains_it() {
+        let samples = [(10, 7.0), (20, 8.0), (30, 1.0)].map(|(secs, cpu)| NodeSample {
+            at_us: secs * 1_000_000,
+            node: 2,
+            metrics: [("cpu".to_owned(), cpu)].into(),
+            ..Default::default()
+        });
+        for (kind, node, at_secs, expected) in [
+            ("process.kill", 2, 21, 0),
+            ("process.kill", 1, 21, 1),
+            ("process.kill", 2, 1, 1),
+            ("process.kill", 2, 40, 1),
+            ("packet.loss", 2, 21, 1),
+        ] {
+            let record = FaultRecord {
+                kind: kind.into(),
+                nodes: vec![node],
+                from_us: at_secs * 1_000_000,
+                to_us: (at_secs + 1) * 1_000_000,
+                healed_by: Some("asked".into()),
+                ..Default::default()
+            };
+            assert_eq!(
+                unplanned_restarts(&samples, &[record]).len(),
+                expected,
+                "{kind} {node} {at_secs}"
+            );
+        }
     }
 }

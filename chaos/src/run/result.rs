@@ -97,7 +97,10 @@ impl FaultRecord {
     /// Describes why the fault tested nothing; `None` if it had an effect.
     pub fn ineffective_reason(&self) -> Option<String> {
         (!self.had_effect()).then(|| match self.outcome.as_str() {
-            "installed" => format!("{} was installed but never triggered", self.id),
+            "installed" => format!(
+                "{} was installed but never triggered, or was reverted externally",
+                self.id
+            ),
             "skipped" => format!("{} was skipped: {}", self.id, self.why),
             _ => format!("{} may not have been injected: {}", self.id, self.why),
         })

@@ -204,10 +204,11 @@ impl VerdictInput<'_> {
 
     fn pass_summary(&self, effective_faults: usize) -> String {
         let of = |holds: InvariantStatus| self.results.iter().filter(move |result| result.holds == holds).count();
+        let noun = if effective_faults == 1 { "fault" } else { "faults" };
         match of(InvariantStatus::NotJudged) {
-            0 => format!("{effective_faults} faults, and every invariant held"),
+            0 => format!("{effective_faults} {noun}, and every invariant held"),
             skipped => format!(
-                "{effective_faults} faults, and every checked invariant held ({}; {skipped} did not apply)",
+                "{effective_faults} {noun}, and every checked invariant held ({}; {skipped} did not apply)",
                 of(InvariantStatus::Yes)
             ),
         }

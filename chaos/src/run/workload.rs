@@ -1,8 +1,29 @@
 //! Carries the workload's own results into the drill's verdict: its thresholds, jobs, twin operations and method calls.
 
 use simulator::report::{JobResults, RequestResults, SimulatorReport, ThresholdCheck};
+use simulator::run::directory::RunFile;
 
+use super::{Attribution, VerdictCause};
 use crate::check::{InvariantResult, InvariantViolation};
+
+/// A load agent that is silent for this long looks like an outage of the cluster, in µs.
+const AGENT_STALL_US: u64 = 2_000_000;
+
+/// The load agents whose own stall can explain a violated threshold or an abort.
+pub fn stalled_agents(run: &RunFile) -> impl Iterator<Item = VerdictCause> + '_ {
+    let stalled = run
+        .agents
+        .iter()
+        .filter(|agent| agent.longest_silence_us >= AGENT_STALL_US);
+    stalled.map(|agent| {
+        let (name, secs) = (&agent.name, agent.longest_silence_us as f64 / 1e6);
+        VerdictCause {
+            by: Attribution::Bench,
+            what: format!("load agent {name} did not report for {secs:.1} s"),
+            ..Default::default()
+        }
+    })
+}
 
 /// One result for each check of the simulator, and for each kind of request that always failed.
 pub fn results(report: &SimulatorReport) -> Vec<InvariantResult> {

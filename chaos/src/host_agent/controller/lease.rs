@@ -36,7 +36,7 @@ pub fn inject(agent: &AgentEndpoint, lease: HostLease) -> (InjectionOutcome, Opt
     }
 }
 
-/// The number of packets that a healed lease matched; `None` if it is unknown.
+/// How often a healed lease was triggered; `None` if it is unknown.
 pub fn hits(agent: &AgentEndpoint, lease: &str) -> Option<u64> {
     let status = AgentConnection::open(agent).ok()?.status().ok()?;
     status

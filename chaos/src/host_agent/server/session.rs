@@ -93,7 +93,7 @@ impl<'a> ControllerSession<'a> {
             .registration
             .is_some_and(|(_, epoch)| epoch != self.state.leases.epoch())
         {
-            return Err("its faults were healed early, by `chaos heal` or because its fault agent exited".into());
+            return Err("`chaos heal` ran or its fault agent exited, so faults were healed early".into());
         }
         if let Some((lease, _)) = &self.lease {
             self.require_drill(lease)?;

@@ -145,8 +145,8 @@ impl DrillRunner<'_> {
             } else if record.outcome == "installed" && record.healed_by.is_none() {
                 let planned = self.plan.iter().find(|planned| planned.id == record.id);
                 let length = planned.map_or(0, |planned| planned.length.as_micros() as u64);
-                // A slow inject command must not use up the duration of its fault.
-                let start_us = if record.kind == "command" {
+                // A slow injection must not use up the duration of its fault.
+                let start_us = if matches!(record.kind.as_str(), "command" | "disk.fill") {
                     record.outcome_us
                 } else {
                     record.from_us

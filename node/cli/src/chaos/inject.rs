@@ -151,7 +151,9 @@ fn print_result(id: &str, nodes: &[u64], outcome: &InjectionOutcome, healed: Opt
     let problem = healed.and_then(|healed| healed.problem.as_deref());
     let hits = healed.and_then(|healed| healed.hits);
     if hits == Some(0) {
-        output::warn(&format!("{id} was never triggered, so it tested nothing"));
+        output::warn(&format!(
+            "{id} was never triggered or was reverted externally, so it tested nothing"
+        ));
     }
     match output {
         OutputMode::Json => output::json(&json!({

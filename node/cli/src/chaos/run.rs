@@ -83,6 +83,13 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
             CliError::new(Exit::BadInput, summary).advise("pass the binary of the older version with --old-binary")
         );
     }
+    if loaded
+        .drill
+        .abort
+        .is_some_and(|abort| abort.within.0 >= loaded.drill.phases.faults.0)
+    {
+        output::warn("warning: [abort] cannot trigger, because `within` is not shorter than the fault phase");
+    }
     let seed = args.seed.unwrap_or(loaded.drill.seed);
     let mut site = environment::site(&args.reach)?;
     super::kubernetes::attach(&args.reach, site.as_mut(), &chaos::drill::plan(&loaded.drill, seed))?;

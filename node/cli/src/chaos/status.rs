@@ -19,8 +19,13 @@ pub fn status(target: &DrillTargetArgs, output: OutputMode) -> Result<u8, CliErr
     let own_marker = remote::marker(&FaultOwner::current("status".into(), false));
     let policies = super::kubernetes::isolations(target)?;
     let agents = AgentStatusReport::query(&target.agents)?;
-    let site = environment::site(target)?;
-    let leases = site.map_or_else(Vec::new, |site| remote::other_users(&site, &own_marker, true));
+    // An active fault can make the cluster unreachable, so report that error last.
+    let site = environment::site(target);
+    let leases = site
+        .iter()
+        .flatten()
+        .next()
+        .map_or_else(Vec::new, |site| remote::other_users(site, &own_marker, true));
     let (active, left): (Vec<_>, Vec<_>) = journals().into_iter().partition(|journal| journal.agent.is_some());
     let all = records(&state_dir());
     let healed = &all[all.len().saturating_sub(HEALED_SHOWN_MAX)..];
@@ -33,7 +38,7 @@ pub fn status(target: &DrillTargetArgs, output: OutputMode) -> Result<u8, CliErr
             "network_policies": policies,
             "agents": agents.to_json(),
         }));
-        return agents.into_result().map(|()| Exit::Success as u8);
+        return site.and(agents.into_result()).map(|()| Exit::Success as u8);
     }
     for other in &active {
         output::line(&format!(
@@ -49,11 +54,17 @@ pub fn status(target: &DrillTargetArgs, output: OutputMode) -> Result<u8, CliErr
         output::line(&format!("NetworkPolicy {name} isolates a pod"));
     }
     agents.print();
-    if policies.is_empty() && agents.is_free_of_faults() && leases.is_empty() && active.is_empty() && left.is_empty() {
+    if site.is_ok()
+        && policies.is_empty()
+        && agents.is_free_of_faults()
+        && leases.is_empty()
+        && active.is_empty()
+        && left.is_empty()
+    {
         output::line("no drill is active, and nothing was left behind");
     }
     healed.iter().for_each(|record| output::line(&healed_line(record)));
-    agents.into_result().map(|()| Exit::Success as u8)
+    site.and(agents.into_result()).map(|()| Exit::Success as u8)
 }
 
 fn faults(journal: &PendingCleanup) -> String {

@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use chaos::check::{InvariantResult, InvariantStatus};
-use chaos::run::DrillResult;
+use chaos::run::{DrillResult, DrillVerdict};
 use clap::Args;
 use serde_json::json;
 use simulator::report::numbers::{grouped, millis};
+use simulator::run::directory::RunDir;
 
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
@@ -47,7 +48,20 @@ pub fn check_history(dir: &Path, output: OutputMode) -> Result<u8, CliError> {
             .because(error)
             .advise("pass the output directory of `holdfast chaos run` or `holdfast sim run`")
     })?;
-    let results = chaos::check::check_all(&evidence, &[]);
+    let mut results = chaos::check::check_all(&evidence, &[]);
+    // Probes, alerts, aborts and thresholds cannot be evaluated again, so their recorded violations still apply.
+    let recorded = RunDir(dir.to_owned()).read_json::<DrillResult>("result.json").ok();
+    for violated in recorded
+        .iter()
+        .filter(|it| it.verdict == DrillVerdict::Violation)
+        .flat_map(DrillResult::violated)
+    {
+        match results.iter_mut().find(|it| it.invariant == violated.invariant) {
+            Some(result) if result.holds == InvariantStatus::NotJudged => result.clone_from(violated),
+            Some(_) => {}
+            None => results.push(violated.clone()),
+        }
+    }
     let is_broken = results.iter().any(|invariant| invariant.holds == InvariantStatus::No);
     match output {
         OutputMode::Json => output::json(&json!({ "rulings": results, "broken": is_broken })),
@@ -82,6 +96,8 @@ pub fn print(result: &DrillResult, dir: &Path, output: OutputMode) {
         impacts.predicted.devices_reconnect,
         impacts.measured.devices_reconnect
     ));
+    let is_down = result.violated().any(|it| it.invariant == "serves_again");
+    let unmeasured = if is_down { "never" } else { "not measured" };
     output::line(&format!(
         "{} acknowledged of {} sent; recovery time after healing: {}",
         grouped(result.acknowledged),
@@ -89,7 +105,7 @@ pub fn print(result: &DrillResult, dir: &Path, output: OutputMode) {
         result
             .times
             .liveness_us
-            .map_or("never".to_owned(), |us| millis(us as f64 / 1e3))
+            .map_or(unmeasured.to_owned(), |us| millis(us as f64 / 1e3))
     ));
     output::line(&format!(
         "seed {}, {}; rerun: {}",

@@ -69,6 +69,9 @@ impl ChaosScheduleArgs {
 
 pub fn schedule(args: &ChaosScheduleArgs, output: OutputMode) -> Result<u8, CliError> {
     if let Some(run) = std::env::var(RUN_ENV).ok().and_then(|run| run.parse().ok()) {
+        // A killed scheduler must not leave its drill running.
+        nix::sys::prctl::set_pdeathsig(Signal::SIGTERM)
+            .map_err(|error| CliError::new(Exit::Harness, "failed to monitor the scheduler").because(error))?;
         let out = history::run_dir(&args.out, run);
         let run_args = ChaosRunArgs::scheduled(args.drill(run), &args.reach, args.brief, out);
         return super::run::run(&run_args, OutputMode::Table);

@@ -8,6 +8,7 @@ use node_api::cluster::{ClusterView, FeatureLevelView};
 use node_api::health::NodeRow;
 
 use super::super::{agents, environment, kubernetes, DrillTargetArgs};
+use crate::agent::status::AgentStatusReport;
 use crate::failure::{CliError, Exit};
 
 /// The reason to skip a drill now, if there is one. A temporary cluster is always ready.
@@ -52,6 +53,9 @@ pub fn skip_reason(target: &DrillTargetArgs) -> Result<Option<String>, CliError>
     }
     kubernetes::attach(target, Some(&mut site), &[])?;
     agents::check(&target.agents, Some(&site), &[])?;
+    if !AgentStatusReport::query(&target.agents)?.is_free_of_faults() {
+        return Ok(Some("an agent has an active drill or fault".into()));
+    }
     Ok((!view.moves.is_empty()).then(|| "the cluster is moving replicas".into()))
 }
 
