@@ -1,0 +1,190 @@
+//! The tables that a statement can see: the tenant's, `pg_catalog` and `information_schema`.
+
+mod information_schema;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use async_trait::async_trait;
+use datafusion::catalog::{
+    CatalogProvider, CatalogProviderList, MemoryCatalogProvider, MemoryCatalogProviderList, SchemaProvider,
+    TableProvider,
+};
+use datafusion::common::Result;
+use datafusion::execution::SessionState;
+use datafusion::physical_plan::collect;
+use datafusion_postgres::datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
+use datafusion_postgres::datafusion_pg_catalog::pg_catalog::{PgCatalogSchemaProvider, PgCatalogStaticTables};
+use worker_protocol::file::rollup_table;
+use worker_protocol::sql::RecordTable;
+
+use crate::engine::QueryEngine;
+use crate::node::NodeClient;
+use crate::statement::ParsedStatement;
+use crate::tables::{rollup_view, StateTable, TelemetryTable};
+pub use information_schema::describe;
+
+/// `telemetry_1h` and `telemetry_1d` exist without a policy.
+const DEFAULT_ROLLUPS_MS: [u64; 2] = [3_600_000, 86_400_000];
+
+static STATIC_TABLES: LazyLock<Arc<PgCatalogStaticTables>> =
+    LazyLock::new(|| Arc::new(PgCatalogStaticTables::try_new().expect("the built-in tables are valid")));
+
+type TableMap = BTreeMap<String, Arc<dyn TableProvider>>;
+
+/// The tenant's tables that one statement uses.
+pub struct TenantTables {
+    telemetry: Option<TelemetryTable>,
+    state: Vec<StateTable>,
+}
+
+impl TenantTables {
+    pub async fn load(engine: &QueryEngine, node: &NodeClient, statement: &ParsedStatement) -> Result<Self> {
+        let mut telemetry = None;
+        if statement.reads_catalog || statement.reads_telemetry() {
+            let table = telemetry.insert(TelemetryTable::load(node, &engine.footers).await?);
+            // A rollup has rows for every numeric field.
+            if widths(table).any(|every_ms| statement.tables.contains(&rollup_table(every_ms))) {
+                table.discover_columns().await?;
+            }
+        }
+        let state = RecordTable::ALL
+            .into_iter()
+            .filter(|table| statement.uses(table.name()));
+        let mut state: Vec<_> = state.map(|table| StateTable::new(node, table)).collect();
+        // Otherwise, `tags_site` in a subquery on devices could resolve to a telemetry column of the same name.
+        if statement
+            .column_references()
+            .iter()
+            .any(|name| StateTable::is_twin_column(name))
+        {
+            for table in &mut state {
+                table.discover_columns().await?;
+            }
+        }
+        Ok(Self { telemetry, state })
+    }
+
+    /// Searches one more table for JSON fields. Returns false if none is left.
+    pub async fn discover_columns(&mut self) -> Result<bool> {
+        for table in &mut self.state {
+            if table.discover_columns().await? {
+                return Ok(true);
+            }
+        }
+        match &mut self.telemetry {
+            Some(table) => table.discover_columns().await,
+            None => Ok(false),
+        }
+    }
+
+    pub fn providers(&self, statement: &ParsedStatement) -> Result<TableMap> {
+        let mut tables = TableMap::new();
+        for table in &self.state {
+            tables.insert(table.kind.name().into(), Arc::new(table.clone()));
+        }
+        if let Some(telemetry) = &self.telemetry {
+            tables.insert("telemetry".into(), Arc::new(telemetry.clone()));
+            for every_ms in widths(telemetry).filter(|every_ms| statement.uses(&rollup_table(*every_ms))) {
+                tables.insert(rollup_table(every_ms), rollup_view(telemetry, every_ms)?);
+            }
+        }
+        Ok(tables)
+    }
+
+    pub fn notices(&self, statement: &ParsedStatement) -> Vec<String> {
+        let Some(telemetry) = self.telemetry.as_ref().filter(|_| statement.reads_telemetry()) else {
+            return Vec::new();
+        };
+        if !telemetry.snapshot.has_archive {
+            return vec![
+                "archive.url is not set, so the result covers only the telemetry that the shards retain".into(),
+            ];
+        }
+        // With other stored rollups, a reader would expect this one to outlive the raw data too.
+        let stored = &telemetry.snapshot.rollups;
+        let computed = DEFAULT_ROLLUPS_MS
+            .into_iter()
+            .filter(|every_ms| !stored.is_empty() && !stored.contains(every_ms));
+        let used = computed
+            .map(rollup_table)
+            .filter(|name| statement.tables.contains(name));
+        used.map(|name| {
+            format!("no retention policy stores {name}, so it covers only raw telemetry that has not expired")
+        })
+        .collect()
+    }
+}
+
+fn widths(table: &TelemetryTable) -> impl Iterator<Item = u64> + '_ {
+    table.snapshot.rollups.iter().copied().chain(DEFAULT_ROLLUPS_MS)
+}
+
+/// Replaces the session's catalog. It has the system tables only if `system_settings` is given.
+pub async fn register(
+    state: &SessionState,
+    database: &str,
+    tables: TableMap,
+    system_settings: Option<&[(String, String)]>,
+) -> Result<()> {
+    let catalog = MemoryCatalogProvider::new();
+    let public = Arc::new(SortedSchema(tables));
+    if let Some(settings) = system_settings {
+        let information_schema = SortedSchema(information_schema::tables(database, &public.0)?);
+        catalog.register_schema("information_schema", Arc::new(information_schema))?;
+        catalog.register_schema(
+            "pg_catalog",
+            pg_catalog(state, database, public.clone(), settings).await?,
+        )?;
+    }
+    catalog.register_schema("public", public)?;
+    state
+        .catalog_list()
+        .register_catalog(database.into(), Arc::new(catalog));
+    Ok(())
+}
+
+async fn pg_catalog(
+    state: &SessionState,
+    database: &str,
+    public: Arc<SortedSchema>,
+    settings: &[(String, String)],
+) -> Result<Arc<dyn SchemaProvider>> {
+    let described = MemoryCatalogProvider::new();
+    described.register_schema("public", public)?;
+    described.register_schema("pg_catalog", Arc::new(SortedSchema(TableMap::new())))?;
+    let list: Arc<dyn CatalogProviderList> = Arc::new(MemoryCatalogProviderList::new());
+    list.register_catalog(database.into(), Arc::new(described));
+    let schema = PgCatalogSchemaProvider::try_new(list, STATIC_TABLES.clone(), EmptyContextProvider)?;
+    // Object ids are assigned on first use. Clients pass them from one query to the next, so the order must be fixed.
+    if let Some(classes) = schema.table("pg_class").await? {
+        collect(classes.scan(state, None, &[], None).await?, state.task_ctx()).await?;
+    }
+    let mut tables = TableMap::new();
+    for name in schema.table_names() {
+        tables.extend(schema.table(&name).await?.map(|table| (name, table)));
+    }
+    tables.insert(
+        "pg_settings".into(),
+        Arc::new(information_schema::pg_settings(settings)?),
+    );
+    Ok(Arc::new(SortedSchema(tables)))
+}
+
+#[derive(Debug)]
+struct SortedSchema(TableMap);
+
+#[async_trait]
+impl SchemaProvider for SortedSchema {
+    fn table_names(&self) -> Vec<String> {
+        self.0.keys().cloned().collect()
+    }
+
+    async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+        Ok(self.0.get(name).cloned())
+    }
+
+    fn table_exist(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+}

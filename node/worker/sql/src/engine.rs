@@ -1,0 +1,65 @@
+//! Configures DataFusion: resource limits, functions, and no access to files.
+
+use std::sync::Arc;
+
+use datafusion::catalog::MemoryCatalogProviderList;
+use datafusion::common::Result;
+use datafusion::execution::memory_pool::FairSpillPool;
+use datafusion::execution::object_store::ObjectStoreUrl;
+use datafusion::execution::runtime_env::RuntimeEnvBuilder;
+use datafusion::execution::SessionState;
+use datafusion::object_store::memory::InMemory;
+use datafusion::prelude::{SessionConfig, SessionContext};
+use datafusion_postgres::datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
+use datafusion_postgres::datafusion_pg_catalog::setup_pg_catalog;
+use worker_protocol::sql::SqlWorkerSettings;
+
+use crate::functions;
+use crate::tables::FooterCache;
+
+const SPILL_BYTES_MAX: u64 = 10 << 30;
+/// Without a limit, the first thread that merges its spill files takes the whole pool, and the others fail.
+const MEMORY_BYTES_PER_MERGED_FILE: usize = 32 << 20;
+
+/// What the queries of a worker share.
+pub struct QueryEngine {
+    pub database: String,
+    pub footers: Arc<FooterCache>,
+    state: SessionState,
+}
+
+impl QueryEngine {
+    pub fn new(settings: SqlWorkerSettings, memory_bytes: usize, threads: usize) -> Result<Self> {
+        // The pool counts only the state of sorts, joins and aggregations. The process limit bounds the rest.
+        let runtime = RuntimeEnvBuilder::new()
+            .with_memory_pool(Arc::new(FairSpillPool::new(memory_bytes / 5 * 2)))
+            .with_temp_file_path(settings.spill_dir)
+            .with_max_temp_directory_size(SPILL_BYTES_MAX)
+            .with_max_spill_merge_fan_in((memory_bytes / threads / MEMORY_BYTES_PER_MERGED_FILE).max(2))
+            .build_arc()?;
+        // Replaces the local file system, so that not even a plan that evades the read-only checks can reach a file.
+        runtime.register_object_store(ObjectStoreUrl::local_filesystem().as_ref(), Arc::new(InMemory::new()));
+        let mut config = SessionConfig::new()
+            .with_default_catalog_and_schema(&settings.database, "public")
+            .with_target_partitions(threads);
+        config.options_mut().execution.time_zone = Some(functions::UTC.into());
+        let context = SessionContext::new_with_config_rt(config, runtime);
+        setup_pg_catalog(&context, &settings.database, EmptyContextProvider).map_err(|error| *error)?;
+        let mut state = context.state();
+        functions::register(&mut state)?;
+        Ok(Self {
+            database: settings.database,
+            footers: Arc::new(FooterCache::new(memory_bytes / 16)),
+            state,
+        })
+    }
+
+    /// A session without tables.
+    pub fn session(&self, settings: &[(String, String)]) -> Result<SessionState> {
+        let mut state = self.state.clone();
+        state.register_catalog_list(Arc::new(MemoryCatalogProviderList::new()));
+        state.mark_start_execution();
+        functions::register_settings(&mut state, settings)?;
+        Ok(state)
+    }
+}

@@ -1,0 +1,75 @@
+//! The functions that Holdfast adds to DataFusion's.
+
+mod bucket;
+pub mod gapfill;
+mod json;
+mod series;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{AsArray as _, StringArray};
+use datafusion::arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
+use datafusion::common::{exec_err, Result, ScalarValue};
+use datafusion::execution::{FunctionRegistry as _, SessionState};
+use datafusion::logical_expr::{create_udf, ColumnarValue, ScalarUDF, Volatility};
+
+pub const UTC: &str = "UTC";
+const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
+
+/// The type of all stored times.
+pub fn timestamp_type() -> DataType {
+    DataType::Timestamp(TimeUnit::Microsecond, Some(UTC.into()))
+}
+
+pub fn register(state: &mut SessionState) -> Result<()> {
+    for function in [
+        bucket::date_bin(),
+        bucket::time_bucket(),
+        gapfill::function(),
+        json::json_get(),
+    ] {
+        state.register_udf(Arc::new(function))?;
+    }
+    state.register_function_rewrite(Arc::new(bucket::TruncationRewrite))?;
+    series::register(state);
+    Ok(())
+}
+
+/// Registers the functions that depend on the session.
+pub fn register_settings(state: &mut SessionState, settings: &[(String, String)]) -> Result<()> {
+    let settings: HashMap<String, String> = settings.iter().cloned().collect();
+    let setting = |name: &str| settings.get(name).map_or("", String::as_str);
+    let version = format!(
+        "PostgreSQL {} (Holdfast {})",
+        setting("server_version"),
+        env!("CARGO_PKG_VERSION")
+    );
+    state.register_udf(constant("version", version.into()))?;
+    state.register_udf(constant("session_user", setting("session_authorization").into()))?;
+    let look_up = move |arguments: &[ColumnarValue]| {
+        let names = arguments[0].to_array(1)?;
+        let values = names.as_string::<i32>().iter().map(|name| {
+            match name.map(|name| (name, settings.get(&name.to_lowercase()))) {
+                Some((name, None)) => exec_err!("unrecognized configuration parameter \"{name}\""),
+                found => Ok(found.and_then(|(_, value)| value)),
+            }
+        });
+        Ok(ColumnarValue::Array(Arc::new(values.collect::<Result<StringArray>>()?)))
+    };
+    let function = create_udf(
+        "current_setting",
+        vec![DataType::Utf8],
+        DataType::Utf8,
+        Volatility::Stable,
+        Arc::new(look_up),
+    );
+    state.register_udf(Arc::new(function)).map(drop)
+}
+
+/// A function without arguments.
+pub fn constant(name: &str, value: ScalarValue) -> Arc<ScalarUDF> {
+    let kind = value.data_type();
+    let body = Arc::new(move |_: &[ColumnarValue]| Ok(ColumnarValue::Scalar(value.clone())));
+    Arc::new(create_udf(name, Vec::new(), kind, Volatility::Immutable, body))
+}

@@ -1,0 +1,166 @@
+//! Encodes result rows as JSON or as PostgreSQL messages.
+
+use std::mem;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
+use datafusion::arrow::compute::{cast_with_options, CastOptions};
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
+use datafusion::arrow::json::writer::{make_encoder, EncoderOptions};
+use datafusion::arrow::util::display::array_value_to_string;
+use datafusion::common::{exec_datafusion_err, exec_err, DataFusionError, Result};
+use datafusion_postgres::arrow_pg::datatypes::{arrow_schema_to_pg_fields, encode_recordbatch};
+use datafusion_postgres::pgwire::api::portal::Format;
+use datafusion_postgres::pgwire::api::results::FieldInfo;
+use datafusion_postgres::pgwire::error::{ErrorInfo, PgWireError};
+use worker_protocol::sql::{is_binary_format, ResultColumn, RowEncoding, SqlWorkerMessage};
+
+use crate::node::NodeClient;
+
+const CHUNK_BYTES: usize = 128 << 10;
+/// Bounds what the node buffers for a client.
+const ROW_BYTES_MAX: usize = 4 << 20;
+/// As in PostgreSQL.
+const COLUMNS_MAX: usize = 1664;
+
+pub struct ResultEncoder {
+    schema: SchemaRef,
+    fields: Arc<Vec<FieldInfo>>,
+    is_json: bool,
+}
+
+impl ResultEncoder {
+    pub fn new(schema: &Schema, names: Vec<String>, encoding: Option<&RowEncoding>) -> Result<Self> {
+        if names.len() > COLUMNS_MAX {
+            return exec_err!("a result can have at most {COLUMNS_MAX} columns");
+        }
+        let codes = match encoding {
+            Some(RowEncoding::Postgres(codes)) => &codes[..],
+            _ => &[],
+        };
+        let formats = Format::Individual(
+            (0..names.len())
+                .map(|index| is_binary_format(codes, index).into())
+                .collect(),
+        );
+        let fields = schema
+            .fields()
+            .iter()
+            .zip(names)
+            .map(|(field, name)| Field::new(name, output_type(field.data_type()), true));
+        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        let fields = Arc::new(arrow_schema_to_pg_fields(&schema, &formats, None).map_err(wire_error)?);
+        Ok(Self {
+            schema,
+            fields,
+            is_json: matches!(encoding, Some(RowEncoding::Json)),
+        })
+    }
+
+    pub fn columns(&self) -> Vec<ResultColumn> {
+        let column = |field: &FieldInfo| ResultColumn {
+            name: field.name().into(),
+            type_oid: field.datatype().oid(),
+            type_name: field.datatype().name().into(),
+        };
+        self.fields.iter().map(column).collect()
+    }
+
+    pub fn send(&self, batch: &RecordBatch, node: &NodeClient) -> Result<()> {
+        let batch = cast_batch(&self.schema, batch.columns(), batch.num_rows())?;
+        let mut chunk = Vec::new();
+        let mut append = |parts: &[&[u8]]| {
+            if parts.iter().any(|part| part.len() > ROW_BYTES_MAX) {
+                return exec_err!("a result row exceeds the limit of {} MiB", ROW_BYTES_MAX >> 20);
+            }
+            parts.iter().for_each(|part| chunk.extend_from_slice(part));
+            if chunk.len() >= CHUNK_BYTES {
+                node.send(SqlWorkerMessage::Rows(mem::take(&mut chunk)))?;
+            }
+            Ok(())
+        };
+        if self.is_json {
+            encode_json(&batch, |values| append(&[b",[", values, b"]\n"]))?;
+        } else {
+            for row in encode_recordbatch(self.fields.clone(), batch) {
+                let row = row.map_err(wire_error)?;
+                append(&[
+                    b"D",
+                    &(row.data.len() as u32 + 6).to_be_bytes(),
+                    &row.field_count.to_be_bytes(),
+                    &row.data,
+                ])?;
+            }
+        }
+        if !chunk.is_empty() {
+            node.send(SqlWorkerMessage::Rows(chunk))?;
+        }
+        Ok(())
+    }
+}
+
+/// A value that does not fit its column's type is an error.
+pub fn cast_batch(schema: &SchemaRef, columns: &[ArrayRef], rows: usize) -> Result<RecordBatch> {
+    let strict = CastOptions {
+        safe: false,
+        ..CastOptions::default()
+    };
+    let columns = columns
+        .iter()
+        .zip(schema.fields())
+        .map(|(column, field)| cast_with_options(column, field.data_type(), &strict));
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    Ok(RecordBatch::try_new_with_options(
+        schema.clone(),
+        columns.collect::<Result<_, _>>()?,
+        &options,
+    )?)
+}
+
+pub fn wire_error(error: PgWireError) -> DataFusionError {
+    exec_datafusion_err!("{}", ErrorInfo::from(error).message)
+}
+
+/// The nearest type that PostgreSQL has.
+fn output_type(kind: &DataType) -> DataType {
+    match kind {
+        DataType::Null => DataType::Utf8,
+        DataType::UInt64 => DataType::Int64,
+        DataType::BinaryView | DataType::LargeBinary => DataType::Binary,
+        DataType::Timestamp(_, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
+        DataType::Dictionary(_, values) => output_type(values),
+        other => other.clone(),
+    }
+}
+
+/// Calls `emit` with the comma-separated values of each row.
+fn encode_json(batch: &RecordBatch, mut emit: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
+    let options = EncoderOptions::default().with_explicit_nulls(true);
+    let columns = batch.schema_ref().fields().iter().zip(batch.columns());
+    let mut encoders = columns
+        .map(|(field, column)| make_encoder(field, column, &options))
+        .collect::<Result<Vec<_>, _>>()?;
+    let mut line = Vec::new();
+    for row in 0..batch.num_rows() {
+        line.clear();
+        for (encoder, column) in encoders.iter_mut().zip(batch.columns()) {
+            let start = line.len();
+            if encoder.is_null(row) {
+                line.extend(b"null,");
+                continue;
+            }
+            encoder.encode(row, &mut line);
+            if column.data_type() == &DataType::Binary {
+                line.splice(start + 1..start + 1, *br"\\x");
+            } else if line[start..] == *b"null" {
+                // JSON has no NaN or infinity.
+                let text = array_value_to_string(column, row)?.replace("inf", "Infinity");
+                line.splice(start.., format!("\"{text}\"").into_bytes());
+            }
+            line.push(b',');
+        }
+        line.pop();
+        emit(&line)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,117 @@
+//! Plans and executes one statement.
+
+use datafusion::common::{DataFusionError, Result};
+use datafusion::execution::context::SQLOptions;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_plan::execute_stream;
+use datafusion::sql::parser::Statement as EngineStatement;
+use futures::TryStreamExt as _;
+use worker_protocol::sql::{ResultDescription, SqlError, SqlErrorKind, SqlQuery, SqlWorkerMessage};
+
+use crate::catalog::{self, TenantTables};
+use crate::engine::QueryEngine;
+use crate::functions::gapfill;
+use crate::node::NodeClient;
+use crate::output::ResultEncoder;
+use crate::parameters::{self, UntypedParameters};
+use crate::statement::{read_only_error, ParsedStatement};
+
+const MESSAGE_BYTES_MAX: usize = 2000;
+
+pub async fn run(engine: &QueryEngine, node: &NodeClient, query: SqlQuery) -> Result<(), SqlError> {
+    execute(engine, node, query).await.map_err(|error| classify(&error))
+}
+
+async fn execute(engine: &QueryEngine, node: &NodeClient, mut query: SqlQuery) -> Result<()> {
+    let statement = ParsedStatement::parse(&query.text)?;
+    let mut tables = TenantTables::load(engine, node, &statement).await?;
+    if query.encoding.is_none() && parameters::has_untyped(&statement.ast, &mut query.parameters) {
+        let draft = plan(engine, &mut tables, &statement, &query, UntypedParameters::Infer).await;
+        parameters::resolve_types(&mut query.parameters, draft.ok().map(|(_, plan)| plan));
+    }
+    let (state, plan) = plan(engine, &mut tables, &statement, &query, UntypedParameters::Bind).await?;
+    // Type coercion can change the schema.
+    let plan = state.optimize(&plan)?;
+    let encoder = ResultEncoder::new(
+        plan.schema().as_arrow(),
+        statement.column_names(plan.schema()),
+        query.encoding.as_ref(),
+    )?;
+    node.send(SqlWorkerMessage::Description(ResultDescription {
+        parameter_oids: query.parameters.iter().map(|parameter| parameter.type_oid).collect(),
+        columns: encoder.columns(),
+        notices: tables.notices(&statement),
+    }))?;
+    if query.encoding.is_none() {
+        return Ok(());
+    }
+    let physical = state.query_planner().create_physical_plan(&plan, &state).await?;
+    let mut batches = execute_stream(physical, state.task_ctx())?;
+    while let Some(batch) = batches.try_next().await? {
+        encoder.send(&batch, node)?;
+    }
+    Ok(())
+}
+
+/// Searching for new fields reads data, so it happens only if the statement needs all columns or fails without them.
+async fn plan(
+    engine: &QueryEngine,
+    tables: &mut TenantTables,
+    statement: &ParsedStatement,
+    query: &SqlQuery,
+    untyped: UntypedParameters,
+) -> Result<(SessionState, LogicalPlan)> {
+    let mut state = engine.session(&query.settings)?;
+    let mut ast = statement.ast.clone();
+    parameters::bind(&mut ast, &query.parameters, untyped, &mut state)?;
+    while statement.needs_all_columns && tables.discover_columns().await? {}
+    let plan = loop {
+        catalog::register(
+            &state,
+            &engine.database,
+            tables.providers(statement)?,
+            statement.reads_catalog.then_some(&query.settings[..]),
+        )
+        .await?;
+        match state
+            .statement_to_plan(EngineStatement::Statement(Box::new(ast.clone())))
+            .await
+        {
+            Ok(plan) => break plan,
+            Err(error) if !tables.discover_columns().await? => return Err(error),
+            Err(_) => {}
+        }
+    };
+    let options = SQLOptions::new()
+        .with_allow_ddl(false)
+        .with_allow_dml(false)
+        .with_allow_statements(false);
+    options.verify_plan(&plan).map_err(|_| read_only_error())?;
+    let plan = match statement.is_describe {
+        true => catalog::describe(plan.schema().as_arrow())?,
+        false => gapfill::fill_gaps(plan)?,
+    };
+    Ok((state, plan))
+}
+
+fn classify(error: &DataFusionError) -> SqlError {
+    let root = error.find_root();
+    let (kind, mut message) = match root {
+        DataFusionError::External(source) => match source.downcast_ref::<SqlError>() {
+            Some(error) => return error.clone(),
+            None => (SqlErrorKind::Invalid, source.to_string()),
+        },
+        DataFusionError::ResourcesExhausted(detail) => (SqlErrorKind::OutOfMemory, detail.clone()),
+        DataFusionError::IoError(_) | DataFusionError::ParquetError(_) => (SqlErrorKind::Unavailable, root.to_string()),
+        DataFusionError::ExecutionJoin(_) => (SqlErrorKind::Internal, root.to_string()),
+        DataFusionError::SQL(source, _) => (
+            SqlErrorKind::Invalid,
+            source.to_string().replace("sql parser error", "syntax error"),
+        ),
+        DataFusionError::NotImplemented(detail) => (SqlErrorKind::Invalid, format!("not supported: {detail}")),
+        _ => (SqlErrorKind::Invalid, root.message().into_owned()),
+    };
+    message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+    kind.error(message)
+}

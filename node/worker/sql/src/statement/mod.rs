@@ -1,0 +1,208 @@
+//! Parses a statement, and rejects everything but queries.
+
+mod dialect;
+mod fill;
+
+use std::collections::{BTreeSet, HashSet};
+use std::ops::ControlFlow;
+
+use datafusion::common::{plan_err, DFSchema, DataFusionError, Result};
+use datafusion::sql::sqlparser::ast::{Expr, ObjectName, Select, SelectItem, SetExpr, Statement, Visit as _, Visitor};
+use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::parser::Parser;
+use datafusion_postgres::datafusion_pg_catalog::sql::PostgresCompatibilityParser;
+use worker_protocol::sql::{RecordTable, SqlErrorKind};
+
+pub use dialect::call;
+
+/// These get the read-only error even if the rest of the statement is not PostgreSQL's syntax.
+const WRITE_KEYWORDS: [&str; 8] = ["alter", "copy", "create", "delete", "drop", "insert", "set", "update"];
+/// Keywords that can precede them.
+const EXPLAIN_KEYWORDS: [&str; 3] = ["explain", "analyze", "verbose"];
+
+pub struct ParsedStatement {
+    pub ast: Statement,
+    /// Unqualified, in lower case.
+    pub tables: BTreeSet<String>,
+    pub reads_catalog: bool,
+    pub needs_all_columns: bool,
+    /// The result lists the columns of `ast` instead of its rows.
+    pub is_describe: bool,
+}
+
+impl ParsedStatement {
+    pub fn parse(text: &str) -> Result<Self> {
+        let text = text.trim_start_matches('\u{feff}');
+        let mut words = text.split_whitespace().map(str::to_lowercase);
+        let keyword = words.find(|word| !EXPLAIN_KEYWORDS.contains(&&**word));
+        if keyword.is_some_and(|word| WRITE_KEYWORDS.contains(&&*word)) {
+            return Err(read_only_error());
+        }
+        let mut ast = single(Parser::parse_sql(&PostgreSqlDialect {}, text)?)?;
+        match &ast {
+            Statement::Query(_) => {}
+            Statement::Explain { statement, .. } if matches!(**statement, Statement::Query(_)) => {}
+            Statement::ShowTables { .. } => {
+                return Self::parse("SELECT table_name FROM information_schema.tables ORDER BY 1")
+            }
+            Statement::ExplainTable { table_name, .. } => {
+                return Ok(Self {
+                    is_describe: true,
+                    ..Self::parse(&format!("SELECT * FROM {table_name}"))?
+                });
+            }
+            _ => return Err(read_only_error()),
+        }
+        let usage = TableUsage::of(&ast);
+        // The compatibility parser replaces what DataFusion cannot plan, such as correlated subqueries, with NULL. That
+        // is acceptable for the catalog queries of clients, but never for the tenant's data.
+        if usage.reads_catalog && !usage.tables.iter().any(|name| is_tenant_table(name)) {
+            let rewritten =
+                empty_index_listing(&ast).or_else(|| dialect::inline_search_path(&mut ast).then(|| ast.to_string()));
+            ast = single(PostgresCompatibilityParser::new().parse(rewritten.as_deref().unwrap_or(text))?)?;
+        }
+        let mut ast = dialect::rewrite(ast);
+        fill::rewrite(&mut ast)?;
+        let TableUsage {
+            tables,
+            reads_catalog,
+            has_wildcard,
+        } = TableUsage::of(&ast);
+        let lists_columns = reads_catalog && (tables.contains("pg_attribute") || tables.contains("columns"));
+        let needs_all_columns = lists_columns || (has_wildcard && tables.iter().any(|name| is_tenant_table(name)));
+        Ok(Self {
+            ast,
+            tables,
+            reads_catalog,
+            needs_all_columns,
+            is_describe: false,
+        })
+    }
+
+    pub fn uses(&self, table: &str) -> bool {
+        self.reads_catalog || self.tables.contains(table)
+    }
+
+    pub fn column_references(&self) -> HashSet<String> {
+        dialect::column_references(&self.ast)
+    }
+
+    pub fn reads_telemetry(&self) -> bool {
+        self.tables.iter().any(|name| name.starts_with("telemetry"))
+    }
+
+    /// Names the result of `avg(x)` `avg`, as PostgreSQL does, if that is unambiguous. Other expressions are named by
+    /// their text.
+    pub fn column_names(&self, schema: &DFSchema) -> Vec<String> {
+        let mut names: Vec<String> = schema.fields().iter().map(|field| field.name().clone()).collect();
+        let Statement::Query(query) = &self.ast else {
+            return names;
+        };
+        let SetExpr::Select(select) = &*query.body else {
+            return names;
+        };
+        let items = select.projection.iter().take_while(|item| !is_wildcard(item));
+        let unnamed = items.zip(0..names.len()).filter_map(|(item, index)| match item {
+            SelectItem::UnnamedExpr(Expr::Identifier(_) | Expr::CompoundIdentifier(_)) => None,
+            SelectItem::UnnamedExpr(expr) => Some((index, expr, short_name(expr))),
+            _ => None,
+        });
+        let unnamed: Vec<_> = unnamed.collect();
+        for (index, expr, short) in &unnamed {
+            names[*index].clear();
+            let is_unique = unnamed.iter().filter(|(.., other)| other == short).count() == 1;
+            let short = short.clone().filter(|name| is_unique && !names.contains(name));
+            names[*index] = short.unwrap_or_else(|| expr.to_string());
+        }
+        names
+    }
+}
+
+pub fn read_only_error() -> DataFusionError {
+    let message = "SQL is read-only: only SELECT, EXPLAIN, SHOW TABLES and DESCRIBE are supported";
+    DataFusionError::External(Box::new(SqlErrorKind::ReadOnly.error(message)))
+}
+
+fn single(mut statements: Vec<Statement>) -> Result<Statement> {
+    match statements.len() {
+        1 => Ok(statements.remove(0)),
+        count => plan_err!("expected one statement, but found {count}"),
+    }
+}
+
+/// JDBC lists keys and indexes with queries that DataFusion cannot plan. No table has any.
+fn empty_index_listing(ast: &Statement) -> Option<String> {
+    let Statement::Query(query) = ast else { return None };
+    let text = query.to_string();
+    let is_listing = text.contains("_pg_expandarray(i.indkey)") || text.contains("con.confkey[pos.n]");
+    let select = query.body.as_select().filter(|_| is_listing)?;
+    let columns = select.projection.iter().map(|item| match item {
+        SelectItem::ExprWithAlias { alias, .. } => Some(format!("NULL AS {alias}")),
+        SelectItem::UnnamedExpr(Expr::CompoundIdentifier(parts)) => Some(format!("NULL AS {}", parts.last()?)),
+        _ => None,
+    });
+    Some(format!(
+        "SELECT {} WHERE false",
+        columns.collect::<Option<Vec<_>>>()?.join(", ")
+    ))
+}
+
+fn is_tenant_table(name: &str) -> bool {
+    name.starts_with("telemetry") || RecordTable::ALL.iter().any(|table| table.name() == name)
+}
+
+fn is_wildcard(item: &SelectItem) -> bool {
+    matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..))
+}
+
+fn short_name(expr: &Expr) -> Option<String> {
+    match expr {
+        Expr::Function(function) => name_parts(&function.name).pop(),
+        Expr::Cast { expr, .. } => match &**expr {
+            Expr::Identifier(column) => Some(column.value.to_lowercase()),
+            Expr::CompoundIdentifier(parts) => Some(parts.last()?.value.to_lowercase()),
+            inner => short_name(inner),
+        },
+        _ => None,
+    }
+}
+
+fn name_parts(name: &ObjectName) -> Vec<String> {
+    name.0
+        .iter()
+        .filter_map(|part| Some(part.as_ident()?.value.to_lowercase()))
+        .collect()
+}
+
+#[derive(Default)]
+struct TableUsage {
+    tables: BTreeSet<String>,
+    reads_catalog: bool,
+    has_wildcard: bool,
+}
+
+impl TableUsage {
+    fn of(ast: &Statement) -> Self {
+        let mut usage = Self::default();
+        let _ = ast.visit(&mut usage);
+        usage
+    }
+}
+
+impl Visitor for TableUsage {
+    type Break = ();
+
+    fn pre_visit_relation(&mut self, name: &ObjectName) -> ControlFlow<()> {
+        let mut parts = name_parts(name);
+        self.reads_catalog |= parts
+            .iter()
+            .any(|part| part.starts_with("pg_") || part == "information_schema");
+        self.tables.extend(parts.pop());
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
+        self.has_wildcard |= select.projection.iter().any(is_wildcard);
+        ControlFlow::Continue(())
+    }
+}

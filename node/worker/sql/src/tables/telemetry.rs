@@ -1,0 +1,175 @@
+//! The `telemetry` table: the raw files of a snapshot, and its unarchived messages, which are streamed page by page.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::Result;
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
+use datafusion::physical_plan::union::UnionExec;
+use datafusion::physical_plan::ExecutionPlan;
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use worker_files::columns::raw_schema;
+use worker_files::RowBuffer;
+use worker_protocol::file::DataFile;
+use worker_protocol::row::MessageRow;
+use worker_protocol::schema::{TableSchema, COLUMNS_MAX};
+use worker_protocol::sql::{DataReply, DataRequest, MessageScan, ScanBounds, SnapshotListing};
+
+use super::parquet::{ArchiveFiles, FooterCache};
+use super::stream::StreamSource;
+use super::{bounds, projection_or_all, query_schema};
+use crate::node::{unexpected_reply, NodeClient};
+
+/// Deliberately high, so that joins do not hold unarchived messages in memory.
+const ESTIMATED_ROWS_PER_SHARD: usize = 1_000_000;
+/// Bounds the size of a batch with hundreds of columns.
+const BATCH_ROWS_MAX: usize = 4096;
+/// If a long search for fields times out, the next query skips the shards that were committed.
+const DISCOVERY_COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug)]
+pub struct TelemetryTable {
+    pub snapshot: Arc<SnapshotListing>,
+    pub(super) files: ArchiveFiles,
+    /// The snapshot's schema, or a newer one.
+    pub(super) columns: Arc<TableSchema>,
+    has_all_columns: bool,
+}
+
+impl TelemetryTable {
+    pub async fn load(node: &NodeClient, footers: &Arc<FooterCache>) -> Result<Self> {
+        let DataReply::Snapshot(snapshot) = node.request(DataRequest::Snapshot).await? else {
+            return Err(unexpected_reply());
+        };
+        Ok(Self {
+            files: ArchiveFiles {
+                node: node.clone(),
+                footers: footers.clone(),
+            },
+            columns: Arc::new(snapshot.schema.clone()),
+            has_all_columns: snapshot.shards.is_empty() || snapshot.schema.has_overflowed,
+            snapshot: Arc::new(snapshot),
+        })
+    }
+
+    /// Adds columns for the fields that occur only in unarchived messages. Returns false if there was nothing to search.
+    pub async fn discover_columns(&mut self) -> Result<bool> {
+        if self.has_all_columns {
+            return Ok(false);
+        }
+        let node = &self.files.node;
+        let (mut fields, mut seen) = (Vec::new(), HashSet::new());
+        let mut committed_at = Instant::now();
+        for shard in &self.snapshot.shards {
+            let mut pages = node.messages(*shard, MessageScan::Uninspected);
+            while fields.len() <= COLUMNS_MAX {
+                let Some(rows) = pages.try_next().await? else { break };
+                let found = buffer(&self.columns, &rows).new_fields();
+                fields.extend(found.into_iter().filter(|field| seen.insert(field.clone())));
+            }
+            if committed_at.elapsed() > DISCOVERY_COMMIT_INTERVAL {
+                node.request(DataRequest::AddFields(fields.clone())).await?;
+                committed_at = Instant::now();
+            }
+        }
+        let DataReply::Schema(schema) = node.request(DataRequest::AddFields(fields)).await? else {
+            return Err(unexpected_reply());
+        };
+        (self.columns, self.has_all_columns) = (Arc::new(schema), true);
+        Ok(true)
+    }
+
+    /// Scans the unarchived messages and the raw files that `includes` selects.
+    pub(super) fn scan_raw(
+        &self,
+        state: &dyn Session,
+        projection: Vec<usize>,
+        filters: &[Expr],
+        includes: impl Fn(&DataFile) -> bool,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let bounds = bounds::from_filters(filters, "time");
+        let files = self
+            .snapshot
+            .files
+            .iter()
+            .filter(|file| file.every_ms.is_none() && includes(file) && bounds::overlaps(&bounds, file));
+        let mut plans =
+            Vec::from_iter(
+                self.files
+                    .scan(state, &files.collect::<Vec<_>>(), self.schema(), &projection, filters)?,
+            );
+        if plans.is_empty() || !self.snapshot.shards.is_empty() {
+            plans.push(self.unarchived(state, projection, bounds)?.into_plan());
+        }
+        UnionExec::try_new(plans)
+    }
+
+    pub(super) fn estimated_rows(&self) -> usize {
+        self.snapshot
+            .files
+            .iter()
+            .map(|file| file.stats.rows as usize)
+            .sum::<usize>()
+            + self.snapshot.shards.len() * ESTIMATED_ROWS_PER_SHARD
+    }
+
+    fn unarchived(&self, state: &dyn Session, projection: Vec<usize>, bounds: ScanBounds) -> Result<StreamSource> {
+        let (table, shards) = (self.clone(), self.snapshot.shards.len());
+        let partitions = shards.clamp(1, state.config().target_partitions());
+        Ok(StreamSource {
+            name: "unarchived messages",
+            schema: Arc::new(self.schema().project(&projection)?),
+            partitions,
+            estimated_rows: shards * ESTIMATED_ROWS_PER_SHARD,
+            open: Box::new(move |partition, _| {
+                let shards = table.snapshot.shards.iter().skip(partition).step_by(partitions);
+                let scans: Vec<_> = shards
+                    .map(|shard| table.files.node.messages(*shard, MessageScan::Within(bounds.clone())))
+                    .collect();
+                let (columns, projection) = (table.columns.clone(), projection.clone());
+                let batches = stream::iter(scans).flatten().map_ok(move |rows| {
+                    let (columns, projection) = (columns.clone(), projection.clone());
+                    stream::iter(rows)
+                        .chunks(BATCH_ROWS_MAX)
+                        .map(move |rows| Ok(buffer(&columns, &rows).to_batch(&columns, Some(&projection))?))
+                });
+                Ok(batches.try_flatten().boxed())
+            }),
+        })
+    }
+}
+
+pub(super) fn buffer(columns: &TableSchema, rows: &[MessageRow]) -> RowBuffer {
+    let mut buffer = RowBuffer::new(columns);
+    rows.iter().for_each(|row| buffer.push(row));
+    buffer
+}
+
+#[async_trait]
+impl TableProvider for TelemetryTable {
+    fn schema(&self) -> SchemaRef {
+        query_schema(raw_schema(&self.columns).fields().iter())
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        _: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        self.scan_raw(state, projection_or_all(projection, &self.schema()), filters, |_| true)
+    }
+}
