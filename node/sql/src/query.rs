@@ -1,0 +1,195 @@
+//! Runs one query in a worker. A timeout or a cancellation kills the process, which stops the work wherever it is.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::id::TenantId;
+use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use node_base::observe::metrics::names;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use worker_protocol::sql::{ResultDescription, SqlCommand, SqlError, SqlErrorKind, SqlQuery, SqlWorkerMessage};
+
+use crate::service::SqlContext;
+use crate::source::{unavailable, QuerySource};
+use crate::worker::SqlWorker;
+
+const TEXT_BYTES_MAX: usize = 64 << 10;
+/// Data requests of one query that the node serves concurrently.
+const REQUESTS_MAX: usize = 8;
+/// Messages that wait for the client.
+const BUFFERED_MESSAGES_MAX: usize = 4;
+
+#[derive(Clone, Copy)]
+pub(crate) struct QueryTimeouts {
+    /// For waiting until a worker is free.
+    pub queue: Duration,
+    pub total: Duration,
+}
+
+/// Dropping it cancels the query.
+pub(crate) struct RunningQuery {
+    messages: mpsc::Receiver<SqlWorkerMessage>,
+    outcome: Option<Result<(), SqlError>>,
+}
+
+impl RunningQuery {
+    /// Returns when the query is planned.
+    pub async fn start(
+        context: &Arc<SqlContext>,
+        tenant: TenantId,
+        query: SqlQuery,
+        timeouts: QueryTimeouts,
+    ) -> Result<(ResultDescription, Self), SqlError> {
+        check_length(&query.text)?;
+        let (client, mut messages) = mpsc::channel(BUFFERED_MESSAGES_MAX);
+        let task = QueryTask {
+            context: context.clone(),
+            tenant,
+            timeouts,
+            client,
+        };
+        context.thread.spawn_fn(move || drop(actix_rt::spawn(task.run(query))));
+        match messages.recv().await {
+            Some(SqlWorkerMessage::Description(description)) => Ok((
+                description,
+                Self {
+                    messages,
+                    outcome: None,
+                },
+            )),
+            Some(SqlWorkerMessage::Done(Err(error))) => Err(error),
+            _ => Err(stopping()),
+        }
+    }
+
+    /// Returns `None` only if the result is complete.
+    pub async fn next_rows(&mut self) -> Result<Option<Bytes>, SqlError> {
+        loop {
+            if let Some(outcome) = &self.outcome {
+                return outcome.clone().map(|()| None);
+            }
+            self.outcome = Some(match self.messages.recv().await {
+                Some(SqlWorkerMessage::Rows(rows)) => return Ok(Some(rows.into())),
+                Some(SqlWorkerMessage::Done(outcome)) => outcome,
+                _ => Err(stopping()),
+            });
+        }
+    }
+}
+
+pub(crate) fn check_length(text: &str) -> Result<(), SqlError> {
+    match text.len() {
+        ..=TEXT_BYTES_MAX => Ok(()),
+        bytes => Err(SqlErrorKind::TooLong.error(format!("the query has {bytes} bytes; the limit is 64 KiB"))),
+    }
+}
+
+pub(crate) fn cancelled() -> SqlError {
+    SqlErrorKind::Cancelled.error("the query was cancelled by the client")
+}
+
+fn stopping() -> SqlError {
+    unavailable("the node is stopping")
+}
+
+struct QueryTask {
+    context: Arc<SqlContext>,
+    tenant: TenantId,
+    timeouts: QueryTimeouts,
+    client: mpsc::Sender<SqlWorkerMessage>,
+}
+
+impl QueryTask {
+    async fn run(self, query: SqlQuery) {
+        let started = Instant::now();
+        let mut result = self.execute(query, started + self.timeouts.total).await;
+        match &mut result {
+            Err(error) if error.kind == SqlErrorKind::OutOfMemory => {
+                error.message = format!(
+                    "the query exceeded the memory limit of {} MiB ({error}); select less data, or raise sql.memory_bytes",
+                    self.context.settings.memory_bytes >> 20
+                );
+            }
+            // Other messages can quote the query or its data.
+            Err(error) if error.kind == SqlErrorKind::Unavailable => {
+                tracing::warn!(tenant = self.tenant.0, %error, "SQL query failed");
+            }
+            _ => {}
+        }
+        metrics::counter!(names::SQL_QUERIES, "outcome" => outcome_label(&result)).increment(1);
+        metrics::histogram!(names::SQL_QUERY_SECONDS).record(started.elapsed().as_secs_f64());
+        let _ = self.client.send(SqlWorkerMessage::Done(result)).await;
+    }
+
+    async fn execute(&self, query: SqlQuery, deadline: Instant) -> Result<(), SqlError> {
+        let (pool, QueryTimeouts { queue, total }) = (&self.context.pool, self.timeouts);
+        let _permit = tokio::select! {
+            permit = pool.admit(self.tenant, queue.min(total)) => permit?,
+            () = self.client.closed() => return Err(cancelled()),
+        };
+        let mut worker = match pool.take(self.tenant) {
+            Some(worker) => worker,
+            None => SqlWorker::spawn(&self.context, self.tenant)?,
+        };
+        let result = tokio::select! {
+            result = self.exchange(&mut worker, query) => result,
+            () = self.client.closed() => Err(cancelled()),
+            () = tokio::time::sleep_until(deadline) => Err(SqlErrorKind::Timeout.error(format!(
+                "the query exceeded its timeout of {total:?}; select a shorter time range, use a rollup, or raise sql.timeout"
+            ))),
+        };
+        match result.as_ref().map_err(|error| error.kind) {
+            Ok(()) | Err(SqlErrorKind::Invalid | SqlErrorKind::ReadOnly) => pool.put(self.tenant, worker),
+            Err(_) => worker.kill().await,
+        }
+        result
+    }
+
+    /// Serves the worker's requests and forwards its result.
+    async fn exchange(&self, worker: &mut SqlWorker, query: SqlQuery) -> Result<(), SqlError> {
+        worker.query_number += 1;
+        let (number, commands) = (worker.query_number, &worker.commands.clone());
+        let source = &QuerySource::new(&self.context, self.tenant);
+        let mut requests = FuturesUnordered::new();
+        // If sending fails, the worker has exited, and receiving reports it.
+        let _ = commands.send(SqlCommand::Query { number, query }).await;
+        loop {
+            // Requests make progress while a slow client holds back the worker's next message.
+            let next = async { (self.client.reserve().await, worker.messages.recv().await) };
+            let (slot, message) = tokio::select! {
+                next = next, if requests.len() < REQUESTS_MAX => next,
+                Some(served) = requests.next() => match served {
+                    Ok(()) => continue,
+                    Err(error) => return Err(error),
+                },
+            };
+            match message {
+                None => return Err(worker.exit_error().await),
+                // A scan of an earlier query, which ended at its LIMIT.
+                Some((sender, _)) if sender != number => {}
+                Some((_, SqlWorkerMessage::Request { id, request })) => requests.push(async move {
+                    let reply = source.serve(request).await?;
+                    let _ = commands.send(SqlCommand::Reply { id, reply }).await;
+                    Ok(())
+                }),
+                Some((_, SqlWorkerMessage::Done(result))) => return result,
+                Some((_, output)) => slot.map_err(|_| cancelled())?.send(output),
+            }
+        }
+    }
+}
+
+fn outcome_label(result: &Result<(), SqlError>) -> &'static str {
+    let Err(error) = result else { return "ok" };
+    match error.kind {
+        SqlErrorKind::Invalid | SqlErrorKind::ReadOnly | SqlErrorKind::TooLong => "invalid",
+        SqlErrorKind::Busy => "busy",
+        SqlErrorKind::OutOfMemory => "out_of_memory",
+        SqlErrorKind::Timeout => "timeout",
+        SqlErrorKind::Cancelled => "cancelled",
+        SqlErrorKind::Unavailable => "unavailable",
+        SqlErrorKind::Internal => "internal",
+    }
+}

@@ -1,0 +1,98 @@
+//! The handle through which the rest of the node runs queries.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_rt::{Arbiter, ArbiterHandle};
+use actors::id::TenantId;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use node_api::sql::SqlRequest;
+use node_archive::Archive;
+use node_backend::Backend;
+
+use crate::pool::WorkerPool;
+use crate::source::InspectionLog;
+use crate::{json, postgres, PostgresSettings, SqlError};
+
+/// Queries run at a lower priority than device traffic.
+const NICE: i32 = 10;
+
+#[derive(Clone, Debug)]
+pub struct SqlSettings {
+    /// The hard limit of each worker process.
+    pub memory_bytes: u64,
+    /// Includes waiting for a worker and sending the result.
+    pub timeout: Duration,
+    /// For sorts and aggregations that exceed the memory. Deleted at startup.
+    pub spill_dir: PathBuf,
+}
+
+/// What all queries of a node share.
+pub(crate) struct SqlContext {
+    pub settings: SqlSettings,
+    pub archive: Archive,
+    pub backend: Arc<dyn Backend>,
+    pub pool: WorkerPool,
+    pub inspections: InspectionLog,
+    pub thread: ArbiterHandle,
+}
+
+/// Cheap to clone. All work happens on the service's own thread and in worker processes.
+#[derive(Clone)]
+pub struct SqlService(Arc<SqlContext>);
+
+impl SqlService {
+    pub fn start(settings: SqlSettings, archive: Archive, backend: Arc<dyn Backend>) -> Self {
+        let context = Arc::new(SqlContext {
+            settings,
+            archive,
+            backend,
+            pool: WorkerPool::new(),
+            inspections: InspectionLog::default(),
+            thread: Arbiter::new().handle(),
+        });
+        let shared = context.clone();
+        context.thread.spawn(async move {
+            if let Err(error) = rustix::process::nice(NICE) {
+                tracing::warn!(%error, "failed to lower the priority of the SQL thread");
+            }
+            match std::fs::remove_dir_all(&shared.settings.spill_dir) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    tracing::warn!(%error, "failed to delete old SQL spill files");
+                }
+                _ => {}
+            }
+            shared.pool.expire_idle_workers().await;
+        });
+        Self(context)
+    }
+
+    /// Starts the configured PostgreSQL listeners.
+    ///
+    /// # Errors
+    /// Fails if an address cannot be bound.
+    pub fn listen(&self, settings: PostgresSettings) -> io::Result<()> {
+        postgres::listen(&self.0, settings)
+    }
+
+    /// Returns the JSON text of a [`node_api::sql::SqlResult`]. Dropping the future or the stream cancels the query.
+    ///
+    /// # Errors
+    /// A failure within the first MiB of the result. A later one ends the stream.
+    pub async fn query(
+        &self,
+        tenant: TenantId,
+        request: SqlRequest,
+    ) -> Result<BoxStream<'static, Result<Bytes, SqlError>>, SqlError> {
+        json::query(&self.0, tenant, request).await
+    }
+
+    /// Cancels all queries and closes all connections.
+    pub fn stop(&self) {
+        self.0.thread.stop();
+        self.0.pool.stop_idle_workers();
+    }
+}

@@ -1,0 +1,167 @@
+//! Serves the data requests of one query. No request names a tenant, so a worker cannot ask for another one's data.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Mutex;
+
+use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
+use node_archive::{TableSnapshot, UnarchivedRows};
+use node_base::observe::metrics::names;
+use tokio::sync::OnceCell;
+use worker_protocol::file::DataFile;
+use worker_protocol::schema::FieldKey;
+use worker_protocol::sql::{
+    DataReply, DataRequest, MessageScan, ScanBounds, SnapshotListing, SqlError, SqlErrorKind, READ_SPAN_BYTES_MAX,
+};
+
+use crate::records::RecordCursor;
+use crate::service::SqlContext;
+
+/// How far each tenant's feeds have been searched for new fields.
+pub(crate) type InspectionLog = Mutex<BTreeMap<(TenantId, ShardId), FieldInspection>>;
+
+/// The messages before `offset` need only the first `columns` columns.
+pub(crate) struct FieldInspection {
+    offset: u64,
+    columns: usize,
+}
+
+pub(crate) struct QuerySource<'a> {
+    context: &'a SqlContext,
+    tenant: TenantId,
+    snapshot: OnceCell<TableSnapshot>,
+    /// The shards that this query has searched to their end.
+    inspected: RefCell<Vec<ShardId>>,
+    message_cursors: RefCell<BTreeMap<u64, UnarchivedRows>>,
+    record_cursors: RefCell<BTreeMap<u64, RecordCursor>>,
+}
+
+impl<'a> QuerySource<'a> {
+    pub fn new(context: &'a SqlContext, tenant: TenantId) -> Self {
+        Self {
+            context,
+            tenant,
+            snapshot: OnceCell::new(),
+            inspected: RefCell::default(),
+            message_cursors: RefCell::default(),
+            record_cursors: RefCell::default(),
+        }
+    }
+
+    pub async fn serve(&self, request: DataRequest) -> Result<DataReply, SqlError> {
+        match request {
+            DataRequest::Snapshot => Ok(DataReply::Snapshot(listing(self.snapshot().await?))),
+            DataRequest::Read { path, ranges } => self.read(&path, &ranges).await,
+            DataRequest::Messages { cursor, shard, scan } => self.messages(cursor, ShardId(shard), &scan).await,
+            DataRequest::AddFields(fields) => self.add_fields(&fields).await,
+            DataRequest::Records { cursor, table } => {
+                let backend = &*self.context.backend;
+                let open = self.record_cursors.borrow_mut().remove(&cursor);
+                let mut reader = open.unwrap_or_else(|| RecordCursor::new(backend, self.tenant, table));
+                let failed = |error| unavailable(format!("failed to read {} from a shard: {error}", table.name()));
+                let Some(page) = reader.next_page(backend).await.map_err(failed)? else {
+                    return Ok(DataReply::End);
+                };
+                self.record_cursors.borrow_mut().insert(cursor, reader);
+                Ok(DataReply::Records(page))
+            }
+        }
+    }
+
+    async fn snapshot(&self) -> Result<&TableSnapshot, SqlError> {
+        let take = || self.context.archive.snapshot(self.tenant);
+        self.snapshot.get_or_try_init(take).await.map_err(unavailable)
+    }
+
+    async fn read(&self, path: &str, ranges: &[Range<u64>]) -> Result<DataReply, SqlError> {
+        let offsets = || ranges.iter().flat_map(|range| [range.start, range.end]);
+        let (start, end) = (offsets().min().unwrap_or(0), offsets().max().unwrap_or(0));
+        if !offsets().is_sorted() || end - start > READ_SPAN_BYTES_MAX {
+            return Err(SqlErrorKind::Internal.error("holdfast-worker requested an invalid byte range"));
+        }
+        let span = self.snapshot().await?.read(path, start..end).await;
+        let span = span.map_err(|error| unavailable(format!("failed to read the archive: {error}")))?;
+        metrics::counter!(names::SQL_READ_BYTES).increment(end - start);
+        let parts = ranges
+            .iter()
+            .map(|range| &span[(range.start - start) as usize..(range.end - start) as usize]);
+        Ok(DataReply::Bytes(parts.collect::<Vec<_>>().concat()))
+    }
+
+    async fn messages(&self, cursor: u64, shard: ShardId, scan: &MessageScan) -> Result<DataReply, SqlError> {
+        let snapshot = self.snapshot().await?;
+        let open = self.message_cursors.borrow_mut().remove(&cursor);
+        let mut reader = match (open, scan) {
+            (Some(reader), _) => reader,
+            (None, MessageScan::Uninspected) => snapshot.reader_from(shard, self.inspected_offset(snapshot, shard)),
+            (None, MessageScan::Within(bounds)) if self.may_match(shard, bounds) => snapshot.reader(shard),
+            (None, MessageScan::Within(_)) => return Ok(DataReply::End),
+        };
+        let Some(mut rows) = reader.next_page().await.map_err(unavailable)? else {
+            if matches!(scan, MessageScan::Uninspected) {
+                self.inspected.borrow_mut().push(shard);
+            }
+            return Ok(DataReply::End);
+        };
+        if let MessageScan::Within(ScanBounds { devices, time_ms }) = scan {
+            rows.retain(|row| {
+                time_ms.contains(&row.time) && devices.as_ref().is_none_or(|ids| ids.contains(&row.device))
+            });
+        }
+        self.message_cursors.borrow_mut().insert(cursor, reader);
+        Ok(DataReply::Messages(rows))
+    }
+
+    fn may_match(&self, shard: ShardId, bounds: &ScanBounds) -> bool {
+        bounds.devices.as_ref().is_none_or(|devices| {
+            let mut ids = devices.iter().filter_map(|id| DeviceId::parse(id).ok());
+            ids.any(|id| self.context.backend.shard_of(&DeviceKey::new(self.tenant, id)) == shard)
+        })
+    }
+
+    fn inspected_offset(&self, snapshot: &TableSnapshot, shard: ShardId) -> u64 {
+        let inspections = self.context.inspections.lock().expect("lock is not poisoned");
+        // A concurrent query may have added columns after this snapshot was taken.
+        let usable = inspections
+            .get(&(self.tenant, shard))
+            .filter(|done| done.columns <= snapshot.schema().columns.len());
+        usable.map_or(0, |done| done.offset)
+    }
+
+    async fn add_fields(&self, fields: &[FieldKey]) -> Result<DataReply, SqlError> {
+        let snapshot = self.snapshot().await?;
+        let schema = match fields {
+            [] => snapshot.schema().clone(),
+            _ => snapshot.add_fields(fields).await.map_err(unavailable)?,
+        };
+        let (feed_ends, columns) = (snapshot.feed_ends(), schema.columns.len());
+        let mut inspections = self.context.inspections.lock().expect("lock is not poisoned");
+        for shard in self.inspected.take() {
+            let offset = feed_ends.get(&shard).copied().unwrap_or(0);
+            inspections.insert((self.tenant, shard), FieldInspection { offset, columns });
+        }
+        Ok(DataReply::Schema(schema))
+    }
+}
+
+pub(crate) fn unavailable(error: impl ToString) -> SqlError {
+    SqlErrorKind::Unavailable.error(error)
+}
+
+fn listing(snapshot: &TableSnapshot) -> SnapshotListing {
+    SnapshotListing {
+        has_archive: snapshot.has_archive(),
+        schema: snapshot.schema().clone(),
+        // Only the node verifies checksums.
+        files: snapshot
+            .files()
+            .map(|file| DataFile {
+                checksums: Vec::new(),
+                ..file.clone()
+            })
+            .collect(),
+        rollups: snapshot.rollups(),
+        shards: snapshot.shards().into_iter().map(|shard| shard.0).collect(),
+    }
+}
