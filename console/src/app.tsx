@@ -9,6 +9,7 @@ import { consoles } from './consoles';
 import { clock } from './format';
 import { Access } from './pages/access';
 import { Alarms, AlarmView } from './pages/alarms';
+import { Archive } from './pages/archive';
 import { Audit } from './pages/audit';
 import { Backups } from './pages/backups';
 import { Cluster } from './pages/cluster';
@@ -16,11 +17,13 @@ import { Device } from './pages/device';
 import { Devices } from './pages/devices';
 import { Drills } from './pages/drills';
 import { RunView } from './pages/drills/run';
+import { Erasures, ErasureView } from './pages/erasures';
 import { Home } from './pages/home';
 import { Jobs, JobView } from './pages/jobs';
 import { NewJob } from './pages/new-job';
 import { Routes, RouteView } from './pages/routes';
 import { Rules, RuleView } from './pages/rules';
+import { Sql } from './pages/sql';
 import { tenant, to, useRoute } from './route';
 import { SessionProvider, usePermissions, useSession } from './session';
 import { signIn, SignIn } from './signin';
@@ -33,10 +36,13 @@ const VIEWS = [
   { path: 'alarms', label: 'Alarms', needs: 'devices:read' },
   { path: 'rules', label: 'Rules', needs: 'devices:read' },
   { path: 'routes', label: 'Routes', needs: 'devices:read' },
+  { path: 'sql', label: 'SQL', needs: 'devices:read' },
+  { path: 'archive', label: 'Archive', needs: 'devices:read' },
   { path: 'cluster', label: 'Cluster', needs: 'cluster:read' },
   { path: 'drills', label: 'Drills', needs: 'cluster:read' },
   { path: 'access', label: 'Access', needs: 'tokens:read' },
   { path: 'audit', label: 'Audit', needs: 'audit:read' },
+  { path: 'erasures', label: 'Erasures', needs: 'data:erase' },
   { path: 'backups', label: 'Backups', needs: 'backup:read' },
 ];
 
@@ -155,6 +161,12 @@ function View({ parts: [view = '', id] }: { parts: string[] }) {
       return id ? <RuleView name={id} /> : <Rules />;
     case 'routes':
       return id ? <RouteView name={id} /> : <Routes />;
+    case 'sql':
+      return <Sql />;
+    case 'archive':
+      return <Archive />;
+    case 'erasures':
+      return id ? <ErasureView id={id} /> : <Erasures />;
     case 'cluster':
       return <Cluster />;
     case 'drills':

@@ -53,6 +53,13 @@ fn over_tls_other_nodes_are_reached_over_tls() {
     run_scenario(&DevCluster::shared(3), "secure");
 }
 
+#[test]
+fn telemetry_is_archived_queried_and_erased() {
+    let cluster = DevCluster::up(1);
+    node::run(&cluster, "console_archive.js", "pages");
+    cluster.assert_no_panic();
+}
+
 /// The scenarios of `tests/node/console_safety.js` expect a cluster of their own.
 #[track_caller]
 fn check_safety(nodes: u16, scenario: &str) {

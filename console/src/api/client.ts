@@ -111,6 +111,9 @@ export async function requestWithTimeout<T>(apiRequest: ApiRequest, signal: Abor
   }
 }
 
+/** Like `request`, for operations that read or rewrite the archive and can take minutes. */
+export const requestWithoutTimeout = <T>(apiRequest: ApiRequest) => request<T>(apiRequest, new AbortController().signal);
+
 const quoted = (text: string) => `'${text.replaceAll("'", "'\\''")}'`;
 
 /** The equivalent curl command. */

@@ -55,8 +55,8 @@ export function Table<T>({ label, columns, rows, id, empty, more, isProse = fals
       <table aria-rowcount={rows.length + 1}>
         <thead>
           <tr>
-            {columns.map(({ title, isNumeric }) => (
-              <th key={title} scope="col" className={isNumeric ? 'figure' : undefined}>
+            {columns.map(({ title, isNumeric }, column) => (
+              <th key={column} scope="col" className={isNumeric ? 'figure' : undefined}>
                 {title}
               </th>
             ))}
@@ -66,8 +66,8 @@ export function Table<T>({ label, columns, rows, id, empty, more, isProse = fals
           <Gap rows={first} />
           {rows.slice(first, last).map((row, at) => (
             <tr key={id(row)} aria-rowindex={first + at + 2}>
-              {columns.map(({ title, cell, isNumeric }) => (
-                <td key={title} className={isNumeric ? 'figure' : undefined}>
+              {columns.map(({ cell, isNumeric }, column) => (
+                <td key={column} className={isNumeric ? 'figure' : undefined}>
                   {cell(row)}
                 </td>
               ))}

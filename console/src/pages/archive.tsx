@@ -1,0 +1,116 @@
+/** The state of the tenant's Parquet archive, its retention policies and its columns. */
+
+import { requestWithoutTimeout } from '../api/client';
+import { useQuery } from '../api/hooks';
+import type { ArchiveStatus, Page, RetentionPolicy } from '../api/types';
+import { bytes, dateTime, plural, span } from '../format';
+import { usePermissions } from '../session';
+import { Action, Badge, Code, Empty, ErrorMessage, Panel, PropertyList, RelativeTime, View } from '../ui/basics';
+import { emptyText, Table } from '../ui/table';
+
+const TONES = { disabled: 'plain', active: 'good', paused: 'warn', failing: 'bad' } as const;
+
+export function Archive() {
+  const can = usePermissions();
+  const apiRequest = { path: '/api/v1/archive' };
+  const { body, problem, refresh } = useQuery<ArchiveStatus>(apiRequest, 10_000);
+  const run = (operation: string) => () => requestWithoutTimeout({ method: 'POST', path: `/api/v1/archive/${operation}` }).then(refresh);
+  return (
+    <View title="Archive" apiRequest={apiRequest} command="holdfast archive status" problem={problem}>
+      {body?.state === 'disabled' && (
+        <Empty>
+          The archive is not configured. Set a location in every node&apos;s configuration file: <code>[archive] url = &quot;s3://…&quot;</code>
+        </Empty>
+      )}
+      {body && body.state !== 'disabled' && (
+        <>
+          <Summary status={body} />
+          {can('devices:write') && body.state !== 'paused' && (
+            <div className="bar">
+              <Action action={run('flush')}>Flush now</Action>
+              <Action action={run('compact')}>Compact now</Action>
+            </div>
+          )}
+          <RetentionPolicies />
+          <Columns status={body} />
+        </>
+      )}
+    </View>
+  );
+}
+
+function Summary({ status }: { status: ArchiveStatus }) {
+  const { state, reason, oldest, newest, lag_records, lag_seconds } = status;
+  const lag = lag_records && lag_seconds ? `, the oldest for ${span(lag_seconds * 1000)}` : '';
+  return (
+    <>
+      {reason && (
+        <p className="error" role="alert">
+          <Code text={reason} />
+        </p>
+      )}
+      <p>
+        Location: <code>{status.url}</code>
+      </p>
+      <PropertyList
+        properties={[
+          ['State', <Badge key="state" tone={TONES[state]}>{state}</Badge>],
+          ['Telemetry', `${plural(status.rows, 'row')} in ${plural(status.files, 'file')}, ${bytes(status.bytes)}`],
+          ['Rollups', `${plural(status.rollup_files, 'file')}, ${bytes(status.rollup_bytes)}`],
+          ['Oldest event', oldest ? dateTime(oldest) : '–'],
+          ['Newest event', newest ? dateTime(newest) : '–'],
+          ['Not archived yet', typeof lag_records === 'number' ? plural(lag_records, 'message') + lag : 'unknown: a shard did not respond'],
+        ]}
+      />
+      {status.backfilling_shards > 0 && <p role="status">Earlier telemetry is being backfilled: {plural(status.backfilling_shards, 'shard')} remaining.</p>}
+    </>
+  );
+}
+
+function RetentionPolicies() {
+  const policies = useQuery<Page<RetentionPolicy>>({ path: '/api/v1/retention-policies' }, 15_000);
+  return (
+    <Panel title="Retention policies">
+      <ErrorMessage problem={policies.problem} />
+      <Table
+        label="Retention policies in matching order"
+        rows={policies.body?.items ?? []}
+        id={({ name }) => name}
+        empty={emptyText(policies, 'There are no policies.')}
+        columns={[
+          { title: 'Name', cell: ({ name }) => name },
+          { title: 'Messages', cell: ({ where }) => (where ? <code>{where}</code> : 'all') },
+          { title: 'Keep', cell: ({ keep }) => keep },
+          { title: 'Rollups', cell: ({ rollups }) => rollups.map(({ every, keep }) => `${every} (keep ${keep ?? 'forever'})`).join(', ') || '–' },
+          { title: 'Event time', cell: ({ time_field }) => time_field },
+          { title: 'Changed', cell: ({ updated_at }) => <RelativeTime at={updated_at} /> },
+        ]}
+      />
+      <p className="dim">
+        The first matching policy applies, and other messages are kept forever. Change policies with <code>holdfast retention put FILE</code>.
+      </p>
+    </Panel>
+  );
+}
+
+const Columns = ({ status: { columns, conflicts, overflow } }: { status: ArchiveStatus }) => (
+  <Panel title="Columns">
+    {conflicts.length > 0 && <p>These fields have several types, with one column for each: {conflicts.join(', ')}.</p>}
+    {overflow && (
+      <p>
+        The column limit is reached. Read further fields with <code>json_get(payload, &apos;PATH&apos;)</code>.
+      </p>
+    )}
+    <Table
+      label="Columns of JSON fields"
+      rows={columns}
+      id={({ name }) => name}
+      empty="No JSON fields have been archived."
+      columns={[
+        { title: 'Column', cell: ({ name }) => name },
+        { title: 'Type', cell: ({ type }) => type },
+        { title: 'JSON field', cell: ({ path }) => path },
+      ]}
+    />
+  </Panel>
+);

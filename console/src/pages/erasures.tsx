@@ -1,0 +1,160 @@
+/** Erasures: a dry run before each new one, the progress of each storage tier, and verification. */
+
+import { useState } from 'react';
+
+import { encodeSegment, requestWithoutTimeout, shellQuote } from '../api/client';
+import { useQuery } from '../api/hooks';
+import type { Erasure, ErasureList, ErasureVerification } from '../api/types';
+import { count } from '../format';
+import { to, useQueryParam } from '../route';
+import type { Tone } from '../ui/basics';
+import { Action, Badge, Code, Field, FormDialog, formValue, Panel, PropertyList, RelativeTime, View } from '../ui/basics';
+import { emptyText, Table } from '../ui/table';
+
+const PATH = '/api/v1/erasures';
+const TONES: Record<string, Tone> = { done: 'good', clean: 'good', running: 'busy', waiting: 'warn', retrying: 'warn', found: 'warn', failed: 'bad' };
+
+const State = ({ state }: { state: string }) => <Badge tone={TONES[state] ?? 'plain'}>{state}</Badge>;
+
+function scope(erasure: Erasure): string {
+  const filters = [erasure.from && `from ${erasure.from}`, erasure.to && `before ${erasure.to}`, erasure.where && `where ${erasure.where}`].filter(Boolean);
+  return filters.length > 0 ? `telemetry ${filters.join(' ')}` : 'the device and all its data';
+}
+
+const create = async (body: object) => (await requestWithoutTimeout<Erasure>({ method: 'POST', path: PATH, body })).body;
+
+export function Erasures() {
+  const [cursor] = useQueryParam('cursor');
+  const apiRequest = { path: PATH, query: { cursor } };
+  const list = useQuery<ErasureList>(apiRequest, 5_000);
+  const [isCreating, setCreating] = useState(false);
+  const [dryRun, setDryRun] = useState<Erasure>();
+  const newButton = (
+    <button type="button" onClick={() => setCreating(true)}>
+      New erasure
+    </button>
+  );
+  return (
+    <View title="Erasures" headerActions={newButton} apiRequest={apiRequest} command="holdfast erase list" problem={list.problem}>
+      <Table
+        label="Erasures"
+        rows={list.body?.items ?? []}
+        id={({ id }) => id ?? ''}
+        empty={emptyText(list, 'There are no erasures.')}
+        columns={[
+          { title: 'Erasure', cell: ({ id }) => <a href={to(['erasures', id ?? ''])}>{id}</a> },
+          { title: 'State', cell: ({ state }) => <State state={state} /> },
+          { title: 'Device', cell: ({ device }) => device },
+          { title: 'Scope', cell: scope },
+          { title: 'Created', cell: ({ created_at }) => <RelativeTime at={created_at} /> },
+          { title: 'By', cell: ({ created_by }) => created_by },
+        ]}
+      />
+      {list.body?.next && <a href={to(['erasures'], { cursor: list.body.next })}>Older erasures</a>}
+      {isCreating && <NewErasure close={() => setCreating(false)} done={setDryRun} />}
+      {dryRun && !isCreating && <ConfirmErasure dryRun={dryRun} close={() => setDryRun(undefined)} />}
+    </View>
+  );
+}
+
+function NewErasure({ close, done }: { close: () => void; done: (dryRun: Erasure) => void }) {
+  const search = async (data: FormData) => {
+    const optional = (name: string) => formValue(data, name) || undefined;
+    done(await create({ device: formValue(data, 'device'), from: optional('from'), to: optional('to'), where: optional('where'), dry_run: true }));
+  };
+  return (
+    <FormDialog title="New erasure" submitLabel="Find matching data" close={close} action={search}>
+      <Field label="Device" hint="Without a time or a condition, the device is deleted with all its data">
+        <input name="device" required spellCheck={false} />
+      </Field>
+      <Field label="From" hint="Event time, such as 2026-03-01T08:00:00Z or -30d">
+        <input name="from" spellCheck={false} />
+      </Field>
+      <Field label="Before">
+        <input name="to" spellCheck={false} />
+      </Field>
+      <Field label="Condition" hint="Such as body.driver = 'd-41'">
+        <input name="where" spellCheck={false} />
+      </Field>
+    </FormDialog>
+  );
+}
+
+/** Erases what the dry run searched for. Its times are absolute, so a relative range does not move. */
+function ConfirmErasure({ dryRun, close }: { dryRun: Erasure; close: () => void }) {
+  const erase = async (data: FormData) => {
+    if (formValue(data, 'confirmation') !== dryRun.device) throw new Error('The device id does not match. Nothing was erased.');
+    const { id } = await create({ device: dryRun.device, from: dryRun.from, to: dryRun.to, where: dryRun.where });
+    location.assign(to(['erasures', id ?? '']));
+  };
+  return (
+    <FormDialog title={`Erase data of ${dryRun.device}`} submitLabel="Erase permanently" close={close} action={erase}>
+      <p>This erases {scope(dryRun)}. It cannot be undone, not even from a backup.</p>
+      <Tiers label="Matching records" tiers={dryRun.tiers} />
+      <Field label="Type the device id to confirm">
+        <input name="confirmation" required autoComplete="off" spellCheck={false} />
+      </Field>
+    </FormDialog>
+  );
+}
+
+export function ErasureView({ id }: { id: string }) {
+  const path = `${PATH}/${encodeSegment(id)}`;
+  const { body, problem } = useQuery<Erasure>({ path }, 2_000);
+  const [result, setResult] = useState<ErasureVerification>();
+  const verify = async () => {
+    setResult(undefined);
+    setResult((await requestWithoutTimeout<ErasureVerification>({ method: 'POST', path: `${path}/verify` })).body);
+  };
+  return (
+    <View title={`Erasure ${id}`} apiRequest={{ path }} command={`holdfast erase show ${shellQuote(id)}`} problem={problem}>
+      {body && (
+        <>
+          <PropertyList
+            properties={[
+              ['State', <State key="state" state={body.state} />],
+              ['Device', body.device],
+              ['Scope', scope(body)],
+              ['Created', <RelativeTime key="created" at={body.created_at} />],
+              ['By', body.created_by],
+              ['Finished', <RelativeTime key="finished" at={body.finished_at} />],
+            ]}
+          />
+          <Panel title="Storage tiers">
+            <Tiers label="Erased records" tiers={body.tiers} />
+          </Panel>
+          <Panel title="Out of reach">
+            {body.out_of_reach.map((copy) => (
+              <p key={copy}>
+                <Code text={copy} />
+              </p>
+            ))}
+          </Panel>
+          <Panel title="Verification" headerActions={<Action action={verify}>Verify</Action>}>
+            <p role="status">
+              {!result && 'Searches every tier again.'}
+              {result && (result.clean ? 'Verified: no tier has matching data.' : 'Verification failed: the erasure is not done, or a tier is not clean.')}
+            </p>
+            {result && <Tiers label="Remaining records" tiers={result.tiers} />}
+          </Panel>
+        </>
+      )}
+    </View>
+  );
+}
+
+const Tiers = ({ label, tiers }: { label: string; tiers: Erasure['tiers'] }) => (
+  <Table
+    isProse
+    label={label}
+    rows={tiers}
+    id={({ tier }) => tier}
+    empty="No tier has reported."
+    columns={[
+      { title: 'Tier', cell: ({ tier }) => tier.replace('_', ' ') },
+      { title: 'State', cell: ({ state }) => <State state={state} /> },
+      { title: 'Records', isNumeric: true, cell: ({ records }) => count(records) },
+      { title: 'Detail', cell: ({ detail }) => detail },
+    ]}
+  />
+);
