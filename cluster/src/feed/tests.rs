@@ -324,6 +324,7 @@ fn a_clock_correction_does_not_age_records() {
                 &group.shared,
                 (to.plus_millis(elapsed_ms), &steps),
                 FeedLimits::default(),
+                &Default::default(),
             )
             .unwrap();
             assert_eq!(first_retained(group, FEED), expected, "after {elapsed_ms} ms");

@@ -1,0 +1,83 @@
+"""A local cluster with an archive, and an independent reader of that archive."""
+
+import json
+import os
+import subprocess
+import time
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from pyiceberg.table import StaticTable
+
+Message = tuple[str, int, bytes]
+
+
+def eventually(what: str, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 120
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out: {what}"
+        time.sleep(0.2)
+
+
+class ArchiveCluster:
+    def __init__(self, binary: str, directory: Path, port: int, environment: dict[str, str]) -> None:
+        self.binary, self.directory, self.port = binary, directory, port
+        self.environment = {**os.environ, **environment}
+        self.acknowledged: list[Message] = []
+
+    def run(self, *arguments: str, code: int | None = 0) -> str:
+        command = [self.binary, *arguments, "--dir", str(self.directory)]
+        result = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=180, check=False)
+        assert code in (None, result.returncode), (arguments, result.returncode, result.stdout, result.stderr)
+        return result.stdout if result.returncode == 0 else result.stdout + result.stderr
+
+    def create(self, nodes: int, *options: str) -> None:
+        self.up("--nodes", str(nodes), "--shards", "4", "--base-port", str(self.port), *options)
+
+    def up(self, *options: str) -> None:
+        self.run("cluster", "up", "--detach", *options)
+
+    def down(self) -> None:
+        self.run("cluster", "down", code=None)
+
+    def file(self) -> Any:
+        return json.loads((self.directory / "cluster.json").read_text())
+
+    def request(self, method: str, path: str, body: bytes | None = None, node: int = 1, **headers: str) -> Any:
+        file = self.file()
+        headers = {name.replace("_", "-"): value for name, value in headers.items()}
+        headers |= {"Authorization": f"Bearer {file['token']}", "Content-Type": "application/json"}
+        url = f"http://{file['nodes'][node - 1]['http']}{path}"
+        with urllib.request.urlopen(urllib.request.Request(url, body, headers, method=method), timeout=90) as response:
+            return json.load(response)
+
+    def register(self, *devices: str) -> None:
+        for device in devices:
+            self.request("PUT", f"/api/v1/devices/{device}", b"{}")
+
+    def send(self, device: str, payload: bytes, node: int = 1, **headers: str) -> None:
+        response = self.request("POST", f"/api/v1/devices/{device}/telemetry", payload, node, **headers)
+        self.acknowledged.append((device, response["seq"], payload))
+
+    def status(self) -> Any:
+        return self.request("GET", "/api/v1/archive")
+
+    def sql(self, query: str) -> Any:
+        return self.request("POST", "/api/v1/sql", json.dumps({"query": query}).encode())["rows"]
+
+    def archived(self, properties: dict[str, str] | None = None) -> list[Message]:
+        """Reads the files with PyIceberg."""
+        location = self.request("GET", "/iceberg/v1/namespaces/default/tables/telemetry")["metadata-location"]
+        rows = StaticTable.from_metadata(location, properties or {}).scan().to_arrow().to_pylist()
+        return sorted((row["device"], row["seq"], row["payload"]) for row in rows)
+
+    def assert_complete(self, properties: dict[str, str] | None = None) -> None:
+        """SQL and the files both have each acknowledged message exactly once."""
+        expected = sorted(self.acknowledged)
+        assert self.sql("SELECT device, seq FROM telemetry ORDER BY 1, 2") == [[d, seq] for d, seq, _ in expected]
+        self.run("archive", "flush")
+        self.run("archive", "compact")
+        assert self.archived(properties) == expected
+        self.run("archive", "verify")
