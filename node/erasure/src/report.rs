@@ -44,7 +44,7 @@ impl ErasureService {
                 TierStatus::NotStarted => ("pending", None),
                 TierStatus::Waiting(reason) => ("pending", Some(reason)),
                 TierStatus::Failed(error) => ("retrying", Some(error)),
-                TierStatus::Done => ("done", self.remark(tier).map(str::to_owned)),
+                TierStatus::Done => ("done", self.remark(tier, subject).map(str::to_owned)),
             };
             tier_view(tier, state, current.records)
         });
@@ -69,8 +69,9 @@ impl ErasureService {
         }
     }
 
-    fn remark(&self, tier: StorageTier) -> Option<&'static str> {
+    fn remark(&self, tier: StorageTier, subject: &ErasureSubject) -> Option<&'static str> {
         match tier {
+            StorageTier::Rows if subject.messages.is_none() => Some("plus the rows deleted with the device"),
             StorageTier::Backups if self.backups.is_some() => Some("every restore applies the erasure"),
             StorageTier::Backups => Some("backup.url is not set"),
             StorageTier::Archive | StorageTier::Rollups if !self.archive.is_enabled() => Some("archive.url is not set"),
