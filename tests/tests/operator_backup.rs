@@ -171,11 +171,10 @@ fn erasure_is_recorded_in_the_backup_before_the_response() {
     let without = DevCluster::up(1);
     let http = without.http(1);
     http.send("PUT", "/api/v1/devices/lamp-1", &[], "").expect(201);
-    let problem = http
-        .send("DELETE", "/api/v1/devices/lamp-1?erase=true", &[], "")
-        .problem(409);
+    http.send("DELETE", "/api/v1/devices/lamp-1?erase=true", &[], "")
+        .expect(204);
+    let problem = http.send("POST", "/api/v1/backups", &[], "").problem(409);
     assert_eq!(problem["type"], "urn:holdfast:problem:no-depot");
-    http.get("/api/v1/devices/lamp-1").expect(200);
     assert_eq!(http.get("/api/v1/backups").expect(200).json()["depot"], Value::Null);
     let (_, status) = without.run(&["status"]);
     assert!(status.contains("backup: not configured"), "{status}");

@@ -1,0 +1,210 @@
+"""Tests the guarantees of erasures. Usage: erasure.py SCENARIO BINARY DIRECTORY BASE_PORT"""
+
+import hashlib
+import json
+import sys
+import threading
+import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+from archive_cluster import eventually
+from erasure_cluster import PUBLIC, SECRET, ErasureCluster
+
+DAY_MS = 86_400_000
+EVERYWHERE = {".log", ".sst", "telemetry", "changes", "archive", "audit"}
+
+
+class RejectingWebhook(BaseHTTPRequestHandler):
+    """Makes dead letters of the records and notifications that contain the secret."""
+
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response(422 if SECRET.encode() in body else 204)
+        self.end_headers()
+
+
+def start_webhook() -> int:
+    server = ThreadingHTTPServer(("127.0.0.1", 0), RejectingWebhook)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    return server.server_port
+
+
+def counts(report: Any) -> dict[str, int]:
+    return {tier["tier"]: tier["records"] for tier in report["tiers"]}
+
+
+def values(cluster: ErasureCluster, device: str) -> list[int]:
+    return [item["body"]["v"] for item in cluster.request("GET", f"/api/v1/devices/{device}/telemetry")["items"]]
+
+
+def whole_device(cluster: ErasureCluster) -> None:
+    cluster.enable_stores()
+    cluster.create(3)
+    cluster.add_webhook(start_webhook())
+    rule = 'raise = "body.place <> \'home\'"\nthen = [{ webhook = "hook" }]\n'
+    cluster.run("rule", "put", cluster.scratch("away.toml", rule))
+    others = [f"car-7{number}" for number in range(8)]
+    for device, text in [*((other, PUBLIC) for other in others), ("car-7", SECRET)]:
+        cluster.register(device)
+        cluster.run("device", "twin", device, "--tags", json.dumps({"owner": text}))
+        cluster.request("POST", f"/api/v1/devices/{device}/messages", json.dumps({"payload": text}).encode())
+        for place in (text, "home", text):
+            cluster.send(device, json.dumps({"place": place, "v": 1}).encode())
+    job = 'devices = ["car-7", "car-70"]\ndo = { tags = { seen = true } }\n'
+    cluster.run("job", "run", cluster.scratch("job.toml", job), "--watch")
+    executions = f"/api/v1/jobs/{cluster.request('GET', '/api/v1/jobs')['items'][0]['id']}/devices"
+    point = cluster.persist()
+    assert cluster.places(SECRET) >= EVERYWHERE, cluster.places(SECRET)
+    retained = {line for line in cluster.feed("telemetry").splitlines() if " car-7 " not in line}
+
+    cluster.run("cluster", "stop", "3")
+    erasure = cluster.result("erase", "create", "--device", "car-7")["id"]
+    for node in (1, 2):
+        cluster.kill(node)
+    for node in (1, 2):
+        cluster.run("cluster", "start", str(node), code=None)
+    eventually("only node 3 remains", lambda: "Node 3 is offline" in cluster.run("erase", "show", erasure, code=None))
+    assert "node 3" in cluster.run("erase", "verify", erasure, code=1)
+    cluster.register("car-7")
+    cluster.send("car-7", b'{"v": 99}')
+    cluster.run("cluster", "start", "3")
+    eventually("it is done", lambda: cluster.result("erase", "show", erasure, "--wait")["state"] == "done")
+
+    assert not cluster.places(SECRET), cluster.places(SECRET)
+    assert cluster.places(PUBLIC) >= EVERYWHERE - {".log"}
+    assert set(cluster.feed("telemetry").splitlines()) > retained
+    assert values(cluster, "car-7") == [99]
+    assert cluster.sql("SELECT \"sum\" FROM telemetry_1d WHERE device = 'car-7'") == [[99]]
+    assert [item["device"] for item in cluster.request("GET", executions)["items"]] == ["car-70"]
+    cluster.run("erase", "verify", erasure)
+    cluster.run("audit", "verify")
+    cluster.assert_digests_agree()
+
+    cluster.restore(point)
+    assert not cluster.places(SECRET), cluster.places(SECRET)
+    assert [device["id"] for device in cluster.request("GET", "/api/v1/devices")["items"]] == others
+    assert [item["device"] for item in cluster.request("GET", executions)["items"]] == ["car-70"]
+    cluster.run("audit", "verify")
+
+
+def some_messages(cluster: ErasureCluster) -> None:
+    def send(value: int, days_ago: int, driver: str, place: str) -> None:
+        body = json.dumps({"v": value, "driver": driver, "place": place}).encode()
+        cluster.send("car", body, X_Holdfast_Device_Time=str(now_ms - days_ago * DAY_MS))
+
+    def dead_letters() -> int:
+        return len(cluster.request("GET", "/api/v1/routes/all/dead-letters")["items"])
+
+    now_ms = int(time.time() * 1000)
+    cluster.enable_stores()
+    cluster.create(1)
+    cluster.add_webhook(start_webhook())
+    cluster.register("car")
+    send(1, 9, "d-41", PUBLIC)
+    send(2, 5, "d-41", SECRET)
+    send(4, 5, "d-42", PUBLIC)
+    send(8, 1, "d-41", PUBLIC)
+    cluster.request("PUT", "/api/v1/routes/all", b'{"feed": "telemetry", "to": "hook", "from": "oldest"}')
+    eventually("the route has a dead letter", dead_letters)
+    send(16, 4, "d-41", SECRET)
+    point = cluster.persist()
+
+    create = ["erase", "create", "--device", "car"]
+    for options, reason in [
+        (["--where", "body.drivr = 'd-41'"], "no stored data"),
+        (["--where", "body.drivr IS NULL"], "mistyped"),
+        (["--where", "1 = 1"], "mistyped"),
+        (["--where", "seq = 2"], "cannot use"),
+        (["--where", ""], "where"),
+        (["--from", ""], "from"),
+        (["--from", "-1d", "--to", "-7d"], "must be before"),
+        (["--to", "-30d"], "no stored data"),
+    ]:
+        assert reason in (output := cluster.run(*create, *options, code=None)), (options, output)
+    assert "no stored data" in cluster.run("erase", "create", "--device", "cra", code=None)
+    create += ["--from", str(now_ms - 7 * DAY_MS), "--to", str(now_ms - DAY_MS), "--where", "body.driver = 'd-41'"]
+    found = counts(cluster.result(*create, "--dry-run"))
+    assert (found["rows"], found["feeds"], found["archive"]) == (2 + dead_letters(), 2, 2), found
+    assert values(cluster, "car") == [1, 2, 4, 8, 16] and not cluster.result("erase", "list")["items"]
+
+    erasure = cluster.result(*create)["id"]
+    send(32, 5, "d-41", PUBLIC)
+    erased = counts(cluster.result("erase", "show", erasure, "--wait"))
+    assert (erased["feeds"], erased["archive"], dead_letters()) == (2, 2, 0), erased
+    assert not cluster.places(SECRET), cluster.places(SECRET)
+    assert values(cluster, "car") == [1, 4, 8, 32]
+    assert cluster.sql("SELECT v FROM telemetry ORDER BY seq") == [[1], [4], [8], [32]]
+    assert cluster.sql('SELECT "sum" FROM telemetry_1d ORDER BY bucket') == [[1], [36], [8]]
+    cluster.run("erase", "verify", erasure)
+
+    [record] = Path(cluster.scratch("backups")).rglob("*.partial.json")
+    record.write_text("corrupt")
+    assert "no record" in cluster.run("erase", "verify", erasure, code=1)
+    cluster.run("backup", "create")
+    cluster.run("backup", "drill")
+    cluster.restore(point)
+    assert not cluster.places(SECRET), cluster.places(SECRET)
+    assert values(cluster, "car") == [1, 4, 8]
+
+
+def record_hash(record: Any) -> bytes:
+    """Follows docs/reference/formats.md."""
+    data = b"holdfast audit 1\n" + bytes.fromhex(record["previous"])
+    numbers = ["seq", "at_ms", "node", "count", "since_ms", "until_ms"]
+    for name in ["chain", *numbers, "kind", "who", "name", "from", "what", "object", "before", "after"]:
+        value = record[name]
+        data += value.to_bytes(8) if name in numbers else len(value.encode()).to_bytes(8) + value.encode()
+    return hashlib.sha256(data).digest()
+
+
+def audit_log(cluster: ErasureCluster) -> None:
+    """Also covers a cluster that has neither a backup store nor an archive."""
+
+    def verify_file(*options: str, code: int) -> str:
+        path = cluster.scratch("edited.jsonl", "\n".join(map(json.dumps, lines)))
+        return cluster.run("audit", "verify", "--file", path, *options, code=code)
+
+    cluster.create(1, "--no-archive")
+    cluster.register("car-7")
+    for number in range(70):
+        tags = {"tags": {"owner": f"{SECRET} {number}"}}
+        cluster.request("PATCH", "/api/v1/devices/car-7/twin", json.dumps(tags).encode())
+    heads = cluster.scratch("heads.json")
+    cluster.run("audit", "verify", "--save-heads", heads)
+    cluster.run("device", "delete", "car-7", "--erase")
+    assert cluster.result("erase", "create", "--device", "car-7", "--wait")["state"] == "done"
+    for erasure in cluster.result("erase", "list")["items"]:
+        cluster.run("erase", "show", erasure["id"], "--wait")
+        cluster.run("erase", "verify", erasure["id"])
+    assert not cluster.places(SECRET), cluster.places(SECRET)
+    assert cluster.result("audit", "verify", "--heads", heads)["redacted"] == 72
+    export = cluster.audit_export()
+    assert "car-7" not in export
+    lines = [json.loads(line) for line in export.splitlines()]
+    verify_file("--heads", heads, code=0)
+
+    record, attestation = (next(line for line in lines if line.get("seq") == seq) for seq in (70, 74))
+    record["who"] = "token:another"
+    assert ":70 was edited" in verify_file(code=1)
+    # A matching attestation makes the chain consistent again, so only the saved heads reveal the edit.
+    digest = hashlib.sha256(record_hash(record) + bytes.fromhex(record["hash"])).hexdigest()[:32]
+    attestation["after"] = json.dumps(json.loads(attestation["after"]) | {"70": digest})
+    head = next(line for line in lines if line.get("last") == 74)
+    head["hash"] = attestation["hash"] = record_hash(attestation).hex()
+    verify_file(code=0)
+    assert "do not match the saved heads" in verify_file("--heads", heads, code=1)
+
+
+def main() -> None:
+    scenario, binary, directory, port = sys.argv[1:]
+    cluster = ErasureCluster(binary, Path(directory, "cluster"), int(port), {})
+    try:
+        {test.__name__: test for test in (whole_device, some_messages, audit_log)}[scenario](cluster)
+    finally:
+        cluster.down()
+
+
+if __name__ == "__main__":
+    main()
