@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use node_api::archive::ArchiveState;
 use node_api::client::ClientError;
 use node_api::retention::{ExpiryPreview, RetentionPolicySpec, RetentionPolicyView, RollupSpec};
 use serde_json::{json, Value};
@@ -65,8 +66,16 @@ pub async fn run(command: RetentionCommand, output: OutputMode) -> Result<(), Cl
                 Some(named_file) => read(&named_file, Some(file.display().to_string()))?,
                 None => read(&file, name)?,
             };
-            let saved = client(&target)?.put_retention_policy(&name, &policy, yes).await;
+            let client = client(&target)?;
+            let saved = client.put_retention_policy(&name, &policy, yes).await;
             let response = saved.map_err(|error| unconfirmed(&name, &error).unwrap_or_else(|| error.into()))?;
+            if client
+                .archive_status()
+                .await
+                .is_ok_and(|status| status.body.state == ArchiveState::Disabled)
+            {
+                output::warn("warning: the policy has no effect until archive.url is set");
+            }
             let expires = response
                 .body
                 .expires

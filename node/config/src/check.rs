@@ -11,7 +11,7 @@ use node_auth::tls::check_private;
 
 use super::reader::{ConfigReader, ValueSource};
 use super::{security, ListenRemote, NodeConfig};
-use crate::backup_location::{is_remote_plaintext, ObjectStoreConfig};
+use crate::backup_location::{is_remote_plaintext, BackupLocation, ObjectStoreConfig};
 
 pub fn validate(reader: &mut ConfigReader<'_>, config: &NodeConfig, allow_unsafe: bool) {
     members(reader, config);
@@ -279,7 +279,12 @@ fn archive(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         let reason = "0s disables the feeds, from which the archive is written; increase it, or remove archive.url";
         reader.reject("feed", "retention", reason);
     }
-    let is_same_store = config.archive.store.endpoint == config.backup.store.endpoint;
+    if config.archive.delete_after < config.sql.timeout {
+        let reason = "is shorter than sql.timeout, so long queries can fail when their files are compacted";
+        reader.warn("archive", "delete_after", reason);
+    }
+    let is_same_store =
+        matches!(url, BackupLocation::Directory(_)) || config.archive.store.endpoint == config.backup.store.endpoint;
     if is_same_store && config.backup.url.as_ref().is_some_and(|backup| backup.overlaps(url)) {
         let reason = format!("{url} overlaps backup.url; use a separate directory or prefix for each");
         reader.reject("archive", "url", reason);

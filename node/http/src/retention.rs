@@ -45,8 +45,8 @@ pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result
     params(("name" = String, Path, description = "1 to 64 letters, digits and -._; `default` applies to messages that match no other policy"),
         RetentionPutParams),
     request_body = RetentionPolicySpec,
-    responses((status = 200, description = "The policy is saved", body = RetentionPolicyView),
-        (status = 409, description = "The change shortens retention and needs `confirm=true` (the problem's `expires` has what would be deleted), the archive is not configured, or the limit on policies is reached")))]
+    responses((status = 200, description = "The policy is saved. It applies only to the archive, also if that is enabled later", body = RetentionPolicyView),
+        (status = 409, description = "The change shortens retention and needs `confirm=true` (the problem's `expires` has what would be deleted), or the limit on policies is reached")))]
 pub async fn put(
     context: HttpRequestContext,
     name: web::Path<String>,

@@ -599,7 +599,7 @@ pub const PROSE: &[(&str, &str)] = &[
     ),
     (
         "archive adopt",
-        "A restored, copied or moved cluster does not write to the archive. This command loads the newest manifest \
+        "A restored or copied cluster does not write to the same archive. This command loads the newest manifest \
          from the store and resumes archiving; the previous writer pauses. Run it for each tenant, and only on the \
          cluster that is to keep the archive. Needs the permission cluster:write.",
     ),

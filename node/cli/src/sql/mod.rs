@@ -26,7 +26,8 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 )]
 pub struct SqlArgs {
     /// One read-only statement [default: read from standard input]
-    #[arg(value_name = "QUERY", conflicts_with = "file")]
+    // A statement can start with a `--` comment.
+    #[arg(value_name = "QUERY", allow_hyphen_values = true, conflicts_with = "file")]
     query: Option<String>,
     /// Read the statement from this file; - reads standard input
     #[arg(long, short, value_name = "FILE", value_parser = value_parsers::path())]
@@ -69,6 +70,12 @@ async fn print(mut response: reqwest::Response, format: Format) -> Result<(), Re
 
 fn read_query(args: &SqlArgs) -> Result<String, CliError> {
     let file = match (&args.query, &args.file) {
+        (Some(option), _) if option.len() > 1 && option.starts_with('-') && !option.contains('\n') => {
+            return Err(
+                CliError::new(Exit::Usage, "the argument is neither a known option nor a query")
+                    .advise("see `holdfast sql --help`"),
+            );
+        }
         (Some(query), _) if query != "-" => return Ok(query.clone()),
         (_, Some(file)) if file.as_os_str() != "-" => file.as_path(),
         (None, None) if std::io::stdin().is_terminal() => {
