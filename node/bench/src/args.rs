@@ -43,6 +43,11 @@ pub enum BenchSection {
     /// CPU and memory of an idle node, and the cost of an isolated message
     #[value(alias = "quiet")]
     Idle,
+    /// CPU cost of writing the Parquet archive
+    Archive,
+    /// Archive size, worker memory, query times compared with DuckDB, and the effect of queries on ingest; takes
+    /// minutes and runs only on request
+    Sql,
 }
 
 /// Measure speed, memory, failover and restart on this machine
@@ -52,10 +57,10 @@ pub enum BenchSection {
          holdfast bench --section restart --restart-devices 200000 --restart-bytes 5GB\n  holdfast bench --section \
          scale --scale-devices 1000000 --scale-connected 18000\n\n\
          Takes about twenty minutes with the defaults. Mosquitto is measured where /usr/sbin/mosquitto is \
-         installed."
+         installed, and DuckDB where python3 can import it."
 )]
 pub struct BenchArgs {
-    /// Section to run; may be repeated [default: all but scale]
+    /// Section to run; may be repeated [default: all but scale and sql]
     #[arg(long = "section", value_enum)]
     pub sections: Vec<BenchSection>,
     /// Directory for cluster data; choose the disk that you want to measure [default: the system's temporary directory]
@@ -106,12 +111,15 @@ pub struct BenchArgs {
     /// Total messages per second for `scale`
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
     pub scale_rate: u32,
+    /// Messages to archive and query for `sql`
+    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u32).range(1_000..=100_000_000))]
+    pub sql_rows: u32,
 }
 
 impl BenchArgs {
     pub(crate) fn is_selected(&self, section: BenchSection) -> bool {
         match self.sections.is_empty() {
-            true => section != BenchSection::Scale,
+            true => !matches!(section, BenchSection::Scale | BenchSection::Sql),
             false => self.sections.contains(&section),
         }
     }

@@ -8,6 +8,7 @@
 //! `holdfast demo` uses the same temporary cluster ([`local_cluster`]).
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // benchmarks use the real clock
 
+mod archive;
 mod args;
 mod bulk;
 mod comparison;
@@ -31,8 +32,10 @@ mod report;
 mod restart;
 mod rules;
 mod scale;
+mod sql;
 mod tls;
 mod twin;
+mod workers;
 
 use args::BenchSection;
 use harness::{ClusterLauncher, HarnessError, Interrupt, EXIT_HARNESS};
@@ -148,6 +151,12 @@ fn sections(
     }
     if args.is_selected(BenchSection::Idle) {
         idle::measure(args, launcher, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Archive) {
+        archive::measure(args, launcher, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Sql) {
+        sql::measure(args, launcher, report, interrupt)?;
     }
     Ok(())
 }

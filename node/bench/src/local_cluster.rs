@@ -41,6 +41,8 @@ pub struct LocalClusterOptions {
     pub nodes: u16,
     /// `None` selects the default of a local cluster.
     pub shards: Option<u16>,
+    /// Whether the cluster has an archive, provided that the worker is installed.
+    pub archive: bool,
     /// Do not delete the directory.
     pub keep: bool,
     /// Parent directory; `None` selects the system's temporary directory.
@@ -91,6 +93,7 @@ impl LocalCluster {
         let mut arguments = vec!["cluster", "up", "--nodes", &nodes, "--base-port", &base, "--detach"];
         let shards = plan.shards.map(|shards| shards.to_string());
         arguments.extend(shards.iter().flat_map(|shards| ["--shards", shards]));
+        arguments.extend((!plan.archive).then_some("--no-archive"));
         cluster.command(&arguments)?;
         cluster.reload()?;
         Ok(cluster)
