@@ -8,7 +8,7 @@ use serde_json::{json, Value};
 
 use super::{FaultOwner, InjectionRequest};
 use crate::fault_step::FaultStep;
-use crate::site::{NodeHttpClient, TargetCluster};
+use crate::site::{HttpError, NodeHttpClient, TargetCluster};
 
 const MARKER_PREFIX: &str = "drill.";
 /// Request timeout. A paused node accepts connections but never responds.
@@ -75,7 +75,12 @@ pub(crate) fn is_revoked(site: &TargetCluster, node: u64, lease: &str) -> bool {
             .ok()?;
         let is_active = list["leases"].as_array()?.iter().any(|it| it["id"] == lease);
         let ended = list["past"].as_array()?.iter().rfind(|it| it["id"] == lease)?;
-        Some(!is_active && ended["reason"] == "healed")
+        // A node that is stopping heals its own leases.
+        let is_running = || match client.call("GET", &address, "/readyz", None, REQUEST_TIMEOUT) {
+            Err(HttpError::Status(_, reason)) => !reason.contains("stopping"),
+            other => other.is_ok(),
+        };
+        Some(!is_active && ended["reason"] == "healed" && is_running())
     };
     (lease.starts_with(MARKER_PREFIX) || lease.starts_with("inject-")) && query() == Some(true)
 }
