@@ -369,6 +369,8 @@ fn up(site: &TargetCluster, spec: &DrillClusterSpec, base: u16) -> Result<String
     let zones = spec.zones.map(|zones| zones.to_string());
     arguments.extend(zones.iter().flat_map(|zones| ["--zones", zones]));
     arguments.extend(site.has_network.then_some("--own-addresses"));
+    // An archive would grow for the duration of a soak test. Older binaries reject the option.
+    arguments.extend(site.former.is_none().then_some("--no-archive"));
     let current_binary = site.former.clone().unwrap_or_else(|| site.program.clone());
     TargetCluster {
         program: current_binary,
