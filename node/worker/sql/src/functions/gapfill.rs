@@ -89,7 +89,7 @@ fn fill(aggregate: &Aggregate, position: usize, arguments: &[Expr]) -> Result<Lo
     ])?;
     let from = when(col("__previous").is_null(), first.clone()).otherwise(greatest(vec![bucket.clone(), first]))?;
     let to = least(vec![just_before(&col("__next")), last]);
-    // The NULL slot stands for the row itself, which is kept even if it is outside the range.
+    // The NULL slot represents the row itself, which is kept even if it is outside the range.
     let slots = array_append(gen_series(from, to, width.clone()), lit(ScalarValue::Null)).alias("__slot");
     let inputs = plan.schema().columns().into_iter().map(Expr::Column).chain([slots]);
     let outputs = columns.into_iter().enumerate().map(|(index, column)| {
