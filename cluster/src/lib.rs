@@ -23,6 +23,7 @@ pub mod fitness;
 pub mod freshness;
 mod handle;
 pub mod images;
+pub mod message_fields;
 pub mod metrics_history;
 mod node;
 mod one_of;

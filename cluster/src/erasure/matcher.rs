@@ -1,17 +1,13 @@
 //! Decides whether a message belongs to an erasure, in the same way for every storage tier.
 
-use std::cell::OnceCell;
-
 use actors::device::{Event, TelemetryMessage};
-use actors::event_time::{TimeError, TimeSource};
-use actors::expr::{lookup, Expr, ExprDialect, ExprSubject, ExprValue, FieldPath, NotLoaded};
+use actors::event_time::TimeSource;
+use actors::expr::{Expr, ExprDialect};
 use actors::feed::DecodedFeedRecord;
 use actors::time::Timestamp;
 
 use crate::api::{ErasureSelection, ErasureSubject};
-
-/// How far a device's clock may be ahead, as in the archive.
-const EARLY_MS_MAX: u64 = 300_000;
+use crate::message_fields::MessageFields;
 
 pub struct ErasureMatcher {
     pub subject: ErasureSubject,
@@ -52,11 +48,7 @@ impl ErasureMatcher {
         let Some(selection) = &self.subject.messages else {
             return true;
         };
-        let fields = MessageFields {
-            device: self.subject.device.device.as_str(),
-            message,
-            body: OnceCell::new(),
-        };
+        let fields = MessageFields::new(self.subject.device.device.as_str(), message);
         let is_in_range = |time| Some(time) >= selection.from && selection.to.is_none_or(|to| time < to);
         (archived_time.is_some_and(is_in_range) || is_in_range(self.event_time(selection, stored_at, &fields)))
             && fields.satisfy(&self.condition)
@@ -81,59 +73,9 @@ impl ErasureMatcher {
     }
 
     fn event_time(&self, selection: &ErasureSelection, stored_at: Timestamp, fields: &MessageFields<'_>) -> Timestamp {
-        let read = |source: &TimeSource| source.read(fields.message, |name| fields.get(name));
         let rule = self.time_rules.iter().find(|(condition, _)| fields.satisfy(condition));
-        let time = match rule.and_then(|(_, source)| source.as_ref()).map_or(Ok(None), read) {
-            Err(TimeError::Missing) => read(&TimeSource::Device),
-            time => time,
-        };
-        let accepted = stored_at.minus_millis(selection.lateness_ms_max)..=stored_at.plus_millis(EARLY_MS_MAX);
-        time.ok()
-            .flatten()
-            .filter(|time| accepted.contains(time))
-            .unwrap_or(stored_at)
-    }
-}
-
-struct MessageFields<'a> {
-    device: &'a str,
-    message: &'a TelemetryMessage,
-    body: OnceCell<serde_json::Value>,
-}
-
-impl MessageFields<'_> {
-    fn satisfy(&self, condition: &Option<Expr>) -> bool {
-        condition
-            .as_ref()
-            .is_none_or(|condition| condition.matches(self) == Ok(true))
-    }
-
-    fn get(&self, name: &FieldPath) -> ExprValue<'_> {
-        let message = self.message;
-        let Some((first, rest)) = name.steps.split_first() else {
-            return ExprValue::Null;
-        };
-        ExprValue::of_text(match (first.as_str(), rest) {
-            ("device", []) => Some(self.device),
-            ("stream", []) => Some(&message.stream),
-            ("content_type", []) => message.content_type.as_deref(),
-            ("message_id", []) => message.message_id.as_deref(),
-            ("properties", [key]) => {
-                let property = message.properties.iter().find(|(name, _)| name == key);
-                property.map(|(_, value)| value.as_str())
-            }
-            ("body", steps) => {
-                let json = message.body.strip_prefix("\u{feff}".as_bytes());
-                let parse = || serde_json::from_slice(json.unwrap_or(&message.body)).unwrap_or_default();
-                return ExprValue::of_json(lookup(self.body.get_or_init(parse), steps));
-            }
-            _ => None,
-        })
-    }
-}
-
-impl ExprSubject for MessageFields<'_> {
-    fn value(&self, name: &FieldPath) -> Result<ExprValue<'_>, NotLoaded> {
-        Ok(self.get(name))
+        let source = rule.and_then(|(_, source)| source.as_ref());
+        let time = fields.event_time(source, stored_at, selection.lateness_ms_max);
+        time.ok().flatten().unwrap_or(stored_at)
     }
 }

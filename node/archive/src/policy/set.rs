@@ -1,20 +1,17 @@
 //! Assigns each message its policy and its event time.
 
-use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use actors::event_time::{TimeError, TimeSource};
-use actors::expr::{lookup, ExprSubject, ExprValue, FieldPath, NotLoaded};
+use actors::event_time::TimeSource;
 use actors::feed::TelemetryRecord;
 use actors::id::TenantId;
 use cluster::catalog::definitions::{DefinitionKind, Definitions};
+use cluster::message_fields::MessageFields;
 use worker_protocol::row::MessageRow;
 
 use super::{RetentionPolicy, DEFAULT};
 
-/// How far a device's clock may be ahead.
-const EARLY_MS_MAX: u64 = 300_000;
 /// The end of the year 9999. Query engines reject later times.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
@@ -93,30 +90,19 @@ impl PolicySet {
     }
 
     pub fn classify(&self, record: TelemetryRecord) -> ClassifiedMessage {
-        let facts = MessageFacts {
-            record: &record,
-            body: OnceCell::new(),
-        };
-        let selects =
-            |policy: &RetentionPolicy| policy.condition.as_ref().is_none_or(|c| c.matches(&facts) == Ok(true));
+        let fields = MessageFields::new(record.device.as_str(), &record.telemetry);
         let policy = self
             .policies
             .iter()
-            .position(selects)
-            .expect("the default policy has no condition");
-        let read = |source: &TimeSource| source.read(&record.telemetry, |name| facts.field(name));
-        let device_time = read(&TimeSource::Device);
-        let own_time = match self.policies[policy].time.as_ref().map_or(Ok(None), read) {
-            Err(TimeError::Missing) => device_time,
-            time => time,
-        };
-        let accepted = record.at.0.saturating_sub(self.lateness_ms_max)..=record.at.0 + EARLY_MS_MAX;
-        let time = own_time.ok().flatten().filter(|time| accepted.contains(&time.0));
+            .position(|policy| fields.satisfy(&policy.condition));
+        let policy = policy.expect("the default policy has no condition");
+        let time = fields.event_time(self.policies[policy].time.as_ref(), record.at, self.lateness_ms_max);
+        let device_time = fields.device_time();
         let message = record.telemetry;
         let row = MessageRow {
             device: record.device.as_str().to_owned(),
             seq: record.seq,
-            time: time.unwrap_or(record.at).0 as i64,
+            time: time.ok().flatten().unwrap_or(record.at).0 as i64,
             enqueued_at: record.at.0 as i64,
             device_time: device_time.ok().flatten().map(|time| time.0.min(TIME_MS_MAX) as i64),
             stream: message.stream,
@@ -125,53 +111,11 @@ impl PolicySet {
             properties: message.properties,
             payload: message.body,
         };
-        let has_bad_time = time.is_none() && own_time != Ok(None);
+        let has_bad_time = time.is_err();
         ClassifiedMessage {
             row,
             policy,
             has_bad_time,
         }
-    }
-}
-
-/// Parses the payload only if a policy refers to it.
-struct MessageFacts<'a> {
-    record: &'a TelemetryRecord,
-    body: OnceCell<serde_json::Value>,
-}
-
-impl MessageFacts<'_> {
-    fn field(&self, name: &FieldPath) -> ExprValue<'_> {
-        let message = &self.record.telemetry;
-        let Some((first, rest)) = name.steps.split_first() else {
-            return ExprValue::Null;
-        };
-        ExprValue::of_text(match (first.as_str(), rest) {
-            ("device", []) => Some(self.record.device.as_str()),
-            ("stream", []) => Some(&message.stream),
-            ("content_type", []) => message.content_type.as_deref(),
-            ("properties", [key]) => message
-                .properties
-                .iter()
-                .find(|(name, _)| name == key)
-                .map(|(_, value)| value.as_str()),
-            ("body", steps) => {
-                let json = message
-                    .body
-                    .strip_prefix("\u{feff}".as_bytes())
-                    .unwrap_or(&message.body);
-                let body = self
-                    .body
-                    .get_or_init(|| serde_json::from_slice(json).unwrap_or_default());
-                return ExprValue::of_json(lookup(body, steps));
-            }
-            _ => None,
-        })
-    }
-}
-
-impl ExprSubject for MessageFacts<'_> {
-    fn value(&self, name: &FieldPath) -> Result<ExprValue<'_>, NotLoaded> {
-        Ok(self.field(name))
     }
 }
