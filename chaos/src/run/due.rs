@@ -10,7 +10,7 @@ use simulator::report::numbers::millis;
 use crate::check::SERVED_US;
 
 /// The latency of a message that was refused, dropped or never answered.
-const UNBOUNDED: u64 = u64::MAX;
+pub const UNBOUNDED: u64 = u64::MAX;
 
 #[derive(Clone)]
 pub struct DueMessages {

@@ -7,7 +7,7 @@ use std::time::Instant;
 use simulator::drive::fleet_faults::{FleetFaultControl, FleetFaultState};
 use simulator::run::{RunControl, RunObserver, RunProgress};
 
-use super::due::DueMessages;
+use super::due::{DueMessages, UNBOUNDED};
 
 /// Snapshots retained: five minutes at four per second.
 const SNAPSHOTS_MAX: usize = 1_200;
@@ -145,7 +145,9 @@ impl LoadMonitor {
     pub fn p99_since(&self, from_us: u64) -> u64 {
         let state = self.lock();
         let recent = state.snapshots.iter().filter(|snapshot| snapshot.at_us > from_us);
-        recent.map(|snapshot| snapshot.p99_us).max().unwrap_or(0)
+        // Only waiting messages show a stalled shard. Refusals, which a workload may expect, lower the rate instead.
+        let p99s = recent.flat_map(|snapshot| [Some(snapshot.p99_us), snapshot.due_p99_us]);
+        p99s.flatten().filter(|p99_us| *p99_us != UNBOUNDED).max().unwrap_or(0)
     }
 
     pub fn watcher(&self, on_progress: Option<LoadProgressCallback>) -> LoadMonitorWatcher {

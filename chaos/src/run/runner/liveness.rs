@@ -10,33 +10,48 @@ use crate::probe::ProbeStage;
 
 /// Service counts as resumed at this fraction of the steady phase's acknowledgement rate.
 const RECOVERED_RATE_FRACTION: f64 = 0.7;
+/// The period over which rate and latency are measured.
+const WINDOW: Duration = Duration::from_secs(2);
+
+/// Confirms a recovery once it has lasted for [`WINDOW`]. After a short fault, the first measurements still describe
+/// the time before it.
+#[derive(Default)]
+struct RecoveryTracker {
+    serving_since: Option<Duration>,
+}
+
+impl RecoveryTracker {
+    /// Returns when service resumed. At the time limit, the current measurement decides.
+    fn observe(&mut self, elapsed: Duration, is_serving: bool, is_late: bool) -> Option<Duration> {
+        self.serving_since = is_serving.then(|| self.serving_since.unwrap_or(elapsed));
+        self.serving_since.filter(|since| is_late || elapsed >= *since + WINDOW)
+    }
+}
 
 impl DrillRunner<'_> {
     /// Waits until service has resumed or the time limit expires.
     pub(super) fn liveness(&mut self) -> Result<(), VerdictCause> {
         let started = Instant::now();
         let limit = self.drill.phases.settle.0;
+        let mut recovery = RecoveryTracker::default();
         loop {
             self.tick()?;
             let reason = self.not_serving();
             let is_late = started.elapsed() >= limit;
-            match reason {
-                None => {
-                    self.times.liveness_us = Some(started.elapsed().as_micros() as u64);
-                    self.reporter.event(&format!(
-                        "service resumed {:.1} s after the faults were healed",
-                        started.elapsed().as_secs_f64()
-                    ));
-                    break;
-                }
-                Some((node, reason)) if is_late => {
-                    self.record_external_cause(node, &reason);
-                    self.reporter
-                        .event(&format!("service did not resume within {limit:?}: {reason}"));
-                    self.not_serving_reason = Some(reason);
-                    break;
-                }
-                Some(_) => {}
+            let resumed = recovery.observe(started.elapsed(), reason.is_none(), is_late);
+            if let Some(resumed) = resumed {
+                self.times.liveness_us = Some(resumed.as_micros() as u64);
+                let secs = resumed.as_secs_f64();
+                self.reporter
+                    .event(&format!("service resumed {secs:.1} s after the faults were healed"));
+                break;
+            }
+            if let Some((node, reason)) = reason.filter(|_| is_late) {
+                self.record_external_cause(node, &reason);
+                self.reporter
+                    .event(&format!("service did not resume within {limit:?}: {reason}"));
+                self.not_serving_reason = Some(reason);
+                break;
             }
         }
         self.probes.enter(ProbeStage::After);
@@ -113,7 +128,7 @@ impl DrillRunner<'_> {
                 ));
             }
         }
-        let since = self.now().saturating_sub(2_000_000);
+        let since = self.now().saturating_sub(WINDOW.as_micros() as u64);
         let (rate, p99_us) = (self.stage.rate_since(since), self.stage.p99_since(since));
         if rate < self.steady_rate * RECOVERED_RATE_FRACTION {
             let before = self.steady_rate;
@@ -152,5 +167,21 @@ impl DrillRunner<'_> {
                 return Ok(None);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_that_appears_after_healing_delays_the_recovery() {
+        let mut recovery = RecoveryTracker::default();
+        let mut samples = (0..)
+            .map(Duration::from_secs)
+            .zip([true, true, false, true, true, true]);
+        let resumed = samples.find_map(|(elapsed, is_serving)| recovery.observe(elapsed, is_serving, false));
+        assert_eq!(resumed, Some(Duration::from_secs(3)));
+        assert_eq!(recovery.observe(Duration::from_secs(9), false, true), None);
     }
 }
