@@ -164,12 +164,16 @@ impl VerdictInput<'_> {
                 })
                 .collect()
         };
-        // Interference with a node is always reported, but invalidates the verdict only if an invariant was affected.
+        // An operator's stop is always reported, but invalidates the verdict only if an invariant was affected. A crash
+        // is a violation, and an unexplained exit may have been one.
         let (external, failures): (Vec<VerdictCause>, Vec<VerdictCause>) =
             self.causes.iter().cloned().partition(|cause| cause.node.is_some());
         let is_conclusive = inconclusive.is_empty() && failures.is_empty();
+        let is_caused_by = |by: Attribution| external.iter().any(|cause| cause.by == by);
+        let (has_crash, has_unexplained_exit) =
+            (is_caused_by(Attribution::Product), is_caused_by(Attribution::Unknown));
         // An observed safety violation counts even if the harness also failed.
-        if !safety.is_empty() || (!liveness.is_empty() && is_conclusive && !disturbed) {
+        if !safety.is_empty() || has_crash || (!liveness.is_empty() && is_conclusive && !disturbed) {
             let mut all: Vec<RankedCause> = rank(attributed_to(&safety, Attribution::Product), true).collect();
             let by = if disturbed {
                 Attribution::Unknown
@@ -177,11 +181,11 @@ impl VerdictInput<'_> {
                 Attribution::Product
             };
             all.extend(rank(attributed_to(&liveness, by), !disturbed));
-            all.extend(rank(external, disturbed).chain(rank(failures, false)));
+            all.extend(rank(external, disturbed || has_crash).chain(rank(failures, false)));
             all.extend(self.outage_cause().map(|cause| RankedCause { cause, is_reason: true }));
             return (DrillVerdict::Violation, all);
         }
-        if liveness.is_empty() && is_conclusive {
+        if liveness.is_empty() && is_conclusive && !has_unexplained_exit {
             let effective_faults = self.records.iter().filter(|record| record.had_effect()).count();
             let mut all: Vec<RankedCause> = self
                 .outage_cause()

@@ -114,6 +114,28 @@ fn verdict_attributes_its_reasons() {
             DrillVerdict::Violation,
             "the product: serves_again",
         ),
+        // A node that exited although every invariant held.
+        (
+            "serves_again",
+            yes,
+            vec![node_stopped_by(Attribution::External)],
+            DrillVerdict::Pass,
+            "every invariant held",
+        ),
+        (
+            "serves_again",
+            yes,
+            vec![node_stopped_by(Attribution::Unknown)],
+            DrillVerdict::HarnessFailure,
+            "unknown cause: node 3",
+        ),
+        (
+            "serves_again",
+            yes,
+            vec![node_stopped_by(Attribution::Product)],
+            DrillVerdict::Violation,
+            "the product: node 3",
+        ),
         // A safety violation counts despite external interference.
         (
             "acked_survive",
