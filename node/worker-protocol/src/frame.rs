@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 
 use bincode::config::Config;
 use serde::de::DeserializeOwned;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// Large enough for the longest file list.
@@ -19,11 +19,22 @@ pub fn write<T: Serialize>(to: &mut impl Write, message: &T) -> io::Result<()> {
 /// # Errors
 /// `UnexpectedEof` if the peer has closed the connection; `InvalidData` if the frame is malformed or too large.
 pub fn read<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<T> {
+    read_borrowed(from, &mut Vec::new())
+}
+
+/// Reads the frame into `body`, from which the result can borrow.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_borrowed<'a, T: Deserialize<'a>>(from: &mut impl Read, body: &'a mut Vec<u8>) -> io::Result<T> {
     let mut prefix = [0; 4];
     from.read_exact(&mut prefix)?;
-    let mut body = vec![0; checked(u32::from_le_bytes(prefix) as usize)?];
-    from.read_exact(&mut body)?;
-    decode(&body)
+    let length = checked(u32::from_le_bytes(prefix) as usize)?;
+    if body.len() < length {
+        *body = vec![0; length];
+    }
+    from.read_exact(&mut body[..length])?;
+    decode(&body[..length])
 }
 
 /// # Errors
@@ -54,8 +65,10 @@ fn encode<T: Serialize>(message: &T) -> io::Result<Vec<u8>> {
     Ok(frame)
 }
 
-fn decode<T: DeserializeOwned>(body: &[u8]) -> io::Result<T> {
-    Ok(bincode::serde::decode_from_slice(body, config()).map_err(invalid)?.0)
+fn decode<'a, T: Deserialize<'a>>(body: &'a [u8]) -> io::Result<T> {
+    Ok(bincode::serde::borrow_decode_from_slice(body, config())
+        .map_err(invalid)?
+        .0)
 }
 
 fn checked(length: usize) -> io::Result<usize> {

@@ -18,3 +18,61 @@ pub struct MessageRow {
     #[serde(with = "serde_bytes")]
     pub payload: Vec<u8>,
 }
+
+/// Decodes a [`MessageRow`] without copying its data, so it must have the same fields in the same order.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+pub struct BorrowedRow<'a> {
+    pub device: &'a str,
+    pub seq: u64,
+    pub time: i64,
+    pub enqueued_at: i64,
+    pub device_time: Option<i64>,
+    pub stream: &'a str,
+    pub content_type: Option<&'a str>,
+    pub message_id: Option<&'a str>,
+    pub properties: Vec<(&'a str, &'a str)>,
+    pub payload: &'a [u8],
+}
+
+impl<'a> From<&'a MessageRow> for BorrowedRow<'a> {
+    fn from(row: &'a MessageRow) -> Self {
+        Self {
+            device: &row.device,
+            seq: row.seq,
+            time: row.time,
+            enqueued_at: row.enqueued_at,
+            device_time: row.device_time,
+            stream: &row.stream,
+            content_type: row.content_type.as_deref(),
+            message_id: row.message_id.as_deref(),
+            properties: row.properties.iter().map(|(name, value)| (&**name, &**value)).collect(),
+            payload: &row.payload,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frame;
+
+    #[test]
+    fn a_borrowed_row_decodes_every_field() {
+        let row = MessageRow {
+            device: "pump".into(),
+            seq: 1,
+            time: 2,
+            enqueued_at: 3,
+            device_time: Some(4),
+            stream: "flow".into(),
+            content_type: Some("text/plain".into()),
+            message_id: Some("m-1".into()),
+            properties: vec![("unit".into(), "l/min".into())],
+            payload: vec![0, 255],
+        };
+        let (mut sent, mut body) = (Vec::new(), Vec::new());
+        frame::write(&mut sent, &row).unwrap();
+        let decoded: BorrowedRow<'_> = frame::read_borrowed(&mut &sent[..], &mut body).unwrap();
+        assert_eq!(decoded, BorrowedRow::from(&row));
+    }
+}

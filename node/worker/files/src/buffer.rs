@@ -3,6 +3,7 @@
 //! A row stores only the fields that it has, so memory does not depend on the number of columns.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{
@@ -12,7 +13,7 @@ use arrow::array::{
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::error::ArrowError;
 use serde::Serializer as _;
-use worker_protocol::row::MessageRow;
+use worker_protocol::row::{BorrowedRow, MessageRow};
 use worker_protocol::schema::{FieldKey, FieldType, TableSchema, FIXED_COLUMNS};
 
 use crate::columns::{raw_schema, timestamps};
@@ -36,8 +37,9 @@ pub(crate) struct MessageView<'a> {
 pub struct RowBuffer {
     extractor: FieldExtractor,
     rows: Vec<BufferedRow>,
-    /// Reused for the record that is being assembled.
-    scratch: Vec<u8>,
+    /// For each row, its [`RecordPart`]s, followed by the slot and the value of each field. A text value is a start
+    /// and a length within the record.
+    records: Vec<u8>,
 }
 
 struct BufferedRow {
@@ -46,11 +48,17 @@ struct BufferedRow {
     time: i64,
     enqueued_at: i64,
     device_time: Option<i64>,
-    /// The [`RecordPart`]s, followed by the slot and the value of each field. Text values start with their length.
-    record: Box<[u8]>,
-    /// Where each part ends in `record`.
+    /// A range of [`RowBuffer::records`].
+    record: Range<usize>,
+    /// Where each part ends in the record.
     ends: [u32; PARTS],
     is_present: [bool; PARTS],
+}
+
+#[derive(Clone, Copy)]
+struct RowView<'a> {
+    row: &'a BufferedRow,
+    record: &'a [u8],
 }
 
 #[derive(Clone, Copy)]
@@ -61,9 +69,12 @@ enum RecordPart {
     MessageId,
     Properties,
     Payload,
+    UnescapedText,
 }
 
-const PARTS: usize = RecordPart::Payload as usize + 1;
+const PARTS: usize = RecordPart::UnescapedText as usize + 1;
+/// A slot and a number or a text range.
+const FIELD_BYTES_MAX: usize = 10;
 
 /// The columns of the batches that a [`RowBuffer`] builds.
 pub(crate) struct BatchLayout {
@@ -80,7 +91,7 @@ impl RowBuffer {
     }
 
     pub fn push(&mut self, row: &MessageRow) {
-        self.push_to(0, row);
+        self.push_to(0, &row.into());
     }
 
     pub fn len(&self) -> usize {
@@ -110,31 +121,34 @@ impl RowBuffer {
         Self {
             extractor,
             rows: Vec::new(),
-            scratch: Vec::new(),
+            records: Vec::new(),
         }
     }
 
-    pub(crate) fn push_to(&mut self, partition: u32, row: &MessageRow) {
-        let mut properties = Vec::new();
-        serde_json::Serializer::new(&mut properties)
-            .collect_map(row.properties.iter().map(|(name, value)| (name, value)))
-            .expect("strings can be serialized");
+    pub(crate) fn push_to(&mut self, partition: u32, row: &BorrowedRow<'_>) {
+        let mut json = Vec::new();
+        if !row.properties.is_empty() {
+            serde_json::Serializer::new(&mut json)
+                .collect_map(row.properties.iter().copied())
+                .expect("strings can be serialized");
+        }
         let view = MessageView {
-            device: &row.device,
+            device: row.device,
             seq: row.seq.cast_signed(),
             time: row.time,
             enqueued_at: row.enqueued_at,
             device_time: row.device_time,
-            stream: &row.stream,
-            content_type: row.content_type.as_deref(),
-            message_id: row.message_id.as_deref(),
-            properties: &properties,
-            payload: &row.payload,
+            stream: row.stream,
+            content_type: row.content_type,
+            message_id: row.message_id,
+            properties: if json.is_empty() { b"{}" } else { &json },
+            payload: row.payload,
         };
         self.push_view(partition, &view);
     }
 
     pub(crate) fn push_view(&mut self, partition: u32, row: &MessageView<'_>) {
+        self.extractor.extract(row.payload);
         let parts = [
             Some(row.device.as_bytes()),
             Some(row.stream.as_bytes()),
@@ -142,22 +156,28 @@ impl RowBuffer {
             row.message_id.map(str::as_bytes),
             Some(row.properties),
             Some(row.payload),
+            Some(self.extractor.unescaped.as_bytes()),
         ];
-        let record = &mut self.scratch;
-        record.clear();
+        let (start, record) = (self.records.len(), &mut self.records);
+        let part_bytes: usize = parts.iter().flatten().map(|part| part.len()).sum();
+        let bytes_max = part_bytes + self.extractor.values.len() * FIELD_BYTES_MAX;
+        if record.capacity() - start < bytes_max {
+            // Doubling would waste too much of the process's memory limit.
+            record.reserve_exact(bytes_max + start / 4);
+        }
         let ends = parts.map(|part| {
             record.extend_from_slice(part.unwrap_or_default());
-            record.len() as u32
+            (record.len() - start) as u32
         });
-        self.extractor.extract(row.payload);
+        let payload_start = ends[RecordPart::Payload as usize - 1];
         for (slot, value) in &self.extractor.values {
             record.extend_from_slice(&slot.to_le_bytes());
             match value {
                 FieldValue::Number(number) => record.extend_from_slice(&number.to_le_bytes()),
                 FieldValue::Boolean(flag) => record.push(u8::from(*flag)),
                 FieldValue::Text(range) => {
+                    record.extend_from_slice(&(payload_start + range.start as u32).to_le_bytes());
                     record.extend_from_slice(&(range.len() as u32).to_le_bytes());
-                    record.extend_from_slice(&self.extractor.text.as_bytes()[range.clone()]);
                 }
             }
         }
@@ -167,7 +187,7 @@ impl RowBuffer {
             time: row.time,
             enqueued_at: row.enqueued_at,
             device_time: row.device_time,
-            record: record.as_slice().into(),
+            record: start..record.len(),
             ends,
             is_present: parts.map(|part| part.is_some()),
         });
@@ -175,6 +195,7 @@ impl RowBuffer {
 
     pub(crate) fn clear(&mut self) {
         self.rows.clear();
+        self.records.clear();
     }
 
     pub(crate) fn row_bytes(&self, row: usize) -> usize {
@@ -194,11 +215,11 @@ impl RowBuffer {
     pub(crate) fn sorted(&self, rows: &[usize]) -> Vec<usize> {
         let mut devices = HashMap::<_, Vec<_>>::new();
         for &index in rows {
-            let row = &self.rows[index];
+            let view = self.view(index);
             devices
-                .entry(row.part(RecordPart::Device))
+                .entry(view.part(RecordPart::Device))
                 .or_default()
-                .push((row.time, row.seq, index));
+                .push((view.row.time, view.row.seq, index));
         }
         let mut devices = Vec::from_iter(devices);
         devices.sort_unstable_by_key(|(device, _)| *device);
@@ -215,7 +236,7 @@ impl RowBuffer {
         let columns = self.slot_columns(schema);
         let mut is_used = vec![true; FIXED_COLUMNS.len()];
         is_used.resize(FIXED_COLUMNS.len() + schema.columns.len(), false);
-        let fields = rows.iter().flat_map(|row| self.rows[*row].fields());
+        let fields = rows.iter().flat_map(|row| self.view(*row).fields());
         fields
             .filter_map(|(slot, _)| columns[slot])
             .for_each(|column| is_used[column] = true);
@@ -237,7 +258,7 @@ impl RowBuffer {
         layout: &BatchLayout,
         rows: impl Iterator<Item = usize>,
     ) -> Result<RecordBatch, ArrowError> {
-        let rows: Vec<_> = rows.map(|row| &self.rows[row]).collect();
+        let rows: Vec<_> = rows.map(|row| self.view(row)).collect();
         // A column is allocated at its first value.
         let mut values = vec![Vec::new(); layout.projection.iter().max().map_or(0, |last| last + 1)];
         for (index, row) in rows.iter().enumerate() {
@@ -271,6 +292,12 @@ impl RowBuffer {
         RecordBatch::try_new_with_options(layout.schema.clone(), arrays.collect::<Result<_, _>>()?, &options)
     }
 
+    fn view(&self, row: usize) -> RowView<'_> {
+        let row = &self.rows[row];
+        let record = &self.records[row.record.clone()];
+        RowView { row, record }
+    }
+
     fn slot_columns(&self, schema: &TableSchema) -> Vec<Option<usize>> {
         let positions = self
             .extractor
@@ -282,37 +309,41 @@ impl RowBuffer {
     }
 }
 
-impl BufferedRow {
-    fn part(&self, part: RecordPart) -> Option<&[u8]> {
-        let part = part as usize;
-        let start = part.checked_sub(1).map_or(0, |previous| self.ends[previous]);
-        self.is_present[part].then(|| &self.record[start as usize..self.ends[part] as usize])
+impl<'a> RowView<'a> {
+    fn part(self, part: RecordPart) -> Option<&'a [u8]> {
+        let (part, ends) = (part as usize, &self.row.ends);
+        let start = part.checked_sub(1).map_or(0, |previous| ends[previous]);
+        self.row.is_present[part].then(|| &self.record[start as usize..ends[part] as usize])
     }
 
     /// The slot and the encoded value of each field.
-    fn fields(&self) -> impl Iterator<Item = (usize, &[u8])> {
-        let mut rest = &self.record[self.ends[PARTS - 1] as usize..];
+    fn fields(self) -> impl Iterator<Item = (usize, &'a [u8])> {
+        let mut rest = &self.record[self.row.ends[PARTS - 1] as usize..];
         std::iter::from_fn(move || {
             let slot = FieldSlot::from_le_bytes(*rest.split_off(..2)?.first_chunk()?);
-            let length = match slot_type(slot) {
-                FieldType::Number => 8,
-                FieldType::Boolean => 1,
-                FieldType::Text => u32::from_le_bytes(*rest.split_off(..4)?.first_chunk()?) as usize,
+            let value = match slot_type(slot) {
+                FieldType::Number => rest.split_off(..8)?,
+                FieldType::Boolean => rest.split_off(..1)?,
+                FieldType::Text => {
+                    let mut next = || Some(u32::from_le_bytes(*rest.split_off(..4)?.first_chunk()?) as usize);
+                    let (start, length) = (next()?, next()?);
+                    &self.record[start..start + length]
+                }
             };
-            Some((usize::from(slot), rest.split_off(..length)?))
+            Some((usize::from(slot), value))
         })
     }
 }
 
-fn fixed_array(name: &str, rows: &[&BufferedRow]) -> Result<ArrayRef, ArrowError> {
+fn fixed_array(name: &str, rows: &[RowView<'_>]) -> Result<ArrayRef, ArrowError> {
     let parts = |part| rows.iter().map(move |row| row.part(part));
     Ok(match name {
         "device" => text_array(parts(RecordPart::Device))?,
-        "seq" => Arc::new(Int64Array::from_iter_values(rows.iter().map(|row| row.seq))),
+        "seq" => Arc::new(Int64Array::from_iter_values(rows.iter().map(|view| view.row.seq))),
         "item" => Arc::new(Int32Array::from_value(0, rows.len())),
-        "time" => timestamps(rows.iter().map(|row| Some(row.time))),
-        "enqueued_at" => timestamps(rows.iter().map(|row| Some(row.enqueued_at))),
-        "device_time" => timestamps(rows.iter().map(|row| row.device_time)),
+        "time" => timestamps(rows.iter().map(|view| Some(view.row.time))),
+        "enqueued_at" => timestamps(rows.iter().map(|view| Some(view.row.enqueued_at))),
+        "device_time" => timestamps(rows.iter().map(|view| view.row.device_time)),
         "stream" => text_array(parts(RecordPart::Stream))?,
         "content_type" => text_array(parts(RecordPart::ContentType))?,
         "message_id" => text_array(parts(RecordPart::MessageId))?,

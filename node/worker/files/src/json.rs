@@ -29,7 +29,7 @@ pub(crate) type FieldSlot = u16;
 pub(crate) enum FieldValue {
     Number(f64),
     Boolean(bool),
-    /// A range of [`FieldExtractor::text`].
+    /// A range of the payload followed by [`FieldExtractor::unescaped`].
     Text(Range<usize>),
 }
 
@@ -45,7 +45,10 @@ pub(crate) struct FieldExtractor {
     paths_max: usize,
     /// The fields of the latest payload, each once.
     pub values: Vec<(FieldSlot, FieldValue)>,
-    pub text: String,
+    /// The text values that contain escapes. Others are not copied.
+    pub unescaped: String,
+    /// The memory addresses of the latest payload.
+    payload: Range<usize>,
 }
 
 #[derive(Default)]
@@ -81,7 +84,8 @@ impl FieldExtractor {
             usage: vec![FieldUsage::default(); TYPES.len()],
             paths_max: PATHS_MAX,
             values: Vec::new(),
-            text: String::new(),
+            unescaped: String::new(),
+            payload: 0..0,
         };
         for FieldKey { path, kind } in schema.columns.iter().map(|column| &column.field) {
             if let Some(node) = path.iter().try_fold(0, |node, key| extractor.child(node, key)) {
@@ -94,7 +98,8 @@ impl FieldExtractor {
     /// Replaces `values` with the fields of a payload.
     pub fn extract(&mut self, payload: &[u8]) {
         self.values.clear();
-        self.text.clear();
+        self.unescaped.clear();
+        self.payload = payload.as_ptr().addr()..payload.as_ptr().addr() + payload.len();
         let Some(json) = parse_payload(payload) else { return };
         let paths = self.paths.len();
         for isolates_values in [false, true] {
@@ -260,9 +265,14 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
         self.record(FieldType::Number, FieldValue::Number(value))
     }
 
+    fn visit_borrowed_str<E>(self, value: &'de str) -> Result<(), E> {
+        let start = value.as_ptr().addr() - self.extractor.payload.start;
+        self.record(FieldType::Text, FieldValue::Text(start..start + value.len()))
+    }
+
     fn visit_str<E>(self, value: &str) -> Result<(), E> {
-        let start = self.extractor.text.len();
-        self.extractor.text.push_str(value);
+        let start = self.extractor.payload.len() + self.extractor.unescaped.len();
+        self.extractor.unescaped.push_str(value);
         self.record(FieldType::Text, FieldValue::Text(start..start + value.len()))
     }
 

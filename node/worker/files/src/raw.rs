@@ -2,7 +2,6 @@
 
 use arrow::array::{Array as _, BinaryArray, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
 use worker_protocol::file::DataFile;
-use worker_protocol::row::MessageRow;
 use worker_protocol::schema::TableSchema;
 use worker_protocol::task::TaskRequest;
 
@@ -16,9 +15,9 @@ use crate::writer::{FileWriter, BATCH_BYTES, BATCH_ROWS};
 use crate::TaskResult;
 
 pub fn encode(node: NodeConnection<'_>, mut schema: TableSchema) -> TaskResult<()> {
-    let mut buffer = RowBuffer::new(&schema);
+    let (mut buffer, mut body) = (RowBuffer::new(&schema), Vec::new());
     loop {
-        let rows: Vec<(u32, MessageRow)> = node.call(&TaskRequest::NextRows)?;
+        let rows = node.next_rows(&mut body)?;
         if rows.is_empty() {
             break;
         }

@@ -31,6 +31,11 @@ fn scalar_fields_become_columns() {
     let cases: &[(&[u8], &str)] = &[
         (br#"{"a":-1.5,"b":{"c":true},"d":[1],"e":null}"#, "a=-1.5 b_c=true"),
         (br#"{"\u0061":"x\ty"}"#, "a=x\ty"),
+        (
+            b"\xef\xbb\xbf{\"a\":\"x\\ny\",\"b\":\"plain\",\"c\":\"\\\"\"}",
+            "a=x\ny b=plain c=\"",
+        ),
+        (br#"{"a":"plain","b":1e999,"c":"x\ty"}"#, "a=plain c=x\ty"),
         (b"21.5\r\n", "value=21.5"),
         (b"\xef\xbb\xbf{\"a\":1}", "a=1.0"),
         (&utf16, ""),
