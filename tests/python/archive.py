@@ -61,8 +61,16 @@ def retention(cluster: ArchiveCluster) -> None:
     cluster.send("a", b'{"v": 2}', X_Holdfast_Device_Time=str(old_ms))
     for step in ("status", "flush", "compact"):
         cluster.run("archive", step)
-        assert cluster.sql('SELECT "count", "sum" FROM telemetry_1h ORDER BY bucket') == [[2, 3], [1, 10]], step
+        for table in ("telemetry_1h", "telemetry_1d"):
+            assert cluster.sql(f'SELECT "count", "sum" FROM {table} ORDER BY bucket') == [[2, 3], [1, 10]], step
+    assert cluster.sql(f"SELECT \"sum\" FROM telemetry_1d WHERE bucket = '{day}'") == [[3]]
     assert cluster.sql("SELECT v FROM telemetry") == [[10]]
+    policy.write_text('keep = "7d"\nrollups = [{ every = "1h", keep = "10y" }, { every = "1d" }, { every = "5m" }]\n')
+    cluster.run("retention", "put", "default", str(policy))
+    cluster.run("archive", "compact")
+    assert cluster.sql('SELECT "sum" FROM telemetry_1d ORDER BY bucket') == [[3], [10]]
+    result = cluster.request("POST", "/api/v1/sql", b'{"query": "SELECT count FROM telemetry_5m"}')
+    assert result["rows"] == [[1]] and "lacks expired messages" in result["notices"][0], result
     eventually("expired and uncommitted files are deleted", lambda: list(old_file.parent.iterdir()) == [foreign])
 
 

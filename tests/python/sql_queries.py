@@ -67,6 +67,44 @@ EXPECTED: list[tuple[str, list[Any]]] = [
     ("SELECT 'hi'::bytea", ["\\x6869"]),
 ]
 
+NOON = "timestamptz '2026-07-01 12:34:56.25Z'"
+AGE = f"({NOON} - timestamptz '2026-06-26 10:00:00Z')"
+
+# Expressions for which DataFusion alone fails or differs, with PostgreSQL's results.
+POSTGRES_RESULTS: list[tuple[str, Any]] = [
+    (f"{AGE} > interval '1 day'", True),
+    (f"{AGE} < '2 days'", False),
+    (f"{AGE} BETWEEN interval '5 days' AND interval '1 week'", True),
+    ("interval '25 hours' > interval '1 day'", True),
+    ("interval '1 month' IN (interval '720 hours', interval '1 hour')", True),
+    ("interval '01:30:00' * 3 = interval '270 minutes'", True),
+    ("interval '1 month' / 4 = interval '7 days 12:00'", True),
+    (f"extract(epoch FROM {AGE})", 441296.25),
+    (f"extract(day FROM {AGE}) * 100 + extract(hour FROM {AGE})", 502),
+    (f"extract(second FROM {NOON})", 56.25),
+    ("date '2026-10-24' + interval '8 hours'", "2026-10-24T08:00:00"),
+    (f"({NOON} AT TIME ZONE 'Europe/Berlin')::timestamp", "2026-07-01T14:34:56.250"),
+    (f"date_trunc('day', {NOON}, 'Asia/Tokyo') = '2026-06-30 15:00'", True),
+    (f"{NOON} BETWEEN '2026-07-01 12:34' AND '2026-07-01T14:35+02:00'", True),
+    (f"""to_char({NOON}, 'YYYY-MM-DD"T"hh24:MI:SS.MS Dy FMDD Mon')""", "2026-07-01T12:34:56.250 Wed 1 Jul"),
+    ("(SELECT array_agg(v::float8::int) FROM (VALUES (14.92), (2.5), (-3.5)) AS t(v))", [15, 2, -4]),
+    ("2.5::int", 3),
+    ("(SELECT first(v, t) || last(v, t) FROM (VALUES ('b', 2), ('c', 3), ('a', 1)) AS r(v, t))", "ac"),
+    ("""(SELECT j::jsonb ->> 'a' > 20 FROM (VALUES ('{"a": 21.5}')) AS t(j))""", True),
+    ("(SELECT sum(n) FROM (SELECT generate_series(1, 4) AS n ORDER BY 1 FETCH FIRST 3 ROWS ONLY) AS t)", 6),
+    ("decode('ff6f6b', 'hex') LIKE '%ok'", True),
+    ("width_bucket(5.0, 0.0, 10.0, 4)", 3),
+    ("to_regtype('hstore')", None),
+]
+# DataFusion would accept these and return other rows.
+UNSUPPORTED = [
+    "SELECT seq FROM telemetry EXCEPT ALL SELECT 1",
+    "SELECT seq FROM telemetry INTERSECT ALL SELECT 1",
+    "SELECT seq FROM telemetry TABLESAMPLE BERNOULLI (1)",
+    "SELECT seq FROM telemetry WHERE device SIMILAR TO 'p%'",
+    "SELECT to_char(time, 'WW') FROM telemetry",
+]
+
 # What Grafana's PostgreSQL data source sends to fill its query builder.
 IN_SEARCH_PATH = """quote_ident(table_schema) IN (
     SELECT CASE WHEN trim(s[i]) = '"$user"' THEN user ELSE trim(s[i]) END

@@ -8,7 +8,7 @@ from typing import Any
 import duckdb
 from archive_cluster import eventually
 from sql_cluster import SITES, START, SqlCluster, fetch
-from sql_queries import COMPARED, EXPECTED
+from sql_queries import COMPARED, EXPECTED, POSTGRES_RESULTS, UNSUPPORTED
 
 
 def reference(cluster: SqlCluster) -> duckdb.DuckDBPyConnection:
@@ -65,6 +65,20 @@ def functions(cluster: SqlCluster) -> None:
     assert result["rows"] == [parameters], result
 
 
+def postgres_semantics(cluster: SqlCluster) -> None:
+    for expression, value in POSTGRES_RESULTS:
+        rows = cluster.sql(f"SELECT {expression}")
+        assert rows == [[value]], (expression, rows)
+    for query in UNSUPPORTED:
+        status, detail = cluster.http_error(query)
+        assert status == 400 and "supported" in detail, (query, detail)
+    with cluster.connect() as connection:
+        assert fetch(connection, "SELECT tags ->> %s FROM devices WHERE id = 'pump-0'", "site") == [("north",)]
+        result = connection.execute("SELECT '-inf'::float8").pgresult
+        assert result and result.get_value(0, 0) == b"-Infinity"
+        connection.execute("SELECT pg_advisory_unlock_all()")
+
+
 def filters_skip_files(cluster: SqlCluster) -> None:
     for condition, reads in [("true", True), ("time > now() - interval '1 hour'", False), ("device = 'z'", False)]:
         plan = str(cluster.sql(f"EXPLAIN SELECT seq FROM telemetry WHERE {condition}"))
@@ -112,6 +126,7 @@ def alarms_and_jobs(cluster: SqlCluster) -> None:
 CHECKS = [
     agree_with_duckdb,
     functions,
+    postgres_semantics,
     filters_skip_files,
     new_fields_appear_at_once,
     twin_columns_keep_their_meaning,

@@ -24,6 +24,9 @@ pub struct DataFile {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileStats {
     pub rows: u64,
+    /// The numeric values of a raw file's JSON columns, or those that a rollup file aggregates.
+    #[serde(default)]
+    pub values: u64,
     pub time_min: i64,
     pub time_max: i64,
     pub device_min: String,

@@ -3,7 +3,7 @@
 use std::io::BufWriter;
 
 use arrow::array::{AsArray as _, RecordBatch};
-use arrow::datatypes::{DataType, Schema, TimestampMicrosecondType};
+use arrow::datatypes::{DataType, Int64Type, Schema, TimestampMicrosecondType};
 use parquet::arrow::arrow_writer::{ArrowWriter, ArrowWriterOptions};
 use parquet::basic::{Compression, Encoding, ZstdLevel};
 use parquet::file::metadata::KeyValue;
@@ -115,12 +115,23 @@ impl<'a> FileWriter<'a> {
         }
         stats.device_max = devices.value(batch.num_rows() - 1).to_owned();
         stats.rows += batch.num_rows() as u64;
+        stats.values += numeric_values(batch);
         let times = batch.column(time_column(batch.schema_ref()));
         for micros in times.as_primitive::<TimestampMicrosecondType>().values() {
             stats.time_min = stats.time_min.min(micros / 1000);
             stats.time_max = stats.time_max.max(micros / 1000);
         }
     }
+}
+
+/// Only rollups have an integer column `count`; a JSON field of that name is never an integer.
+fn numeric_values(batch: &RecordBatch) -> u64 {
+    let counts = batch.column_by_name("count");
+    if let Some(counts) = counts.and_then(|counts| counts.as_primitive_opt::<Int64Type>()) {
+        return counts.values().iter().map(|count| count.cast_unsigned()).sum();
+    }
+    let numbers = batch.columns().iter().filter(|column| column.data_type().is_floating());
+    numbers.map(|column| (column.len() - column.null_count()) as u64).sum()
 }
 
 /// An upper bound. The JSON columns are not counted: together they are about as large as the payload.

@@ -3,15 +3,15 @@
 use std::mem;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
+use datafusion::arrow::array::{Array, ArrayRef, AsArray as _, RecordBatch, RecordBatchOptions, StringArray};
 use datafusion::arrow::compute::{cast_with_options, CastOptions};
-use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
+use datafusion::arrow::datatypes::{DataType, Field, Float64Type, Schema, SchemaRef, TimeUnit};
 use datafusion::arrow::json::writer::{make_encoder, EncoderOptions};
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::{exec_datafusion_err, exec_err, DataFusionError, Result};
 use datafusion_postgres::arrow_pg::datatypes::{arrow_schema_to_pg_fields, encode_recordbatch};
 use datafusion_postgres::pgwire::api::portal::Format;
-use datafusion_postgres::pgwire::api::results::FieldInfo;
+use datafusion_postgres::pgwire::api::results::{FieldFormat, FieldInfo};
 use datafusion_postgres::pgwire::error::{ErrorInfo, PgWireError};
 use worker_protocol::sql::{is_binary_format, ResultColumn, RowEncoding, SqlWorkerMessage};
 
@@ -82,7 +82,7 @@ impl ResultEncoder {
         if self.is_json {
             encode_json(&batch, |values| append(&[b",[", values, b"]\n"]))?;
         } else {
-            for row in encode_recordbatch(self.fields.clone(), batch) {
+            for row in encode_recordbatch(self.fields.clone(), self.spell_infinities(&batch)?) {
                 let row = row.map_err(wire_error)?;
                 append(&[
                     b"D",
@@ -96,6 +96,22 @@ impl ResultEncoder {
             node.send(SqlWorkerMessage::Rows(chunk))?;
         }
         Ok(())
+    }
+
+    /// The text format has `Infinity`, where Rust writes `inf`.
+    fn spell_infinities(&self, batch: &RecordBatch) -> Result<RecordBatch> {
+        let columns = batch.columns().iter().zip(&*self.fields).map(|(column, field)| {
+            let numbers = column.as_primitive_opt::<Float64Type>().filter(|numbers| {
+                field.format() == FieldFormat::Text && numbers.values().iter().any(|number| number.is_infinite())
+            });
+            let spell = |number: Option<f64>| Some(number?.to_string().replace("inf", "Infinity"));
+            let texts = numbers.map(|numbers| Arc::new(StringArray::from_iter(numbers.iter().map(spell))) as ArrayRef);
+            (field.name(), texts.unwrap_or_else(|| column.clone()), true)
+        });
+        match batch.num_columns() {
+            0 => Ok(batch.clone()),
+            _ => Ok(RecordBatch::try_from_iter_with_nullable(columns)?),
+        }
     }
 }
 

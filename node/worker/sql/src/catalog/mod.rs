@@ -2,7 +2,7 @@
 
 mod information_schema;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use async_trait::async_trait;
@@ -21,7 +21,7 @@ use worker_protocol::sql::RecordTable;
 use crate::engine::QueryEngine;
 use crate::node::NodeClient;
 use crate::statement::ParsedStatement;
-use crate::tables::{rollup_view, StateTable, TelemetryTable};
+use crate::tables::{rollup_view, RollupSources, StateTable, TelemetryTable};
 pub use information_schema::describe;
 
 /// `telemetry_1h` and `telemetry_1d` exist without a policy.
@@ -101,18 +101,17 @@ impl TenantTables {
                 "archive.url is not set, so the result covers only the telemetry that the shards retain".into(),
             ];
         }
-        // With other stored rollups, a reader would expect this one to outlive the raw data too.
-        let stored = &telemetry.snapshot.rollups;
-        let computed = DEFAULT_ROLLUPS_MS
-            .into_iter()
-            .filter(|every_ms| !stored.is_empty() && !stored.contains(every_ms));
-        let used = computed
-            .map(rollup_table)
-            .filter(|name| statement.tables.contains(name));
-        used.map(|name| {
-            format!("no retention policy stores {name}, so it covers only raw telemetry that has not expired")
-        })
-        .collect()
+        let mut notices = Vec::new();
+        for every_ms in widths(telemetry).collect::<BTreeSet<_>>() {
+            let table = rollup_table(every_ms);
+            if statement.tables.contains(&table) {
+                let policies = RollupSources::choose(&telemetry.snapshot.files, every_ms).incomplete_policies;
+                notices.extend(policies.iter().map(|name| {
+                    format!("{table} lacks expired messages of the retention policy {name} that another rollup has")
+                }));
+            }
+        }
+        notices
     }
 }
 

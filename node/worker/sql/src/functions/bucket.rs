@@ -16,9 +16,8 @@ use datafusion::logical_expr::{
     lit, ColumnarValue, Expr, ExprSchemable as _, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
-use super::{timestamp_type, INTERVAL, UTC};
+use super::{timestamp_type, DAY_MICROS, INTERVAL, UTC};
 
-const DAY_MICROS: i64 = 86_400_000_000;
 /// 2000-01-03, a Monday.
 const TIME_BUCKET_ORIGIN: i64 = 10_959 * DAY_MICROS;
 

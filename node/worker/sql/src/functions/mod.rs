@@ -2,19 +2,25 @@
 
 mod bucket;
 pub mod gapfill;
+mod intervals;
 mod json;
+mod semantics;
 mod series;
+mod system;
+mod template;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{AsArray as _, StringArray};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray};
 use datafusion::arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
 use datafusion::common::{exec_err, Result, ScalarValue};
 use datafusion::execution::{FunctionRegistry as _, SessionState};
-use datafusion::logical_expr::{create_udf, ColumnarValue, ScalarUDF, Volatility};
+use datafusion::logical_expr::{cast, create_udf, ColumnarValue, Expr, ScalarUDF, Volatility};
+use datafusion_postgres::datafusion_pg_functions;
 
 pub const UTC: &str = "UTC";
+const DAY_MICROS: i64 = 86_400_000_000;
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
 /// The type of all stored times.
@@ -31,7 +37,13 @@ pub fn register(state: &mut SessionState) -> Result<()> {
     ] {
         state.register_udf(Arc::new(function))?;
     }
+    for function in system::functions() {
+        state.register_udf(function)?;
+    }
+    datafusion_pg_functions::register_all(state);
     state.register_function_rewrite(Arc::new(bucket::TruncationRewrite))?;
+    state.register_function_rewrite(Arc::new(semantics::ExpressionRewrite))?;
+    state.register_expr_planner(Arc::new(semantics::OperatorPlanner))?;
     series::register(state);
     Ok(())
 }
@@ -65,6 +77,20 @@ pub fn register_settings(state: &mut SessionState, settings: &[(String, String)]
         Arc::new(look_up),
     );
     state.register_udf(Arc::new(function)).map(drop)
+}
+
+/// Calls a function that SQL text cannot name. Each argument is cast to its type.
+fn apply<const N: usize>(
+    name: &str,
+    arguments: [(Expr, DataType); N],
+    result: DataType,
+    body: fn(&[ArrayRef]) -> Result<ArrayRef>,
+) -> Expr {
+    let types = arguments.iter().map(|(_, kind)| kind.clone()).collect();
+    let body =
+        move |values: &[ColumnarValue]| body(&ColumnarValue::values_to_arrays(values)?).map(ColumnarValue::Array);
+    let function = create_udf(name, types, result, Volatility::Immutable, Arc::new(body));
+    function.call(arguments.map(|(argument, kind)| cast(argument, kind)).into())
 }
 
 /// A function without arguments.

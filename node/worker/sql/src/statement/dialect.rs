@@ -4,9 +4,8 @@ use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    visit_expressions, visit_expressions_mut, BinaryOperator, Expr, Function, FunctionArg, FunctionArgumentList,
-    FunctionArguments, Ident, Select, SelectItem, Statement, TableAliasColumnDef, TableFactor, Value, VisitMut as _,
-    VisitorMut,
+    visit_expressions, visit_expressions_mut, Expr, Function, FunctionArg, FunctionArgumentList, FunctionArguments,
+    Ident, Select, SelectItem, Statement, TableAliasColumnDef, TableFactor, Value, VisitMut as _, VisitorMut,
 };
 use datafusion_postgres::datafusion_pg_catalog::sql::rules::{
     CurrentUserVariableToSessionUserFunctionCall, PrependUnqualifiedPgTableName, SqlStatementRewriteRule as _,
@@ -85,7 +84,7 @@ pub fn call(name: &str, arguments: Vec<Expr>) -> Expr {
     })
 }
 
-fn string(text: &str) -> Expr {
+pub fn string(text: &str) -> Expr {
     Expr::value(Value::SingleQuotedString(text.into()))
 }
 
@@ -96,27 +95,6 @@ struct DialectRewriter {
 
 impl VisitorMut for DialectRewriter {
     type Break = ();
-
-    /// `payload -> 'a' ->> 0`
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Expr::BinaryOp {
-            left,
-            op: BinaryOperator::Arrow | BinaryOperator::LongArrow,
-            right,
-        } = expr
-        {
-            let key = match &**right {
-                index if index.to_string().parse::<i64>().is_ok() => Some(index.to_string()),
-                Expr::Value(key) => key.clone().into_string(),
-                _ => None,
-            };
-            if let Some(key) = key {
-                let path = string(&serde_json::Value::from(key).to_string());
-                *expr = call("json_get", vec![(**left).clone(), path]);
-            }
-        }
-        ControlFlow::Continue(())
-    }
 
     /// In `generate_series(…) AS hour`, the alias also names the column.
     fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {

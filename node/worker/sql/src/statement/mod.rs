@@ -2,6 +2,7 @@
 
 mod dialect;
 mod fill;
+mod synonyms;
 
 use std::collections::{BTreeSet, HashSet};
 use std::ops::ControlFlow;
@@ -14,6 +15,7 @@ use datafusion_postgres::datafusion_pg_catalog::sql::PostgresCompatibilityParser
 use worker_protocol::sql::{RecordTable, SqlErrorKind};
 
 pub use dialect::call;
+pub use synonyms::replace_synonyms;
 
 /// These get the read-only error even if the rest of the statement is not PostgreSQL's syntax.
 const WRITE_KEYWORDS: [&str; 8] = ["alter", "copy", "create", "delete", "drop", "insert", "set", "update"];

@@ -29,8 +29,8 @@ pub fn from_filters(filters: &[Expr], time_column: &str) -> ScanBounds {
     }
 }
 
-/// Filters on the raw table that select the bounds.
-pub fn to_filters(ScanBounds { devices, time_ms }: &ScanBounds) -> Vec<Expr> {
+/// Filters that select the bounds.
+pub fn to_filters(ScanBounds { devices, time_ms }: &ScanBounds, time_column: &str) -> Vec<Expr> {
     let time = |ms: &i64| {
         Some(lit(ScalarValue::TimestampMicrosecond(
             Some(ms.checked_mul(1000)?),
@@ -39,8 +39,8 @@ pub fn to_filters(ScanBounds { devices, time_ms }: &ScanBounds) -> Vec<Expr> {
     };
     let id = |id: &String| lit(ScalarValue::Utf8View(Some(id.clone())));
     let filters = [
-        time(time_ms.start()).map(|first| col("time").gt_eq(first)),
-        time(time_ms.end()).map(|last| col("time").lt_eq(last)),
+        time(time_ms.start()).map(|first| col(time_column).gt_eq(first)),
+        time(time_ms.end()).map(|last| col(time_column).lt_eq(last)),
         devices
             .as_ref()
             .filter(|ids| !ids.is_empty())

@@ -3,6 +3,7 @@
 mod bounds;
 mod parquet;
 mod rollup;
+mod rollup_sources;
 mod state;
 mod stream;
 mod telemetry;
@@ -13,6 +14,7 @@ use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
 pub use parquet::FooterCache;
 pub use rollup::rollup_view;
+pub use rollup_sources::RollupSources;
 pub use state::StateTable;
 pub use telemetry::TelemetryTable;
 

@@ -17,10 +17,12 @@ use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use worker_files::columns::rollup_schema;
+use worker_protocol::file::DataFile;
 use worker_protocol::schema::FieldType;
+use worker_protocol::sql::ScanBounds;
 
 use super::stream::StreamSource;
-use super::{bounds, projection_or_all, query_schema, TelemetryTable};
+use super::{bounds, projection_or_all, query_schema, RollupSources, TelemetryTable};
 use crate::functions::UTC;
 
 /// The raw columns that precede the values.
@@ -33,6 +35,7 @@ pub fn rollup_view(telemetry: &TelemetryTable, every_ms: u64) -> Result<Arc<dyn 
     let partials = PartialRows {
         telemetry: telemetry.clone(),
         every_ms,
+        sources: Arc::new(RollupSources::choose(&telemetry.snapshot.files, every_ms)),
         schema,
     };
     let order = |time: &str| vec![col(time).sort(true, true), col("seq").sort(true, true)];
@@ -88,13 +91,67 @@ impl TableProvider for RollupTable {
 struct PartialRows {
     telemetry: TelemetryTable,
     every_ms: u64,
+    sources: Arc<RollupSources>,
     schema: SchemaRef,
 }
 
 impl PartialRows {
-    fn scan_pending(&self, state: &dyn Session, projection: Vec<usize>, filters: &[Expr]) -> Result<StreamSource> {
+    /// Covers every time within the buckets that `filters` select.
+    fn time_bounds(&self, filters: &[Expr]) -> ScanBounds {
         let mut bounds = bounds::from_filters(filters, "bucket");
         bounds.time_ms = *bounds.time_ms.start()..=bounds.time_ms.end().saturating_add_unsigned(self.every_ms);
+        bounds
+    }
+
+    fn bucket_starts(&self, times: &ArrayRef) -> ArrayRef {
+        let width = self.every_ms as i64 * 1000;
+        let starts = times
+            .as_primitive::<TimestampMicrosecondType>()
+            .unary::<_, TimestampMicrosecondType>(|time| time - time.rem_euclid(width));
+        Arc::new(starts.with_timezone(UTC))
+    }
+
+    /// Scans rollup files with narrower buckets, and moves each row to the start of the bucket that contains it.
+    fn scan_narrower(
+        &self,
+        state: &dyn Session,
+        files: &[&DataFile],
+        projection: &[usize],
+        bounds: &ScanBounds,
+    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+        let filters = bounds::to_filters(bounds, "bucket");
+        let Some(stored) = self
+            .telemetry
+            .files
+            .scan(state, files, self.schema(), projection, &filters)?
+        else {
+            return Ok(None);
+        };
+        let table = Arc::new(self.clone());
+        let source = StreamSource {
+            name: "narrower rollups",
+            schema: stored.schema(),
+            partitions: stored.output_partitioning().partition_count(),
+            estimated_rows: files.iter().map(|file| file.stats.rows as usize).sum(),
+            open: Box::new(move |partition, context| {
+                let table = table.clone();
+                let batches = stored.execute(partition, context)?.map(move |batch| {
+                    let batch = batch?;
+                    let Ok(bucket) = batch.schema_ref().index_of("bucket") else {
+                        return Ok(batch);
+                    };
+                    let mut columns = batch.columns().to_vec();
+                    columns[bucket] = table.bucket_starts(&columns[bucket]);
+                    Ok(RecordBatch::try_new(batch.schema(), columns)?)
+                });
+                Ok(batches.boxed())
+            }),
+        };
+        Ok(Some(source.into_plan()))
+    }
+
+    fn scan_pending(&self, state: &dyn Session, projection: Vec<usize>, filters: &[Expr]) -> Result<StreamSource> {
+        let bounds = self.time_bounds(filters);
         let (fields, raw_schema) = (bounds::allowed_values(filters, "field"), self.telemetry.schema());
         let numbers = self
             .telemetry
@@ -112,8 +169,8 @@ impl PartialRows {
             .collect::<Result<_, _>>()?;
         let raw = self
             .telemetry
-            .scan_raw(state, columns, &bounds::to_filters(&bounds), |file| {
-                !file.rolled_up_ms.contains(&self.every_ms)
+            .scan_raw(state, columns, &bounds::to_filters(&bounds, "time"), |file| {
+                self.sources.contains(file)
             })?;
         let schema = Arc::new(self.schema.project(&projection)?);
         let shared = Arc::new((self.clone(), projection));
@@ -140,13 +197,10 @@ impl PartialRows {
     fn unpivot(&self, raw: &RecordBatch, column: usize) -> Result<RecordBatch> {
         let present = filter_record_batch(&raw.project(&[0, 1, 2, column])?, &is_not_null(raw.column(column))?)?;
         let [device, seq, time, value] = [0, 1, 2, 3].map(|index| present.column(index));
-        let (rows, width) = (present.num_rows(), self.every_ms as i64 * 1000);
+        let rows = present.num_rows();
         let field =
             ScalarValue::Utf8View(Some(raw.schema_ref().field(column).name().clone())).to_array_of_size(rows)?;
-        let bucket = time
-            .as_primitive::<TimestampMicrosecondType>()
-            .unary::<_, TimestampMicrosecondType>(|time| time - time.rem_euclid(width));
-        let bucket: ArrayRef = Arc::new(bucket.with_timezone(UTC));
+        let bucket = self.bucket_starts(time);
         let count: ArrayRef = Arc::new(Int64Array::from_value(1, rows));
         let columns = [
             device, &field, &bucket, &count, value, value, value, value, value, time, time, seq,
@@ -179,21 +233,20 @@ impl TableProvider for PartialRows {
         filters: &[Expr],
         _: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let (projection, bounds) = (
-            projection_or_all(projection, &self.schema),
-            bounds::from_filters(filters, "bucket"),
-        );
-        let files = self
-            .telemetry
-            .snapshot
-            .files
-            .iter()
-            .filter(|file| file.every_ms == Some(self.every_ms) && bounds::overlaps(&bounds, file));
-        let stored =
+        let projection = projection_or_all(projection, &self.schema);
+        let (buckets, times) = (bounds::from_filters(filters, "bucket"), self.time_bounds(filters));
+        let sources = self.telemetry.snapshot.files.iter();
+        let sources = sources.filter(|file| file.every_ms.is_some() && self.sources.contains(file));
+        let (mut same, mut narrower): (Vec<_>, Vec<_>) = sources.partition(|file| file.every_ms == Some(self.every_ms));
+        same.retain(|file| bounds::overlaps(&buckets, file));
+        narrower.retain(|file| bounds::overlaps(&times, file));
+        let plans = [
             self.telemetry
                 .files
-                .scan(state, &files.collect::<Vec<_>>(), self.schema(), &projection, filters)?;
-        let pending = self.scan_pending(state, projection, filters)?.into_plan();
-        UnionExec::try_new(stored.into_iter().chain([pending]).collect())
+                .scan(state, &same, self.schema(), &projection, filters)?,
+            self.scan_narrower(state, &narrower, &projection, &times)?,
+            Some(self.scan_pending(state, projection, filters)?.into_plan()),
+        ];
+        UnionExec::try_new(plans.into_iter().flatten().collect())
     }
 }

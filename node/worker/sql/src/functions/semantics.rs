@@ -1,0 +1,187 @@
+//! Corrects the operators and casts for which DataFusion's result would differ from PostgreSQL's.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{AsArray as _, StringArray};
+use datafusion::arrow::datatypes::{DataType, Float64Type, TimeUnit};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{not_impl_err, DFSchema, Result, ScalarValue};
+use datafusion::functions::datetime::to_local_time;
+use datafusion::functions::math::round;
+use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::{cast, lit, BinaryExpr, Expr, ExprSchemable as _, Operator};
+use datafusion::sql::sqlparser::ast::BinaryOperator;
+
+use super::intervals::{self, is_interval};
+use super::{apply, template, INTERVAL, UTC};
+
+/// The changes that affect the type of an expression, and must therefore be made while it is planned.
+#[derive(Debug)]
+pub struct OperatorPlanner;
+
+impl ExprPlanner for OperatorPlanner {
+    fn plan_binary_op(&self, raw: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+        use BinaryOperator::{Divide, Eq, Gt, GtEq, Lt, LtEq, Minus, Multiply, NotEq, Plus};
+        if !matches!(
+            raw.op,
+            Plus | Minus | Multiply | Divide | Eq | NotEq | Lt | LtEq | Gt | GtEq
+        ) {
+            return Ok(PlannerResult::Original(raw));
+        }
+        let RawBinaryExpr { op, left, right } = raw;
+        let (left_type, right_type) = (type_of(&left, schema), type_of(&right, schema));
+        let scaled = |interval, factor| Ok(PlannerResult::Planned(intervals::multiply(interval, factor)));
+        match op {
+            Multiply if is_interval(&left_type) && right_type.is_numeric() => return scaled(left, right),
+            Multiply if is_interval(&right_type) && left_type.is_numeric() => return scaled(right, left),
+            Divide if is_interval(&left_type) && right_type.is_numeric() => return scaled(left, lit(1.0) / right),
+            _ => {}
+        }
+        let adapt = |operand: Expr, kind: &DataType, other: &DataType| match op {
+            // Arrow would drop the hours of the interval.
+            Plus | Minus if *kind == DataType::Date32 && is_interval(other) => {
+                cast(operand, DataType::Timestamp(TimeUnit::Microsecond, None))
+            }
+            Plus | Minus | Multiply | Divide => operand,
+            _ if is_text(kind) && is_interval(other) => cast(operand, INTERVAL),
+            // Otherwise, `payload ->> 'level' > 20` would fail on the text `21.5`.
+            _ if is_text(kind) && other.is_integer() && operand.any_column_refs() => cast(operand, DataType::Float64),
+            _ => operand,
+        };
+        let (left, right) = (
+            adapt(left, &left_type, &right_type),
+            adapt(right, &right_type, &left_type),
+        );
+        Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }))
+    }
+}
+
+/// The changes that keep the type of an expression. They precede type coercion, so every cast is an explicit one.
+#[derive(Debug)]
+pub struct ExpressionRewrite;
+
+impl FunctionRewrite for ExpressionRewrite {
+    fn name(&self) -> &str {
+        "postgres_semantics"
+    }
+
+    fn rewrite(&self, mut expr: Expr, schema: &DFSchema, _: &ConfigOptions) -> Result<Transformed<Expr>> {
+        let kind = |operand: &Expr| type_of(operand, schema);
+        if let Some(compared) = compared_operands(&expr) {
+            let kinds = compared.map(kind);
+            if kinds.iter().any(is_interval) {
+                return expr.map_children(|operand| {
+                    let kind = kind(&operand);
+                    Ok(Transformed::yes(intervals::length(operand, &kind)))
+                });
+            }
+            if kinds.iter().any(|kind| matches!(kind, DataType::Timestamp(..))) {
+                return expr.map_children(|operand| Ok(add_seconds(operand)));
+            }
+        }
+        let changed = match &mut expr {
+            Expr::Cast(cast) => {
+                let operand = cast_operand(&cast.expr, &kind(&cast.expr), cast.field.data_type());
+                operand.map(|operand| *cast.expr = operand)
+            }
+            Expr::Like(like) if kind(&like.expr) == DataType::Binary => {
+                *like.expr = decode_text((*like.expr).clone());
+                Some(())
+            }
+            Expr::SimilarTo(_) => return not_impl_err!("SIMILAR TO; use LIKE, or ~ with a regular expression"),
+            Expr::ScalarFunction(call) => match (call.func.name(), &mut call.args[..]) {
+                ("date_part", [_, value]) if matches!(kind(value), DataType::Duration(_)) => {
+                    *value = intervals::from_duration(value.clone());
+                    Some(())
+                }
+                ("to_char" | "to_date" | "to_timestamp", [_, Expr::Literal(ScalarValue::Utf8(Some(format)), _)])
+                    if !format.contains('%') =>
+                {
+                    *format = template::to_strftime(format)?;
+                    Some(())
+                }
+                _ => None,
+            },
+            _ => None,
+        };
+        Ok(Transformed::new_transformed(expr, changed.is_some()))
+    }
+}
+
+/// The first two operands of a comparison.
+fn compared_operands(expr: &Expr) -> Option<[&Expr; 2]> {
+    use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
+    match expr {
+        Expr::BinaryExpr(BinaryExpr {
+            left,
+            op: Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom,
+            right,
+        }) => Some([left, right]),
+        Expr::Between(between) => Some([&between.expr, &between.low]),
+        Expr::InList(list) => Some([&list.expr, list.list.first()?]),
+        _ => None,
+    }
+}
+
+/// A replacement for the operand of a cast, if it needs one.
+fn cast_operand(operand: &Expr, from: &DataType, to: &DataType) -> Option<Expr> {
+    let operand = || operand.clone();
+    Some(match (from, to) {
+        // Arrow truncates. PostgreSQL rounds half to even for doubles, and away from zero for decimals and literals.
+        _ if to.is_integer() && from.is_floating() && operand().as_literal().is_none() => apply(
+            "rint",
+            [(operand(), DataType::Float64)],
+            DataType::Float64,
+            |arguments| {
+                let values = arguments[0].as_primitive::<Float64Type>();
+                Ok(Arc::new(values.unary::<_, Float64Type>(f64::round_ties_even)))
+            },
+        ),
+        _ if to.is_integer() && from.is_numeric() && !from.is_integer() => round().call(vec![operand()]),
+        (DataType::Timestamp(_, Some(zone)), DataType::Timestamp(_, None)) if **zone != *UTC => {
+            to_local_time().call(vec![operand()])
+        }
+        (DataType::Utf8, DataType::Timestamp(..)) => Some(add_seconds(operand())).filter(|it| it.transformed)?.data,
+        (DataType::Binary, _) if is_text(to) => decode_text(operand()),
+        _ => return None,
+    })
+}
+
+/// Replaces invalid UTF-8, so that one binary payload does not fail a query on all others.
+fn decode_text(bytes: Expr) -> Expr {
+    apply(
+        "convert_from",
+        [(bytes, DataType::Binary)],
+        DataType::Utf8,
+        |arguments| {
+            let values = arguments[0].as_binary::<i32>().iter();
+            let texts: StringArray = values.map(|value| value.map(String::from_utf8_lossy)).collect();
+            Ok(Arc::new(texts))
+        },
+    )
+}
+
+/// Completes a literal such as `'2026-12-01 10:00'` or `'2026-12-01T10:00+01:00'`, which Arrow rejects.
+fn add_seconds(mut operand: Expr) -> Transformed<Expr> {
+    const MINUTES_END: usize = "2026-12-01 10:00".len();
+    let Expr::Literal(ScalarValue::Utf8(Some(text)), _) = &mut operand else {
+        return Transformed::no(operand);
+    };
+    let minutes = text.get(MINUTES_END - 3..MINUTES_END);
+    let lacks_seconds = minutes.is_some_and(|it| it.starts_with(':')) && !text[MINUTES_END..].starts_with(':');
+    if lacks_seconds {
+        text.insert_str(MINUTES_END, ":00");
+    }
+    Transformed::new_transformed(operand, lacks_seconds)
+}
+
+/// `Null` for an invalid expression, which DataFusion reports later.
+fn type_of(expr: &Expr, schema: &DFSchema) -> DataType {
+    expr.get_type(schema).unwrap_or(DataType::Null)
+}
+
+fn is_text(kind: &DataType) -> bool {
+    matches!(kind, DataType::Utf8 | DataType::Utf8View | DataType::LargeUtf8)
+}

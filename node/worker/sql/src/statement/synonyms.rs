@@ -1,0 +1,204 @@
+//! Replaces PostgreSQL and TimescaleDB constructs with DataFusion's equivalents, and rejects those that DataFusion
+//! accepts but evaluates differently.
+
+use std::ops::ControlFlow;
+
+use datafusion::common::{not_impl_err, DataFusionError, Result};
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, CastKind, DataType, DateTimeField, Expr, FunctionArg, FunctionArgExpr, FunctionArgumentClause,
+    FunctionArguments, Ident, LimitClause, OrderByExpr, OrderByOptions, Query, Select, SelectItem, SetExpr,
+    SetOperator, SetQuantifier, Statement, TableFactor, Value, VisitMut as _, VisitorMut,
+};
+
+use super::dialect::string;
+use super::{call, short_name};
+use crate::functions::{gapfill, UTC};
+
+/// Runs after the parameters are bound, so that they count as literals.
+pub fn replace_synonyms(ast: &mut Statement) -> Result<()> {
+    ast.visit(&mut SynonymRewriter).break_value().map_or(Ok(()), Err)
+}
+
+struct SynonymRewriter;
+
+impl VisitorMut for SynonymRewriter {
+    type Break = DataFusionError;
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<DataFusionError> {
+        flow(replace_expression(expr))
+    }
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<DataFusionError> {
+        replace_fetch(query);
+        flow(check_set_operations(&query.body))
+    }
+
+    /// In PostgreSQL, the series produces rows. In DataFusion, it is an array.
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<DataFusionError> {
+        for item in &mut select.projection {
+            if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item {
+                if function_name(expr).as_deref() == Some("generate_series") {
+                    *expr = call("unnest", vec![expr.clone()]);
+                }
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<DataFusionError> {
+        flow(match table {
+            TableFactor::Table { sample: Some(_), .. } => not_impl_err!("TABLESAMPLE; use WHERE random() < 0.01"),
+            _ => Ok(()),
+        })
+    }
+}
+
+fn flow(result: Result<()>) -> ControlFlow<DataFusionError> {
+    result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
+}
+
+fn check_set_operations(body: &SetExpr) -> Result<()> {
+    match body {
+        SetExpr::SetOperation {
+            op: op @ (SetOperator::Except | SetOperator::Intersect),
+            set_quantifier: SetQuantifier::All,
+            ..
+        } => not_impl_err!("{op} ALL"),
+        SetExpr::SetOperation { left, right, .. } => check_set_operations(left).and(check_set_operations(right)),
+        _ => Ok(()),
+    }
+}
+
+/// `FETCH FIRST n ROWS ONLY` is `LIMIT n`.
+fn replace_fetch(query: &mut Query) {
+    let Some(fetch) = query.fetch.take_if(|fetch| !fetch.with_ties && !fetch.percent) else {
+        return;
+    };
+    let offset = match query.limit_clause.take() {
+        Some(LimitClause::LimitOffset { offset, .. }) => offset,
+        _ => None,
+    };
+    query.limit_clause = Some(LimitClause::LimitOffset {
+        limit: Some(fetch.quantity.unwrap_or_else(|| number("1"))),
+        offset,
+        limit_by: Vec::new(),
+    });
+}
+
+fn replace_expression(expr: &mut Expr) -> Result<()> {
+    match expr {
+        Expr::BinaryOp {
+            left,
+            op: BinaryOperator::Arrow | BinaryOperator::LongArrow,
+            right,
+        } => {
+            let index = Some(right.to_string()).filter(|index| index.parse::<i64>().is_ok());
+            if let Some(key) = index.or_else(|| literal_text(right)) {
+                let path = string(&serde_json::Value::from(key).to_string());
+                *expr = call("json_get", vec![(**left).clone(), path]);
+            }
+        }
+        // JSON documents are text.
+        Expr::Cast { data_type, .. } if matches!(data_type, DataType::JSON | DataType::JSONB) => {
+            *data_type = DataType::Text;
+        }
+        Expr::Interval(interval) if interval.leading_field.is_none() => {
+            if let Some(text) = literal_text(&interval.value).and_then(|text| spell_out_time(&text)) {
+                *interval.value = string(&text);
+            }
+        }
+        Expr::Extract {
+            field: DateTimeField::Second | DateTimeField::Seconds,
+            expr: time,
+            ..
+        } => *expr = fractional_seconds(time),
+        Expr::Function(_) => replace_function(expr)?,
+        _ => {}
+    }
+    Ok(())
+}
+
+fn replace_function(expr: &mut Expr) -> Result<()> {
+    let name = function_name(expr).unwrap_or_default();
+    let Expr::Function(function) = expr else { return Ok(()) };
+    let FunctionArguments::List(list) = &mut function.args else {
+        return Ok(());
+    };
+    let arguments = list.args.iter().map(|argument| match argument {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(argument)) => Some(argument),
+        _ => None,
+    });
+    let at_zone = |time: &Expr, zone: &Expr| Expr::AtTimeZone {
+        timestamp: Box::new(time.clone()),
+        time_zone: Box::new(zone.clone()),
+    };
+    let is_one_of =
+        |expr: &Expr, texts: [&str; 2]| literal_text(expr).is_some_and(|it| texts.contains(&&*it.to_lowercase()));
+    match (&*name, &arguments.collect::<Option<Vec<_>>>().unwrap_or_default()[..]) {
+        ("first" | "last", [_, time]) if function.over.is_none() => {
+            // Rows without a time are never chosen.
+            let (asc, nulls_first) = (Some(true), Some(name == "last"));
+            list.clauses.push(FunctionArgumentClause::OrderBy(vec![OrderByExpr {
+                expr: (*time).clone(),
+                options: OrderByOptions { asc, nulls_first },
+                with_fill: None,
+            }]));
+            list.args.pop();
+            function.name = vec![Ident::new(format!("{name}_value"))].into();
+        }
+        ("variance", _) => function.name = vec![Ident::new("var_samp")].into(),
+        ("timezone", [zone, time]) => *expr = at_zone(time, zone),
+        ("date_trunc", [unit, time, zone]) => {
+            let local = call("date_trunc", vec![(*unit).clone(), at_zone(time, zone)]);
+            *expr = at_zone(&local, &string(UTC));
+        }
+        ("date_part", [unit, time]) if is_one_of(unit, ["second", "seconds"]) => *expr = fractional_seconds(time),
+        ("convert_from", [bytes, encoding]) if is_one_of(encoding, ["utf8", "utf-8"]) => {
+            *expr = Expr::Cast {
+                kind: CastKind::Cast,
+                expr: Box::new((*bytes).clone()),
+                data_type: DataType::Text,
+                array: false,
+                format: None,
+            };
+        }
+        (gapfill::NAME, [_, _, _] | [_, _, _, _, _]) => return not_impl_err!("{name}() with a time zone"),
+        _ => {}
+    }
+    Ok(())
+}
+
+/// DataFusion's `second` is a whole number.
+fn fractional_seconds(time: &Expr) -> Expr {
+    Expr::BinaryOp {
+        left: Box::new(call("date_part", vec![string("microsecond"), time.clone()])),
+        op: BinaryOperator::Divide,
+        right: Box::new(number("1000000.0")),
+    }
+}
+
+/// Turns `1 day 01:30:00` into `1 day 01 hours 30 minutes 00 seconds`. `None` if the interval has no such time.
+fn spell_out_time(interval: &str) -> Option<String> {
+    let (days, time) = interval.trim().rsplit_once(' ').unwrap_or(("", interval.trim()));
+    let (sign, time) = time.strip_prefix('-').map_or(("", time), |time| ("-", time));
+    let parts: Vec<_> = time.split(':').collect();
+    let units = parts.iter().zip(["hours", "minutes", "seconds"]);
+    let spelled: Vec<_> = units.map(|(part, unit)| format!("{sign}{part} {unit}")).collect();
+    let is_time = parts.len() == 3 || (parts.len() == 2 && !time.contains('.'));
+    is_time.then(|| format!("{days} {}", spelled.join(" ")).trim().to_owned())
+}
+
+fn function_name(expr: &Expr) -> Option<String> {
+    short_name(expr).filter(|_| matches!(expr, Expr::Function(_)))
+}
+
+fn literal_text(expr: &Expr) -> Option<String> {
+    match expr {
+        Expr::Value(value) => value.clone().into_string(),
+        _ => None,
+    }
+}
+
+fn number(digits: &str) -> Expr {
+    Expr::value(Value::Number(digits.into(), false))
+}
