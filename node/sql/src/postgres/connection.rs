@@ -171,9 +171,11 @@ impl PostgresServer {
         let (sender, mut messages) = mpsc::channel(READ_AHEAD_MESSAGES);
         let read = async {
             loop {
-                let _ = sender
-                    .send(FrontendMessage::read(&mut reader, MESSAGE_BYTES_MAX).await?)
-                    .await;
+                match FrontendMessage::read(&mut reader, MESSAGE_BYTES_MAX).await? {
+                    // The client closes the socket next, and must not receive an error for that.
+                    FrontendMessage::Terminate => return Ok(()),
+                    message => drop(sender.send(message).await),
+                }
             }
         };
         let handle = async {
@@ -186,7 +188,7 @@ impl PostgresServer {
                             "the session was idle for an hour",
                         ))
                     }
-                    Ok(None | Some(FrontendMessage::Terminate)) => return Ok(()),
+                    Ok(None) => return Ok(()),
                     Ok(Some(message)) => message,
                 };
                 self.authenticator.revalidate(principal)?;
