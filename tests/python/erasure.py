@@ -149,6 +149,54 @@ def some_messages(cluster: ErasureCluster) -> None:
     assert values(cluster, "car") == [1, 4, 8]
 
 
+def adopted_copy(cluster: ErasureCluster) -> None:
+    def move_archive(name: str) -> None:
+        cluster.down()
+        cluster.environment["HOLDFAST_ARCHIVE_URL"] = cluster.scratch(name)
+        cluster.up()
+        eventually("the archive is paused", lambda: cluster.status()["state"] == "paused")
+
+    cluster.environment["HOLDFAST_ARCHIVE_URL"] = cluster.scratch("archive")
+    cluster.create(1)
+    for device in ("car", "van"):
+        cluster.register(device)
+        cluster.send(device, b'{"v": 1}')
+    cluster.run("archive", "flush")
+    move_archive("empty")
+    eventually("it is a health issue", lambda: "archive is paused" in cluster.run("status", code=None))
+    assert "--yes" in cluster.run("archive", "adopt", code=None)
+    assert cluster.status()["rows"] == 2
+    cluster.run("archive", "adopt", "--yes")
+    erasure = cluster.result("erase", "create", "--device", "car", "--wait")["id"]
+
+    move_archive("archive")
+    cluster.run("archive", "adopt")
+    cluster.run("erase", "show", erasure, "--wait")
+    assert cluster.sql("SELECT device FROM telemetry") == [["van"]]
+    cluster.run("erase", "verify", erasure)
+
+
+def later_backups(cluster: ErasureCluster) -> None:
+    cluster.enable_stores()
+    cluster.create(1)
+    for device, text in [("car", SECRET), ("van", PUBLIC)]:
+        cluster.register(device)
+        cluster.send(device, json.dumps({"place": text}).encode())
+    point = cluster.persist()
+    cluster.down()
+    del cluster.environment["HOLDFAST_BACKUP_URL"]
+    cluster.up()
+    erasure = cluster.result("erase", "create", "--device", "car", "--wait")["id"]
+    cluster.down()
+    cluster.enable_stores()
+    cluster.up()
+    eventually(
+        "the store has the erasure", lambda: cluster.request("POST", f"/api/v1/erasures/{erasure}/verify")["clean"]
+    )
+    cluster.restore(point)
+    assert not cluster.places(SECRET), cluster.places(SECRET)
+
+
 def record_hash(record: Any) -> bytes:
     """Follows docs/reference/formats.md."""
     data = b"holdfast audit 1\n" + bytes.fromhex(record["previous"])
@@ -201,7 +249,9 @@ def main() -> None:
     scenario, binary, directory, port = sys.argv[1:]
     cluster = ErasureCluster(binary, Path(directory, "cluster"), int(port), {})
     try:
-        {test.__name__: test for test in (whole_device, some_messages, audit_log)}[scenario](cluster)
+        {test.__name__: test for test in (whole_device, some_messages, adopted_copy, later_backups, audit_log)}[
+            scenario
+        ](cluster)
     finally:
         cluster.down()
 

@@ -31,3 +31,13 @@ fn a_range_and_a_condition_erase_only_their_messages() {
 fn a_redacted_audit_log_verifies_and_still_reveals_tampering() {
     run("audit_log");
 }
+
+#[test]
+fn adopting_an_older_archive_repeats_the_erasures() {
+    run("adopted_copy");
+}
+
+#[test]
+fn a_backup_store_that_is_enabled_later_receives_the_erasures() {
+    run("later_backups");
+}

@@ -73,6 +73,12 @@ fn shortening_retention_needs_confirmation() {
     assert_eq!(remaining().trim(), "device,t");
     // Repeating the policy shortens nothing.
     cli(&cluster, &["retention", "put", file.to_str().unwrap()], 0);
+    fs::write(&file, "keep = \"0s\"").unwrap();
+    cli(
+        &cluster,
+        &["retention", "put", "everything", file.to_str().unwrap()],
+        65,
+    );
     eventually("the operations are audited", TIMEOUT, || {
         let log = cli_json(&cluster, &["audit", "list"]).to_string();
         (log.contains("/archive/compact") && log.contains("/retention-policies/"))

@@ -1,7 +1,7 @@
 //! The state of a tenant's Parquet archive, and the results of operations on it.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -85,4 +85,15 @@ pub struct DamagedArchiveFile {
 pub struct DiscardFileBody {
     /// The path that the verification reported.
     pub path: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct ArchiveAdoptParams {
+    /// Confirms that the archived files are given up if the location is empty.
+    #[serde(default)]
+    pub confirm: bool,
+    /// Deadline in milliseconds.
+    pub timeout_ms: Option<String>,
 }

@@ -13,14 +13,24 @@ use crate::tenant::{random_hex, TenantArchive};
 const RECORDS_PER_COMMIT: usize = 40;
 
 impl TenantArchive {
-    /// The header changes last, so an interrupted adoption can be repeated.
-    pub(crate) async fn adopt(&self) -> Result<()> {
+    /// The header changes last, so an interrupted adoption can be repeated. Giving up the archived files for an empty
+    /// location must be confirmed, because a mistyped URL or a missing mount looks the same.
+    pub(crate) async fn adopt(&self, is_confirmed: bool) -> Result<()> {
         let _maintenance = self.maintenance_lock.lock().await;
         match self.check_ownership().await {
             Err(ArchiveError::Paused(_)) => {}
             other => return other.map(drop),
         }
-        self.manifest_to_adopt(self.checkpoints().await?.last()).await?;
+        let checkpoint = self.checkpoints().await?.pop();
+        let is_empty = self.manifest_to_adopt(checkpoint.as_ref()).await?.files.is_empty();
+        let files = self.manifest().await?.files.len();
+        if checkpoint.is_none() && is_empty && files > 0 && !is_confirmed {
+            return Err(ArchiveError::Unconfirmed(format!(
+                "{} is empty, so the cluster would give up its {files} archived files; check archive.url and its mount, \
+                 or add --yes (confirm=true) to start a new archive",
+                self.url().unwrap_or_default()
+            )));
+        }
         // From here on, no node of this cluster starts a checkpoint or commits a file.
         let own = self
             .update_header(|header| (header.is_loading, header.epoch) = (true, header.epoch + 1))

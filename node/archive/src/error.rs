@@ -13,6 +13,9 @@ pub enum ArchiveError {
     Invalid(String),
     #[error("{0}")]
     NotFound(String),
+    /// Nothing was changed.
+    #[error("{0}")]
+    Unconfirmed(String),
     /// Another writer committed first. Nothing was changed.
     #[error("the archive was changed concurrently; try again")]
     Conflict,
@@ -29,7 +32,23 @@ pub enum ArchiveError {
 
 impl ArchiveError {
     pub(crate) fn shard(shard: actors::id::ShardId) -> impl Fn(CallError) -> Self {
-        move |error| Self::Unavailable(format!("shard {} is unavailable: {error}", shard.0))
+        move |error| {
+            Self::Unavailable(format!(
+                "shard {} is unavailable: {}",
+                shard.0,
+                describe_call_error(&error)
+            ))
+        }
+    }
+}
+
+/// The router has already tried every replica, so `NotLeader` and `Unknown` mean that no leader answered.
+pub fn describe_call_error(error: &CallError) -> String {
+    match error {
+        CallError::NotLeader { .. } | CallError::Unknown => {
+            "no leader answered in time, so the cluster may have lost its quorum; check `holdfast status`".into()
+        }
+        other => other.to_string(),
     }
 }
 

@@ -27,7 +27,7 @@ mod verification;
 mod worker;
 
 pub use erasure::{ErasedRows, ErasureScope};
-pub use error::ArchiveError;
+pub use error::{describe_call_error, ArchiveError};
 pub use policy::RetentionPolicy;
 pub use service::{Archive, ArchiveSettings};
 pub use snapshot::{TableSnapshot, UnarchivedRows};

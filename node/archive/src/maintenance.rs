@@ -135,6 +135,8 @@ impl TenantArchive {
             shortens: tables.any(|table| policy.keep_ms(table) < old_keep_ms(table) && has_data_or_limit(table)),
             ..ExpiryPreview::default()
         };
+        // Without a condition, even a new policy would take every later message from the default policy.
+        preview.shortens |= policy.discards_all() && !policies.named(name).is_some_and(RetentionPolicy::discards_all);
         for file in files.iter().filter(|file| policy.has_expired(file, self.now_ms())) {
             preview.files += 1;
             preview.rows += file.stats.rows;

@@ -72,9 +72,13 @@ impl TenantArchive {
                 .send_modify(|health| health.failures.retain(|_, error| !is_pause(error)));
             return Ok(manifest);
         };
-        Err(ArchiveError::Paused(format!(
+        let pause = ArchiveError::Paused(format!(
             "{cause}. If no other cluster uses the archive, run `holdfast archive adopt`"
-        )))
+        ));
+        // Becomes a health issue at once, even if the background work is idle.
+        self.health
+            .send_modify(|health| drop(health.failures.insert("ownership", pause.clone())));
+        Err(pause)
     }
 
     /// Brings the checkpoint and the Iceberg metadata up to date. Both are at least as new as the returned manifest.

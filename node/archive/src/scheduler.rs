@@ -69,7 +69,14 @@ pub async fn run(archive: Archive) {
         },
     );
     let measure = repeat(&archive, "lag", at_most(LAG_INTERVAL), export_metrics);
-    futures::join!(flush, maintain, checkpoint, clean_up, measure);
+    // An adoption through another node ends the pause, also if this node has nothing to write.
+    let resume = repeat(&archive, "ownership", TICK, async |tenant: &TenantArchive| {
+        if tenant.is_paused() {
+            tenant.check_ownership().await?;
+        }
+        Ok(false)
+    });
+    futures::join!(flush, maintain, checkpoint, clean_up, measure, resume);
 }
 
 /// Runs `step` for each tenant in turn. The next round starts at once if a step returns `true`, and early if one failed.
@@ -164,13 +171,7 @@ async fn export_metrics(tenant: &TenantArchive) -> Result<bool> {
         manifest = tenant.manifest().await.unwrap_or(manifest);
     }
     let set = |name: &'static str, value: u64| metrics::gauge!(name, "tenant" => tenant.name.clone()).set(value as f64);
-    let is_paused = tenant
-        .health
-        .borrow()
-        .failures
-        .values()
-        .any(|error| matches!(error, ArchiveError::Paused(_)));
-    set("holdfast_archive_paused", u64::from(is_paused));
+    set("holdfast_archive_paused", u64::from(tenant.is_paused()));
     let is_coordinator = is_coordinator(tenant);
     let files = manifest.files.values().filter(|_| is_coordinator);
     set("holdfast_archive_files", files.clone().count() as u64);

@@ -130,8 +130,9 @@ impl Archive {
     }
 
     /// Makes this cluster the writer of a paused archive.
-    pub async fn adopt(&self, tenant: TenantId) -> Result<ArchiveStatus> {
-        self.run(tenant, |archive| async move { archive.adopt().await }).await?;
+    pub async fn adopt(&self, tenant: TenantId, is_confirmed: bool) -> Result<ArchiveStatus> {
+        self.run(tenant, move |archive| async move { archive.adopt(is_confirmed).await })
+            .await?;
         self.status(tenant).await
     }
 

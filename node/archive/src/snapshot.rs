@@ -8,6 +8,7 @@ use std::sync::Arc;
 use actors::id::ShardId;
 use bytes::Bytes;
 use cluster::api::FeedExtent;
+use node_objectstore::BlobStoreError;
 use worker_protocol::file::DataFile;
 use worker_protocol::row::MessageRow;
 use worker_protocol::schema::{FieldKey, TableSchema};
@@ -106,7 +107,13 @@ impl TableSnapshot {
     /// Reads part of a file of this snapshot, and verifies its checksums.
     pub async fn read(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
         let file = self.manifest.file(path)?;
-        self.archive.folder().await?.read(file, range).await
+        match self.archive.folder().await?.read(file, range).await {
+            // The file list of a paused archive can be outdated, so the pause is the more useful error.
+            Err(missing @ ArchiveError::Store(BlobStoreError::Missing(_))) => {
+                self.archive.check_ownership().await.and(Err(missing))
+            }
+            result => result,
+        }
     }
 
     /// Commits columns for new fields, so that their names are final. Returns the current schema.

@@ -31,6 +31,15 @@ pub(crate) struct ArchiveHealth {
 }
 
 impl TenantArchive {
+    /// As this node last observed.
+    pub(crate) fn is_paused(&self) -> bool {
+        let health = self.health.borrow();
+        health
+            .failures
+            .values()
+            .any(|error| matches!(error, ArchiveError::Paused(_)))
+    }
+
     pub(crate) fn problem(&self) -> Option<String> {
         let health = self.health.borrow();
         let is_serious = |error: &&ArchiveError| {

@@ -29,7 +29,13 @@ pub enum ArchiveCommand {
     Verify(ClusterTarget),
     /// Make this cluster the writer of a paused archive
     #[command(after_help = "Example:\n  holdfast archive adopt --tenant acme")]
-    Adopt(ClusterTarget),
+    Adopt {
+        /// Start a new archive if the location is empty, and give up the archived files
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        target: ClusterTarget,
+    },
     /// Remove a damaged file, and its rows, from the archive
     #[command(
         after_help = "Example:\n  holdfast archive discard telemetry/data/default/2026-03-01/0a1b.parquet --yes"
@@ -57,7 +63,9 @@ pub async fn run(command: ArchiveCommand, output: OutputMode) -> Result<(), CliE
         }
         ArchiveCommand::Flush(target) => print(output, &waiting(target)?.flush_archive().await?, print_work),
         ArchiveCommand::Compact(target) => print(output, &waiting(target)?.compact_archive().await?, print_work),
-        ArchiveCommand::Adopt(target) => print(output, &waiting(target)?.adopt_archive().await?, print_status),
+        ArchiveCommand::Adopt { yes, target } => {
+            print(output, &waiting(target)?.adopt_archive(yes).await?, print_status);
+        }
         ArchiveCommand::Discard { path, target, .. } => {
             print(output, &waiting(target)?.discard_archive_file(path).await?, print_work);
         }

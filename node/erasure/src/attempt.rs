@@ -73,6 +73,7 @@ impl<'a> ErasureAttempt<'a> {
         self.update(&[Feeds], status).await?;
         if !self.progress.are_done(&[Backups]) {
             let recorded = self.service.record_in_backups(&self.record.subject).await;
+            self.progress.had_no_backup_store = self.service.backups.is_none();
             self.update(&[Backups], recorded.map(|()| TierStatus::Done)).await?;
         }
         if self.progress.erased_nodes.is_empty() {

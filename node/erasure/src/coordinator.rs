@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::attempt::ErasureAttempt;
 use crate::error::Result;
+use crate::progress::StorageTier;
 use crate::service::first_id_at;
 use crate::ErasureService;
 
@@ -97,6 +98,31 @@ fn report_backlog(service: &ErasureService, unfinished: &[ErasureRecord]) {
         .map(|record| now.0.saturating_sub(record.subject.until.0));
     metrics::gauge!("holdfast_erasures_pending").set(unfinished.len() as f64);
     metrics::gauge!("holdfast_erasure_oldest_pending_seconds").set(ages_ms.max().unwrap_or(0) as f64 / 1e3);
+}
+
+/// Reopens the erasures that ran without a backup store, each time this node becomes the catalog's leader.
+pub(crate) async fn complete_backup_records(service: ErasureService) {
+    let (cluster, mut is_complete) = (&service.cluster, false);
+    while service.backups.is_some() {
+        cluster::aligned_tick::sleep(TICK).await;
+        let is_leader = cluster.leader(ShardId::CATALOG) == Some(cluster.gateway().node) && cluster.caught_up();
+        if !is_leader || is_complete {
+            is_complete &= is_leader;
+            continue;
+        }
+        is_complete = true;
+        let tenants = cluster.tenants().borrow().clone();
+        for tenant in tenants.all() {
+            let reopened = service.reopen(tenant.id, &[StorageTier::Backups], |progress| {
+                progress.had_no_backup_store
+            });
+            if let Err(error) = reopened.await {
+                tracing::warn!(%error, "failed to find the erasures that the backup store lacks; retrying");
+                is_complete = false;
+                break;
+            }
+        }
+    }
 }
 
 pub(crate) async fn expire_records(service: ErasureService) {

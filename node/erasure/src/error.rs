@@ -1,7 +1,7 @@
 //! The errors of erasure requests.
 
 use actors::ports::CallError;
-use node_archive::ArchiveError;
+use node_archive::{describe_call_error, ArchiveError};
 use node_backup::service::ErasureRecordError;
 
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +25,7 @@ pub enum ErasureError {
 
 impl From<CallError> for ErasureError {
     fn from(error: CallError) -> Self {
-        Self::Unavailable(error.to_string())
+        Self::Unavailable(describe_call_error(&error))
     }
 }
 

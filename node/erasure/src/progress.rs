@@ -72,6 +72,8 @@ pub(crate) struct ErasureProgress {
     pub audit_due: Option<Timestamp>,
     /// The last restore of the cluster that made this progress.
     pub restored_to: Option<Timestamp>,
+    /// The backups tier is then repeated once `backup.url` is set, because that store may have older backups.
+    pub had_no_backup_store: bool,
     pub purged_nodes: BTreeSet<NodeId>,
     /// Set if only these nodes remain.
     pub offline_nodes: Vec<NodeId>,

@@ -85,6 +85,12 @@ impl ErasureService {
             "Exported backups and audit logs, versioned buckets and the disks of removed nodes are not changed."
                 .to_owned(),
         ];
+        if self.archive.is_enabled() {
+            copies.push(
+                "Copies and earlier locations of the archive are not changed. JSON keys remain as column names."
+                    .to_owned(),
+            );
+        }
         if let Some(backups) = &self.backups {
             // Full backups are taken five times per retention period.
             let expiry = subject

@@ -61,6 +61,7 @@ impl ErasureService {
         let moved = service.clone();
         service.thread.spawn_fn(move || {
             actix_rt::spawn(coordinator::expire_records(moved.clone()));
+            actix_rt::spawn(coordinator::complete_backup_records(moved.clone()));
             actix_rt::spawn(coordinator::run(moved));
         });
         service
@@ -140,11 +141,46 @@ impl ErasureService {
         if recorded.is_ok() {
             let mut progress = ErasureProgress::of(&record);
             progress.tier(StorageTier::Backups).status = TierStatus::Done;
+            progress.had_no_backup_store = self.backups.is_none();
             record.progress = progress.to_json();
         }
         self.check_backlog(record.subject.device.tenant).await?;
         let record = self.insert(record, by).await?;
         recorded.map(|()| self.view(&record))
+    }
+
+    /// Runs the tenant's erasures in the archive again. An adopted location may be a copy from before them.
+    pub async fn repeat_in_archive(&self, tenant: TenantId) -> Result<()> {
+        let reopened = self.reopen(tenant, &[StorageTier::Archive, StorageTier::Rollups], |_| true);
+        reopened.await.map_err(|error| {
+            ErasureError::Unavailable(format!(
+                "failed to repeat the erasures in the archive: {error}; adopt it again"
+            ))
+        })
+    }
+
+    /// Makes the coordinator repeat `tiers` for the erasures that `selects`, including finished ones.
+    pub(crate) async fn reopen(
+        &self,
+        tenant: TenantId,
+        tiers: &[StorageTier],
+        selects: fn(&ErasureProgress) -> bool,
+    ) -> Result<()> {
+        for mut record in self.read(newest(tenant, u32::MAX)).await? {
+            let mut progress = ErasureProgress::of(&record);
+            if !selects(&progress) {
+                continue;
+            }
+            progress.set(tiers, &TierStatus::NotStarted);
+            (record.progress, record.finished_at) = (progress.to_json(), None);
+            record.revision += 1;
+            let step = ErasureStep::PutRecord(Box::new(record));
+            if !self.cluster.apply_erasure_step(ShardId::CATALOG, step).await? {
+                return Err(ErasureError::Conflict("an erasure was changed concurrently".to_owned()));
+            }
+            self.created.notify_one();
+        }
+        Ok(())
     }
 
     pub async fn get(&self, tenant: TenantId, id: &str) -> Result<ErasureView> {

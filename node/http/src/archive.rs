@@ -1,12 +1,12 @@
 //! Endpoints for a tenant's Parquet archive. Operations on files have no deadline, because they can take minutes.
 
 use actix_web::HttpResponse;
-use node_api::archive::{ArchiveStatus, ArchiveVerification, ArchiveWork, DiscardFileBody};
+use node_api::archive::{ArchiveAdoptParams, ArchiveStatus, ArchiveVerification, ArchiveWork, DiscardFileBody};
 use node_archive::{Archive, ArchiveError};
 use serde_json::json;
 
 use super::body::{HttpRequestBody, JSON};
-use super::context::HttpRequestContext;
+use super::context::{params, HttpRequestContext};
 use super::problem::HttpProblem;
 
 /// # Errors
@@ -47,12 +47,16 @@ pub async fn verify(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
 }
 
 #[utoipa::path(post, path = "/api/v1/archive/adopt", tag = "archive", operation_id = "adoptArchive",
-    responses((status = 200, description = "This cluster is now the only writer of the tenant's archive. Has no deadline", body = ArchiveStatus),
-        (status = 409, description = "The archive is not configured")))]
+    params(ArchiveAdoptParams),
+    responses((status = 200, description = "This cluster is now the only writer of the tenant's archive, and repeats its erasures there. Has no deadline", body = ArchiveStatus),
+        (status = 409, description = "The archive is not configured, or its location is empty and `confirm=true` is missing")))]
 pub async fn adopt(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
-    let archive = service(&context)?;
-    context.audit_request("archive", &json!({ "requested": "adopt" }));
-    Ok(HttpResponse::Ok().json(archive.adopt(context.tenant).await?))
+    let ArchiveAdoptParams { confirm, .. } = params(&context.request)?;
+    let services = context.data_services()?;
+    context.audit_request("archive", &json!({ "requested": "adopt", "confirm": confirm }));
+    let status = services.archive.adopt(context.tenant, confirm).await?;
+    services.erasures.repeat_in_archive(context.tenant).await?;
+    Ok(HttpResponse::Ok().json(status))
 }
 
 #[utoipa::path(post, path = "/api/v1/archive/discard", tag = "archive", operation_id = "discardArchiveFile",

@@ -190,6 +190,7 @@ impl From<ArchiveError> for HttpProblem {
         let kind = match error {
             ArchiveError::Disabled => ProblemKind::ArchiveDisabled,
             ArchiveError::Paused(_) => ProblemKind::ArchivePaused,
+            ArchiveError::Unconfirmed(_) => ProblemKind::ConfirmationRequired,
             ArchiveError::Invalid(_) => ProblemKind::InvalidBody,
             ArchiveError::NotFound(_) => ProblemKind::NotFound,
             _ => ProblemKind::ArchiveUnavailable,

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Mutex;
 
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
-use node_archive::{TableSnapshot, UnarchivedRows};
+use node_archive::{describe_call_error, TableSnapshot, UnarchivedRows};
 use node_base::observe::metrics::names;
 use tokio::sync::OnceCell;
 use worker_protocol::file::DataFile;
@@ -59,7 +59,10 @@ impl<'a> QuerySource<'a> {
                 let backend = &*self.context.backend;
                 let open = self.record_cursors.borrow_mut().remove(&cursor);
                 let mut reader = open.unwrap_or_else(|| RecordCursor::new(backend, self.tenant, table));
-                let failed = |error| unavailable(format!("failed to read {} from a shard: {error}", table.name()));
+                let failed = |error| {
+                    let reason = describe_call_error(&error);
+                    unavailable(format!("failed to read {} from a shard: {reason}", table.name()))
+                };
                 let Some(page) = reader.next_page(backend).await.map_err(failed)? else {
                     return Ok(DataReply::End);
                 };

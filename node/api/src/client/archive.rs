@@ -29,9 +29,11 @@ impl ApiClient {
         self.send_as(Method::POST, "/api/v1/archive/verify", None::<&()>).await
     }
 
-    /// Makes this cluster the writer of a paused archive.
-    pub async fn adopt_archive(&self) -> Result<ApiResponse<ArchiveStatus>, ClientError> {
-        self.send_as(Method::POST, "/api/v1/archive/adopt", None::<&()>).await
+    /// Makes this cluster the writer of a paused archive. Giving up its files fails unless `confirm` is set.
+    pub async fn adopt_archive(&self, confirm: bool) -> Result<ApiResponse<ArchiveStatus>, ClientError> {
+        let query = query(&[("confirm", confirm.then(|| "true".to_owned()))]);
+        self.send_as(Method::POST, &format!("/api/v1/archive/adopt{query}"), None::<&()>)
+            .await
     }
 
     /// Removes a damaged file and its rows.

@@ -83,6 +83,10 @@ impl RetentionPolicy {
         self.keep_ms == 0 && self.rollups.is_empty()
     }
 
+    pub(crate) fn discards_all(&self) -> bool {
+        self.discards() && self.condition.is_none()
+    }
+
     /// Rollups that the policy no longer lists are kept.
     pub(crate) fn keep_ms(&self, every_ms: Option<u64>) -> u64 {
         every_ms.map_or(self.keep_ms, |every_ms| {

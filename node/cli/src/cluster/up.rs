@@ -33,7 +33,8 @@ pub struct UpArgs {
     /// Number of nodes of a new cluster [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub nodes: Option<u16>,
-    /// First port of a new cluster; node i uses ten ports starting at base + 10(i-1) [default: 18830]
+    /// First port of a new cluster; node i uses ten ports starting at base + 10(i-1), and for PostgreSQL
+    /// 4000 + a tenth of its first port, if that is free [default: 18830]
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1..))]
     pub base_port: Option<u16>,
     /// Number of shards of a new cluster; cannot be changed later [default: 16]
