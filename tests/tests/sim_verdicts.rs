@@ -141,3 +141,18 @@ fn invalid_job_is_rejected_before_the_load() {
     );
     assert!(!scenario.out().history().exists());
 }
+
+#[test]
+fn exhausted_device_quota_is_reported_before_the_load() {
+    let cluster = DevCluster::up(1);
+    let mut quota = Command::new(binary());
+    quota.args(["tenant", "update", "default", "--max-devices", "1", "--dir"]);
+    let (code, text) = exit_and_output(&quota.arg(cluster.path()).output().unwrap());
+    assert_eq!(code, 0, "{text}");
+    let fleet = "[[fleet]]\nname = 'b'\nprofile = 'p'\ncount = 500\n\
+                 credentials = { group_key_env = 'KEY', register = true }";
+    let scenario = ScenarioDirectory::new(9, fleet);
+    let run = scenario.command("run", &cluster).env("KEY", "A".repeat(32)).output();
+    let (code, text) = exit_and_output(&run.unwrap());
+    assert!(code == 65 && text.contains("a quota is exhausted"), "{code}: {text}");
+}

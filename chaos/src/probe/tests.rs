@@ -203,12 +203,16 @@ fn an_alert_must_be_caused_by_the_fault_and_resolve() {
             };
             timeline.add(ProbeStage::During, second * 1_000_000, state);
         }
-        let record = timeline.evaluate(&alert(keys), &faults);
+        let mut record = timeline.evaluate(&alert(keys), &faults);
         assert_eq!(
             (record.holds, record.is_pending),
             (holds, is_pending),
             "{samples}: {record:?}"
         );
+        // An abort excuses an alert that did not fire, but not one that did not resolve.
+        let is_excused = holds == No && ["..ppp...", "......F."].contains(&samples);
+        record.account_for_abort();
+        assert_eq!(record.holds, if is_excused { NotJudged } else { holds }, "{samples}");
     }
 }
 
