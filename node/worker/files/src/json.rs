@@ -43,6 +43,8 @@ pub(crate) struct FieldExtractor {
     /// Indexed by [`FieldSlot`].
     usage: Vec<FieldUsage>,
     paths_max: usize,
+    /// The path that was looked up last.
+    latest_path: usize,
     /// The fields of the latest payload, each once.
     pub values: Vec<(FieldSlot, FieldValue)>,
     /// The text values that contain escapes. Others are not copied.
@@ -58,6 +60,8 @@ struct PathNode {
     depth: usize,
     bytes: usize,
     children: HashMap<String, usize>,
+    /// The path that last followed this one. Payloads usually repeat their order of keys, which saves hashing them.
+    successor: usize,
 }
 
 #[derive(Clone, Default)]
@@ -83,6 +87,7 @@ impl FieldExtractor {
             paths: vec![PathNode::default()],
             usage: vec![FieldUsage::default(); TYPES.len()],
             paths_max: PATHS_MAX,
+            latest_path: 0,
             values: Vec::new(),
             unescaped: String::new(),
             payload: 0..0,
@@ -161,6 +166,20 @@ impl FieldExtractor {
 
     /// Finds or adds a path. `None` if it exceeds a limit.
     fn child(&mut self, parent: usize, key: &str) -> Option<usize> {
+        // Both indexes are only hints: `truncate_paths` may have removed or replaced their paths.
+        let predicted = self.paths.get(self.latest_path).map_or(0, |latest| latest.successor);
+        let child = match self.paths.get(predicted) {
+            Some(path) if predicted != 0 && path.parent == parent && path.key == key => predicted,
+            _ => self.find_or_add(parent, key)?,
+        };
+        if let Some(latest) = self.paths.get_mut(self.latest_path) {
+            latest.successor = child;
+        }
+        self.latest_path = child;
+        Some(child)
+    }
+
+    fn find_or_add(&mut self, parent: usize, key: &str) -> Option<usize> {
         let added = self.paths.len();
         let node = &mut self.paths[parent];
         if let Some(child) = node.children.get(key) {
@@ -176,7 +195,7 @@ impl FieldExtractor {
             parent,
             depth,
             bytes,
-            children: HashMap::new(),
+            ..PathNode::default()
         });
         self.usage.resize(self.paths.len() * TYPES.len(), FieldUsage::default());
         Some(added)

@@ -54,6 +54,28 @@ fn scalar_fields_become_columns() {
 }
 
 #[test]
+fn a_value_stays_with_its_path_when_the_order_or_the_nesting_of_keys_changes() {
+    let payloads = [
+        r#"{"a":1,"b":{"v":2},"v":3}"#,
+        r#"{"a":1,"b":{"v":2},"v":3}"#,
+        r#"{"b":{},"v":3,"a":1}"#,
+        r#"{"gone":{"v":null},"v":3,"b":{"v":2}}"#,
+    ];
+    let mut schema = TableSchema::default();
+    let mut buffer = RowBuffer::new(&schema);
+    for payload in payloads {
+        buffer.push(&message("d", 1, 0, payload.as_bytes()));
+    }
+    schema.extend(&buffer.new_fields());
+    let batch = buffer.to_batch(&schema, None).unwrap();
+    for (name, value, count) in [("a", "1.0", 3), ("b_v", "2.0", 3), ("v", "3.0", 4)] {
+        let found = lines(&batch, name).iter().filter(|line| *line == value).count();
+        assert_eq!(found, count, "{name}");
+    }
+    assert_eq!(schema.columns.len(), 3);
+}
+
+#[test]
 fn mutated_payloads_are_kept_and_agree_with_a_full_parse() {
     let (mut random, mut node) = (seeded_random(), MemoryNode::default());
     let mutated = |seq| {
