@@ -124,7 +124,7 @@ fn stored(
     bytes_max: usize,
 ) -> io::Result<Vec<FeedRun>> {
     let KeyRange { from: low, to } = space.feed_records_from(id, from);
-    let (mut runs, mut bytes) = (Vec::<FeedRun>::new(), 0);
+    let (mut runs, mut bytes, mut run_end) = (Vec::<FeedRun>::new(), 0, 0);
     view.scan(&low, &to, &mut |key, value| {
         let Some(end) = keys::parse_feed_records(key) else {
             return true;
@@ -143,15 +143,14 @@ fn stored(
         bytes += length;
         let (first, records) = (first + count, &rest[..length]);
         match runs.last_mut() {
-            Some(run) if run.first + feed::split(&run.records).count() as u64 == first => {
-                run.records.extend_from_slice(records);
-            }
+            Some(run) if run_end == first => run.records.extend_from_slice(records),
             _ => runs.push(FeedRun {
                 first,
                 records: records.to_vec(),
             }),
         }
-        first + taken == end
+        run_end = first + taken;
+        run_end == end
     })?;
     Ok(runs)
 }
