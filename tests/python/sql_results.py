@@ -72,6 +72,9 @@ def postgres_semantics(cluster: SqlCluster) -> None:
     for query in UNSUPPORTED:
         status, detail = cluster.http_error(query)
         assert status == 400 and "supported" in detail, (query, detail)
+    for expression in ("9223372036854775807 + seq", "-9223372036854775807 - seq", "65536::int * 65536::int"):
+        status, detail = cluster.http_error(f"SELECT {expression} FROM telemetry")
+        assert status == 400 and "verflow" in detail, (expression, detail)
     with cluster.connect() as connection:
         assert fetch(connection, "SELECT tags ->> %s FROM devices WHERE id = 'pump-0'", "site") == [("north",)]
         result = connection.execute("SELECT '-inf'::float8").pgresult

@@ -23,6 +23,8 @@ pub const UTC: &str = "UTC";
 const DAY_MICROS: i64 = 86_400_000_000;
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
+type FunctionBody = fn(&[ArrayRef]) -> Result<ArrayRef>;
+
 /// The type of all stored times.
 pub fn timestamp_type() -> DataType {
     DataType::Timestamp(TimeUnit::Microsecond, Some(UTC.into()))
@@ -80,12 +82,7 @@ pub fn register_settings(state: &mut SessionState, settings: &[(String, String)]
 }
 
 /// Calls a function that SQL text cannot name. Each argument is cast to its type.
-fn apply<const N: usize>(
-    name: &str,
-    arguments: [(Expr, DataType); N],
-    result: DataType,
-    body: fn(&[ArrayRef]) -> Result<ArrayRef>,
-) -> Expr {
+fn apply<const N: usize>(name: &str, arguments: [(Expr, DataType); N], result: DataType, body: FunctionBody) -> Expr {
     let types = arguments.iter().map(|(_, kind)| kind.clone()).collect();
     let body =
         move |values: &[ColumnarValue]| body(&ColumnarValue::values_to_arrays(values)?).map(ColumnarValue::Array);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{AsArray as _, StringArray};
+use datafusion::arrow::compute::kernels::numeric;
 use datafusion::arrow::datatypes::{DataType, Float64Type, TimeUnit};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
@@ -15,7 +16,7 @@ use datafusion::logical_expr::{cast, lit, BinaryExpr, Expr, ExprSchemable as _, 
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use super::intervals::{self, is_interval};
-use super::{apply, template, INTERVAL, UTC};
+use super::{apply, template, FunctionBody, INTERVAL, UTC};
 
 /// The changes that affect the type of an expression, and must therefore be made while it is planned.
 #[derive(Debug)]
@@ -81,6 +82,9 @@ impl FunctionRewrite for ExpressionRewrite {
                 return expr.map_children(|operand| Ok(add_seconds(operand)));
             }
         }
+        if let Some(checked) = checked_arithmetic(&expr, schema) {
+            return Ok(Transformed::yes(checked));
+        }
         let changed = match &mut expr {
             Expr::Cast(cast) => {
                 let operand = cast_operand(&cast.expr, &kind(&cast.expr), cast.field.data_type());
@@ -108,6 +112,25 @@ impl FunctionRewrite for ExpressionRewrite {
         };
         Ok(Transformed::new_transformed(expr, changed.is_some()))
     }
+}
+
+/// Replaces an integer operator that would wrap on overflow with a function that fails.
+fn checked_arithmetic(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
+    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = expr else {
+        return None;
+    };
+    let (name, body): (_, FunctionBody) = match op {
+        Operator::Plus => ("checked_add", |values| Ok(numeric::add(&values[0], &values[1])?)),
+        Operator::Minus => ("checked_subtract", |values| Ok(numeric::sub(&values[0], &values[1])?)),
+        Operator::Multiply => ("checked_multiply", |values| Ok(numeric::mul(&values[0], &values[1])?)),
+        _ => return None,
+    };
+    let is_integer = [expr, left, right].iter().all(|it| type_of(it, schema).is_integer());
+    is_integer.then(|| {
+        let kind = type_of(expr, schema);
+        let operands = [left, right].map(|operand| ((**operand).clone(), kind.clone()));
+        apply(name, operands, kind, body)
+    })
 }
 
 /// The first two operands of a comparison.
