@@ -15,7 +15,7 @@ use datafusion_postgres::datafusion_pg_catalog::setup_pg_catalog;
 use worker_protocol::sql::SqlWorkerSettings;
 
 use crate::functions;
-use crate::tables::FooterCache;
+use crate::tables::FileCache;
 
 const SPILL_BYTES_MAX: u64 = 10 << 30;
 /// Without a limit, the first thread that merges its spill files takes the whole pool, and the others fail.
@@ -24,7 +24,7 @@ const MEMORY_BYTES_PER_MERGED_FILE: usize = 32 << 20;
 /// What the queries of a worker share.
 pub struct QueryEngine {
     pub database: String,
-    pub footers: Arc<FooterCache>,
+    pub cache: Arc<FileCache>,
     state: SessionState,
 }
 
@@ -49,7 +49,7 @@ impl QueryEngine {
         functions::register(&mut state)?;
         Ok(Self {
             database: settings.database,
-            footers: Arc::new(FooterCache::new(memory_bytes / 16)),
+            cache: Arc::new(FileCache::new(memory_bytes / 16)),
             state,
         })
     }

@@ -42,7 +42,7 @@ impl TenantTables {
     pub async fn load(engine: &QueryEngine, node: &NodeClient, statement: &ParsedStatement) -> Result<Self> {
         let mut telemetry = None;
         if statement.reads_catalog || statement.reads_telemetry() {
-            let table = telemetry.insert(TelemetryTable::load(node, &engine.footers).await?);
+            let table = telemetry.insert(TelemetryTable::load(node, &engine.cache).await?);
             // A rollup has rows for every numeric field.
             if widths(table).any(|every_ms| statement.tables.contains(&rollup_table(every_ms))) {
                 table.discover_columns().await?;

@@ -1,6 +1,7 @@
 //! The tenant's tables. Their data comes from the node.
 
 mod bounds;
+mod cache;
 mod parquet;
 mod rollup;
 mod rollup_sources;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
-pub use parquet::FooterCache;
+pub use cache::FileCache;
 pub use rollup::rollup_view;
 pub use rollup_sources::RollupSources;
 pub use state::StateTable;

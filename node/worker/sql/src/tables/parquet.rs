@@ -1,8 +1,7 @@
 //! Scans archive files through the node. DataFusion prunes their row groups and pages.
 
-use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use datafusion::arrow::datatypes::SchemaRef;
@@ -28,46 +27,17 @@ use futures::future::{try_join_all, BoxFuture, FutureExt as _};
 use worker_protocol::file::DataFile;
 use worker_protocol::sql::{DataReply, DataRequest, READ_SPAN_BYTES_MAX};
 
-use crate::node::{lock, NodeClient};
+use super::cache::FileCache;
+use crate::node::NodeClient;
 
 /// Closer ranges are read together, because the node reads and verifies whole blocks.
 const GAP_BYTES_MAX: u64 = 256 << 10;
 const FOOTER_BYTES_HINT: usize = 128 << 10;
 
-/// The footers and page indexes of files, which never change. It is emptied when it is full.
-#[derive(Debug)]
-pub struct FooterCache {
-    bytes_max: usize,
-    /// With their total size.
-    entries: Mutex<(HashMap<String, Arc<ParquetMetaData>>, usize)>,
-}
-
-impl FooterCache {
-    pub fn new(bytes_max: usize) -> Self {
-        Self {
-            bytes_max,
-            entries: Mutex::default(),
-        }
-    }
-
-    fn get(&self, path: &str) -> Option<Arc<ParquetMetaData>> {
-        lock(&self.entries).0.get(path).cloned()
-    }
-
-    fn insert(&self, path: String, footer: Arc<ParquetMetaData>) {
-        let (entries, bytes) = &mut *lock(&self.entries);
-        if *bytes > self.bytes_max {
-            (*entries, *bytes) = Default::default();
-        }
-        *bytes += footer.memory_size();
-        entries.insert(path, footer);
-    }
-}
-
 #[derive(Clone, Debug)]
 pub struct ArchiveFiles {
     pub node: NodeClient,
-    pub footers: Arc<FooterCache>,
+    pub cache: Arc<FileCache>,
 }
 
 impl ArchiveFiles {
@@ -159,10 +129,19 @@ impl AsyncFileReader for ArchiveFileReader {
 
     fn get_byte_ranges(&mut self, ranges: Vec<Range<u64>>) -> BoxFuture<'_, ParquetResult<Vec<Bytes>>> {
         Box::pin(async move {
-            let mut bytes = self.read(&ranges).await?;
-            Ok(ranges
-                .iter()
-                .map(|range| bytes.split_to((range.end - range.start) as usize))
+            let cache = &self.files.cache.chunks;
+            let cached: Vec<_> = ranges.iter().map(|range| cache.get(&self.path, range)).collect();
+            let missing = ranges.iter().zip(&cached).filter(|(_, chunk)| chunk.is_none());
+            let missing: Vec<_> = missing.map(|(range, _)| range.clone()).collect();
+            let mut bytes = self.read(&missing).await?;
+            let mut take = |range: Range<u64>| {
+                let chunk = bytes.split_to((range.end - range.start) as usize);
+                cache.insert(&self.path, range, chunk.clone(), chunk.len());
+                chunk
+            };
+            let chunks = ranges.into_iter().zip(cached);
+            Ok(chunks
+                .map(|(range, chunk)| chunk.unwrap_or_else(|| take(range)))
                 .collect())
         })
     }
@@ -172,7 +151,7 @@ impl AsyncFileReader for ArchiveFileReader {
         _: Option<&'a ArrowReaderOptions>,
     ) -> BoxFuture<'a, ParquetResult<Arc<ParquetMetaData>>> {
         Box::pin(async move {
-            if let Some(footer) = self.files.footers.get(&self.path) {
+            if let Some(footer) = self.files.cache.footers.get(&self.path, &()) {
                 return Ok(footer);
             }
             let reader = ParquetMetaDataReader::new()
@@ -180,7 +159,8 @@ impl AsyncFileReader for ArchiveFileReader {
                 .with_prefetch_hint(Some(FOOTER_BYTES_HINT));
             let bytes = self.bytes;
             let footer = Arc::new(reader.load_and_finish(&mut *self, bytes).await?);
-            self.files.footers.insert(self.path.clone(), footer.clone());
+            let footers = &self.files.cache.footers;
+            footers.insert(&self.path, (), footer.clone(), footer.memory_size());
             Ok(footer)
         })
     }

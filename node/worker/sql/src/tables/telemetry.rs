@@ -19,7 +19,8 @@ use worker_protocol::row::MessageRow;
 use worker_protocol::schema::{TableSchema, COLUMNS_MAX};
 use worker_protocol::sql::{DataReply, DataRequest, MessageScan, ScanBounds, SnapshotListing};
 
-use super::parquet::{ArchiveFiles, FooterCache};
+use super::cache::FileCache;
+use super::parquet::ArchiveFiles;
 use super::stream::StreamSource;
 use super::{bounds, projection_or_all, query_schema};
 use crate::node::{unexpected_reply, NodeClient};
@@ -41,14 +42,15 @@ pub struct TelemetryTable {
 }
 
 impl TelemetryTable {
-    pub async fn load(node: &NodeClient, footers: &Arc<FooterCache>) -> Result<Self> {
+    pub async fn load(node: &NodeClient, cache: &Arc<FileCache>) -> Result<Self> {
         let DataReply::Snapshot(snapshot) = node.request(DataRequest::Snapshot).await? else {
             return Err(unexpected_reply());
         };
+        cache.start_query(&snapshot.files.iter().map(|file| file.path.as_str()).collect());
         Ok(Self {
             files: ArchiveFiles {
                 node: node.clone(),
-                footers: footers.clone(),
+                cache: cache.clone(),
             },
             columns: Arc::new(snapshot.schema.clone()),
             has_all_columns: snapshot.shards.is_empty() || snapshot.schema.has_overflowed,
