@@ -32,11 +32,13 @@ pub struct SqlSection {
 
 pub(super) fn read(reader: &mut ConfigReader<'_>, directory: &Path, data_dir: &Path) -> ArchiveSection {
     let (url, store) = object_store::read(reader, SECTION, directory, data_dir);
+    let url = url.map(|url| match url {
+        BackupLocation::Directory(path) => BackupLocation::Directory(normalize(&path)),
+        bucket => bucket,
+    });
     ArchiveSection {
-        url: url.map(|url| match url {
-            BackupLocation::Directory(path) => BackupLocation::Directory(normalize(&path)),
-            bucket => bucket,
-        }),
+        // Checked again, because one path may have been relative and the other absolute.
+        url: url.and_then(|url| object_store::check_outside_data_dir(reader, SECTION, url, &normalize(data_dir))),
         store,
         flush_interval: reader.duration(SECTION, "flush_interval", secs(600), secs(1)..=secs(DAY)),
         max_lateness: reader.duration(SECTION, "max_lateness", secs(90 * DAY), secs(0)..=secs(3650 * DAY)),

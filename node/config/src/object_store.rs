@@ -31,7 +31,7 @@ pub fn read(
 }
 
 /// Rejects a location inside the data directory, where its files would be lost with the data or mistaken for it.
-fn check_outside_data_dir(
+pub fn check_outside_data_dir(
     reader: &mut ConfigReader<'_>,
     section: &'static str,
     location: BackupLocation,

@@ -254,6 +254,7 @@ fn the_archive_needs_feeds_and_its_own_location() {
         (("HOLDFAST_BACKUP_URL", "/srv"), "overlaps backup.url"),
         (("HOLDFAST_BACKUP_URL", "/srv/archive/default"), "overlaps backup.url"),
         (("HOLDFAST_ARCHIVE_URL", "data/archive"), "is inside node.data_dir"),
+        (("HOLDFAST_ARCHIVE_URL", "x/../data/archive"), "is inside node.data_dir"),
     ] {
         assert_rejected(&archive, &[variable], expected);
     }
