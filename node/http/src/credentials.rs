@@ -115,6 +115,26 @@ async fn try_rotate(
     context.finish(call, AccessKind::Write).await
 }
 
+/// For bulk operations, which write one audit record themselves. Returns `None` if the device was deleted or has no
+/// credentials.
+pub(super) async fn read_unaudited(
+    context: &HttpRequestContext,
+    device: &DeviceKey,
+) -> Result<Option<DeviceCredentials>, HttpProblem> {
+    let read = context
+        .app
+        .backend
+        .call(device, Command::ReadCredentials, context.remaining());
+    match context.finish(read, AccessKind::Read).await {
+        Ok(reply) => match reply.answer {
+            CommandResponse::Credentials { credentials, .. } => Ok(credentials.map(|current| *current)),
+            other => Err(unexpected_reply(&other)),
+        },
+        Err(problem) if problem.kind == ProblemKind::DeviceNotFound => Ok(None),
+        Err(problem) => Err(problem),
+    }
+}
+
 fn read(body: CredentialsBody) -> Result<Option<DeviceCredentials>, HttpProblem> {
     Ok(Some(match body {
         CredentialsBody::None {} => return Ok(None),
@@ -183,9 +203,17 @@ fn to_response(reply: &CallReply) -> Result<HttpResponse, HttpProblem> {
     let CommandResponse::Credentials { credentials, etag, .. } = &reply.answer else {
         return Err(unexpected_reply(&reply.answer));
     };
+    let mut response = HttpResponse::Ok();
+    receipt(&mut response, reply.receipt);
+    response.insert_header((ETAG, etag::text(*etag)));
+    response.insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")));
+    Ok(response.json(to_body(credentials.as_deref())))
+}
+
+pub(super) fn to_body(credentials: Option<&DeviceCredentials>) -> CredentialsBody {
     let text = |key: &SecretKey| Some(base64::engine::general_purpose::STANDARD.encode(&key.0));
     let hex = |thumbprint: &Option<Thumbprint>| thumbprint.as_ref().map(|t| token::hex(&t.0));
-    let body = match credentials.as_deref() {
+    match credentials {
         None => CredentialsBody::None {},
         Some(DeviceCredentials::Authority) => CredentialsBody::Authority {},
         Some(DeviceCredentials::Keys { primary, secondary }) => CredentialsBody::Keys {
@@ -196,10 +224,5 @@ fn to_response(reply: &CallReply) -> Result<HttpResponse, HttpProblem> {
             primary_thumbprint: hex(primary),
             secondary_thumbprint: hex(secondary),
         },
-    };
-    let mut response = HttpResponse::Ok();
-    receipt(&mut response, reply.receipt);
-    response.insert_header((ETAG, etag::text(*etag)));
-    response.insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")));
-    Ok(response.json(body))
+    }
 }

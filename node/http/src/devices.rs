@@ -140,6 +140,18 @@ async fn create_or_replace(
     ))
 }
 
+/// Returns how many more devices the tenant may create, or `None` without a quota.
+pub(super) async fn remaining_device_quota(context: &HttpRequestContext) -> Option<u64> {
+    let backend = &context.app.backend;
+    let quota = backend.tenants().borrow().get(context.tenant)?.quota.devices?;
+    let used = backend
+        .tenant_usage()
+        .await
+        .get(&context.tenant)
+        .map_or(0, |used| used.devices);
+    Some(quota.saturating_sub(used))
+}
+
 fn put_condition(context: &HttpRequestContext) -> Result<Precondition, HttpProblem> {
     let condition = if_match(context)?;
     if !etag::must_be_absent(context.headers())? {

@@ -112,7 +112,7 @@ async fn page(context: &HttpRequestContext, params: &DeviceListParams) -> Result
 }
 
 /// Combines both parameters with AND.
-fn condition(filter: Option<&str>, condition: Option<&str>) -> Result<Option<Expr>, HttpProblem> {
+pub(super) fn condition(filter: Option<&str>, condition: Option<&str>) -> Result<Option<Expr>, HttpProblem> {
     let terms = filter::parse(filter.unwrap_or_default()).map_err(bad_filter)?;
     let condition = condition.filter(|text| !text.trim().is_empty());
     let condition = condition.map(|text| Expr::parse(text, ExprDialect::Device));

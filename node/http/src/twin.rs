@@ -42,7 +42,7 @@ fn twin_response(view: &TwinView) -> Result<TwinResponse, HttpProblem> {
     })
 }
 
-fn document(section: &SectionView) -> Result<Box<RawValue>, HttpProblem> {
+pub(super) fn document(section: &SectionView) -> Result<Box<RawValue>, HttpProblem> {
     RawValue::from_string(section.json.clone()).map_err(|e| {
         tracing::error!(section = section.section.name(), error = %e, "a stored twin section is not JSON");
         HttpProblem::new(
@@ -128,7 +128,7 @@ async fn write_sections(
     update(&context, &device, writes, condition, |written| written.version).await
 }
 
-fn write(section: TwinSection, mode: WriteMode, json: &RawValue) -> SectionWrite {
+pub(super) fn write(section: TwinSection, mode: WriteMode, json: &RawValue) -> SectionWrite {
     SectionWrite {
         section,
         mode,

@@ -11,6 +11,7 @@ use serde_json::{json, Value};
 use super::super::auth;
 use super::super::body::{HttpRequestBody, JSON};
 use super::super::context::HttpRequestContext;
+use super::super::devices::remaining_device_quota;
 use super::super::problem::HttpProblem;
 use super::devices::{create, remove, update, AzureDeviceBody};
 use super::twins::{change, AzureTwinBody};
@@ -102,18 +103,6 @@ async fn apply_all(context: &HttpRequestContext, all: Vec<BulkEntry>) -> Vec<Val
         errors.extend(futures::future::join_all(batch).await.into_iter().flatten());
     }
     errors.into_values().collect()
-}
-
-/// Returns how many more devices the tenant may create, or `None` without a quota.
-async fn remaining_device_quota(context: &HttpRequestContext) -> Option<u64> {
-    let backend = &context.app.backend;
-    let quota = backend.tenants().borrow().get(context.tenant)?.quota.devices?;
-    let used = backend
-        .tenant_usage()
-        .await
-        .get(&context.tenant)
-        .map_or(0, |used| used.devices);
-    Some(quota.saturating_sub(used))
 }
 
 /// Returns the errors, each with the position of its entry in the request.

@@ -18,7 +18,7 @@ use serde_json::{json, Value};
 use super::super::auth;
 use super::super::body::{HttpRequestBody, JSON};
 use super::super::context::{params, unexpected_reply, HttpRequestContext};
-use super::super::credentials::{key, new_key, thumbprint};
+use super::super::credentials::{key, new_key, read_unaudited, thumbprint};
 use super::super::devices::find_page;
 use super::super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::super::respond::{receipt, LIMIT_MAX};
@@ -118,7 +118,7 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     let items = page.devices.iter().map(|view| async {
         let device = DeviceKey::new(context.tenant, view.id.clone());
         let credentials = match shows_keys && view.credentials != CredentialsKind::None {
-            true => listed_credentials(&context, &device).await?,
+            true => read_unaudited(&context, &device).await?,
             false => None,
         };
         Ok::<_, HttpProblem>(device_json(view, credentials.as_ref()))
@@ -128,25 +128,6 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
         .try_collect()
         .await?;
     Ok(HttpResponse::Ok().json(devices))
-}
-
-/// Returns `None` if the device or its credentials were deleted in the meantime.
-async fn listed_credentials(
-    context: &HttpRequestContext,
-    device: &DeviceKey,
-) -> Result<Option<DeviceCredentials>, HttpProblem> {
-    let read = context
-        .app
-        .backend
-        .call(device, Command::ReadCredentials, context.remaining());
-    match context.finish(read, AccessKind::Read).await {
-        Ok(reply) => match reply.answer {
-            CommandResponse::Credentials { credentials, .. } => Ok(credentials.map(|current| *current)),
-            other => Err(unexpected_reply(&other)),
-        },
-        Err(problem) if problem.kind == ProblemKind::DeviceNotFound => Ok(None),
-        Err(problem) => Err(problem),
-    }
 }
 
 /// Returns an empty list, because modules are not supported.
