@@ -86,6 +86,8 @@ impl Level {
     pub const ARCHIVE: Self = Self(2);
     /// Shards erase the data of a subject, and audit records can be redacted.
     pub const DATA_ERASURE: Self = Self(2);
+    /// One command creates a device together with its twin.
+    pub const DEVICE_IMPORT: Self = Self(2);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(2);
 

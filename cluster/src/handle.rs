@@ -110,7 +110,10 @@ impl Cluster {
     /// would exceed the tenant's quota.
     pub async fn call(&self, device: &DeviceKey, command: Command, deadline: Duration) -> CallResult {
         let end = Instant::now() + deadline;
-        if matches!(command.without_audit(), Command::PutDevice { .. }) {
+        if matches!(
+            command.without_audit(),
+            Command::PutDevice { .. } | Command::CreateDevice(_)
+        ) {
             self.check_device_quota(device, deadline).await?;
         }
         self.execute(device, command, end).await

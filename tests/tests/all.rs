@@ -67,6 +67,7 @@ mod operator_artifacts;
 mod operator_audit;
 mod operator_backup;
 mod operator_first_token;
+mod operator_imports;
 mod operator_invite;
 mod operator_jobs;
 mod operator_limits;

@@ -196,7 +196,7 @@ pub fn answer(
         return CommandResponse::Refused(refusal);
     }
     match command {
-        Command::PutDevice { .. } | Command::PatchDevice { .. } | Command::ReadDevice => {
+        Command::PutDevice { .. } | Command::CreateDevice(_) | Command::PatchDevice { .. } | Command::ReadDevice => {
             device_view(id, after).map_or(CommandResponse::Deleted, |view| CommandResponse::Device(Box::new(view)))
         }
         Command::SetCredentials { .. } | Command::ReadCredentials => match &after.registration {

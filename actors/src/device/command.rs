@@ -155,6 +155,17 @@ pub enum Command {
     PurgeTombstone,
     /// Requires [`crate::level::Level::REJECTIONS`].
     Rejections(RejectionCommand),
+    /// Registers a device and writes its twin in one commit. Fails if the device exists. Requires
+    /// [`crate::level::Level::DEVICE_IMPORT`].
+    CreateDevice(Box<NewDevice>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewDevice {
+    pub status: RegistrationStatus,
+    pub gateway: Option<DeviceId>,
+    pub credentials: Option<Box<DeviceCredentials>>,
+    pub writes: Vec<SectionWrite>,
 }
 
 impl Command {

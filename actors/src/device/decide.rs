@@ -68,6 +68,7 @@ impl DecisionContext<'_> {
                 gateway,
                 credentials,
             } => self.patch_device(*status, gateway.as_ref(), credentials, *condition),
+            Command::CreateDevice(new) => self.create_device(new),
             Command::DeleteDevice { condition } => self.delete_device(*condition),
             Command::ReadDevice
             | Command::ReadTwin

@@ -28,7 +28,7 @@ pub use answer::{
 };
 pub use apply::{apply, InvalidEvent};
 pub use command::{
-    CloseCause, Command, Fence, OpenSession, Policy, Precondition, PublishDelivery, Qos, SectionWrite,
+    CloseCause, Command, Fence, NewDevice, OpenSession, Policy, Precondition, PublishDelivery, Qos, SectionWrite,
     SessionSubscription, TelemetryMessage, TwinMatch, TwinSection, Will, WriteMode, WriteOrigin, EXPIRY_NEVER_SECS,
 };
 pub use credentials::{

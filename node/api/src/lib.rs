@@ -16,6 +16,7 @@ pub mod credentials;
 pub mod dead_letters;
 pub mod deliveries;
 pub mod destinations;
+pub mod device_imports;
 pub mod devices;
 pub mod drills;
 pub mod enrollments;

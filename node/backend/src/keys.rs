@@ -15,19 +15,14 @@ pub fn wrap_command(protection: KeyProtection, device: &DeviceKey, command: Comm
         return Ok(Command::Audited { by, command });
     }
     let mut command = command;
-    if let Command::SetCredentials {
-        credentials: Some(credentials),
-        ..
-    }
-    | Command::PutDevice {
-        credentials: Some(credentials),
-        ..
-    }
-    | Command::PatchDevice {
-        credentials: Some(credentials),
-        ..
-    } = &mut command
-    {
+    let credentials = match &mut command {
+        Command::SetCredentials { credentials, .. }
+        | Command::PutDevice { credentials, .. }
+        | Command::PatchDevice { credentials, .. } => credentials.as_mut(),
+        Command::CreateDevice(new) => new.credentials.as_mut(),
+        _ => None,
+    };
+    if let Some(credentials) = credentials {
         let owner = KeyOwner::Device(device);
         **credentials = credentials.map_keys(|key| protection.import(key, &owner))?;
     }

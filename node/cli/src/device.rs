@@ -1,5 +1,6 @@
 //! `holdfast device …`: common device operations over the HTTP API.
 
+mod bulk;
 mod invoke;
 mod keys;
 mod list;
@@ -85,6 +86,19 @@ pub enum DeviceCommand {
              --count --by tags.site"
     )]
     List(list::DeviceListArgs),
+    /// Register the devices of a CSV or JSON Lines file
+    #[command(
+        after_help = "Example:\n  holdfast device import devices.csv --generate-keys\n  holdfast device import \
+             devices.csv --if-exists update --output csv\n\nThe file:\n  id,tags.site,desired.interval\n  \
+             pump-1,north,60"
+    )]
+    Import(bulk::DeviceImportArgs),
+    /// Write devices to a file that can be imported
+    #[command(
+        after_help = "Example:\n  holdfast device export devices.jsonl --credentials\n  holdfast device export --where \
+             \"tags.site = 'north'\" --output csv"
+    )]
+    Export(bulk::DeviceExportArgs),
     /// Change a device's registration
     #[command(
         after_help = "Example:\n  holdfast device update lamp-1 --status disabled --etag 3\n  holdfast device update \
@@ -194,7 +208,9 @@ pub enum DeviceCommand {
 pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError> {
     let output = match &command {
         // These commands handle the output format themselves because they support CSV.
-        DeviceCommand::List(_) | DeviceCommand::Series(_) => OutputMode::default(),
+        DeviceCommand::List(_) | DeviceCommand::Series(_) | DeviceCommand::Import(_) | DeviceCommand::Export(_) => {
+            OutputMode::default()
+        }
         _ => format.plain()?,
     };
     match command {
@@ -208,6 +224,8 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
         }
         DeviceCommand::Show(one) => show_device(output, &client(&one.target)?.device(&one.id).await?.raw),
         DeviceCommand::List(list) => list.run(format).await?,
+        DeviceCommand::Import(import) => import.run(format).await?,
+        DeviceCommand::Export(export) => export.run(format).await?,
         DeviceCommand::Update {
             device,
             status,

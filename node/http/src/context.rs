@@ -62,6 +62,8 @@ pub struct HttpAppState {
     pub links: SignInLinks,
     /// Start times of health issues.
     pub since: HealthIssueTracker,
+    /// Held by an import whose tenant is close to its device quota.
+    pub import_near_quota: tokio::sync::Mutex<()>,
     /// The server is shutting down.
     pub stopping: AtomicBool,
     /// Fixed when the cluster is created, so it is fetched once.

@@ -26,6 +26,8 @@ mod dead_letters;
 mod deliveries;
 mod destinations;
 mod device_auth;
+mod device_exports;
+mod device_imports;
 mod devices;
 mod dps;
 mod drills;

@@ -16,9 +16,9 @@ use super::destinations;
 use super::problem::{HttpProblem, ProblemKind};
 use super::{
     alarms, archive, artifacts, audit, azure, backtest, backup_export, backups, cluster, configurations, console,
-    credentials, deliveries, devices, dps, drills, enrollments, erasures, events, feed_routes, feeds, history, iceberg,
-    ingest, jobs, leases, membership, messages, methods, node, policies, probes, query, rejections, restore, retention,
-    rewrap, rules, series, session, sql, telemetry, tenants, tokens, twin,
+    credentials, deliveries, device_exports, device_imports, devices, dps, drills, enrollments, erasures, events,
+    feed_routes, feeds, history, iceberg, ingest, jobs, leases, membership, messages, methods, node, policies, probes,
+    query, rejections, restore, retention, rewrap, rules, series, session, sql, telemetry, tenants, tokens, twin,
 };
 
 macro_rules! resources {
@@ -63,6 +63,8 @@ macro_rules! resources {
 
 resources! { ApiPaths describes API, api, "/api",
     "/v1/devices" { get Token(DevicesRead) => query::list }
+    "/v1/device-imports" { post Token(DevicesWrite) => device_imports::post }
+    "/v1/device-exports" { get Token(DevicesRead) => device_exports::get }
     "/v1/query" { post Token(DevicesRead) => query::post }
     "/v1/devices/{id}" {
         put Token(DevicesWrite) => devices::put,

@@ -70,6 +70,7 @@ pub fn serve(
         events,
         metrics,
         links: SignInLinks::default(),
+        import_near_quota: tokio::sync::Mutex::default(),
         since: HealthIssueTracker::default(),
         stopping: AtomicBool::new(false),
         shard_count: tokio::sync::OnceCell::new(),

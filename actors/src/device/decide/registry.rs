@@ -1,9 +1,11 @@
 //! Decisions for creating, updating and deleting a device's registration, with preconditions.
 
+use super::working_state::WorkingState;
 use super::DecisionContext;
 use crate::device::jobs::ExecutionReason;
 use crate::device::{
-    CloseCause, DeviceCredentials, Event, Precondition, Refusal, RegistrationStatus, VerifiedCredential,
+    CloseCause, DeviceCredentials, Event, NewDevice, Precondition, Refusal, RegistrationStatus, VerifiedCredential,
+    WriteOrigin,
 };
 use crate::id::DeviceId;
 
@@ -27,6 +29,16 @@ impl DecisionContext<'_> {
         self.assign_gateway(None, gateway, &mut events)?;
         if credentials.is_some() {
             events.extend(self.change_credentials(credentials)?);
+        }
+        Ok(events)
+    }
+
+    pub(super) fn create_device(&self, new: &NewDevice) -> Result<Vec<Event>, Refusal> {
+        let mut events = self.put_device(new.status, &new.gateway, &new.credentials, Precondition::Absent)?;
+        if !new.writes.is_empty() {
+            let mut working = WorkingState::after(self, &events).ok_or(Refusal::NotRegistered)?;
+            working.write(&WriteOrigin::Operator, &new.writes)?;
+            events.append(&mut working.events);
         }
         Ok(events)
     }

@@ -13,6 +13,7 @@ mod configurations;
 mod consumer_groups;
 mod deliveries;
 mod destinations;
+mod device_imports;
 mod devices;
 mod enrollments;
 mod erasures;
@@ -104,6 +105,23 @@ pub struct ApiRequest<'a> {
     pub path: &'a str,
     pub headers: Vec<(&'static str, String)>,
     pub body: Option<(&'static str, Value)>,
+}
+
+/// A request whose body is already text, so that its numbers keep all their digits.
+struct EncodedRequest<'a> {
+    path: &'a str,
+    headers: HeaderMap,
+    body: Option<(&'static str, Bytes)>,
+}
+
+impl<'a> From<ApiRequest<'a>> for EncodedRequest<'a> {
+    fn from(request: ApiRequest<'a>) -> Self {
+        Self {
+            path: request.path,
+            headers: headers(&request),
+            body: request.body.map(|(kind, body)| (kind, body.to_string().into())),
+        }
+    }
 }
 
 impl ApiClient {
@@ -245,6 +263,10 @@ impl ApiClient {
     /// # Errors
     /// As [`Self::get`]. The error states whether the outcome is unknown.
     pub async fn send(&self, method: Method, request: ApiRequest<'_>) -> Result<ApiResponse, ClientError> {
+        self.send_checked(method, request.into()).await
+    }
+
+    async fn send_checked(&self, method: Method, request: EncodedRequest<'_>) -> Result<ApiResponse, ClientError> {
         let path = request.path;
         let response = self.send_unchecked(&method, request, ApiResponse::read).await?;
         let mut checked = check_status(response, &method, path);
@@ -325,7 +347,7 @@ impl ApiClient {
     async fn send_unchecked<T, F: Future<Output = Result<T, reqwest::Error>>>(
         &self,
         method: &Method,
-        request: ApiRequest<'_>,
+        request: EncodedRequest<'_>,
         read: fn(reqwest::Response) -> F,
     ) -> Result<T, ClientError> {
         let mut errors = Vec::new();
@@ -361,7 +383,7 @@ impl ApiClient {
         &self,
         method: &Method,
         url: &str,
-        request: &ApiRequest<'_>,
+        request: &EncodedRequest<'_>,
     ) -> Result<reqwest::Response, reqwest::Error> {
         let mut tokens = self.tokens.iter();
         loop {
@@ -379,16 +401,16 @@ impl ApiClient {
         token: &str,
         method: &Method,
         url: &str,
-        request: &ApiRequest<'_>,
+        request: &EncodedRequest<'_>,
     ) -> Result<reqwest::Response, reqwest::Error> {
         let mut builder = self
             .http
             .request(method.clone(), url)
             .timeout(self.deadline)
             .bearer_auth(token)
-            .headers(headers(request));
+            .headers(request.headers.clone());
         if let Some((content_type, body)) = &request.body {
-            builder = builder.header("content-type", *content_type).body(body.to_string());
+            builder = builder.header("content-type", *content_type).body(body.clone());
         }
         self.add_tenant_header(builder).send().await
     }

@@ -84,6 +84,15 @@ impl ApiResponse {
         })
     }
 
+    /// Like [`Self::parse`], for a type that keeps JSON documents as text: their numbers are unchanged.
+    pub(super) fn parse_exact<T: DeserializeOwned>(mut self) -> Result<ApiResponse<T>, ClientError> {
+        if self.original.is_some() {
+            // `parse` then falls back to the original text.
+            self.body = Value::Null;
+        }
+        self.parse()
+    }
+
     fn problem(&self) -> Option<ProblemBody> {
         // Serde would also accept an array as a struct.
         self.raw.as_object()?;

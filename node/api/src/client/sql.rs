@@ -17,7 +17,7 @@ impl ApiClient {
             body: Some(json_body(query)?),
         };
         let unread = |response| std::future::ready(Ok(response));
-        let response = self.send_unchecked(&Method::POST, request, unread).await?;
+        let response = self.send_unchecked(&Method::POST, request.into(), unread).await?;
         let status = response.status();
         if status.is_success() {
             return Ok(response);

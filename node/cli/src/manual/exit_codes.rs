@@ -188,6 +188,16 @@ const EXIT_CODES: &[(&str, &str)] = &[
         "0 nothing was found; 1 data was found, a tier could not be searched, or the erasure is not done; 64 invalid \
          command line; 65 no such erasure, or permission denied; 69 no node is reachable",
     ),
+    (
+        "device import",
+        "0 no line failed; 64 invalid command line; 65 a line failed, the file is malformed, or permission denied; 69 \
+         the cluster is unavailable, and the import is incomplete",
+    ),
+    (
+        "device export",
+        "0 success; 64 invalid command line; 65 invalid expression, permission denied, or the devices do not fit into \
+         CSV; 69 the cluster is unavailable; 74 the output cannot be written",
+    ),
 ];
 
 /// The exit codes of the command at `path`, such as `cluster up`.

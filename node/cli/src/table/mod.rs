@@ -1,7 +1,7 @@
 //! `holdfast table …`: manages the reference tables in which rules look up values.
 
 mod file;
-mod number;
+pub(crate) mod number;
 
 use std::path::PathBuf;
 

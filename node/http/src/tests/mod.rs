@@ -5,6 +5,7 @@ mod azure;
 mod cluster;
 mod credentials;
 mod device_auth;
+mod device_imports;
 mod devices;
 mod failures;
 pub(crate) mod fake;

@@ -91,6 +91,7 @@ async fn metrics_and_description_need_a_token_from_other_machines() {
         connections: crate::connection_share::ConnectionShares::new(16, tenants),
         events: crate::events::LiveEdge::start(std::sync::Arc::new(super::fake::FakeBackend::default()), 1),
         links: SignInLinks::default(),
+        import_near_quota: tokio::sync::Mutex::default(),
         since: HealthIssueTracker::default(),
         stopping: false.into(),
         shard_count: tokio::sync::OnceCell::new(),

@@ -1,0 +1,96 @@
+//! `holdfast device import` and `export` against real clusters: node failure, repetition, quotas and tenants.
+#![allow(clippy::unwrap_used)]
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
+use holdfast_tests::clients::eventually;
+use serde_json::{json, Value};
+
+/// Returns the exit code and standard output.
+fn cli(cluster: &DevCluster, arguments: &[&str]) -> (i32, String) {
+    let output = holdfast(&[arguments, &["--dir", cluster.path().to_str().unwrap()]].concat());
+    let (code, text) = exit_and_output(&output);
+    assert!(matches!(code, 0 | 65), "{arguments:?}: {text}");
+    (code, String::from_utf8(output.stdout).unwrap())
+}
+
+fn write_devices(directory: &Path, count: usize) -> String {
+    let mut csv = "id,tags.n,desired.every\n".to_owned();
+    (0..count).for_each(|n| writeln!(csv, "d{n:05},{n},60").unwrap());
+    let path = directory.join("devices.csv");
+    std::fs::write(&path, csv).unwrap();
+    path.to_str().unwrap().to_owned()
+}
+
+#[test]
+fn an_import_survives_the_loss_of_its_node_and_its_export_imports_unchanged() {
+    const COUNT: usize = 12_000;
+    let (cluster, directory) = (DevCluster::up(3), tempfile::tempdir().unwrap());
+    let file = write_devices(directory.path(), COUNT);
+    let import = ["device", "import", &file, "--generate-keys", "--output", "csv"];
+    let (code, results) = std::thread::scope(|scope| {
+        let running = scope.spawn(|| cli(&cluster, &import));
+        let http = cluster.http(2);
+        eventually("the import has started", || {
+            (http.get("/api/v1/devices/d00000").status == 200).then_some(())
+        });
+        cluster.kill(1);
+        running.join().unwrap()
+    });
+    assert_eq!((code, results.lines().count()), (0, COUNT + 1));
+
+    let (_, exported) = cli(&cluster, &["device", "export", "--credentials"]);
+    assert_eq!(exported.lines().count(), COUNT);
+    for (n, line) in exported.lines().enumerate() {
+        let device: Value = serde_json::from_str(line).unwrap();
+        assert_eq!(
+            (&device["tags"], &device["desired"]),
+            (&json!({"n": n}), &json!({"every": 60}))
+        );
+        assert!(device["primary_key"].is_string(), "{line}");
+    }
+
+    let copy = directory.path().join("copy.csv");
+    let copy = copy.to_str().unwrap();
+    cli(
+        &cluster,
+        &["device", "export", copy, "--credentials", "--where", "tags.n < 1500"],
+    );
+    cli(&cluster, &["tenant", "create", "copy"]);
+    assert_eq!(cli(&cluster, &["device", "import", copy, "--tenant", "copy"]).0, 0);
+    let (_, copied) = cli(&cluster, &["device", "export", "--credentials", "--tenant", "copy"]);
+    assert!(copied.lines().eq(exported.lines().take(1500)));
+}
+
+#[test]
+fn json_lines_keep_every_digit() {
+    const NUMBERS: &str = r#"{"iccid":89445001021983048260123,"lat":48.137154999999996}"#;
+    let (cluster, file) = (DevCluster::up(1), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, format!(r#"{{"id":"a","tags":{NUMBERS}}}"#)).unwrap();
+    assert_eq!(cli(&cluster, &["device", "import", file.path().to_str().unwrap()]).0, 0);
+    let (_, exported) = cli(&cluster, &["device", "export"]);
+    assert!(exported.contains(NUMBERS), "{exported}");
+    assert_eq!(cli(&cluster, &["device", "export", "--output", "csv"]).0, 65);
+}
+
+#[test]
+fn an_import_stops_at_the_device_quota() {
+    let (cluster, directory) = (DevCluster::up(1), tempfile::tempdir().unwrap());
+    let file = write_devices(directory.path(), 300);
+    assert_eq!(
+        cli(&cluster, &["tenant", "create", "small", "--max-devices", "100"]).0,
+        0
+    );
+    let (code, summary) = cli(
+        &cluster,
+        &["device", "import", &file, "--tenant", "small", "--output", "json"],
+    );
+    let summary: Value = serde_json::from_str(&summary).unwrap();
+    assert_eq!((code, &summary["created"]), (65, &json!(100)), "{summary}");
+    assert!(
+        summary["failures"][0]["error"].as_str().unwrap().contains("quota"),
+        "{summary}"
+    );
+}
