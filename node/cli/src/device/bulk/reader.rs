@@ -19,6 +19,7 @@ use crate::csv::unescape_formula;
 use crate::table::number::Notation;
 
 pub const FILE_BYTES_MAX: u64 = 1 << 30;
+const TOTAL_LABELS: [&str; 5] = ["total", "totals", "subtotal", "sum", "summe"];
 const ID_COLUMN: CsvColumnSpec = CsvColumnSpec {
     name: "id",
     aliases: &["deviceid", "device"],
@@ -205,7 +206,11 @@ impl CsvLayout {
                 }
             }
         }
-        serde_json::from_value(record).map_err(|error| error.to_string())
+        let record: DeviceRecord = serde_json::from_value(record).map_err(|error| error.to_string())?;
+        match record.status.is_none() && TOTAL_LABELS.contains(&record.id.to_lowercase().as_str()) {
+            true => Err("looks like a row of totals; remove it, or give it a status if it is a device".to_owned()),
+            false => Ok(record),
+        }
     }
 
     fn value(&self, at: usize, path: &FieldPath, cell: &str) -> Result<Value, String> {

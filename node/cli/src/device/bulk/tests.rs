@@ -53,6 +53,7 @@ fn an_invalid_line_fails_alone() {
         ("a,1,", "line 2 has the same id"),
         (",1,", "missing field `id`"),
         ("b/c,1,", "id: "),
+        ("Total,3,", "row of totals"),
         ("8.9445E+18,1,", "rounded"),
         ("b,8.9445E+18,", "rounded"),
         ("b,\"1,200\",", "more than one number"),
