@@ -89,7 +89,10 @@ POSTGRES_RESULTS: list[tuple[str, Any]] = [
     (f"""to_char({NOON}, 'YYYY-MM-DD"T"hh24:MI:SS.MS Dy FMDD Mon')""", "2026-07-01T12:34:56.250 Wed 1 Jul"),
     ("(SELECT array_agg(v::float8::int) FROM (VALUES (14.92), (2.5), (-3.5)) AS t(v))", [15, 2, -4]),
     ("2.5::int", 3),
-    ("(SELECT array_agg(n * 2 - 1 + 1::int) FROM (SELECT generate_series(1, 9) AS n ORDER BY 1 LIMIT 1 + 1) t)", [2, 4]),
+    (
+        "(SELECT array_agg(n * 2 - 1 + 1::int) FROM (SELECT generate_series(1, 9) AS n ORDER BY 1 LIMIT 1 + 1) t)",
+        [2, 4],
+    ),
     ("(SELECT first(v, t) || last(v, t) FROM (VALUES ('b', 2), ('c', 3), ('a', 1)) AS r(v, t))", "ac"),
     ("""(SELECT j::jsonb ->> 'a' > 20 FROM (VALUES ('{"a": 21.5}')) AS t(j))""", True),
     ("(SELECT sum(n) FROM (SELECT generate_series(1, 4) AS n ORDER BY 1 FETCH FIRST 3 ROWS ONLY) AS t)", 6),
