@@ -88,6 +88,10 @@ impl Level {
     pub const DATA_ERASURE: Self = Self(2);
     /// One command creates a device together with its twin.
     pub const DEVICE_IMPORT: Self = Self(2);
+    /// Stamps link, and replicate tenants to each other.
+    pub const STAMPS: Self = Self(2);
+    /// Nodes answer the requests for several shards in one message.
+    pub const REQUEST_BATCHES: Self = Self(2);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(2);
 

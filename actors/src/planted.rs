@@ -61,6 +61,12 @@ planted! {
     StaleCatalog = "stale-catalog";
     /// No messages are relayed, and a leader without a quorum steps down only if it reaches exactly half of the voters.
     FiveVoterDeadlock = "five-voter-deadlock";
+    /// A switchover does not wait until the standby has applied the replication log.
+    SwitchoverEarly = "switchover-early";
+    /// A fenced stamp reports that it has no unreplicated writes.
+    FailbackSkipsTail = "failback-skips-tail";
+    /// An active stamp accepts writes after its lease has expired.
+    StampLeaseIgnored = "stamp-lease-ignored";
 }
 
 static CHOSEN: OnceLock<Planted> = OnceLock::new();

@@ -21,6 +21,9 @@ pub struct RestoreState {
     pub started_at: Option<Timestamp>,
     #[serde(rename = "resumed_at_ms")]
     pub resumed_at: Option<Timestamp>,
+    /// The backup's number of shards, if the restore has increased it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split_from: Option<u16>,
 }
 
 impl RestoreState {

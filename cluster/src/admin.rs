@@ -201,6 +201,7 @@ pub struct CatalogAdmin {
     /// Source of randomness for tokens.
     pub nonces: NonceSource,
     pub policy: LivePolicy,
+    pub freshness: Arc<crate::freshness::Freshness>,
     /// Held from the check of a tenant's share until the change is applied, so that concurrent requests cannot exceed it.
     pub share_lock: Arc<tokio::sync::Mutex<()>>,
     /// The caller. Changes without a caller are not audited.
@@ -302,6 +303,11 @@ impl CatalogAdmin {
     /// # Errors
     /// With `NotLeader` nothing was changed; with `Unknown` the change may have been applied.
     pub async fn write(&self, command: CatalogCommand) -> Result<bool, CallError> {
+        let tenants = self.tenants.borrow().clone();
+        let tenant = command.tenant(&tenants, &self.access.borrow());
+        if tenant.is_some_and(|tenant| !self.freshness.writes.is_open(tenant)) {
+            return Err(actors::device::Refusal::TenantInactive.into());
+        }
         let command = match &self.by {
             None => command,
             Some(by) => CatalogCommand::Audited {

@@ -9,6 +9,7 @@ mod feed;
 mod job_executions;
 mod live;
 mod methods;
+mod replication;
 mod search;
 
 use std::collections::BTreeMap;
@@ -46,6 +47,9 @@ pub use feed::{
 pub use job_executions::{JobExecutionEntry, JobExecutionPage, JobExecutionQuery};
 pub use live::{LiveEntry, LiveItem, LivePage, LiveQuery, WatchFilter};
 pub use methods::{DeviceMethodResponse, MethodCall, MethodError, MethodReply, MethodResult, METHOD_BYTES_MAX};
+pub use replication::{
+    epoch_of_term, term_in_epoch, CopyProgress, LogPosition, ReceiptHistory, ReplicationPage, ShardRole, TenantShard,
+};
 pub use search::{
     CountQuery, DeviceCount, DeviceQuery, FindQuery, FoundDevice, FoundPage, ListQuery, WireCountQuery, GROUPS_MAX,
     GROUP_BY_MAX,
@@ -225,6 +229,10 @@ pub enum ReceiptState {
     Committed,
     Absent,
     Unknown,
+    /// Another stamp may have acknowledged the write, but had not replicated it at the failover.
+    Unreplicated,
+    /// The write was unreplicated, and has been recovered from the other stamp since.
+    Recovered,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -52,6 +52,7 @@ pub enum UnhealthyReason {
     Certificate,
     PeerCertificate,
     Archive,
+    Replication,
 }
 
 /// The description and consequences of a reason.
@@ -65,7 +66,7 @@ struct ReasonInfo {
 }
 
 impl UnhealthyReason {
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::Quarantined,
         Self::Removed,
         Self::Stopping,
@@ -89,6 +90,7 @@ impl UnhealthyReason {
         Self::Certificate,
         Self::PeerCertificate,
         Self::Archive,
+        Self::Replication,
     ];
 
     fn info(self) -> ReasonInfo {
@@ -100,6 +102,12 @@ impl UnhealthyReason {
             Self::Draining => ("draining", "the node is draining", false, No),
             Self::Starting => ("starting", "the node has just started and is catching up", true, No),
             Self::Archive => ("archive", "the node cannot write to the archive", true, Welcome),
+            Self::Replication => (
+                "replication",
+                "replication to or from another stamp is degraded",
+                true,
+                Welcome,
+            ),
             Self::Isolated => ("isolated", "the node cannot reach a majority of the cluster", false, No),
             Self::Leaderless => ("leaderless", "the node cannot reach any shard leader", true, No),
             Self::CatalogBehind => ("catalog_behind", "the node's catalog is behind", false, No),

@@ -54,6 +54,8 @@ pub struct FreshnessReport {
 }
 
 pub struct Freshness {
+    /// The replicated tenants that the catalog and the leases permit writes for.
+    pub writes: crate::write_gate::WriteGate,
     started: Instant,
     /// What device decisions use.
     installed: watch::Sender<CatalogVersion>,
@@ -70,6 +72,7 @@ pub struct Freshness {
 impl Default for Freshness {
     fn default() -> Self {
         Self {
+            writes: Default::default(),
             started: Instant::now(),
             installed: watch::channel(CatalogVersion::default()).0,
             confirmed: watch::channel(None).0,

@@ -233,9 +233,18 @@ impl Cluster {
     ///
     /// # Errors
     /// Any read error.
-    pub async fn receipt(&self, receipt: Receipt, deadline: Duration) -> Result<ReceiptState, CallError> {
+    pub async fn receipt(
+        &self,
+        tenant: TenantId,
+        receipt: Receipt,
+        deadline: Duration,
+    ) -> Result<ReceiptState, CallError> {
         if !self.shard_map().contains(receipt.shard) {
             return Ok(ReceiptState::Absent);
+        }
+        if self.running.tenants.borrow().stamps().version > 0 {
+            let request = crate::requests::devices::ReadTenantReceipt(tenant, receipt);
+            return self.running.rpc.leader(receipt.shard, request, deadline).await;
         }
         self.running
             .rpc

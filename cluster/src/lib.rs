@@ -39,6 +39,7 @@ pub mod storage;
 #[cfg(test)]
 mod testing;
 pub mod transport;
+pub mod write_gate;
 
 pub use address::NodeAddress;
 pub use erasure::ErasureMatcher;

@@ -267,4 +267,10 @@ impl SkipIndex {
     pub fn clear(&self) {
         *self.lock() = Granules::default();
     }
+
+    /// Keeps searches with a view from before `index` from indexing what they read.
+    pub fn ignore_views_before(&self, index: u64) {
+        let mut granules = self.lock();
+        granules.evicted_through = granules.evicted_through.max(index);
+    }
 }

@@ -359,6 +359,54 @@ groups:
           summary: "An erasure on {{ $labels.job }} has been unfinished for more than a day"
           runbook: docs/operations.md#holdfasterasurestalled
 
+      - alert: HoldfastReplicationLag
+        expr: max by (job, tenant) (holdfast_replication_lag_seconds) > 30
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "The standby of tenant {{ $labels.tenant }} is more than 30 s behind; a failover would lack those writes"
+          runbook: docs/operations.md#holdfastreplicationlag
+
+      - alert: HoldfastStampLinkDown
+        expr: max by (job, stamp) (holdfast_stamp_link_up) == 0
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.job }} cannot reach stamp {{ $labels.stamp }}"
+          runbook: docs/operations.md#holdfaststamplinkdown
+
+      - alert: HoldfastTenantUnconfirmed
+        expr: min by (job, tenant) (holdfast_replication_unconfirmed) == 1
+        for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.job }} refuses writes for tenant {{ $labels.tenant }}, because it cannot rule out a failover"
+          runbook: docs/operations.md#holdfasttenantunconfirmed
+
+      - alert: HoldfastStandbyRecopied
+        expr: sum by (job, tenant) (increase(holdfast_replication_divergences_total[1h]) + increase(holdfast_replication_backlog_overflows_total[1h])) > 0
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The standby of tenant {{ $labels.tenant }} differed or fell too far behind, and needs a new copy"
+          runbook: docs/operations.md#holdfaststandbyrecopied
+
+      - alert: HoldfastTenantFailedOver
+        expr: sum by (job, tenant) (increase(holdfast_replication_failovers_total[1h])) > 0
+        for: 10s
+        labels: { severity: page }
+        annotations:
+          summary: "Tenant {{ $labels.tenant }} has failed over to {{ $labels.job }}"
+          runbook: docs/operations.md#holdfasttenantfailedover
+
+      - alert: HoldfastReplicationConflicts
+        expr: max by (job, tenant) (holdfast_replication_conflicts) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Tenant {{ $labels.tenant }} has changes that were not reapplied after a failover"
+          runbook: docs/operations.md#holdfastreplicationconflicts
+
       - alert: HoldfastConsumerLagGrowing
         # `max`, because a group's series moves with its coordinator. Routes have their own alerts.
         expr: |

@@ -87,6 +87,7 @@ mod sim_consumers;
 mod sim_kinds;
 mod sim_tls;
 mod sim_verdicts;
+mod stamps;
 mod stored_data;
 mod tidy;
 mod witness_broker;

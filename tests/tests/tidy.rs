@@ -153,6 +153,7 @@ fn crate_dependencies_follow_the_layering() {
                 "node-archive",
                 "node-sql",
                 "node-erasure",
+                "node-link",
             ],
         ),
         ("node/worker-protocol", &[]),
@@ -186,6 +187,7 @@ fn crate_dependencies_follow_the_layering() {
                 "node-backup",
             ],
         ),
+        ("node/link", &["actors", "cluster", "node-auth"]),
         ("node/bench", &["actors", "node-api", "simulator", "chaos"]),
         (
             "node/cli",
@@ -223,6 +225,7 @@ fn crate_dependencies_follow_the_layering() {
                 "node-archive",
                 "node-sql",
                 "node-erasure",
+                "node-link",
                 "node-mqtt",
                 "node-http",
                 "node-cli",

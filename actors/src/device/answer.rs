@@ -258,6 +258,7 @@ pub fn answer(
         | Command::RecordEnrollment { .. }
         | Command::Rules(_)
         | Command::PurgeTombstone
+        | Command::Recover(_)
         | Command::Audited { .. } => CommandResponse::Done,
     }
 }

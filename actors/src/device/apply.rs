@@ -124,6 +124,11 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
             *state = floor.state();
             return Ok(());
         }
+        Event::FailedOver(mark) => {
+            require(mark.is_pending_for(state), "the device needs no new counters")?;
+            state.restored(mark.at, mark.count);
+            return Ok(());
+        }
     }
     state.version = version;
     Ok(())

@@ -158,6 +158,8 @@ pub enum Command {
     /// Registers a device and writes its twin in one commit. Fails if the device exists. Requires
     /// [`crate::level::Level::DEVICE_IMPORT`].
     CreateDevice(Box<NewDevice>),
+    /// Requires [`crate::level::Level::STAMPS`].
+    Recover(Box<super::RecoveryCommand>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,6 +6,7 @@
 mod executions;
 mod firmware;
 mod messages;
+mod recovery;
 mod registry;
 mod sections;
 mod session;
@@ -69,6 +70,7 @@ impl DecisionContext<'_> {
                 credentials,
             } => self.patch_device(*status, gateway.as_ref(), credentials, *condition),
             Command::CreateDevice(new) => self.create_device(new),
+            Command::Recover(command) => self.recover(command),
             Command::DeleteDevice { condition } => self.delete_device(*condition),
             Command::ReadDevice
             | Command::ReadTwin

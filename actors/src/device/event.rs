@@ -15,7 +15,7 @@ use crate::rules::{AlarmChanged, NotificationOutcome, RuleStateUpdate};
 use crate::time::Timestamp;
 
 /// A state change produced by `decide`. Each event increments the device's version by exactly 1, except `Audited`,
-/// `TombstonePurged` and `VersionsInherited`.
+/// `TombstonePurged`, `VersionsInherited` and `FailedOver`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     /// Also re-creates a deleted device: telemetry restarts at seq 1, while all versions and the session generation
@@ -155,6 +155,9 @@ pub enum Event {
     JobUndoChanged(Vec<super::jobs::PatchUndo>),
     /// The new value of the device's `stopped_rollouts`.
     RolloutsStopped(Vec<super::JobId>),
+    /// The counters continue at numbers that the previously active stamp cannot have used. Always the only event in its
+    /// item. Requires [`crate::level::Level::STAMPS`].
+    FailedOver(super::FailoverMark),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -205,6 +205,11 @@ static NO_MESSAGES: MessageQueueState = MessageQueueState {
 };
 
 impl MessageQueueState {
+    /// Whether a message with this ID is queued, dead-lettered or in the deduplication window.
+    pub fn has_seen(&self, id: &str) -> bool {
+        self.known_digest(id).is_some() || self.contains_id(id)
+    }
+
     /// The empty queue of a device that has never had a message.
     pub(super) fn none() -> &'static MessageQueueState {
         &NO_MESSAGES

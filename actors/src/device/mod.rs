@@ -13,6 +13,7 @@ mod dedup;
 mod document;
 mod event;
 mod extensions;
+mod failover;
 pub mod jobs;
 mod messages;
 mod refusal;
@@ -41,6 +42,7 @@ pub use dedup::DedupWindows;
 pub use document::is_exact;
 pub use event::{Event, MessageQueued, SessionOpened, TelemetryRecorded, TwinSectionChanged};
 pub use extensions::{CommandExtension, ResponseExtension};
+pub use failover::{FailoverMark, RecoveredChanges, RecoveryCommand};
 pub(crate) use jobs::ConfigurationSettings;
 pub use jobs::{
     rollout_position, ActiveJobSet, DeviceJobs, ExecutionReason, ExecutionRequest, ExecutionState, JobExecution, JobId,

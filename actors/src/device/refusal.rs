@@ -80,4 +80,7 @@ pub enum Refusal {
     AlarmNotFound { rule: String },
     #[error("dead-lettered notification not found")]
     NotificationNotFound,
+    /// Decided outside the device actor. Requires [`crate::level::Level::STAMPS`].
+    #[error("this stamp does not accept writes for the tenant")]
+    TenantInactive,
 }

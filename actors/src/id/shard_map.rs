@@ -36,6 +36,18 @@ impl ShardMap {
         self.shards().chain([ShardId::CATALOG])
     }
 
+    /// The shard of this map whose keys include those of `shard` in a map with a multiple of the shards.
+    pub fn ancestor_of(self, shard: ShardId) -> ShardId {
+        ShardId(shard.0 % self.count.max(1))
+    }
+
+    /// The shards of this map that divide the keys of `shard` in `smaller`, whose count must divide this map's.
+    pub fn descendants_of(self, shard: ShardId, smaller: Self) -> impl Iterator<Item = ShardId> + Clone {
+        (shard.0..self.count)
+            .step_by(usize::from(smaller.count.max(1)))
+            .map(ShardId)
+    }
+
     /// The shard that stores a device.
     pub fn shard_of(self, key: &DeviceKey) -> ShardId {
         // Hash in one call: the streaming hasher first initializes about 512 bytes of state.

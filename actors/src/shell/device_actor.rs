@@ -4,7 +4,10 @@
 //! with the reply callback, and takes the next message. It never waits for disk I/O and never reports success itself;
 //! the journal replies after the commit.
 
+use crate::device::{FailoverMark, RecoveryCommand};
+use crate::id::TenantId;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -33,6 +36,8 @@ pub struct DeviceActorEnv {
     pub decide: Decide,
     /// Recent outages of the host's shard.
     pub outages: RecentOutages,
+    /// The tenants that have failed over from another stamp.
+    pub failovers: BTreeMap<TenantId, FailoverMark>,
 }
 
 impl DeviceActorEnv {
@@ -42,6 +47,7 @@ impl DeviceActorEnv {
             clock,
             decide,
             outages: RecentOutages::NONE,
+            failovers: BTreeMap::new(),
         }
     }
 }
@@ -152,6 +158,7 @@ impl DeviceActor {
     }
 
     fn execute(&mut self, queued: QueuedCommand) {
+        self.renumber_after_failover(&queued.command);
         let rules = &self.shared.rules;
         let at = rules.clock.now();
         let prev_version = self.head.version;
@@ -184,6 +191,18 @@ impl DeviceActor {
         self.slot.last_ticket.set(ticket);
     }
 
+    /// Each device gets new counters before its next write, so that a failover does not have to visit all devices.
+    fn renumber_after_failover(&mut self, command: &Command) {
+        let mark = self.shared.rules.failovers.get(&self.slot.key.tenant).copied();
+        let Some(mark) = mark.filter(|mark| mark.is_pending_for(&self.head) && !command.without_audit().is_read_only())
+        else {
+            return;
+        };
+        let (prev_version, at) = (self.head.version, self.shared.rules.clock.now());
+        self.head.restored(mark.at, mark.count);
+        self.submit_alone(prev_version, Some(Event::FailedOver(mark)), ReplyTo::discard(), at);
+    }
+
     /// Removes the device's rows, if it has any. Its counters stay in `head`, in case the id is registered again
     /// before this actor stops.
     fn purge(&mut self, reply: ReplyTo, at: Timestamp) {
@@ -214,6 +233,9 @@ impl DeviceActor {
         policy: &Policy,
         at: Timestamp,
     ) {
+        if matches!(command, Command::Recover(command) if matches!(**command, RecoveryCommand::Telemetry { .. })) {
+            return;
+        }
         let tenant_rules = policy.rules.for_tenant(self.slot.key.tenant);
         let is_forced = matches!(
             command,

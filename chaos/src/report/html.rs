@@ -39,7 +39,9 @@ pub fn page(result: &DrillResult, timeline: &ShardTimeline, windows: &[StatsWind
     timeline_section(result, timeline, windows, &mut out);
     faults(result, &mut out);
     super::user_checks::sections(result, &mut out);
-    impact(result, &mut out);
+    if !result.spans_stamps() {
+        impact(result, &mut out);
+    }
     invariants(result, &mut out);
     out.push_str("<h2>About this drill</h2><section class=\"notice\"><p>");
     out.push_str(&escape(&result.teaches));

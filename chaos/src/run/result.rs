@@ -207,6 +207,11 @@ pub struct DrillResult {
 }
 
 impl DrillResult {
+    /// Whether the drill ran on several clusters. Such drills predict no impact.
+    pub fn spans_stamps(&self) -> bool {
+        self.name.starts_with("stamp-") && self.faults.iter().all(|fault| fault.mechanism == "stamp")
+    }
+
     /// The violated invariants in check order, most important first.
     pub fn violated(&self) -> impl Iterator<Item = &InvariantResult> {
         self.rulings.iter().filter(|result| result.holds == InvariantStatus::No)

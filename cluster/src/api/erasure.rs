@@ -77,6 +77,19 @@ pub enum ErasureStep {
     DeleteRecord(TenantId, u64),
 }
 
+impl ErasureStep {
+    /// The tenant whose data the step removes from a shard.
+    pub fn tenant(&self) -> Option<TenantId> {
+        match self {
+            Self::Messages { device, .. } | Self::JobExecutions(device, _) => Some(device.tenant),
+            Self::FeedRecords(feed, _) => Some(feed.tenant),
+            Self::DeadLetters(letters) => Some(letters.first()?.0 .0),
+            Self::AuditRecords { tenant, .. } => Some(*tenant),
+            Self::PutRecord(_) | Self::DeleteRecord(..) => None,
+        }
+    }
+}
+
 /// A part of a replica that can be searched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaSection {

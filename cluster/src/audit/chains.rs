@@ -33,6 +33,20 @@ pub struct AuditChainState {
     first_hash: AuditHash,
 }
 
+impl AuditChainState {
+    fn empty() -> Self {
+        Self {
+            head: AuditChainHead {
+                first: 1,
+                anchor: GENESIS,
+                last: 0,
+                hash: GENESIS,
+            },
+            ..Self::default()
+        }
+    }
+}
+
 /// The stored form of a record.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct AuditRow {
@@ -194,16 +208,48 @@ impl AuditChains {
         }
         match self.store.get(&space.audit_head(key.0, key.1))? {
             Some(bytes) => codec::decode(&bytes).map_err(invalid),
-            None => Ok(AuditChainState {
-                head: AuditChainHead {
-                    first: 1,
-                    anchor: GENESIS,
-                    last: 0,
-                    hash: GENESIS,
-                },
-                ..AuditChainState::default()
-            }),
+            None => Ok(AuditChainState::empty()),
         }
+    }
+
+    /// # Errors
+    /// Fails on a disk error or corrupt data.
+    pub fn head(&self, (tenant, lane): (TenantId, AuditChainKind), space: KeySpace) -> io::Result<AuditChainHead> {
+        Ok(self.load((tenant, lane.number()), space)?.head)
+    }
+
+    /// Stores a part of another stamp's chain. Returns `false` if a row is invalid.
+    pub fn mirror(&mut self, tenant: TenantId, segment: super::mirror::ChainSegment, rows: &mut RowWriter<'_>) -> bool {
+        let (space, key) = (rows.space, (tenant, segment.lane.number()));
+        for (seq, bytes) in (segment.first..).zip(segment.rows) {
+            let Ok(row) = codec::decode::<AuditRow>(&bytes) else {
+                return false;
+            };
+            self.unflushed.insert((key, seq), (row.record.at, row.hash));
+            rows.put(space.audit(tenant, key.1, seq), bytes.into_vec());
+        }
+        if segment.is_last {
+            self.replace(key, segment.state.unwrap_or_else(AuditChainState::empty), rows);
+        }
+        true
+    }
+
+    /// Empties the chains of a tenant.
+    pub fn remove(&mut self, tenant: TenantId, rows: &mut RowWriter<'_>) {
+        for lane in [AuditChainKind::Changes, AuditChainKind::Refusals] {
+            self.replace((tenant, lane.number()), AuditChainState::empty(), rows);
+        }
+    }
+
+    fn replace(&mut self, key: AuditChainKey, state: AuditChainState, rows: &mut RowWriter<'_>) {
+        for outside in [(0, state.head.first), (state.head.last.saturating_add(1), u64::MAX)] {
+            rows.delete_range(rows.space.audit_range(key.0, key.1, outside));
+        }
+        let has_records = state.head.last > 0;
+        if !has_records {
+            rows.delete(rows.space.audit_head(key.0, key.1));
+        }
+        self.states.insert(key, (state, has_records));
     }
 
     /// Writes the changed heads as rows.

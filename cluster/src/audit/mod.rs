@@ -6,6 +6,7 @@
 //! ([`read`]), and verify them independently ([`verify`]).
 
 pub mod chains;
+pub mod mirror;
 mod read;
 mod record;
 pub mod redaction;

@@ -1,6 +1,7 @@
 //! Builds audit records for changes to the catalog group: the requester and the object's state before and after.
 //! Records contain no secrets: tokens are already hashed, and keys are replaced by digests.
 
+use super::stamps::StampChange;
 use std::io;
 
 use actors::audit::{bounded_text, digest, AuditRetention};
@@ -35,6 +36,8 @@ enum AuditSubject {
     Job(JobKey),
     Configuration(TenantId, String),
     Definition(DefinitionKey),
+    Stamp(String),
+    Replication(TenantId),
     Nothing,
 }
 
@@ -71,6 +74,15 @@ impl AuditSubject {
             }
             CatalogCommand::Definitions(change) => Self::Definition(change.key().clone()),
             CatalogCommand::RaiseLevel(_) => Self::Level,
+            CatalogCommand::Stamps(change) => match &**change {
+                StampChange::Invite(name, _) | StampChange::Unlink(name) => Self::Stamp(name.clone()),
+                StampChange::Link(peer) => Self::Stamp(peer.profile.name.clone()),
+                StampChange::SetTenant { tenant, .. } | StampChange::RemoveStandby { tenant, .. } => {
+                    Self::Replication(*tenant)
+                }
+                StampChange::AddStandby { tenant, .. } => Self::Replication(tenant.id),
+                _ => Self::Nothing,
+            },
             CatalogCommand::Jobs(change) => match &**change {
                 JobChange::Create {
                     at,
@@ -115,6 +127,8 @@ impl AuditSubject {
             Self::Job((_, id)) => format!("job {id}"),
             Self::Configuration(_, id) => format!("configuration {id}"),
             Self::Definition((_, kind, name)) => format!("{} {name}", kind.name()),
+            Self::Stamp(name) => format!("stamp {name}"),
+            Self::Replication(tenant) => format!("replication {}", tenant.0),
             Self::Nothing => String::new(),
         }
     }
@@ -165,6 +179,23 @@ impl AuditSubject {
                     _ => serde_json::from_str::<Value>(&definition.text).unwrap_or_default(),
                 },
             }))),
+            Self::Stamp(name) => {
+                let (peer, invitation) = (tenants.stamps().peers.get(name), tenants.stamps().invitations.get(name));
+                json!({
+                    "urls": peer.map(|peer| &peer.profile.urls),
+                    "key_sha256": peer.map(|peer| digest(&peer.public_key)),
+                    "invitation_expires": invitation.map(|invitation| invitation.expires.0),
+                })
+            }
+            Self::Replication(tenant) => json!(tenants.stamps().tenants.get(tenant).map(|record| json!({
+                "tenant": tenants.get(*tenant).map(|tenant| &tenant.name),
+                "state": record.phase.name(),
+                "peer": record.peer,
+                "epoch": record.epoch,
+                "witness": record.witness.as_ref().map(|witness| &witness.stamp),
+                "confirmed_revision": record.confirmed_revision,
+                "failover_lag_ms": record.current_failover().map(|failover| failover.lag_ms),
+            }))),
             Self::Nothing => Value::Null,
         }
     }
@@ -200,7 +231,7 @@ impl CatalogApply {
     ) -> io::Result<bool> {
         let subject = AuditSubject::of(&command, &self.access);
         let before = subject.to_json(self);
-        let accepted = self.change(command, rows);
+        let accepted = self.change(command, rows)?;
         let after = subject.to_json(self);
         if before != after {
             let AuditContext { by, at, keep } = request;
@@ -223,14 +254,19 @@ impl CatalogApply {
         notes: Vec<AuditEvent>,
         rows: &mut RowWriter<'_>,
     ) -> io::Result<()> {
-        for append_notes in notes {
-            let chain_key = (append_notes.tenant, append_notes.lane());
-            let details = (append_notes.object, append_notes.before, append_notes.after);
+        for note in notes {
+            // The chains of a standby are copies of the active stamp's.
+            let is_served = self.tenants.stamps().phase(note.tenant).accepts_writes();
+            let chain_key = (if is_served { note.tenant } else { CLUSTER }, note.lane());
+            let object = match self.tenants.get(note.tenant).filter(|_| !is_served) {
+                Some(tenant) => format!("standby of tenant {}", tenant.name),
+                None => note.object,
+            };
             let record = AuditRecord {
-                count: append_notes.count,
-                since: append_notes.since,
-                until: append_notes.until,
-                ..AuditRecord::of(append_notes.kind, append_notes.by.truncated(), at, details)
+                count: note.count,
+                since: note.since,
+                until: note.until,
+                ..AuditRecord::of(note.kind, note.by.truncated(), at, (object, note.before, note.after))
             };
             self.chains.append(chain_key, record, keep, rows)?;
         }

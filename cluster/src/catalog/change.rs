@@ -123,6 +123,8 @@ pub enum CatalogCommand {
     GroupWindows(super::group_windows::GroupWindows),
     /// Requires [`Level::ERASURES`].
     Erasures(super::ErasureChange),
+    /// Requires [`Level::STAMPS`].
+    Stamps(Box<super::stamps::StampChange>),
 }
 
 impl Catalog {
@@ -220,6 +222,7 @@ impl Catalog {
             | CatalogCommand::Tenants(_)
             | CatalogCommand::UseRoot(_)
             | CatalogCommand::Erasures(_)
+            | CatalogCommand::Stamps(_)
             | CatalogCommand::GroupWindows(_)
             | CatalogCommand::Audited { .. }
             | CatalogCommand::AuditNotes { .. }

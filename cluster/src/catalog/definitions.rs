@@ -31,9 +31,23 @@ pub enum DefinitionKind {
     Restore,
     /// How long archived telemetry is kept. Requires [`actors::level::Level::ARCHIVE`].
     RetentionPolicy,
+    /// A write that could not be reapplied after a failover. Requires [`actors::level::Level::STAMPS`].
+    Conflict,
+    /// The tenants to which an enrollment group assigns devices. Requires [`actors::level::Level::STAMPS`].
+    Allocation,
 }
 
 impl DefinitionKind {
+    /// The kinds that belong to a tenant instead of the cluster.
+    pub const OF_TENANTS: [Self; 6] = [
+        Self::Route,
+        Self::Rule,
+        Self::Table,
+        Self::RetentionPolicy,
+        Self::Conflict,
+        Self::Allocation,
+    ];
+
     pub fn name(self) -> &'static str {
         match self {
             Self::Route => "route",
@@ -41,6 +55,8 @@ impl DefinitionKind {
             Self::Table => "table",
             Self::Restore => "restore",
             Self::RetentionPolicy => "retention policy",
+            Self::Conflict => "conflict",
+            Self::Allocation => "allocation",
         }
     }
 
@@ -52,13 +68,14 @@ impl DefinitionKind {
             Self::Table => 32,
             Self::Restore => 1,
             Self::RetentionPolicy => 16,
+            Self::Conflict | Self::Allocation => 1_000,
         }
     }
 
     /// Maximum size of one definition.
     pub fn bytes_max(self) -> usize {
         match self {
-            Self::Route | Self::Rule | Self::RetentionPolicy => 16 << 10,
+            Self::Route | Self::Rule | Self::RetentionPolicy | Self::Allocation | Self::Conflict => 16 << 10,
             Self::Table => actors::rules::LookupTable::BYTES_MAX,
             Self::Restore => 1 << 10,
         }
@@ -202,6 +219,15 @@ impl Definitions {
                 Some(at)
             }
         }
+    }
+
+    /// Stores the definition of another stamp with its revision, or deletes one.
+    pub(super) fn store(&mut self, at: DefinitionKey, definition: Option<Arc<Definition>>) {
+        self.version = self.version.max(definition.as_ref().map_or(0, |it| it.revision)) + 1;
+        match definition {
+            Some(definition) => self.by_key.insert(at, definition),
+            None => self.by_key.remove(&at),
+        };
     }
 
     pub(super) fn write(&self, at: &DefinitionKey, rows: &mut RowWriter<'_>) {

@@ -46,21 +46,35 @@ pub(super) fn write(jobs: &JobRegistry, touched: &ModifiedEntries, rows: &mut Ro
 /// Stores a new job's device lists, and deletes them once all job executions have been created.
 pub(super) fn write_lists(jobs: &JobRegistry, change: &JobChange, shards: u16, rows: &mut RowWriter<'_>) {
     match change {
-        JobChange::Create { at, devices, .. } => {
-            let mut lists: BTreeMap<ShardId, Vec<&DeviceId>> = BTreeMap::new();
-            for device in devices {
-                let shard = ShardMap::new(shards).shard_of(&DeviceKey::new(at.0, device.clone()));
-                lists.entry(shard).or_default().push(device);
-            }
-            for (shard, list) in lists {
-                rows.put(list_key(rows.space, *at, shard), codec::encode(&list));
-            }
-        }
+        JobChange::Create { at, devices, .. } => put_lists(*at, devices, shards, rows),
         JobChange::Addressed { at, .. } if jobs.job(*at).is_some_and(|job| job.is_addressed(shards)) => {
-            rows.delete_range(rows.space.extras(&[DEVICE_LISTS, &codec::encode(at)].concat()));
+            delete_lists(*at, rows);
         }
         _ => {}
     }
+}
+
+pub(super) fn put_lists(at: JobKey, devices: &[DeviceId], shards: u16, rows: &mut RowWriter<'_>) {
+    let mut lists: BTreeMap<ShardId, Vec<&DeviceId>> = BTreeMap::new();
+    for device in devices {
+        let shard = ShardMap::new(shards).shard_of(&DeviceKey::new(at.0, device.clone()));
+        lists.entry(shard).or_default().push(device);
+    }
+    for (shard, list) in lists {
+        rows.put(list_key(rows.space, at, shard), codec::encode(&list));
+    }
+}
+
+pub(super) fn delete_lists(at: JobKey, rows: &mut RowWriter<'_>) {
+    rows.delete_range(rows.space.extras(&[DEVICE_LISTS, &codec::encode(&at)].concat()));
+}
+
+/// A job's listed devices in all shards.
+pub(super) fn all_listed(shared: &GroupShared, at: JobKey) -> io::Result<Vec<DeviceId>> {
+    shared.write_back()?;
+    let (prefix, mut all) = ([DEVICE_LISTS, &codec::encode(&at)].concat(), Vec::new());
+    for_each(shared, &prefix, |_: ShardId, list: Vec<DeviceId>| all.extend(list))?;
+    Ok(all)
 }
 
 fn list_key(space: KeySpace, at: JobKey, shard: ShardId) -> Vec<u8> {

@@ -216,6 +216,14 @@ impl JobRegistry {
         self.jobs.insert(at, Arc::new(job));
     }
 
+    pub(super) fn remove_job(&mut self, at: JobKey) {
+        self.jobs.remove(&at);
+    }
+
+    pub(super) fn remove_configuration(&mut self, at: &(TenantId, String)) {
+        self.configurations.remove(at);
+    }
+
     pub(super) fn put_configuration(&mut self, at: (TenantId, String), record: ConfigurationRecord) {
         self.configurations.insert(at, Arc::new(record));
     }

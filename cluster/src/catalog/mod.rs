@@ -22,6 +22,9 @@ pub mod plan;
 pub mod policy;
 pub mod restore;
 mod rows;
+pub(crate) mod stamp_changes;
+pub mod stamps;
+pub mod tenant_documents;
 pub mod tenants;
 pub mod token;
 mod write;
@@ -281,7 +284,7 @@ impl CatalogApply {
     pub fn open(shared: Arc<GroupShared>) -> io::Result<(Self, CatalogWatches)> {
         let catalog: Catalog = read(&shared, ROW)?;
         let access: AccessControl = read(&shared, ACCESS_ROW)?;
-        let tenants: Tenants = read(&shared, TENANTS_ROW)?;
+        let tenants = stamp_changes::read_tenants(&shared)?;
         let images: ImageRegistry = read(&shared, IMAGES_ROW)?;
         let (published, watched) = watch::channel(Arc::new(catalog.clone()));
         let (access_published, access_watched) = watch::channel(Arc::new(access.clone()));
@@ -336,7 +339,11 @@ impl CatalogApply {
     }
 
     /// Applies a command to the document that it targets. Returns whether it was accepted.
-    fn change(&mut self, command: CatalogCommand, rows: &mut RowWriter<'_>) -> bool {
+    fn change(&mut self, command: CatalogCommand, rows: &mut RowWriter<'_>) -> io::Result<bool> {
+        let tenant = command.tenant(&self.tenants, &self.access);
+        if tenant.is_some_and(|tenant| !self.tenants.stamps().phase(tenant).accepts_writes()) {
+            return Ok(false);
+        }
         let (epoch, version) = (self.catalog.epoch, self.access.version);
         let (tenants, images) = (self.tenants.version, self.images.version);
         let accepted = match command {
@@ -365,6 +372,7 @@ impl CatalogApply {
                 true
             }
             CatalogCommand::Jobs(change) => self.change_jobs(&change, rows),
+            CatalogCommand::Stamps(change) => self.change_stamps(*change, rows)?,
             CatalogCommand::Definitions(change) => match self.definitions.apply(*change) {
                 Some(touched) => {
                     self.definitions.write(&touched, rows);
@@ -392,7 +400,7 @@ impl CatalogApply {
         if self.catalog.epoch != epoch {
             rows.put(rows.space.extra(ROW), codec::encode(&self.catalog));
         }
-        accepted
+        Ok(accepted)
     }
 }
 
@@ -492,7 +500,7 @@ impl GroupApplication for CatalogApply {
             }
             Ok(CatalogCommand::AuditNotes { at, keep, notes }) => self.append_notes(at, keep, notes, rows)?,
             Ok(command) => {
-                if !self.change(command, rows) {
+                if !self.change(command, rows)? {
                     applied.mismatched.push(REJECTED);
                 }
             }
@@ -505,6 +513,10 @@ impl GroupApplication for CatalogApply {
         match step {
             ErasureStep::PutRecord(record) => return erasure_records::put(&self.shared, &record, rows),
             ErasureStep::DeleteRecord(tenant, id) => erasure_records::delete(tenant, id, rows),
+            // A standby receives the redacted records from the active stamp.
+            ErasureStep::AuditRecords { tenant, .. } if !self.tenants.stamps().phase(tenant).accepts_writes() => {
+                return Ok(false)
+            }
             ErasureStep::AuditRecords { tenant, lane, seqs, at } => {
                 self.chains.redact((tenant, lane), &seqs, at, rows)?
             }
@@ -554,7 +566,7 @@ impl GroupApplication for CatalogApply {
     fn on_snapshot_installed(&mut self, _generation: u32) -> io::Result<()> {
         self.catalog = read(&self.shared, ROW)?;
         self.access = read(&self.shared, ACCESS_ROW)?;
-        self.tenants = read(&self.shared, TENANTS_ROW)?;
+        self.tenants = stamp_changes::read_tenants(&self.shared)?;
         self.images = read(&self.shared, IMAGES_ROW)?;
         self.chains.clear();
         self.root = read(&self.shared, ROOT_ROW)?;

@@ -1,6 +1,7 @@
 //! Stores the [`RestoreState`] as a catalog definition. A restore creates it; the first start and the resume command
 //! update it (`docs/adr/0069`).
 
+use actors::id::ShardMap;
 use std::io;
 
 use actors::level::Level;
@@ -48,6 +49,17 @@ impl JobRecord {
     /// Whether the post-restore pause blocks the job. An operator can still stop it.
     pub fn is_paused_by(&self, restore: RestoreState) -> bool {
         restore.is_paused() && self.stage.is_active()
+    }
+
+    /// The job in a cluster with a multiple of the shards.
+    pub(super) fn resharded(&self, sources: ShardMap, targets: ShardMap) -> Self {
+        let addressed = targets
+            .shards()
+            .filter(|shard| self.addressed.contains(&sources.ancestor_of(*shard)));
+        Self {
+            addressed: addressed.collect(),
+            ..self.clone()
+        }
     }
 
     /// Extends the deadline and soak time by the period during which the job could not run.
@@ -103,6 +115,43 @@ pub(crate) fn pause(shared: &GroupShared, restored_to: Timestamp) -> io::Result<
         definitions.write(&changed, rows);
         super::erasures::clear(rows);
         rows.put(rows.space.extra(LEVEL_ROW), codec::encode(&level));
+        super::stamp_changes::unlink_restored(shared, rows)
+    })?)
+}
+
+/// Adapts a paused catalog to more shards. The group must not be running. Deterministic.
+///
+/// # Errors
+/// Fails on a disk error or corrupt data.
+pub(crate) fn reshard(shared: &GroupShared, sources: ShardMap, targets: ShardMap) -> io::Result<()> {
+    let (mut definitions, mut jobs) = (Definitions::read(shared)?, job_rows::read(shared)?);
+    let change = definitions.restore_update(RestoreState {
+        split_from: Some(sources.count()),
+        ..definitions.restore()
+    });
+    let changed = definitions
+        .apply(change)
+        .ok_or_else(|| io::Error::other("failed to record the new number of shards"))?;
+    let level = rows::read::<Level>(shared, LEVEL_ROW)?.max(Level::STAMPS);
+    let tenants = Grants::read(&*shared.store)?.tenants;
+    shared.write(RowWriter::collect(shared.space(), |rows| {
+        definitions.write(&changed, rows);
+        rows.put(rows.space.extra(LEVEL_ROW), codec::encode(&level));
+        let mut touched = ModifiedEntries::default();
+        for tenant in tenants.all() {
+            let all: Vec<_> = jobs
+                .for_tenant(tenant.id)
+                .map(|(id, job)| ((tenant.id, id), job.resharded(sources, targets)))
+                .collect();
+            for (at, job) in all {
+                let listed = job_rows::all_listed(shared, at)?;
+                job_rows::delete_lists(at, rows);
+                job_rows::put_lists(at, &listed, targets.count(), rows);
+                jobs.put_job(at, job);
+                touched.jobs.push(at);
+            }
+        }
+        job_rows::write(&jobs, &touched, rows);
         Ok(())
     })?)
 }

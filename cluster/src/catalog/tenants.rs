@@ -3,7 +3,9 @@
 //! Stored separately from the catalog, because every CONNECT reads it and changes do not increment the epoch. Ids are
 //! never reused, so a new tenant cannot inherit old data.
 
+use super::stamps::Stamps;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use actors::id::TenantId;
 use actors::time::Timestamp;
@@ -34,6 +36,9 @@ pub struct Tenants {
     scopes: BTreeMap<String, TenantId>,
     /// The next tenant id. Never decreases.
     next: u32,
+    /// Stored in its own row. Its changes also increment `version`.
+    #[serde(skip)]
+    stamps: Arc<Stamps>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,6 +148,7 @@ impl Default for Tenants {
             hosts: BTreeMap::new(),
             scopes: BTreeMap::new(),
             next: TenantId::DEFAULT.0 + 1,
+            stamps: Arc::default(),
         }
     }
 }
@@ -168,6 +174,84 @@ impl Tenants {
     /// Returns `false` for an unknown tenant.
     pub fn is_enabled(&self, id: TenantId) -> bool {
         self.get(id).is_some_and(|tenant| tenant.enabled)
+    }
+
+    /// Whether the tenant is enabled, and is not served by another stamp.
+    pub fn is_active(&self, id: TenantId) -> bool {
+        self.is_enabled(id) && self.stamps.phase(id).accepts_writes()
+    }
+
+    pub fn stamps(&self) -> &Arc<Stamps> {
+        &self.stamps
+    }
+
+    pub(super) fn set_stamps(&mut self, stamps: Stamps) {
+        self.stamps = Arc::new(stamps);
+    }
+
+    /// New tenants get ids from `first` on.
+    pub(super) fn number_from(&mut self, first: u32) {
+        self.next = self.next.max(first);
+    }
+
+    /// Stores the record of another stamp with its version. Nothing changes on an error.
+    pub(super) fn store(&mut self, tenant: TenantRecord) -> Result<(), TenantRefusal> {
+        let mut after = self.clone();
+        after.version = after.version.max(tenant.version) + 1;
+        after.put(tenant)?;
+        *self = after;
+        Ok(())
+    }
+
+    /// Adds a tenant of another stamp under its own id. It replaces a tenant with the same name, and another one with
+    /// its id gets a new id. The caller checks that they are empty.
+    ///
+    /// # Errors
+    /// Fails if the tenant limit is reached, or a host name or the id scope is taken.
+    pub fn add_standby(&mut self, tenant: TenantRecord) -> Result<(), TenantRefusal> {
+        if let Some(namesake) = self.by_name(&tenant.name).map(|known| known.id) {
+            self.unindex(namesake);
+        }
+        let displaced = self.unindex(tenant.id);
+        self.store(tenant)?;
+        if let Some(displaced) = displaced {
+            let id = self.next_id();
+            self.store(TenantRecord { id, ..displaced })?;
+        }
+        match self.by_id.len() <= TENANTS_MAX {
+            true => Ok(()),
+            false => Err(TenantRefusal::Taken(format!(
+                "the limit of {TENANTS_MAX} tenants is reached"
+            ))),
+        }
+    }
+
+    /// Removes a standby. The default tenant gets its initial settings instead.
+    pub(super) fn remove(&mut self, id: TenantId) {
+        self.unindex(id);
+        if let Some(initial) = Self::default().unindex(id) {
+            self.put(initial).expect("the initial default tenant has no host names");
+        }
+    }
+
+    pub(super) fn touch(&mut self, id: TenantId, at: Timestamp) {
+        self.by_id.entry(id).and_modify(|tenant| tenant.updated = at);
+    }
+
+    fn unindex(&mut self, id: TenantId) -> Option<TenantRecord> {
+        for index in [&mut self.names, &mut self.hosts, &mut self.scopes] {
+            index.retain(|_, of| *of != id);
+        }
+        self.by_id.remove(&id)
+    }
+
+    /// Skips the ids of other stamps' tenants.
+    fn next_id(&mut self) -> TenantId {
+        while self.by_id.contains_key(&TenantId(self.next)) {
+            self.next += 1;
+        }
+        self.next += 1;
+        TenantId(self.next - 1)
     }
 
     /// All tenants, sorted by name.
@@ -234,10 +318,8 @@ impl Tenants {
             let full = format!("the limit of {TENANTS_MAX} tenants is reached");
             return Err(TenantRefusal::Taken(full));
         }
-        let id = TenantId(self.next);
-        self.next += 1;
         Ok(TenantRecord {
-            id,
+            id: self.next_id(),
             name: name.to_owned(),
             hosts: Vec::new(),
             id_scope: None,

@@ -57,3 +57,18 @@ pub enum FeedChange {
     /// Requires [`actors::level::Level::ARCHIVE`].
     Archive(ManifestCommit),
 }
+
+impl FeedChange {
+    /// The tenant whose standby needs the change. Each stamp has its own archive.
+    pub fn replicated_tenant(&self) -> Option<actors::id::TenantId> {
+        match self {
+            Self::Advance { group, .. }
+            | Self::DeleteGroup { group }
+            | Self::Commit { group, .. }
+            | Self::CommitSession { group, .. }
+            | Self::CommitIfUnchanged { group, .. } => Some(group.tenant),
+            Self::DeadLetters { route, .. } => Some(route.0),
+            Self::Enable | Self::ExpireSessions { .. } | Self::Archive(_) => None,
+        }
+    }
+}

@@ -232,6 +232,20 @@ pub fn find(
     Ok(found)
 }
 
+/// The rows of a tenant's lists.
+pub fn rows_of(space: KeySpace, tenant: TenantId) -> [KeyRange; 3] {
+    [SUMMARIES, HEADERS, RECORDS].map(|kind| space.extras(&[kind, &tenant.0.to_be_bytes()].concat()))
+}
+
+/// The device of a dead letter's row. `None` for any other row.
+pub fn device_of_row(key: &[u8], value: &[u8]) -> Option<actors::id::DeviceId> {
+    if crate::storage::keys::after_extra(key, HEADERS).is_some() {
+        return Some(codec::decode::<HeaderRow>(value).ok()?.2.device);
+    }
+    crate::storage::keys::after_extra(key, RECORDS)?;
+    Some(codec::decode_prefix(value).ok()?.0)
+}
+
 fn scan<T: serde::de::DeserializeOwned>(
     view: &dyn StateView,
     KeyRange { from, to }: KeyRange,

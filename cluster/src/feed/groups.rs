@@ -182,10 +182,16 @@ impl ConsumerGroupStore {
         expired.collect()
     }
 
-    pub fn expire_sessions(&mut self, now: Timestamp, counted_from: Timestamp, rows: &mut RowWriter<'_>) {
-        for key in self.expired_sessions(now, counted_from) {
-            self.delete(&key, rows);
-        }
+    /// The rows of a tenant's offsets and of its sessions.
+    pub fn rows_of(space: KeySpace, tenant: TenantId) -> [KeyRange; 2] {
+        [ROWS, SESSION_ROWS].map(|prefix| space.extras(&[prefix, &codec::encode(&tenant)].concat()))
+    }
+
+    /// The group of one of those rows, and whether the row contains its offsets.
+    pub fn parse_row(key: &[u8]) -> Option<(FeedGroupKey, bool)> {
+        let offsets = keys::after_extra(key, ROWS);
+        let name = offsets.or_else(|| keys::after_extra(key, SESSION_ROWS))?;
+        Some((codec::decode(name).ok()?, offsets.is_some()))
     }
 
     pub fn session(&self, key: &FeedGroupKey) -> Option<&ConsumerSession> {

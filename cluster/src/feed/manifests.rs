@@ -101,6 +101,11 @@ pub fn read(
     Ok(page)
 }
 
+/// The rows of a tenant's manifest.
+pub fn rows_of(space: KeySpace, tenant: TenantId) -> [KeyRange; 3] {
+    [HEADS, RECORDS, CHANGES].map(|prefix| space.extras(&ManifestKeys(space, tenant).name(prefix, b"")))
+}
+
 /// `None` if the changes are no longer known or exceed a page.
 fn changed(view: &dyn StateView, keys: ManifestKeys, since: u64, current: u64) -> io::Result<Option<ManifestRecords>> {
     let (mut records, mut bytes) = (ManifestRecords::new(), 0);

@@ -4,6 +4,7 @@
 //! boundaries depend on when a replica flushed, but offsets and records are identical on all replicas, which the digest
 //! in the feed head verifies.
 
+use actors::id::TenantId;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
@@ -71,6 +72,19 @@ struct OpenFeed {
     changed: bool,
 }
 
+impl OpenFeed {
+    fn starting_at(next: u64) -> Self {
+        Self {
+            head: FeedHead {
+                next,
+                ..FeedHead::default()
+            },
+            changed: true,
+            ..Self::default()
+        }
+    }
+}
+
 fn corrupt() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "failed to decode the head of a feed")
 }
@@ -133,9 +147,37 @@ impl FeedWriter {
         }
     }
 
+    /// Creates the tenant's feeds, so that their offsets no longer depend on this shard's restores.
+    pub fn create(&mut self, tenant: TenantId) {
+        for topic in FeedTopic::ALL.into_iter().filter(|_| self.is_enabled) {
+            let feed = self.open.entry(FeedId { tenant, topic });
+            feed.or_insert_with(|| OpenFeed::starting_at(self.first_offset));
+        }
+    }
+
+    /// Like [`Self::renumber`], for one tenant after a failover.
+    pub fn renumber_tenant(&mut self, tenant: TenantId, now: Timestamp) {
+        for (_, open) in self.open.iter_mut().filter(|(id, _)| id.tenant == tenant) {
+            let by_time = now.0.saturating_mul(OFFSETS_PER_MS);
+            open.head.next = by_time.max(open.head.next.saturating_add(FEED_GAP_MIN));
+            open.changed = true;
+        }
+    }
+
+    /// Appends the empty record that stands for an event of a device in another shard, if the event has a record.
+    pub fn append_placeholder(&mut self, tenant: TenantId, at: Timestamp, event: &Event) {
+        let topic = match event {
+            Event::TelemetryRecorded(_) => FeedTopic::Telemetry,
+            _ if feed::to_published_event(event).is_some() => FeedTopic::Changes,
+            _ => return,
+        };
+        self.push(FeedId { tenant, topic }, at, |_| ());
+    }
+
     /// Appends a telemetry message. `encoded` is its form in the device's telemetry store.
     pub fn append_telemetry(&mut self, key: &DeviceKey, seq: u64, at: Timestamp, encoded: &[u8]) {
-        self.push((key, FeedTopic::Telemetry), at, |out| {
+        let (tenant, topic) = (key.tenant, FeedTopic::Telemetry);
+        self.push(FeedId { tenant, topic }, at, |out| {
             codec::encode_into(out, &(&key.device, seq));
             out.extend_from_slice(encoded);
         });
@@ -154,20 +196,22 @@ impl FeedWriter {
             return;
         }
         if let Some(event) = feed::to_published_event(event) {
-            self.push((key, FeedTopic::Changes), at, |out| {
+            let (tenant, topic) = (key.tenant, FeedTopic::Changes);
+            self.push(FeedId { tenant, topic }, at, |out| {
                 codec::encode_into(out, &(&key.device, version, at, term, index, ordinals, event));
             });
         }
     }
 
-    fn push(&mut self, (key, topic): (&DeviceKey, FeedTopic), at: Timestamp, write: impl FnOnce(&mut Vec<u8>)) {
+    fn push(&mut self, id: FeedId, at: Timestamp, write: impl FnOnce(&mut Vec<u8>)) {
         if !self.is_enabled {
             return;
         }
-        let tenant = key.tenant;
-        let open = self.open.entry(FeedId { tenant, topic }).or_default();
+        let open = self
+            .open
+            .entry(id)
+            .or_insert_with(|| OpenFeed::starting_at(self.first_offset));
         let head = &mut open.head;
-        head.next = head.next.max(self.first_offset);
         let is_full = |batch: &RecordBatch| batch.bytes.len() >= BATCH_BYTES || head.next != head.end;
         if open.batches.back().is_none_or(is_full) {
             open.batches.push_back(RecordBatch {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actors::id::{ShardId, ShardMap};
+use actors::id::ShardMap;
 use actors::level::Level;
 use actors::ports::CallError;
 use tokio::time::Instant;
@@ -32,22 +32,41 @@ impl Cluster {
             ..query
         };
         let list = query.to_list().filter(|_| self.level() < Level::EXPRESSIONS);
-        let requests = ShardMap::new(shards).shards().map(|shard| {
-            let (list, query, rpc) = (list.clone(), &query, &self.running.rpc);
-            async move {
-                match list {
-                    Some(query) => {
-                        let page = rpc.leader(shard, ListDevices { shard, query }, deadline);
-                        page.await.map(FoundPage::from)
-                    }
-                    None => {
-                        let query = query.to_find(shards, with_twins);
-                        rpc.leader(shard, FindDevices { shard, query }, deadline).await
-                    }
-                }
+        let (rpc, all) = (&self.running.rpc, ShardMap::new(shards).shards());
+        let pages = match list {
+            Some(query) => {
+                let requests = all.map(|shard| {
+                    (
+                        shard,
+                        ListDevices {
+                            shard,
+                            query: query.clone(),
+                        },
+                    )
+                });
+                rpc.all_leaders(requests, deadline)
+                    .await?
+                    .into_iter()
+                    .map(FoundPage::from)
+                    .collect()
             }
-        });
-        let pages = futures::future::try_join_all(requests).await?;
+            None => {
+                let query = query.to_find(shards, with_twins);
+                rpc.all_leaders(
+                    all.map(|shard| {
+                        (
+                            shard,
+                            FindDevices {
+                                shard,
+                                query: query.clone(),
+                            },
+                        )
+                    }),
+                    deadline,
+                )
+                .await?
+            }
+        };
         Ok(merge(pages, limit as usize))
     }
 
@@ -56,34 +75,31 @@ impl Cluster {
     /// # Errors
     /// See [`Self::find_devices`].
     pub async fn count_devices(&self, query: CountQuery, deadline: Duration) -> Result<DeviceCount, CallError> {
-        let end = Instant::now() + deadline;
-        let shards = self.shard_map().shards();
-        let parts = futures::future::try_join_all(shards.map(|shard| self.count_shard(shard, &query, end))).await?;
-        let mut all = DeviceCount::default();
-        parts.into_iter().for_each(|part| all.merge(part));
-        Ok(all)
-    }
-
-    async fn count_shard(&self, shard: ShardId, query: &CountQuery, end: Instant) -> Result<DeviceCount, CallError> {
-        let mut query = query.to_wire();
-        let mut all = DeviceCount::default();
-        loop {
-            let request = CountDevices {
+        let (end, query) = (Instant::now() + deadline, query.to_wire());
+        let mut pending: Vec<_> = self
+            .shard_map()
+            .shards()
+            .map(|shard| CountDevices {
                 shard,
                 query: query.clone(),
-            };
+            })
+            .collect();
+        let mut all = DeviceCount::default();
+        while !pending.is_empty() {
+            let requests = pending.iter().map(|request| (request.shard, request.clone()));
             let remaining = end.saturating_duration_since(Instant::now());
-            let mut part = self.running.rpc.leader(shard, request, remaining).await?;
-            if query.after.is_some() {
-                // Report the position of the first page; later pages may be more recent.
-                part.as_of.clear();
+            let parts = self.running.rpc.all_leaders(requests, remaining).await?;
+            for (request, mut part) in pending.iter_mut().zip(parts) {
+                if request.query.after.is_some() {
+                    // Report the position of the first page; later pages may be more recent.
+                    part.as_of.clear();
+                }
+                request.query.after = part.next.take();
+                all.merge(part);
             }
-            query.after = part.next.take();
-            all.merge(part);
-            if query.after.is_none() {
-                return Ok(all);
-            }
+            pending.retain(|request| request.query.after.is_some());
         }
+        Ok(all)
     }
 }
 

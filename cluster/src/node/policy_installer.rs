@@ -40,6 +40,7 @@ impl PolicyInstaller {
                 changed = definitions.changed() => changed?,
                 changed = level.changed() => changed?,
                 changed = state.changed() => changed?,
+                () = self.freshness.writes.outdated() => {}
             }
         }
     }
@@ -76,14 +77,27 @@ impl PolicyInstaller {
     }
 
     pub fn install(&self) {
+        let is_current = self.freshness.is_current();
         let tenants = self.tenants.borrow().clone();
+        let install = |inactive: &BTreeSet<TenantId>| self.install_policy(&tenants, inactive);
+        self.freshness
+            .writes
+            .install(tenants.stamps().clone(), is_current, install);
+    }
+
+    /// Rules and jobs treat the `inactive` tenants as disabled.
+    fn install_policy(&self, tenants: &Tenants, inactive: &BTreeSet<TenantId>) {
         let jobs = self.jobs.borrow().clone();
         let definitions = self.definitions.borrow().clone();
         let is_behind = self.freshness.state() != CatalogState::Current;
         let disabled = tenants.all().filter(|tenant| !tenant.enabled);
-        let disabled: BTreeSet<TenantId> = disabled.map(|tenant| tenant.id).collect();
+        let disabled: BTreeSet<TenantId> = disabled
+            .map(|tenant| tenant.id)
+            .chain(inactive.iter().copied())
+            .collect();
 
-        self.policy.set_enabled_tenants(tenants.all().count() - disabled.len());
+        self.policy
+            .set_enabled_tenants(tenants.all().count().saturating_sub(disabled.len()));
 
         let mut active_jobs = jobs.standing();
         active_jobs.level = *self.level.borrow();

@@ -157,6 +157,7 @@ pub fn rpc_client(
         listeners: OnceLock::new(),
         metrics_history: MetricsHistory::load(&config.data_dir),
         delivery_errors: Default::default(),
+        stamps: OnceLock::new(),
         policy: config.policy.clone(),
     });
     Arc::new(RpcClient { router, service })
@@ -288,6 +289,7 @@ pub fn enable_admin(env: &StartupEnv, peers: &Arc<PeerRegistry>, watches: &Catal
         clock: env.clock.clone(),
         nonces,
         policy: env.config.policy.clone(),
+        freshness: service.freshness.clone(),
         share_lock: Arc::default(),
         by: None,
     };

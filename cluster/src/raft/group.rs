@@ -273,7 +273,11 @@ impl RaftGroup {
         }
     }
 
-    async fn propose_and_wait(&self, payload: Bytes) -> ProposeResult {
+    /// Like [`Self::propose`], but returns the result.
+    ///
+    /// # Errors
+    /// Fails if this node is not the leader or loses leadership.
+    pub async fn propose_and_wait(&self, payload: Bytes) -> ProposeResult {
         let (tx, rx) = tokio::sync::oneshot::channel();
         self.propose(payload, move |result| {
             let _ = tx.send(result);

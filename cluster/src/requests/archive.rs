@@ -69,7 +69,11 @@ impl NodeRequest for ReadFeedExtent {
         let (tenant, topic) = (self.tenant, FeedTopic::Telemetry);
         let feed = FeedId { tenant, topic };
         read_current(service, self.shard, move |shared| {
-            let applied = shared.with_meta(|meta| (meta.terms.last().map_or(0, |term| term.0), meta.applied_index()));
+            let applied = match shared.tenant_shard(tenant) {
+                // Its records have the positions of the stamp that wrote them.
+                Some((state, history)) if state.epoch > 0 || !state.role.accepts_writes() => history.last(),
+                _ => shared.with_meta(|meta| (meta.terms.last().map_or(0, |term| term.0), meta.applied_index())),
+            };
             let oldest = trimming::oldest(&*shared.store.view(), shared.space(), feed)?;
             let end = shared
                 .feed_end(feed, u64::MAX, 0)

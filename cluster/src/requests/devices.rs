@@ -129,6 +129,36 @@ impl NodeRequest for ReadReceipt {
     }
 }
 
+/// Like [`ReadReceipt`], for a tenant that other stamps may have served. Requires [`actors::level::Level::STAMPS`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReadTenantReceipt(pub actors::id::TenantId, pub Receipt);
+
+impl NodeRequest for ReadTenantReceipt {
+    type Response = ReceiptState;
+
+    async fn handle(self, service: &RequestService) -> Result<ReceiptState, CallError> {
+        let Self(tenant, receipt) = self;
+        let handle = service.shard_handle(receipt.shard)?;
+        barrier(&handle).await?;
+        let Some((state, history)) = handle.group.shared.tenant_shard(tenant) else {
+            return ReadReceipt(receipt).handle(service).await;
+        };
+        let (epoch, term) = crate::api::epoch_of_term(receipt.term);
+        if epoch == state.epoch && state.role.accepts_writes() {
+            return ReadReceipt(Receipt { term, ..receipt }).handle(service).await;
+        }
+        let otherwise = if state.role.accepts_writes() {
+            ReceiptState::Absent
+        } else {
+            ReceiptState::Unknown
+        };
+        let known = history
+            .state_of((receipt.term, receipt.index), state.epoch)
+            .filter(|_| state.copy.is_none());
+        Ok(known.unwrap_or(otherwise))
+    }
+}
+
 /// Whether the entry is still in the log and contains no telemetry with the receipt's seq. After the entry is purged,
 /// only term and index can be checked.
 fn has_seq_mismatch(group: &RaftGroup, receipt: &Receipt) -> bool {

@@ -155,7 +155,16 @@ pub(super) async fn propose(replica: &RaftGroup, change: &FeedChange) -> Result<
         ProposeError::LeaseExpired => CallError::NotLeader { shard, leader: None },
         ProposeError::Unknown => CallError::Unknown,
     })?;
-    Ok(committed.mismatched.is_empty())
+    if committed.mismatched.is_empty() {
+        return Ok(true);
+    }
+    match change
+        .replicated_tenant()
+        .and_then(|tenant| replica.shared.tenant_shard(tenant))
+    {
+        Some((state, _)) if !state.role.accepts_writes() => Err(actors::device::Refusal::TenantInactive.into()),
+        _ => Ok(false),
+    }
 }
 
 pub(super) fn group_limit_reached() -> RequestRejection {

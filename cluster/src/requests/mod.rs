@@ -5,6 +5,7 @@
 
 pub mod alarms;
 pub mod archive;
+mod batch;
 pub mod catalog;
 mod client;
 pub mod consumer_sessions;
@@ -23,6 +24,7 @@ pub mod rebuilds;
 pub mod replicas;
 pub mod scrubbing;
 mod service;
+pub mod stamps;
 #[cfg(test)]
 mod tests;
 pub mod unevaluated;

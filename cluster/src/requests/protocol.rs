@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::alarms::{AwaitRules, GetRuleStatus, ListAlarms, ListNotifications};
 use super::archive::{CommitManifest, ReadFeedExtent, ReadManifest, ScanTelemetry};
+use super::batch::{BatchResults, RequestBatch};
 use super::catalog::{
     AdminCall, AuditedAdminCall, AuditedCatalogChange, ChangeCatalog, GetCatalogReadIndex, GetShardHolders, ReadAudit,
     ReportFreshness, WriteAuditRecords,
@@ -20,6 +21,7 @@ use super::catalog::{
 use super::consumer_sessions::{CommitSession, ReadSessionOwner, SessionOwner};
 use super::dead_letters::{ChangeDeadLetters, CountDeadLetters, ListDeadLetters};
 use super::delivery_errors::{DeliveryErrors, ListDeliveryErrors, SetDeliveryError};
+use super::devices::ReadTenantReceipt;
 use super::devices::{
     CountDevices, FindDevices, ListDevices, ReadDeviceMessages, ReadFeedback, ReadLiveEvents, ReadReceipt,
     ReadTelemetry, TakeDeviceMessages,
@@ -38,6 +40,7 @@ use super::node::{
 use super::replicas::{
     AckedEntry, ApplyMembershipStep, GetDigest, ListAckedEntries, ListMemberships, MarkDigest, SendState,
 };
+use super::stamps::{StampCall, StampReply};
 use super::unevaluated::CountUnevaluated;
 use super::{NodeRequest, RequestService};
 use crate::admin::{AdminRejection, AnyAdminResponse};
@@ -144,6 +147,9 @@ requests! {
     SearchReplica,
     ReadErasures,
     PurgeFiles,
+    ReadTenantReceipt,
+        StampCall,
+    RequestBatch,
 }
 
 one_of! {
@@ -196,6 +202,8 @@ one_of! {
         ErasureSearch(ErasureSearchPage),
         Erasures(Vec<ErasureRecord>),
         Purge(PurgeStatus),
+        Stamp(StampReply),
+        Batch(BatchResults),
     }
 }
 

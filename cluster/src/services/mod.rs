@@ -9,6 +9,7 @@ pub(crate) mod images;
 pub mod jobs;
 pub mod restore;
 mod rules;
+pub mod stamps;
 
 use crate::handle::Cluster;
 

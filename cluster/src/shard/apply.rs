@@ -1,10 +1,14 @@
 //! The shard state machine: applies log entries to devices, deterministically on every replica.
 
+use super::replication::log::TenantLogs;
+use super::replication::ReplicationRecord;
+use crate::api::{term_in_epoch, ReceiptHistory, ReplicationPage, TenantShard};
+use crate::background::BackgroundWorker;
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
-use actors::audit::AuditedChange;
 use actors::device::jobs::ExecutionCounts;
 use actors::device::{apply, DeviceState, Event, JobId, TwinSection, VersionFloor};
 use actors::expr::Fingerprint;
@@ -38,6 +42,8 @@ use crate::skip_index::SkipIndex;
 use crate::storage::keys::{KeyRange, KeySpace};
 use crate::storage::StateStore;
 
+mod replication;
+
 /// Per-shard limits of the decoded device state cache.
 const CACHE_LIMITS: CacheLimits = CacheLimits {
     devices: 8192,
@@ -70,6 +76,10 @@ pub struct ShardApply {
     manifests: ManifestStore,
     index: Arc<SkipIndex>,
     shard: ShardId,
+    logs: TenantLogs,
+    role_changes: Arc<AtomicU64>,
+    /// Computes the digests of replicated tenants.
+    hashing: Option<Arc<BackgroundWorker>>,
 }
 
 impl ShardApply {
@@ -91,11 +101,33 @@ impl ShardApply {
             manifests: ManifestStore::default(),
             index: shared.index.clone(),
             shard: shared.shard,
+            logs: TenantLogs::read(&*shared.store, shared.space())?,
+            role_changes: shared.role_changes.clone(),
+            hashing: Some(shared.hashing.clone()),
         })
+    }
+
+    /// For a restore, which has no standby to compare digests with.
+    #[must_use]
+    pub fn without_digests(self) -> Self {
+        Self { hashing: None, ..self }
     }
 
     /// `position` is the index of the item within its entry.
     fn apply_item(
+        &mut self,
+        at: (RaftPosition, u32),
+        item: &ShardBatchItem,
+        rows: &mut RowWriter<'_>,
+    ) -> io::Result<ItemOutcome> {
+        let outcome = self.apply_to_device(at, item, rows)?;
+        if outcome == ItemOutcome::Applied {
+            self.audit(item, rows)?;
+        }
+        Ok(outcome)
+    }
+
+    fn apply_to_device(
         &mut self,
         (at, position): (RaftPosition, u32),
         item: &ShardBatchItem,
@@ -128,13 +160,72 @@ impl ShardApply {
                 (outcome, outcome != ItemOutcome::Mismatch)
             },
         )?;
-        if let (ItemOutcome::Applied, Some(Event::Audited(audited))) = (outcome, item.events.last()) {
-            self.record(item, audited, rows)?;
-        }
+
         if outcome == ItemOutcome::Applied && item.events.iter().any(|event| matches!(event, Event::DeviceDeleted)) {
             self.dead_letters.remove_device(&item.key, rows);
         }
         Ok(outcome)
+    }
+
+    fn delete_job_rows(&mut self, (tenant, job): (TenantId, JobId), rows: &mut RowWriter<'_>) {
+        self.tallies.remove((tenant, job), rows);
+        rows.delete_range(rows.space.job_executions(tenant, job, None));
+        rows.delete_range(rows.space.queued_executions_below(tenant, job, u64::MAX));
+    }
+
+    fn apply_feed_change(&mut self, change: FeedChange, rows: &mut RowWriter<'_>) -> io::Result<bool> {
+        Ok(match change {
+            FeedChange::Enable => {
+                self.feeds.enable(rows);
+                true
+            }
+            FeedChange::Advance { group, at, cursors } => self.groups.advance(group, at, cursors, rows),
+            FeedChange::Commit { group, at, cursors } => self.groups.commit(group, at, cursors, rows),
+            FeedChange::CommitSession { group, at, commit } => self.groups.commit_session(group, at, commit, rows),
+            FeedChange::CommitIfUnchanged { group, at, commit } => {
+                self.groups.commit_if_unchanged(group, at, commit, rows)
+            }
+            FeedChange::ExpireSessions { now, counted_from } => {
+                for group in self.expired_sessions(now, counted_from) {
+                    self.groups.delete(&group, rows);
+                    self.logs.record(group.tenant, || {
+                        ReplicationRecord::Feed(FeedChange::DeleteGroup { group })
+                    });
+                }
+                true
+            }
+            FeedChange::Archive(commit) => self.manifests.commit(commit, &*self.store, rows)?,
+            FeedChange::DeleteGroup { group } => self.groups.delete(&group, rows),
+            FeedChange::DeadLetters { route, change } => self.change_dead_letters(&route, change, rows)?,
+        })
+    }
+
+    fn apply_erasure_step(&mut self, step: ErasureStep, rows: &mut RowWriter<'_>) -> io::Result<bool> {
+        match step {
+            ErasureStep::Messages { device, seqs, until } => {
+                packs::erase(&*self.store.view(), &device, (&seqs, until), rows)?
+            }
+            ErasureStep::FeedRecords(feed, offsets) => {
+                // The newest batch would otherwise be served from memory, and written again.
+                self.feeds.release_stored_batches();
+                erase_offsets(&*self.store.view(), feed, &offsets, rows)?;
+            }
+            ErasureStep::DeadLetters(letters) => {
+                for (route, id) in letters {
+                    self.dead_letters.apply(&route, DeadLetterChange::Purge(Some(id)), rows);
+                }
+            }
+            ErasureStep::JobExecutions(device, jobs) => {
+                for job in jobs {
+                    rows.delete(rows.space.job_execution(job, &device));
+                }
+            }
+            ErasureStep::AuditRecords { tenant, lane, seqs, at } => {
+                self.chains.redact((tenant, lane), &seqs, at, rows)?
+            }
+            ErasureStep::PutRecord(_) | ErasureStep::DeleteRecord(..) => return Ok(false),
+        }
+        Ok(true)
     }
 
     /// The feed retains the records of a deleted device, but they do not become dead letters: nothing would remove them.
@@ -161,7 +252,10 @@ impl ShardApply {
     }
 
     /// Appends the audit record atomically with the change that it describes.
-    fn record(&mut self, item: &ShardBatchItem, audited: &AuditedChange, rows: &mut RowWriter<'_>) -> io::Result<()> {
+    fn audit(&mut self, item: &ShardBatchItem, rows: &mut RowWriter<'_>) -> io::Result<()> {
+        let Some(Event::Audited(audited)) = item.events.last() else {
+            return Ok(());
+        };
         let kind = if item.events.len() > 1 {
             AuditRecordKind::Changed
         } else {
@@ -357,6 +451,8 @@ fn project(
                 rows.delete(space.twin(key, section as u8));
             }
         }
+        // The seqs in a pack are consecutive.
+        Event::FailedOver(_) => pack.close(key, rows),
         // The cache deletes the core row and the row of rule state.
         Event::TombstonePurged => rows.delete(space.job_state(key)),
         _ => {}
@@ -366,11 +462,30 @@ fn project(
 impl GroupApplication for ShardApply {
     fn apply(&mut self, at: RaftPosition, payload: &Bytes, rows: &mut RowWriter<'_>) -> io::Result<ApplyResult> {
         let mut applied = ApplyResult::default();
-        let mut items = BatchReader::new(payload);
+        let (mut items, mut replicated) = (BatchReader::new(payload), BTreeMap::new());
         for position in 0u32.. {
             let Some(item) = items.read() else { break };
             let outcome = match item {
-                Ok(item) => self.apply_item((at, position), item, rows)?,
+                Ok((item, encoded)) => match self
+                    .logs
+                    .get(item.key.tenant)
+                    .map(|log| (log.state.role, log.state.epoch))
+                {
+                    None => self.apply_item((at, position), item, rows)?,
+                    Some((role, _)) if !role.accepts_writes() => ItemOutcome::Mismatch,
+                    Some((_, epoch)) => {
+                        let at = RaftPosition {
+                            term: term_in_epoch(at.term, epoch),
+                            ..at
+                        };
+                        let outcome = self.apply_item((at, position), item, rows)?;
+                        if outcome != ItemOutcome::Mismatch {
+                            let entry: &mut replication::AppliedItems = replicated.entry(item.key.tenant).or_default();
+                            entry.push((at, position), item.at, encoded);
+                        }
+                        outcome
+                    }
+                },
                 Err(error) => {
                     // The entry passed the log's checksums, so every replica skips the same bytes.
                     tracing::error!(index = at.index, %error, "failed to decode the rest of a batch");
@@ -383,13 +498,17 @@ impl GroupApplication for ShardApply {
                 ItemOutcome::Quarantined => applied.quarantined.push(position),
             }
         }
+        for (tenant, items) in replicated {
+            self.record_items(tenant, items);
+        }
         Ok(applied)
     }
 
-    /// Feeds buffer a second copy of the telemetry. Using the maximum instead of the sum avoids writing devices twice
-    /// as often.
+    /// Feeds and replication logs buffer further copies of the telemetry. Using the maximum instead of the sum avoids
+    /// writing devices more often.
     fn buffered_bytes(&self) -> usize {
-        self.cache.buffered_bytes().max(self.feeds.buffered_bytes())
+        let copies = self.feeds.buffered_bytes().max(self.logs.buffered_bytes() / 2);
+        self.cache.buffered_bytes().max(copies)
     }
 
     fn drain(&mut self, rows: &mut RowWriter<'_>) {
@@ -400,6 +519,7 @@ impl GroupApplication for ShardApply {
         self.floors.drain(rows);
         self.feeds.drain(rows);
         self.groups.drain(rows);
+        self.logs.drain(rows);
     }
 
     fn evict_unused(&mut self) {
@@ -437,63 +557,60 @@ impl GroupApplication for ShardApply {
     }
 
     fn delete_job(&mut self, (tenant, job): (TenantId, JobId), rows: &mut RowWriter<'_>) {
-        self.tallies.remove((tenant, job), rows);
-        rows.delete_range(rows.space.job_executions(tenant, job, None));
-        rows.delete_range(rows.space.queued_executions_below(tenant, job, u64::MAX));
+        if self.logs.accepts_writes(tenant) {
+            self.delete_job_rows((tenant, job), rows);
+            self.logs.record(tenant, || ReplicationRecord::DeleteJob(job));
+        }
     }
 
     fn change_feeds(&mut self, payload: &[u8], rows: &mut RowWriter<'_>) -> io::Result<bool> {
-        Ok(match codec::decode(payload) {
-            Ok(FeedChange::Enable) => {
-                self.feeds.enable(rows);
-                true
-            }
-            Ok(FeedChange::Advance { group, at, cursors }) => self.groups.advance(group, at, cursors, rows),
-            Ok(FeedChange::Commit { group, at, cursors }) => self.groups.commit(group, at, cursors, rows),
-            Ok(FeedChange::CommitSession { group, at, commit }) => self.groups.commit_session(group, at, commit, rows),
-            Ok(FeedChange::CommitIfUnchanged { group, at, commit }) => {
-                self.groups.commit_if_unchanged(group, at, commit, rows)
-            }
-            Ok(FeedChange::ExpireSessions { now, counted_from }) => {
-                self.groups.expire_sessions(now, counted_from, rows);
-                true
-            }
-            Ok(FeedChange::Archive(commit)) => self.manifests.commit(commit, &*self.store, rows)?,
-            Ok(FeedChange::DeleteGroup { group }) => self.groups.delete(&group, rows),
-            Ok(FeedChange::DeadLetters { route, change }) => self.change_dead_letters(&route, change, rows)?,
+        let change: FeedChange = match codec::decode(payload) {
+            Ok(change) => change,
             Err(error) => {
                 tracing::error!(shard = %self.shard, %error, "failed to decode a feed change");
-                false
+                return Ok(false);
             }
-        })
+        };
+        let Some(tenant) = change
+            .replicated_tenant()
+            .filter(|tenant| self.logs.get(*tenant).is_some())
+        else {
+            return self.apply_feed_change(change, rows);
+        };
+        let is_accepted = self.logs.accepts_writes(tenant) && self.apply_feed_change(change.clone(), rows)?;
+        if is_accepted {
+            self.logs.record(tenant, || ReplicationRecord::Feed(change));
+        }
+        Ok(is_accepted)
     }
 
     fn erase(&mut self, step: ErasureStep, rows: &mut RowWriter<'_>) -> io::Result<bool> {
-        match step {
-            ErasureStep::Messages { device, seqs, until } => {
-                packs::erase(&*self.store.view(), &device, (&seqs, until), rows)?
+        match step.tenant() {
+            Some(tenant) if self.logs.accepts_writes(tenant) => {
+                self.logs.record(tenant, || ReplicationRecord::Erasure(step.clone()));
             }
-            ErasureStep::FeedRecords(feed, offsets) => {
-                // The newest batch would otherwise be served from memory, and written again.
-                self.feeds.release_stored_batches();
-                erase_offsets(&*self.store.view(), feed, &offsets, rows)?;
-            }
-            ErasureStep::DeadLetters(letters) => {
-                for (route, id) in letters {
-                    self.dead_letters.apply(&route, DeadLetterChange::Purge(Some(id)), rows);
-                }
-            }
-            ErasureStep::JobExecutions(device, jobs) => {
-                for job in jobs {
-                    rows.delete(rows.space.job_execution(job, &device));
-                }
-            }
-            ErasureStep::AuditRecords { tenant, lane, seqs, at } => {
-                self.chains.redact((tenant, lane), &seqs, at, rows)?
-            }
-            ErasureStep::PutRecord(_) | ErasureStep::DeleteRecord(..) => return Ok(false),
+            // A standby may retain feed records for longer than the active stamp.
+            Some(_) if !matches!(step, ErasureStep::FeedRecords(..)) => return Ok(false),
+            _ => {}
         }
-        Ok(true)
+        self.apply_erasure_step(step, rows)
+    }
+
+    fn replicate(&mut self, at: RaftPosition, command: &[u8], rows: &mut RowWriter<'_>) -> io::Result<bool> {
+        let (tenant, command) = codec::decode(command).map_err(rows::invalid)?;
+        self.apply_replication(at, tenant, command, rows)
+    }
+
+    fn tenant_shards(&self) -> BTreeMap<TenantId, TenantShard> {
+        self.logs.summaries()
+    }
+
+    fn tenant_shard(&self, tenant: TenantId) -> Option<(TenantShard, ReceiptHistory)> {
+        self.logs.get(tenant).map(|log| (log.summary(), log.history.clone()))
+    }
+
+    fn replication_tail(&self, tenant: TenantId, from: u64, bytes_max: usize) -> Option<ReplicationPage> {
+        self.logs.get(tenant)?.tail(from, bytes_max)
     }
 
     fn dead_letter_counts(&self) -> Vec<DeadLetterCount> {
@@ -519,7 +636,7 @@ impl GroupApplication for ShardApply {
     }
 
     fn take_feed_appended(&mut self) -> bool {
-        self.feeds.take_appended()
+        self.feeds.take_appended() | self.logs.take_appended()
     }
 
     fn feed_groups(&self, tenant: TenantId) -> Vec<(FeedGroupKey, FeedGroup)> {
@@ -536,7 +653,9 @@ impl GroupApplication for ShardApply {
     }
 
     fn expired_sessions(&self, now: Timestamp, counted_from: Timestamp) -> Vec<FeedGroupKey> {
-        self.groups.expired_sessions(now, counted_from)
+        let mut expired = self.groups.expired_sessions(now, counted_from);
+        expired.retain(|group| self.logs.accepts_writes(group.tenant));
+        expired
     }
 
     fn canonical_scan(&self) -> CanonicalScan {
@@ -556,6 +675,8 @@ impl GroupApplication for ShardApply {
         self.groups = ConsumerGroupStore::read(&*self.store, KeySpace { shard, generation })?;
         self.renumbering = Renumbering::read(&*self.store, KeySpace { shard, generation })?;
         self.dead_letters = DeadLetters::read(&*self.store, KeySpace { shard, generation })?;
+        self.logs = TenantLogs::read(&*self.store, KeySpace { shard, generation })?;
+        self.role_changes.fetch_add(1, Ordering::Release);
         Ok(())
     }
 }

@@ -27,8 +27,8 @@ impl<'a> BatchReader<'a> {
         }
     }
 
-    /// Returns the next item. After an error, returns `None`.
-    pub fn read(&mut self) -> Option<Result<&ShardBatchItem, CodecError>> {
+    /// Returns the next item and its encoding. After an error, returns `None`.
+    pub fn read(&mut self) -> Option<Result<(&ShardBatchItem, &'a [u8]), CodecError>> {
         let bytes = std::mem::take(&mut self.rest);
         if bytes.is_empty() {
             return None;
@@ -41,7 +41,8 @@ impl<'a> BatchReader<'a> {
                 Err(error) => return Some(Err(error)),
             },
         }
-        self.item.as_ref().map(Ok)
+        let encoded = &bytes[..bytes.len() - self.rest.len()];
+        self.item.as_ref().map(|item| Ok((item, encoded)))
     }
 }
 
@@ -207,7 +208,7 @@ mod tests {
             }
             bytes.truncate(bytes.len().saturating_sub(missing));
             let mut reader = BatchReader::new(&bytes);
-            let read: Vec<_> = std::iter::from_fn(|| Some(reader.read()?.cloned())).collect();
+            let read: Vec<_> = std::iter::from_fn(|| Some(reader.read()?.map(|(item, _)| item.clone()))).collect();
             prop_assert_eq!(read, batch::items(&bytes).collect::<Vec<_>>());
         }
     }

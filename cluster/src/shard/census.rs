@@ -33,6 +33,10 @@ impl TenantDeviceCounts {
         Ok(Self { counts, changed: false })
     }
 
+    pub fn key(space: KeySpace) -> Vec<u8> {
+        space.extra(ROW)
+    }
+
     /// Updates the count, given whether a device was registered before and after a change.
     pub fn count(&mut self, tenant: TenantId, before: bool, after: bool) {
         if before == after {
@@ -44,6 +48,10 @@ impl TenantDeviceCounts {
         if *count == 0 {
             self.counts.remove(&tenant);
         }
+    }
+
+    pub fn remove(&mut self, tenant: TenantId) {
+        self.changed |= self.counts.remove(&tenant).is_some();
     }
 
     pub fn counts(&self) -> &BTreeMap<TenantId, u64> {

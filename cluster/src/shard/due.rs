@@ -1,6 +1,8 @@
 //! Timers of devices that may not be in memory. The leader scans the due index and sends a command to each due device.
 
+use actors::id::TenantId;
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::time::Duration;
@@ -22,6 +24,8 @@ const RULES_SWEEP_MAX: usize = 4_096;
 /// Maximum number of telemetry rows scanned per device and sweep.
 const TRIM_ROWS_MAX: usize = 10_000;
 
+/// Maximum number of rows of skipped tenants that are passed per kind and sweep.
+const SKIPPED_ROWS_MAX: usize = 20_000;
 /// Lookahead of an idle shard.
 const LOOKAHEAD_MS: u64 = 60_000;
 
@@ -44,6 +48,7 @@ pub struct DueSweeper {
     applied: u64,
     /// Nothing is due in this interval unless more entries are applied.
     nothing_due: Option<Range<Timestamp>>,
+    skipped: BTreeSet<TenantId>,
 }
 
 /// The current time and the earlier clock corrections.
@@ -93,6 +98,11 @@ impl DueSweeper {
         Ok(due)
     }
 
+    /// Leaves the timers of these tenants to another stamp.
+    pub fn skip_tenants(&mut self, tenants: BTreeSet<TenantId>) {
+        self.skipped = tenants;
+    }
+
     /// Whether nothing was applied between the last two sweeps.
     pub fn is_idle(&self) -> bool {
         self.nothing_due.is_some()
@@ -118,10 +128,13 @@ impl DueSweeper {
             DueKind::Rules => RULES_SWEEP_MAX,
             _ => SWEEP_MAX,
         };
-        let (mut found, mut last) = (Vec::new(), None);
+        let (mut found, mut last, mut skipped) = (Vec::new(), None, 0);
         view.scan(&from, &to, &mut |row, _| {
-            found.extend(keys::parse_due(row).map(|due| due.device));
-            let full = found.len() >= limit;
+            match keys::parse_index_tenant(row).is_some_and(|tenant| self.skipped.contains(&tenant)) {
+                true => skipped += 1,
+                false => found.extend(keys::parse_due(row).map(|due| due.device)),
+            }
+            let full = found.len() >= limit || skipped >= SKIPPED_ROWS_MAX;
             last = full.then(|| row.to_vec());
             !full
         })?;

@@ -20,12 +20,14 @@ pub mod presence;
 pub mod proposal_scheduler;
 pub mod reads;
 pub mod renumbering;
+pub mod replication;
 pub mod rows;
 pub mod runtime;
 pub mod search;
 pub mod stages;
 mod tallies;
 pub(crate) mod telemetry_scan;
+mod tenant_gate;
 pub mod tombstones;
 
 #[cfg(test)]

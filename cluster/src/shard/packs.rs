@@ -224,9 +224,21 @@ fn row(shard: ShardId, seq: u64, message: PackedMessage) -> TelemetryRow {
 pub fn visit_canonical_rows(
     view: &dyn StateView,
     space: KeySpace,
+    visit: &mut dyn FnMut(&[u8], &[u8]),
+) -> io::Result<()> {
+    visit_canonical_range(view, space, space.all(), visit)
+}
+
+/// Like [`visit_canonical_rows`], for a part of the rows.
+///
+/// # Errors
+/// A disk read failed or the data is corrupt.
+pub fn visit_canonical_range(
+    view: &dyn StateView,
+    space: KeySpace,
+    KeyRange { from, to }: KeyRange,
     visit_canonical_rows: &mut dyn FnMut(&[u8], &[u8]),
 ) -> io::Result<()> {
-    let KeyRange { from, to } = space.all();
     let mut retained_from: Option<(DeviceKey, u64)> = None;
     let mut result = Ok(true);
     view.scan(&from, &to, &mut |row_key, value| {

@@ -1,6 +1,8 @@
 //! Finds devices whose gateway has been lost, using the gateway index, and closes their sessions.
 
+use actors::id::TenantId;
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io;
 
 use actors::device::{CloseCause, Command};
@@ -11,7 +13,7 @@ use crate::storage::keys::{self, KeyRange};
 
 /// Maximum number of devices marked offline per sweep.
 const SWEEP_MAX: usize = 512;
-/// Maximum number of gateways checked per sweep.
+/// Maximum number of gateways checked per sweep. A lost one counts once per tenant.
 const GATEWAYS_MAX: usize = 256;
 
 /// Liveness of a gateway's process as seen by this node.
@@ -27,6 +29,8 @@ pub enum GatewayLiveness {
 /// Tracks how long each gateway has been unreachable.
 #[derive(Default)]
 pub struct GatewayLossDetector {
+    /// The tenants whose sessions are left open.
+    pub skipped: BTreeSet<TenantId>,
     unreachable_since_ms: BTreeMap<GatewayId, u64>,
     /// An applied index, and all gateways that held sessions at it.
     found: Option<(u64, Vec<GatewayId>)>,
@@ -56,15 +60,24 @@ impl GatewayLossDetector {
         let mut found = Vec::new();
         let mut unreachable = BTreeMap::new();
         let KeyRange { mut from, to } = space.gateways();
-        for _ in 0..GATEWAYS_MAX {
+        let mut looked_at = 0;
+        while looked_at < GATEWAYS_MAX && lost.len() < SWEEP_MAX {
             let mut first = None;
             view.scan(&from, &to, &mut |row, _| {
                 first = keys::parse_gateway(row);
                 false
             })?;
-            let Some((gateway, _)) = first else { break };
+            let Some((gateway, device)) = first else { break };
             found.push(gateway);
-            let KeyRange { from: start, to: end } = space.gateway_of(gateway);
+            let KeyRange { from: start, to: end } = match liveness(gateway) {
+                GatewayLiveness::Alive => space.gateway_of(gateway),
+                _ => space.gateway_tenant(gateway, device.tenant),
+            };
+            if self.skipped.contains(&device.tenant) {
+                from = end;
+                continue;
+            }
+            looked_at += 1;
             let is_lost = match liveness(gateway) {
                 GatewayLiveness::Alive => false,
                 GatewayLiveness::Exited => true,
@@ -90,6 +103,11 @@ impl GatewayLossDetector {
                 })?;
             }
             from = end;
+        }
+        // The sweep may have ended before it reached them.
+        if lost.len() >= SWEEP_MAX {
+            let earlier = std::mem::take(&mut self.unreachable_since_ms).into_iter();
+            unreachable.extend(earlier.filter(|(gateway, _)| liveness(*gateway) == GatewayLiveness::Unreachable));
         }
         self.unreachable_since_ms = unreachable;
         self.found = Some((applied, found));

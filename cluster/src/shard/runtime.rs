@@ -7,6 +7,8 @@
 //!     └──── another leads ───┴────── a proposal failed ────────┘
 //! ```
 
+use super::tenant_gate::{self, TenantGate};
+use crate::write_gate::WriteAccess;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -214,6 +216,7 @@ pub struct ShardRuntime {
     /// When this node became leader, while it is not serving yet.
     recovering_since_ms: u64,
     outages: OutageTracker,
+    tenants: TenantGate,
     /// Counts the attempts to start serving, which identifies stale internal events.
     attempt: u64,
     waiting: VecDeque<ShardMsg>,
@@ -254,6 +257,7 @@ impl ShardRuntime {
             leading: false,
         };
         let mut runtime = ShardRuntime {
+            tenants: TenantGate::new(group.shared.clone(), env.freshness.clone()),
             group,
             env: env.clone(),
             role,
@@ -268,6 +272,7 @@ impl ShardRuntime {
             route_seconds: stages::histogram("route"),
             reported: HostCounts::default(),
         };
+        runtime.tenants.refresh();
         runtime.observe_leader();
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         let mut stop = env.stop.clone();
@@ -395,6 +400,7 @@ impl ShardRuntime {
     }
 
     fn serve(&mut self) {
+        self.tenants.refresh();
         let env = &self.env;
         let fence = match CatalogFence::read(&self.group.shared, env.freshness.clone(), env.level.clone()) {
             Ok(fence) => Rc::new(fence),
@@ -430,6 +436,7 @@ impl ShardRuntime {
             rules: Rc::new(DeviceActorEnv {
                 decide: stages::timed_decide,
                 outages: self.outages.at_takeover(&*env.clock),
+                failovers: self.tenants.failovers(),
                 ..DeviceActorEnv::new(config.policy.clone(), env.clock.clone())
             }),
             journal: journal.clone(),
@@ -486,7 +493,15 @@ impl ShardRuntime {
         }
     }
 
+    /// Drops all device actors when a tenant becomes active.
+    fn refresh_roles(&mut self) {
+        if let (true, LeaderPhase::ServingState(serving)) = (self.tenants.refresh(), &self.phase) {
+            serving.journal.on_leadership_lost();
+        }
+    }
+
     fn on_message(&mut self, message: ShardMsg) {
+        self.refresh_roles();
         let stuck = self.is_stuck();
         match &mut self.phase {
             LeaderPhase::Following => message.reject(self.not_leader()),
@@ -513,6 +528,27 @@ impl ShardRuntime {
                     reply,
                     queued,
                 } => {
+                    let access = self.tenants.access(key.tenant);
+                    let reply = match access {
+                        WriteAccess::Open | WriteAccess::Leased => self.tenants.guard(key.tenant, access, reply),
+                        _ if command.is_read_only() => {
+                            let (shared, env) = (self.group.shared.clone(), self.env.clone());
+                            return serving.journal.barrier(Box::new(move |result| {
+                                let context = (&env.config.policy.get(), env.clock.now());
+                                reply.send(
+                                    result.and_then(|()| tenant_gate::read_committed(&shared, &key, &command, context)),
+                                );
+                            }));
+                        }
+                        // Otherwise the device would stay online after the lease is renewed.
+                        _ if matches!(command, Command::CloseSession { .. })
+                            && self.tenants.has_write_role(key.tenant) =>
+                        {
+                            reply
+                        }
+                        WriteAccess::Paused => return reply.send(Err(self.not_leader())),
+                        WriteAccess::Closed => return reply.send(Err(actors::device::Refusal::TenantInactive.into())),
+                    };
                     if !self.env.disk.admits(&command) {
                         return reply.send(Err(CallError::Overloaded {
                             what: crate::disk::DISK_FULL_MESSAGE.into(),
@@ -581,6 +617,7 @@ impl ShardRuntime {
 
     fn on_tick(&mut self) {
         self.tick_at = None;
+        self.refresh_roles();
         self.advance_transfer();
         if self.group.failure().is_some() {
             let what = format!("shard {} has stopped", self.group.shard);
@@ -656,11 +693,13 @@ impl ShardRuntime {
                 now: clock.now(),
                 steps: clock.steps(),
             };
+            serving.sweeps.skip_tenants(self.tenants.inactive());
             due = serving.sweeps.sweep(shared, time, config.telemetry_age_max)?;
             let rules = config.policy.get().rules;
             due.retain(|(key, command)| !matches!(command, Command::Rules(_)) || !rules.disabled.contains(&key.tenant));
         }
         let grace_ms = u64::try_from(config.gateway_grace.as_millis()).unwrap_or(u64::MAX);
+        serving.presence.skipped = self.tenants.with_foreign_sessions();
         due.extend(
             serving
                 .presence

@@ -71,6 +71,11 @@ impl Tallies {
         self.counts.get(&(tenant, job)).cloned().unwrap_or_default()
     }
 
+    /// The rows of a tenant's jobs.
+    pub fn rows_of(space: KeySpace, tenant: TenantId) -> KeyRange {
+        space.extras(&[ROW_PREFIX, &codec::encode(&tenant)].concat())
+    }
+
     pub fn jobs(&self) -> impl Iterator<Item = TallyKey> + '_ {
         self.counts.keys().copied()
     }

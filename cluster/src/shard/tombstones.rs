@@ -47,6 +47,10 @@ impl VersionFloors {
         self.is_dirty = true;
     }
 
+    pub fn remove(&mut self, tenant: TenantId) {
+        self.is_dirty |= self.floors.remove(&tenant).is_some();
+    }
+
     /// Skips the versions that the backed-up cluster may have issued after the backup.
     pub fn restored(&mut self, now: Timestamp, restores: u64) {
         self.floors.values_mut().for_each(|floor| floor.restored(now, restores));

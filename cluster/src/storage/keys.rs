@@ -22,6 +22,7 @@
 //!      'z'  tenant u32 | device id                            most recent rejected messages
 //!      'o'  tenant u32 | device id | 0 | rule                 open alarm
 //!      'e'  tenant u32 | device id | 0 | rule | 0 | number u64  cleared alarm
+//!      'y'  tenant u32 | offset u64                           record of a replication log
 //!      'g'  node u64 | boot u64 | tenant u32 | device id      gateway index entry
 //! 'M' | shard u16                                        shard metadata
 //! ```
@@ -33,6 +34,10 @@ use actors::device::JobId;
 use actors::feed::{FeedId, FeedTopic};
 use actors::id::{DeviceId, DeviceKey, GatewayId, ShardId, TenantId};
 use actors::time::Timestamp;
+
+mod tenant;
+
+pub use tenant::{device_of, is_audit, parse_execution_job, parse_index_tenant};
 
 const SHARD: u8 = b'S';
 const META: u8 = b'M';
@@ -57,6 +62,7 @@ const RULES: u8 = b'r';
 const REJECTIONS: u8 = b'z';
 const ALARM: u8 = b'o';
 const CLEARED_ALARM: u8 = b'e';
+const REPLICATION_LOG: u8 = b'y';
 
 /// `'S' | shard | generation | kind`
 const PREFIX_LEN: usize = 8;

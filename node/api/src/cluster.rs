@@ -225,7 +225,8 @@ pub struct RaisedLevelView {
 /// The outcome of an acknowledged write.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ReceiptView {
-    /// `committed`, `absent` or `unknown` (too old to determine).
+    /// `committed`, `absent` or `unknown` (too old to determine). After a failover between stamps also `unreplicated`,
+    /// and later `recovered`.
     pub state: String,
     pub shard: u16,
     pub term: u64,

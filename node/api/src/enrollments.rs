@@ -36,6 +36,26 @@ pub struct EnrollmentGroupBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     pub tags: Option<Box<RawValue>>,
+    /// Assigns devices to other tenants. Needs the permission `tenants:write`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allocation: Option<AllocationSpec>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AllocationSpec {
+    /// `static`, `hashed` or `geolatency`.
+    pub policy: String,
+    /// 1 to 16 tenants that are active or standby on this stamp.
+    pub targets: Vec<AllocationTarget>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AllocationTarget {
+    pub tenant: String,
+    /// 1 to 1000, default 1.
+    pub weight: Option<u32>,
 }
 
 /// What happens when a device registers again.
@@ -71,6 +91,8 @@ pub struct EnrollmentGroupView {
     pub desired: Box<RawValue>,
     #[schema(value_type = Object)]
     pub tags: Box<RawValue>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allocation: Option<AllocationSpec>,
     /// Version of the group; send it quoted in `If-Match`.
     pub etag: String,
     pub created_at: String,

@@ -45,6 +45,7 @@ pub mod rules;
 pub mod series;
 pub mod session;
 pub mod sql;
+pub mod stamps;
 pub mod tables;
 pub mod telemetry;
 pub mod tenants;

@@ -1,5 +1,8 @@
 //! `archive adopt`: makes this cluster the writer of a folder, with the files that the folder's checkpoint lists.
 
+use crate::manifest::ShardPosition;
+use actors::id::{ShardId, ShardMap};
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use cluster::api::ManifestRecords;
@@ -88,7 +91,30 @@ impl TenantArchive {
             offset: 0,
             reason: error.to_string(),
         })?;
-        Ok(with_valid_positions(stored, name, &own, self.restored_ms()?))
+        let mut adopted = with_valid_positions(stored, name, &own, self.restored_ms()?);
+        self.split_positions(&own, &mut adopted.positions)?;
+        Ok(adopted)
+    }
+
+    /// After a restore with more shards, each new shard continues at its ancestor's position, until `own` is adopted.
+    pub(crate) fn split_positions(
+        &self,
+        own: &Manifest,
+        positions: &mut BTreeMap<ShardId, ShardPosition>,
+    ) -> Result<()> {
+        let is_adopted = own.header.as_ref().and_then(|header| header.restored_ms) == self.restored_ms()?;
+        let split_from = self.cluster().definitions().borrow().restore().split_from;
+        if let Some(sources) = split_from.filter(|_| !is_adopted).map(ShardMap::new) {
+            for shard in self.cluster().shard_map().shards() {
+                positions.extend(
+                    positions
+                        .get(&sources.ancestor_of(shard))
+                        .cloned()
+                        .map(|position| (shard, position)),
+                );
+            }
+        }
+        Ok(())
     }
 }
 
@@ -119,10 +145,7 @@ fn with_valid_positions(mut stored: Manifest, name: &String, own: &Manifest, res
 
 #[cfg(test)]
 mod tests {
-    use actors::id::ShardId;
-
     use super::*;
-    use crate::manifest::ShardPosition;
 
     fn manifest((lineage, id): (&str, &str), restored_ms: Option<u64>, offset: u64) -> Manifest {
         let at = |offset| {

@@ -30,7 +30,11 @@ pub(crate) struct ShardReader {
 impl TenantArchive {
     pub(crate) fn reader(&self, manifest: &Manifest, shard: ShardId, extent: FeedExtent) -> ShardReader {
         let (cluster, tenant) = (self.cluster().clone(), self.id);
-        let position = manifest.positions.get(&shard).cloned();
+        let position = manifest.positions.get(&shard).cloned().or_else(|| {
+            let mut positions = manifest.positions.clone();
+            self.split_positions(manifest, &mut positions).ok()?;
+            positions.remove(&shard)
+        });
         ShardReader {
             cluster,
             tenant,

@@ -93,7 +93,10 @@ async fn repeat(
             continue;
         }
         let tenants = cluster.tenants().borrow().clone();
-        for tenant in tenants.all().filter_map(|record| archive.tenant(record.id).ok()) {
+        let complete = tenants
+            .all()
+            .filter(|record| tenants.stamps().phase(record.id).has_complete_copy());
+        for tenant in complete.filter_map(|record| archive.tenant(record.id).ok()) {
             let result = step(&tenant).await;
             match result {
                 Ok(true) => pause = Duration::ZERO,

@@ -79,7 +79,7 @@ enum ConsumerCredential {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConsumerRejection {
     /// Retryable. Never report it as an authentication failure: many clients treat those as fatal.
-    #[error("the node is starting or out of contact with the cluster; try again, or use another node")]
+    #[error("the node is starting, out of contact with the cluster, or a standby; try again, or use another node")]
     Unavailable,
     /// Retryable.
     #[error("the tenant has reached its connection quota, or its share of this node's connections")]
@@ -115,6 +115,19 @@ impl ConsumerAuthenticator {
     /// # Errors
     /// As `sign_in`; `Unavailable` if the catalog cannot be confirmed.
     pub async fn authenticate(
+        &self,
+        sign_in: impl Fn(&Self) -> Result<FeedPrincipal, ConsumerRejection>,
+    ) -> Result<FeedPrincipal, ConsumerRejection> {
+        let reader = self.authenticate_for_queries(sign_in).await?;
+        self.check_active(reader.tenant)?;
+        Ok(reader)
+    }
+
+    /// Like [`Self::authenticate`], but also succeeds on a standby.
+    ///
+    /// # Errors
+    /// See there.
+    pub async fn authenticate_for_queries(
         &self,
         sign_in: impl Fn(&Self) -> Result<FeedPrincipal, ConsumerRejection>,
     ) -> Result<FeedPrincipal, ConsumerRejection> {
@@ -368,6 +381,34 @@ impl ConsumerAuthenticator {
     /// # Errors
     /// `Unavailable`, or `Denied`: the credentials were revoked or have expired, or the tenant is disabled.
     pub fn revalidate(&self, reader: &FeedPrincipal) -> Result<(), ConsumerRejection> {
+        self.revalidate_for_queries(reader)?;
+        self.check_active(reader.tenant)
+    }
+
+    /// Consumer groups exist only on the active stamp. They read on while a switchover waits for the standby.
+    fn check_active(&self, tenant: TenantId) -> Result<(), ConsumerRejection> {
+        let phase = self.backend.tenants().borrow().stamps().phase(tenant);
+        match phase.accepts_writes() || phase.is_source() {
+            true => Ok(()),
+            false => Err(ConsumerRejection::Unavailable),
+        }
+    }
+
+    /// Like [`Self::revalidate`], but also succeeds on a standby with a complete copy.
+    ///
+    /// # Errors
+    /// See there.
+    pub fn revalidate_for_queries(&self, reader: &FeedPrincipal) -> Result<(), ConsumerRejection> {
+        if !self
+            .backend
+            .tenants()
+            .borrow()
+            .stamps()
+            .phase(reader.tenant)
+            .has_complete_copy()
+        {
+            return Err(ConsumerRejection::Unavailable);
+        }
         self.check_available()?;
         let access = self.backend.access();
         let is_valid = match &reader.credential {

@@ -1,5 +1,6 @@
 //! Device commands, direct methods and queries.
 
+use actors::device::CommandResponse;
 use std::time::Duration;
 
 use actors::audit::AuditOrigin;
@@ -55,7 +56,21 @@ pub trait DeviceApi: Send + Sync + 'static {
         query: CountQuery,
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<DeviceCount, CallError>>;
-    fn receipt(&self, receipt: Receipt, deadline: Duration) -> LocalBoxFuture<'_, Result<ReceiptState, CallError>>;
+    fn receipt(
+        &self,
+        tenant: actors::id::TenantId,
+        receipt: Receipt,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<ReceiptState, CallError>>;
+    /// Like `call`, on the stamp where the tenant is active.
+    fn call_active<'a>(
+        &'a self,
+        device: &'a DeviceKey,
+        command: Command,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'a, Result<CommandResponse, CallError>> {
+        Box::pin(async move { Ok(self.call(device, command, deadline).await?.answer) })
+    }
     /// `call` is `(name, payload)`.
     fn invoke<'a>(
         &'a self,
@@ -83,6 +98,20 @@ impl DeviceApi for KeyWrapping {
             let reply = self.0.call(device, command, deadline).await?;
             let answer = keys::unwrap_response(protection, device, reply.answer).map_err(CallError::Refused)?;
             Ok(CallReply { answer, ..reply })
+        })
+    }
+
+    fn call_active<'a>(
+        &'a self,
+        device: &'a DeviceKey,
+        command: Command,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'a, Result<CommandResponse, CallError>> {
+        Box::pin(async move {
+            let protection = self.key_protection();
+            let command = keys::wrap_command(protection, device, command).map_err(CallError::Refused)?;
+            let answer = self.0.call_active(device, command, deadline).await?;
+            keys::unwrap_response(protection, device, answer).map_err(CallError::Refused)
         })
     }
 
@@ -130,8 +159,13 @@ impl DeviceApi for KeyWrapping {
         Box::pin(self.0.count_devices(query, deadline))
     }
 
-    fn receipt(&self, receipt: Receipt, deadline: Duration) -> LocalBoxFuture<'_, Result<ReceiptState, CallError>> {
-        Box::pin(self.0.receipt(receipt, deadline))
+    fn receipt(
+        &self,
+        tenant: actors::id::TenantId,
+        receipt: Receipt,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<ReceiptState, CallError>> {
+        Box::pin(self.0.receipt(tenant, receipt, deadline))
     }
 
     fn invoke<'a>(

@@ -43,6 +43,8 @@ pub struct LocalClusterOptions {
     pub shards: Option<u16>,
     /// Whether the cluster has an archive, provided that the worker is installed.
     pub archive: bool,
+    /// `None` selects free ports.
+    pub base_port: Option<u16>,
     /// Do not delete the directory.
     pub keep: bool,
     /// Parent directory; `None` selects the system's temporary directory.
@@ -78,7 +80,7 @@ impl LocalCluster {
             true => (temporary.keep(), None),
             false => (temporary.path().to_owned(), Some(temporary)),
         };
-        let base = launcher.free_base_port(nodes)?;
+        let base = plan.base_port.map_or_else(|| launcher.free_base_port(nodes), Ok)?;
         let mut cluster = Self {
             file: LocalClusterFile::default(),
             dir: dir.join("cluster"),
@@ -283,7 +285,11 @@ impl LocalCluster {
         found.ok_or_else(|| HarnessError::Failed(format!("there is no node {id}")))
     }
 
-    fn command(&self, arguments: &[&str]) -> Result<(), HarnessError> {
+    /// Runs `holdfast ARGUMENTS --dir DIR`.
+    ///
+    /// # Errors
+    /// Fails with the command's output.
+    pub fn command(&self, arguments: &[&str]) -> Result<(), HarnessError> {
         command(self.launcher, &self.dir, arguments, &self.env, &self.interrupt)
     }
 }

@@ -145,6 +145,12 @@ fn from_response(response: &ErrorResponse) -> CliError {
         503 if response.is("archive-unavailable") => {
             (Exit::Unavailable, "it is safe to retry; see `holdfast archive status`")
         }
+        404 | 409 if response.is("stamp-not-found") || response.is("confirmation-required") => (Exit::BadInput, ""),
+        421 => (
+            Exit::Unavailable,
+            "nothing was changed; select that stamp with --url or --dir",
+        ),
+        503 if response.is("stamp-unreachable") => (Exit::Unavailable, "`holdfast stamp status` shows the links"),
         404 if response.is("erasure-not-found") => {
             (Exit::BadInput, "check the id; `holdfast erase list` shows the erasures")
         }

@@ -21,6 +21,7 @@ use simulator::report::{SimulatorReport, SimulatorVerdict};
 use simulator::run::{self, RunControl, RunObserver, RunProgress, SimRunOptions};
 use simulator::scenario::{self, LoadedScenario};
 
+use super::chaos::stamps;
 use super::launcher::CurrentBinaryLauncher;
 
 /// Downtime of the killed node.
@@ -35,7 +36,7 @@ const SCENARIO: &str = include_str!("demo.toml");
 /// Run a local cluster under load, kill a node, and check that nothing acknowledged is lost
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Example:\n  holdfast demo\n  holdfast demo --duration 2m --devices 500\n\n\
+    after_help = "Example:\n  holdfast demo\n  holdfast demo --regions\n  holdfast demo --duration 2m --devices 500\n\n\
          Exit codes: 0 if no acknowledged data was lost, 1 if some was lost, 75 if the demo itself failed."
 )]
 pub struct DemoArgs {
@@ -51,11 +52,17 @@ pub struct DemoArgs {
     /// Keep the cluster's directory (data, logs) and print its path; the nodes are still stopped
     #[arg(long)]
     pub keep: bool,
+    /// Run two linked clusters, lose one of them entirely, fail over, and fail back
+    #[arg(long)]
+    pub regions: bool,
 }
 
 /// Runs the demo and returns the exit code: 0 if nothing was lost, 1 for a violated guarantee, 75 for a harness
 /// failure.
 pub async fn run(args: DemoArgs) -> u8 {
+    if args.regions {
+        return regions(&args).await.unwrap_or_else(|error| failed(&error));
+    }
     let interrupt = match Interrupt::install() {
         Ok(interrupt) => interrupt,
         Err(error) => return failed(&error),
@@ -65,6 +72,42 @@ pub async fn run(args: DemoArgs) -> u8 {
         Ok(Err(error)) => failed(&error),
         Err(error) => failed(&HarnessError::new("the demo ended early", error)),
     }
+}
+
+async fn regions(args: &DemoArgs) -> Result<u8, HarnessError> {
+    let out = tempfile::Builder::new()
+        .prefix("holdfast-")
+        .disable_cleanup(args.keep)
+        .tempdir();
+    let out = out.map_err(|error| HarnessError::new("failed to create a temporary directory", error))?;
+    let options = stamps::StampDrillOptions {
+        devices: args.devices,
+        nodes: args.nodes,
+        steady: args.duration / 3,
+        base_port: None,
+        seed: 1,
+        rerun: "holdfast demo --regions".to_owned(),
+    };
+    let result = stamps::run(&stamps::LOSS, options, out.path()).await;
+    let result = result.map_err(|error| HarnessError::new(error.message, error.cause))?;
+    if args.keep {
+        println!("report: {}", out.path().join("report.html").display());
+    }
+    result.notes.iter().for_each(|note| println!("{note}"));
+    let count = |fact| {
+        result
+            .findings
+            .as_ref()
+            .map_or("?".to_owned(), |findings| grouped(findings.count(fact)))
+    };
+    let (lost, duplicated) = (count(AuditInvariant::AckedSurvive), count(AuditInvariant::StoredOnce));
+    println!(
+        "acknowledged {} · lost {lost} · duplicated {duplicated} · 2 regions of {} nodes",
+        grouped(result.acknowledged),
+        args.nodes
+    );
+    println!("verdict: {}: {}", result.verdict, result.reasons.join("; "));
+    Ok(result.verdict.exit_code())
 }
 
 fn failed(error: &HarnessError) -> u8 {

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use node_api::enrollments::{EnrollmentGroupBody, EnrollmentGroupView, RegistrationRecord, ReprovisionMode};
+use node_api::enrollments::{
+    AllocationSpec, AllocationTarget, EnrollmentGroupBody, EnrollmentGroupView, RegistrationRecord, ReprovisionMode,
+};
 use node_auth::tls;
 use serde_json::{json, Value};
 
@@ -66,6 +68,13 @@ pub enum EnrollmentCommand {
         /// New devices stay disabled until `holdfast device enable ID`
         #[arg(long)]
         quarantine: bool,
+        /// How devices are assigned to the --target tenants; geolatency prefers the stamp that the device reaches
+        /// [default: hashed]
+        #[arg(long, value_name = "POLICY", requires = "targets", ignore_case = true, value_parser = ["static", "hashed", "geolatency"])]
+        allocation: Option<String>,
+        /// Tenant that receives devices, with a weight from 1 to 1000; may be repeated
+        #[arg(long = "target", value_name = "TENANT[=WEIGHT]", value_parser = parse_target)]
+        targets: Vec<AllocationTarget>,
     },
     /// List the devices that registered with a group: when, how often, and whether they are enabled
     #[command(
@@ -105,6 +114,8 @@ pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), C
             tags,
             reprovision,
             quarantine,
+            allocation,
+            targets,
         } => {
             let body = EnrollmentGroupBody {
                 authorities: authorities(&authority)?,
@@ -112,6 +123,10 @@ pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), C
                 reprovision: reprovision.into(),
                 desired: desired.as_ref().map(raw_json),
                 tags: tags.as_ref().map(raw_json),
+                allocation: (!targets.is_empty()).then(|| AllocationSpec {
+                    policy: allocation.unwrap_or("hashed".to_owned()),
+                    targets,
+                }),
                 ..EnrollmentGroupBody::default()
             };
             let response = client(&group.target)?.create_enrollment_group(&group.id, &body).await?;
@@ -152,6 +167,18 @@ pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), C
         }
     }
     Ok(())
+}
+
+fn parse_target(text: &str) -> Result<AllocationTarget, String> {
+    let (tenant, weight) = text.split_once('=').unwrap_or((text, "1"));
+    let weight = weight
+        .trim()
+        .parse()
+        .map_err(|_| "the weight must be a whole number, as in eu=2")?;
+    Ok(AllocationTarget {
+        tenant: tenant.trim().to_owned(),
+        weight: Some(weight),
+    })
 }
 
 /// Reads all certificates in these files as PEM text.

@@ -5,7 +5,10 @@ use clap::Command;
 /// Headings with their commands, in the order of the help and of the CLI reference.
 pub const TOPICS: &[(&str, &[&str])] = &[
     ("Getting started", &["demo", "dev", "console"]),
-    ("Cluster operations", &["status", "cluster", "node", "config", "backup"]),
+    (
+        "Cluster operations",
+        &["status", "cluster", "node", "config", "backup", "stamp"],
+    ),
     (
         "Devices and firmware",
         &["device", "enrollment", "job", "configuration", "artifact"],

@@ -51,6 +51,7 @@ mod route;
 mod rule;
 mod sim;
 mod sql;
+mod stamp;
 mod start;
 mod support;
 pub mod systemd;
@@ -208,6 +209,9 @@ enum CliCommand {
              tenant list --dir /tmp/hf"
     )]
     Tenant(tenant::TenantCommand),
+    /// Link clusters in different regions, so that tenants can be replicated between them
+    #[command(subcommand, after_help = "Example:\n  holdfast stamp status --dir /tmp/hf")]
+    Stamp(stamp::StampCommand),
     /// Create, list and revoke API tokens
     #[command(
         subcommand,
@@ -357,6 +361,7 @@ fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
         CliCommand::Audit(command) => block_on(audit::run(command, output)),
         CliCommand::Backup(command) => block_on(backup::run(command, output)),
         CliCommand::Tenant(command) => block_on(tenant::run(command, output)),
+        CliCommand::Stamp(command) => block_on(stamp::run(command, output)),
         CliCommand::Token(command) => block_on(token::run(command, output)),
         CliCommand::Policy(command) => block_on(policy::run(command, output)),
         CliCommand::Config(command) => check::run(command, output),

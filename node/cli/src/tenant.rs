@@ -45,15 +45,17 @@ pub enum TenantCommand {
         #[command(flatten)]
         change: TenantUpdateArgs,
     },
+    #[command(flatten)]
+    Replication(super::stamp::replication::ReplicationCommand),
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct TenantNameArgs {
     /// Tenant name: 1 to 32 characters from a-z, 0-9 and -, starting with a letter
     #[arg(value_name = "NAME")]
-    name: String,
+    pub name: String,
     #[command(flatten)]
-    target: ClusterTarget,
+    pub target: ClusterTarget,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -131,7 +133,7 @@ impl TenantUpdateArgs {
 
 /// Returns a client that selects no tenant. Tenant commands are cluster-wide, and the selected tenant may not exist
 /// yet.
-fn cluster_client(target: &ClusterTarget) -> Result<ApiClient, CliError> {
+pub fn cluster_client(target: &ClusterTarget) -> Result<ApiClient, CliError> {
     client(&ClusterTarget {
         tenant: None,
         ..target.clone()
@@ -164,6 +166,7 @@ pub async fn run(command: TenantCommand, output: OutputMode) -> Result<(), CliEr
             }
             return Ok(());
         }
+        TenantCommand::Replication(command) => return super::stamp::replication::run(command, output).await,
         TenantCommand::Show(one) => cluster_client(&one.target)?.get_tenant(&one.name).await?,
         TenantCommand::Update { one, change } => {
             let patch = change.patch();

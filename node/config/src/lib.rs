@@ -24,6 +24,7 @@ mod schema;
 mod security;
 mod seeds;
 pub mod settings;
+pub mod stamp;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -74,6 +75,7 @@ pub struct NodeConfig {
     pub messages: messages::MessagesSection,
     pub artifacts: Artifacts,
     pub feed: FeedLimits,
+    pub stamp: stamp::StampSection,
     pub destinations: Destinations,
     pub raft: RaftSection,
     pub storage: Storage,

@@ -64,6 +64,7 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
         messages: messages::read(reader),
         artifacts: artifacts::read(reader),
         feed: feed::read(reader),
+        stamp: super::stamp::read(reader),
         archive: archive::read(reader, &directory, &data_dir),
         sql: archive::read_sql(reader),
         worker_path: archive::read_worker_path(reader, &directory),

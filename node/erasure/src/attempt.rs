@@ -38,6 +38,7 @@ impl<'a> ErasureAttempt<'a> {
             progress = ErasureProgress {
                 created_by: progress.created_by,
                 restored_to,
+                is_from_peer: progress.is_from_peer,
                 ..ErasureProgress::default()
             };
         }
@@ -69,6 +70,11 @@ impl<'a> ErasureAttempt<'a> {
         if !self.online.is_empty() {
             self.progress.offline_nodes.clear();
         }
+        let role = self.service.wait_for_role(&self.record, &self.progress).await;
+        if role != TierStatus::Done {
+            self.update(&[Rows], Ok(role)).await?;
+            return Ok(false);
+        }
         let status = self.erase_replicas().await;
         self.update(&[Feeds], status).await?;
         if !self.progress.are_done(&[Backups]) {
@@ -83,7 +89,7 @@ impl<'a> ErasureAttempt<'a> {
             let status = self.redact_catalog().await;
             self.update(&[AuditLog], status).await?;
         }
-        let status = self.purge_files().await;
+        let status = self.purge_both_stamps().await;
         self.update(&[Rows, RaftLog], status).await?;
         if !self.progress.are_done(&[Archive]) {
             let status = match archive_lock.try_lock() {
@@ -169,6 +175,16 @@ impl<'a> ErasureAttempt<'a> {
         Ok(self.progress.audit_due.map_or(TierStatus::Done, |_| waiting))
     }
 
+    async fn purge_both_stamps(&mut self) -> Result<TierStatus> {
+        let log = self.service.wait_for_log(&self.record, &mut self.progress).await?;
+        if log != TierStatus::Done {
+            return Ok(log);
+        }
+        let peer = self.service.wait_for_peer(&self.record, &self.progress).await;
+        let local = self.purge_files().await?;
+        Ok(if local == TierStatus::Done { peer } else { local })
+    }
+
     async fn purge_files(&mut self) -> Result<TierStatus> {
         let (cluster, mut waits) = (&self.service.cluster, Vec::new());
         // After a failover, the new leader uploads from its own log.
@@ -200,6 +216,17 @@ impl<'a> ErasureAttempt<'a> {
 
     async fn erase_archive(&mut self) -> Result<TierStatus> {
         let subject = &self.record.subject;
+        // A standby has been removed, with its manifest.
+        if self
+            .service
+            .cluster
+            .tenants()
+            .borrow()
+            .get(subject.device.tenant)
+            .is_none()
+        {
+            return Ok(TierStatus::Done);
+        }
         let erased = self
             .service
             .archive

@@ -8,6 +8,7 @@ mod coordinator;
 mod error;
 mod progress;
 mod replicas;
+mod replication;
 mod report;
 mod request;
 mod search;

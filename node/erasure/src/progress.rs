@@ -77,6 +77,11 @@ pub(crate) struct ErasureProgress {
     pub purged_nodes: BTreeSet<NodeId>,
     /// Set if only these nodes remain.
     pub offline_nodes: Vec<NodeId>,
+    /// The other stamp of a replicated tenant has the original record, and waits for this one.
+    pub is_from_peer: bool,
+    /// The replication log contains erased data up to here.
+    pub log_end: Option<cluster::api::LogPosition>,
+    pub is_log_trimmed: bool,
 }
 
 impl ErasureProgress {

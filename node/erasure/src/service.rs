@@ -1,5 +1,6 @@
 //! The handle through which the rest of the node creates, reads and verifies erasures.
 
+use cluster::services::stamps::StampService;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +38,7 @@ pub struct ErasureService {
     pub(crate) cluster: Cluster,
     pub(crate) archive: Archive,
     pub(crate) backups: Option<Arc<BackupService>>,
+    pub(crate) stamps: Arc<StampService>,
     /// Wakes this node's coordinator.
     pub(crate) created: Arc<Notify>,
     thread: ArbiterHandle,
@@ -50,11 +52,17 @@ impl fmt::Debug for ErasureService {
 
 impl ErasureService {
     /// Starts the coordinator on its own thread. Must be called inside an actix `System`.
-    pub fn start(cluster: Cluster, archive: Archive, backups: Option<Arc<BackupService>>) -> Self {
+    pub fn start(
+        cluster: Cluster,
+        archive: Archive,
+        backups: Option<Arc<BackupService>>,
+        stamps: Arc<StampService>,
+    ) -> Self {
         let service = Self {
             cluster,
             archive,
             backups,
+            stamps,
             created: Arc::default(),
             thread: Arbiter::new().handle(),
         };

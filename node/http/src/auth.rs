@@ -158,7 +158,10 @@ pub async fn guard(
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     match permit(requirement, &request) {
-        Ok(()) => Ok(next.call(request).await?.map_into_boxed_body()),
+        Ok(()) => match super::stamps::standby::StandbyTenant::of(requirement, &request) {
+            None => Ok(next.call(request).await?.map_into_boxed_body()),
+            Some(standby) => standby.serve(request, next).await,
+        },
         Err(problem) => Ok(request.into_response(problem.error_response())),
     }
 }

@@ -345,7 +345,10 @@ pub async fn receipt(context: HttpRequestContext, text: web::Path<String>) -> Re
         .parse()
         .map_err(|e: actors::wire::receipt::InvalidReceipt| bad_param("receipt", &text, &e.to_string()))?;
     let state = if usize::from(receipt.shard.0) < context.app.shard_count().await {
-        let state = context.app.backend.receipt(receipt, context.remaining());
+        let state = context
+            .app
+            .backend
+            .receipt(context.tenant, receipt, context.remaining());
         context.finish(state, AccessKind::Read).await?
     } else {
         // No such shard exists, so the receipt is not from this cluster.
@@ -355,6 +358,8 @@ pub async fn receipt(context: HttpRequestContext, text: web::Path<String>) -> Re
         ReceiptState::Committed => "committed",
         ReceiptState::Absent => "absent",
         ReceiptState::Unknown => "unknown",
+        ReceiptState::Unreplicated => "unreplicated",
+        ReceiptState::Recovered => "recovered",
     };
     Ok(HttpResponse::Ok().json(ReceiptView {
         state: state.to_owned(),

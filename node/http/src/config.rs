@@ -109,12 +109,14 @@ pub struct HttpConfig {
     pub starting: Arc<AtomicBool>,
 }
 
-/// The services that archive, query and erase stored data.
+/// The services that archive, query, erase and replicate stored data.
 #[derive(Clone)]
 pub struct DataServices {
     pub archive: Archive,
     pub sql: SqlService,
     pub erasures: ErasureService,
+    pub stamps: Arc<cluster::services::stamps::StampService>,
+    pub link: node_link::LinkServer,
 }
 
 impl fmt::Debug for DataServices {

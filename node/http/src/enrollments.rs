@@ -13,6 +13,7 @@ use node_api::enrollments::{
     EnrollmentGroupBody, EnrollmentGroupList, EnrollmentGroupView, RegistrationList, RegistrationParams,
     RegistrationRecord, ReprovisionMode,
 };
+use node_auth::provisioning::allocation::Allocation;
 use node_auth::tls;
 use node_base::rfc3339;
 use serde_json::value::RawValue;
@@ -23,7 +24,10 @@ use super::credentials::key;
 use super::etag::{self, IfMatchHeader};
 use super::membership::{admin, unexpected_response};
 use super::problem::{HttpProblem, ProblemKind};
-use super::{cursor, devices};
+use super::{allocations, cursor, devices};
+
+/// How long a request waits for this node to receive the latest allocation policies.
+const SYNC_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 #[utoipa::path(put, path = "/api/v1/enrollments/{id}", tag = "enrollments", operation_id = "putEnrollment",
     params(("id" = String, Path, description = "Group id"),
@@ -55,6 +59,11 @@ pub async fn put(
             ))
         }
     };
+    context.app.backend.sync_catalog(SYNC_TIMEOUT).await;
+    let allocation = body
+        .allocation
+        .map(|spec| allocations::validate(&context, spec))
+        .transpose()?;
     let authorities = authorities(&body.authorities)?;
     let group_key = |field: &'static str, input: Option<String>| match (authorities.is_empty(), input) {
         (true, input) => key(input, field),
@@ -81,13 +90,30 @@ pub async fn put(
         updated: Default::default(),
         authorities,
     };
-    let request = PutEnrollment {
+    let put = |group, if_version| PutEnrollment {
         tenant: context.tenant,
-        id: id.into_inner(),
+        id: id.to_string(),
         group: Box::new(group),
         if_version,
     };
-    one(admin(&context, request).await?)
+    if allocation == allocations::read(&context, &id) {
+        return one(admin(&context, put(group, if_version)).await?, allocation);
+    }
+    // The group is disabled while its policy changes, so that no device registers under the wrong one.
+    let disabled = admin(
+        &context,
+        put(
+            EnrollmentGroup {
+                enabled: false,
+                ..group.clone()
+            },
+            if_version,
+        ),
+    )
+    .await?;
+    allocations::store(&context, &id, allocation.as_ref()).await?;
+    let version = disabled.first().map(|(_, group)| group.version);
+    one(admin(&context, put(group, version)).await?, allocation)
 }
 
 #[utoipa::path(get, path = "/api/v1/enrollments", tag = "enrollments", operation_id = "listEnrollments",
@@ -95,7 +121,9 @@ pub async fn put(
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let tenant = context.tenant;
     let groups = admin(&context, ReadEnrollments { tenant, id: None }).await?;
-    let items = groups.iter().map(|(id, group)| group_view(id.clone(), group));
+    let items = groups
+        .iter()
+        .map(|(id, group)| group_view(id.clone(), group, allocations::read(&context, id)));
     let items = items.collect();
     Ok(HttpResponse::Ok()
         .insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")))
@@ -106,8 +134,12 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     params(("id" = String, Path, description = "Group id")),
     responses((status = 200, description = "The group, secrets included", body = EnrollmentGroupView)))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
-    let (tenant, id) = (context.tenant, Some(id.into_inner()));
-    one(admin(&context, ReadEnrollments { tenant, id }).await?)
+    let request = ReadEnrollments {
+        tenant: context.tenant,
+        id: Some(id.to_string()),
+    };
+    context.app.backend.sync_catalog(SYNC_TIMEOUT).await;
+    one(admin(&context, request).await?, allocations::read(&context, &id))
 }
 
 #[utoipa::path(delete, path = "/api/v1/enrollments/{id}", tag = "enrollments", operation_id = "deleteEnrollment",
@@ -115,7 +147,8 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
     responses((status = 204, description = "The group is deleted. Devices that registered through it remain")))]
 pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (tenant, id) = (context.tenant, id.into_inner());
-    admin(&context, DeleteEnrollment { tenant, id }).await?;
+    admin(&context, DeleteEnrollment { tenant, id: id.clone() }).await?;
+    allocations::store(&context, &id, None).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -212,17 +245,17 @@ fn section(input: Option<Box<RawValue>>, field: &'static str) -> Result<String, 
     }
 }
 
-fn one(groups: Enrollments) -> Result<HttpResponse, HttpProblem> {
+fn one(groups: Enrollments, allocation: Option<Allocation>) -> Result<HttpResponse, HttpProblem> {
     match &groups[..] {
         [(id, group)] => Ok(HttpResponse::Ok()
             .insert_header((ETAG, etag::text(group.version)))
             .insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")))
-            .json(group_view(id.clone(), group))),
+            .json(group_view(id.clone(), group, allocation))),
         _ => Err(unexpected_response(&groups.into())),
     }
 }
 
-fn group_view(id: String, group: &EnrollmentGroup) -> EnrollmentGroupView {
+fn group_view(id: String, group: &EnrollmentGroup, allocation: Option<Allocation>) -> EnrollmentGroupView {
     let text = |key: &SecretKey| (!key.0.is_empty()).then(|| base64::engine::general_purpose::STANDARD.encode(&key.0));
     let json = |text: &str| RawValue::from_string(text.to_owned()).unwrap_or_else(|_| RawValue::NULL.to_owned());
     let reprovision = match group.reprovision {
@@ -240,6 +273,7 @@ fn group_view(id: String, group: &EnrollmentGroup) -> EnrollmentGroupView {
         reprovision: reprovision.to_owned(),
         desired: json(&group.desired),
         tags: json(&group.tags),
+        allocation: allocation.map(allocations::view),
         etag: group.version.to_string(),
         created_at: rfc3339::text(group.created),
         updated_at: rfc3339::text(group.updated),

@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // sockets need real time
 
 mod alarms;
+mod allocations;
 mod archive;
 mod artifacts;
 mod audit;
@@ -76,6 +77,7 @@ mod server;
 mod session;
 mod sql;
 mod stale_catalog;
+mod stamps;
 mod telemetry;
 mod tenants;
 mod tokens;

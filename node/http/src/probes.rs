@@ -17,6 +17,7 @@ pub async fn livez() -> HttpResponse {
 }
 
 #[utoipa::path(get, path = "/readyz", tag = "probes", operation_id = "readyz",
+    params(("tenant" = Option<String>, Query, description = "Ready only if this stamp accepts writes for the tenant")),
     responses((status = 200, description = "The node is ready to accept devices", content_type = "text/plain", body = String)))]
 pub async fn readyz(request: HttpRequest, app: web::Data<HttpAppState>) -> Result<HttpResponse, HttpProblem> {
     let mut reasons = Vec::new();
@@ -35,6 +36,9 @@ pub async fn readyz(request: HttpRequest, app: web::Data<HttpAppState>) -> Resul
         reasons.push("the node is starting".to_owned());
     }
     reasons.dedup();
+    if reasons.is_empty() {
+        check_tenant(&request, &app)?;
+    }
     if reasons.is_empty() {
         return Ok(HttpResponse::Ok().content_type("text/plain").body("ready\n"));
     }
@@ -61,4 +65,20 @@ pub async fn openapi() -> HttpResponse {
     HttpResponse::Ok()
         .content_type("application/json")
         .body(openapi::text())
+}
+
+/// The response does not reveal whether an inactive tenant exists.
+fn check_tenant(request: &HttpRequest, app: &HttpAppState) -> Result<(), HttpProblem> {
+    let pairs: Vec<(String, String)> = super::context::params(request)?;
+    let (tenants, rules) = (app.backend.tenants().borrow().clone(), app.backend.rules());
+    let is_active = |name: &str| {
+        tenants
+            .by_name(name)
+            .is_some_and(|it| tenants.is_active(it.id) && !rules.disabled.contains(&it.id))
+    };
+    if pairs.iter().all(|(key, name)| key != "tenant" || is_active(name)) {
+        return Ok(());
+    }
+    let reason = "the tenant is not active on this stamp";
+    Err(HttpProblem::new(ProblemKind::NotReady, reason).with("reasons", json!([reason])))
 }

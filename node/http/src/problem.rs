@@ -3,6 +3,7 @@
 //! 429 and 503 mean that nothing was committed; 504 means that the outcome is unknown. Handlers choose a
 //! [`AuditRecordKind`], never a status code.
 
+use cluster::services::stamps::StampError;
 use std::fmt;
 use std::time::Duration;
 
@@ -94,6 +95,7 @@ kinds! {
     AlarmNotFound = 404 "alarm-not-found" "There is no such alarm or notification";
     RetentionPolicyNotFound = 404 "retention-policy-not-found" "The tenant has no such retention policy";
     ErasureNotFound = 404 "erasure-not-found" "The tenant has no such erasure";
+    StampNotFound = 404 "stamp-not-found" "The stamp is not linked";
     RunNotFound = 404 "run-not-found" "The node has no such drill run";
     ShardNotFound = 404 "shard-not-found" "The cluster has no such shard";
     NotConnected = 404 "not-connected" "The device is not connected";
@@ -113,6 +115,8 @@ kinds! {
     ConfirmationRequired = 409 "confirmation-required" "The change deletes data and must be confirmed";
     PreconditionFailed = 412 "precondition-failed" "The precondition failed";
     TooLarge = 413 "too-large" "The document is too large";
+    /// Nothing was committed.
+    TenantMoved = 421 "tenant-moved" "Another stamp serves the tenant";
     HeadTooLarge = 431 "head-too-large" "The request headers are too large";
     ConfigRefused = 422 "config-refused" "The configuration was rejected";
     KeyReused = 422 "idempotency-key-reused" "The idempotency key belongs to another message";
@@ -141,6 +145,9 @@ kinds! {
     QueryUnavailable = 503 "query-unavailable" "The query's data or worker is unavailable";
     /// The erasure may have been created. It is safe to repeat.
     ErasureUnavailable = 503 "erasure-unavailable" "A storage tier is unavailable";
+    /// Nothing was committed.
+    TenantInactive = 503 "tenant-inactive" "This stamp cannot serve the tenant now";
+    StampUnreachable = 503 "stamp-unreachable" "Another stamp did not respond";
     NotReady = 503 "not-ready" "The node is not ready";
     DiskFull = 507 "disk-full" "The node's disk is nearly full";
     BadResponse = 502 "bad-answer" "The device's response is invalid";
@@ -211,6 +218,18 @@ impl From<SqlError> for HttpProblem {
             SqlErrorKind::Internal => ProblemKind::Internal,
         };
         Self::new(kind, error.message)
+    }
+}
+
+impl From<StampError> for HttpProblem {
+    fn from(error: StampError) -> Self {
+        match error {
+            StampError::Invalid(detail) => Self::new(ProblemKind::InvalidBody, detail),
+            StampError::NotFound(detail) => Self::new(ProblemKind::StampNotFound, detail),
+            StampError::Conflict(detail) => Self::new(ProblemKind::ClusterConflict, detail),
+            StampError::Unreachable(detail) => Self::new(ProblemKind::StampUnreachable, detail),
+            StampError::Call(error) => Self::of_call(error, AccessKind::Write),
+        }
     }
 }
 
@@ -441,6 +460,10 @@ impl HttpProblem {
             )
             .with("section", section.name()),
             Refusal::Quarantined => Self::new(ProblemKind::Quarantined, text),
+            Refusal::TenantInactive => Self::new(
+                ProblemKind::TenantInactive,
+                format!("{text}; `holdfast stamp status` shows why"),
+            ),
             Refusal::Managed { path, configuration } => Self::new(
                 ProblemKind::Managed,
                 format!(

@@ -153,13 +153,22 @@ async fn wait_for_receipt(context: &HttpRequestContext, receipt: Option<&str>) -
     loop {
         let state = match usize::from(receipt.shard.0) < context.app.shard_count().await {
             true => {
-                let state = context.app.backend.receipt(receipt, context.remaining());
+                let state = context
+                    .app
+                    .backend
+                    .receipt(context.tenant, receipt, context.remaining());
                 context.finish(state, AccessKind::Read).await?
             }
             false => ReceiptState::Absent,
         };
         match state {
-            ReceiptState::Committed => return Ok(()),
+            ReceiptState::Committed | ReceiptState::Recovered => return Ok(()),
+            ReceiptState::Unreplicated => {
+                let detail = format!(
+                    "the write {text} was not replicated before a failover, and is not recovered yet; omit `after`"
+                );
+                return Err(HttpProblem::new(ProblemKind::Unavailable, detail));
+            }
             ReceiptState::Absent => {
                 return Err(bad("the receipt of a write in this cluster; no write has this receipt"))
             }

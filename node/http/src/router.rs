@@ -1,6 +1,7 @@
 //! The routing table: every path and method with its authorization requirement. Handlers are registered together with
 //! their requirement and their OpenAPI description, so neither can be omitted.
 
+use super::stamps;
 use actix_web::body::BoxBody;
 use actix_web::dev::ServiceRequest;
 use actix_web::http::Method;
@@ -273,6 +274,25 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/session/link" { post Token(DevicesRead) => session::make_link }
     "/v1/tenants" { get Token(TenantsRead) => tenants::list, post Token(TenantsWrite) => tenants::create }
     "/v1/tenants/{name}" { get Token(TenantsRead) => tenants::get, patch Token(TenantsWrite) => tenants::patch }
+    "/v1/tenants/{name}/replication" {
+        get Token(TenantsRead) => stamps::replication::get,
+        put Token(TenantsWrite) => stamps::replication::put,
+        delete Token(TenantsWrite) => stamps::replication::stop
+    }
+    "/v1/tenants/{name}/replication/verify" { post Token(TenantsWrite) => stamps::replication::verify }
+    "/v1/tenants/{name}/replication/resume" { post Token(TenantsWrite) => stamps::replication::resume }
+    "/v1/tenants/{name}/switchover" {
+        post Token(TenantsWrite) => stamps::replication::switchover,
+        delete Token(TenantsWrite) => stamps::replication::abort_switchover
+    }
+    "/v1/tenants/{name}/failover" { post Token(TenantsWrite) => stamps::replication::failover }
+    "/v1/tenants/{name}/conflicts" {
+        get Token(TenantsRead) => stamps::replication::conflicts,
+        delete Token(TenantsWrite) => stamps::replication::clear_conflicts
+    }
+    "/v1/stamps" { get Token(ClusterRead) => stamps::get, post Token(StampsLink) => stamps::link }
+    "/v1/stamps/invitations" { post Token(StampsLink) => stamps::invite }
+    "/v1/stamps/{name}" { delete Token(StampsLink) => stamps::unlink }
     "/v1/tokens" { get Token(TokensRead) => tokens::list, post Token(TokensWrite) => tokens::create }
     "/v1/tokens/{id}" { delete Token(TokensWrite) => tokens::revoke }
 }
@@ -347,6 +367,8 @@ pub fn register(config: &mut web::ServiceConfig) {
     for resource in open() {
         config.service(resource);
     }
+    // Other stamps authenticate inside the WebSocket.
+    config.service(web::resource(node_link::PATH).route(web::get().to(stamps::socket::upgrade)));
     for resource in provisioning() {
         config.service(resource);
     }

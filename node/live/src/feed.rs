@@ -92,7 +92,7 @@ pub async fn follow(
 /// Passes the page's events, in order, to `emit` with the index of each matching filter in `filters`. `term` is the
 /// term of the last entry seen and is updated from the page.
 pub fn distribute(
-    shard: ShardId,
+    (shard, stamps): (ShardId, &cluster::catalog::stamps::Stamps),
     page: &LivePage,
     term: &mut Option<u64>,
     filters: &[&LiveFilter],
@@ -126,7 +126,9 @@ pub fn distribute(
             if matching.is_empty() {
                 continue;
             }
-            for committed in item_events(shard, entry, item) {
+            let epoch = stamps.tenants.get(&item.key.tenant).map_or(0, |record| record.epoch);
+            for mut committed in item_events(shard, entry, item) {
+                committed.term = cluster::api::term_in_epoch(committed.term, epoch);
                 let Some(kind) = committed.kind() else { continue };
                 let (mut text, mut json) = (None, None);
                 for at in &matching {

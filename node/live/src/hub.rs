@@ -280,7 +280,7 @@ impl Handler<PageFetched> for LiveHub {
         let filters: Vec<&LiveFilter> = recipients.iter().map(|at| &*self.subscribers[*at].filter).collect();
         let (mut delivered, mut missed) = (0, 0);
         feed::distribute(
-            shard,
+            (shard, self.source.current_tenants().stamps()),
             &page,
             &mut feed.term,
             &filters,

@@ -208,7 +208,13 @@ impl LiveSession {
                 self.failures = 0;
                 let ready = &mut self.ready;
                 let mut emit = |_: usize, frame: LiveFrame| ready.push_back(frame);
-                feed::distribute(shard, &page, &mut self.catch_up_term, &[&self.filter], &mut emit);
+                feed::distribute(
+                    (shard, self.source.current_tenants().stamps()),
+                    &page,
+                    &mut self.catch_up_term,
+                    &[&self.filter],
+                    &mut emit,
+                );
                 let mut seen = LiveCursor::default();
                 seen.set(shard, feed::end_of(&page));
                 self.ready.push_back(LiveFrame::Progress(Arc::new(seen)));

@@ -264,6 +264,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             None => Ok(()),
             Some(ConnectionStop::Now) => Err(DisconnectCause::ShuttingDown),
             Some(ConnectionStop::Disabled) => Err(DisconnectCause::NotAuthorised),
+            Some(ConnectionStop::Redirected) => Err(DisconnectCause::TenantInactive),
             Some(ConnectionStop::Draining) => {
                 self.ending.get_or_insert(DisconnectCause::Draining);
                 Ok(())
@@ -590,7 +591,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if self.client_disconnected {
             self.socket.output.clear();
         } else if let Some(code) = end.code() {
-            self.protocol.disconnect(&mut self.socket.output, code, end.label());
+            let server = (end == DisconnectCause::TenantInactive).then(|| self.shared.redirect(self.key.tenant));
+            self.protocol
+                .disconnect(&mut self.socket.output, code, end.label(), server.flatten());
         }
         let cause = end.close_cause_after(self.ending.as_ref());
         if let (Some(children), Some(cause @ CloseCause::Goodbye { .. })) = (&mut self.children, cause) {

@@ -2,6 +2,7 @@
 //!
 //! It authenticates and authorizes the client, and commits a new session generation before sending the CONNACK.
 
+use bytestring::ByteString;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -114,11 +115,11 @@ pub async fn admit(
             let admitted = accept(shared, protocol, &request, (peer, opened), &mut socket.output);
             Some(AdmittedClient::Device(Box::new(admitted)))
         }
-        Err(ConnectDenial { entry, detail }) => {
+        Err(ConnectDenial { entry, detail, server }) => {
             metrics::connect(protocol.name(), entry.label());
             let detail = detail.map(|detail| detail.to_string()).unwrap_or_default();
             tracing::debug!(client = ?&*request.client_id, reason = entry.label(), why = detail, "CONNECT rejected");
-            write_rejection(&mut protocol, entry, &mut socket.output);
+            write_connack(&mut protocol, entry, server, &mut socket.output);
             None
         }
     }
@@ -190,6 +191,15 @@ fn reject(cause: ConnectReadError, out: &mut BytesMut) {
 }
 
 fn write_rejection(protocol: &mut MqttProtocol, rejection: ConnectRejection, out: &mut BytesMut) {
+    write_connack(protocol, rejection, None, out);
+}
+
+fn write_connack(
+    protocol: &mut MqttProtocol,
+    rejection: ConnectRejection,
+    server: Option<ByteString>,
+    out: &mut BytesMut,
+) {
     let code3 = rejection.code3();
     if !protocol.is_v5() && code3.is_none() {
         return;
@@ -200,6 +210,7 @@ fn write_rejection(protocol: &mut MqttProtocol, rejection: ConnectRejection, out
     };
     protocol.connack(out, v3, || v5::ConnectAck {
         reason_code: rejection.code5(),
+        server_reference: server,
         ..v5::ConnectAck::default()
     });
 }
@@ -208,11 +219,17 @@ fn write_rejection(protocol: &mut MqttProtocol, rejection: ConnectRejection, out
 struct ConnectDenial {
     entry: ConnectRejection,
     detail: Option<AuthFailure>,
+    /// The address that the client should use instead.
+    server: Option<ByteString>,
 }
 
 impl From<ConnectRejection> for ConnectDenial {
     fn from(entry: ConnectRejection) -> Self {
-        Self { entry, detail: None }
+        Self {
+            entry,
+            detail: None,
+            server: None,
+        }
     }
 }
 
@@ -268,11 +285,22 @@ async fn open(
             ConnectDenial {
                 entry,
                 detail: Some(detail),
+                server: None,
             }
         }
     })?;
     let cause = AuthFailure::classify(&identity.proof, now(), shared.policy.get().token_tolerance_secs);
     let tenant = identity.tenant;
+    // Before authentication, because a standby may not have the device's current credentials.
+    let redirected = || {
+        Some(ConnectDenial {
+            server: Some(shared.redirect(tenant)?),
+            ..ConnectRejection::Redirected.into()
+        })
+    };
+    if let Some(denial) = redirected() {
+        return Err(denial);
+    }
     // A certificate that is presented beside a password is not used, and its validity does not matter.
     let certificate = certificate.filter(|_| matches!(identity.proof, AuthProof::Certificate { .. }));
     if let Some(Err(detail)) = certificate.as_ref().map(|it| it.check_validity(now())) {
@@ -281,6 +309,7 @@ async fn open(
         return Err(ConnectDenial {
             entry,
             detail: Some(detail),
+            server: None,
         });
     }
     let audit_denial = |entry| {
@@ -289,7 +318,11 @@ async fn open(
             audit_rejection(shared, tenant, (&request.client_id, cause), peer);
         }
         let detail = is_refusal.then_some(cause);
-        ConnectDenial { entry, detail }
+        ConnectDenial {
+            entry,
+            detail,
+            server: None,
+        }
     };
     let verify_policy_key = policy_key(shared, &identity).map_err(audit_denial)?;
     let will = request
@@ -318,6 +351,12 @@ async fn open(
     };
     let QuotaGrant { slot, takes_over } = QuotaGrant::request(shared, &key).await?;
     let opened = commit(shared, (key, slot), command).await.map_err(audit_denial);
+    if let Some(denial) = redirected() {
+        opened
+            .iter()
+            .for_each(|opened| shared.registry.remove(&opened.key, &opened.mailbox));
+        return Err(denial);
+    }
     // All failures look the same here, so that they do not reveal whether the device is connected.
     let opened = opened.map_err(|rejection| match takes_over {
         true => ConnectDenial {

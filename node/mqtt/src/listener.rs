@@ -602,7 +602,7 @@ async fn watch_load(shared: Arc<GatewayContext>) {
     }
 }
 
-/// Closes the sessions of disabled tenants, for as long as the node runs.
+/// Closes the sessions of tenants that are disabled or have moved to another stamp, for as long as the node runs.
 async fn watch_tenants(shared: Arc<GatewayContext>) {
     let mut changes = shared.devices.tenants();
     while changes.changed().await.is_ok() {
@@ -610,6 +610,10 @@ async fn watch_tenants(shared: Arc<GatewayContext>) {
         shared
             .registry
             .stop_tenants(|tenant| !tenants.is_enabled(tenant), ConnectionStop::Disabled);
+        shared.registry.stop_tenants(
+            |tenant| tenants.stamps().redirect(tenant).is_some(),
+            ConnectionStop::Redirected,
+        );
     }
 }
 

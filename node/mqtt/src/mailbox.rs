@@ -48,6 +48,8 @@ pub enum ConnectionStop {
     Draining,
     /// Like `Draining`, because the process is exiting.
     ShuttingDown,
+    /// Close now: another stamp serves the tenant.
+    Redirected,
     /// Close now: the tenant is disabled, or the policy key is no longer valid.
     Disabled,
     /// Close now; the deadline has passed.

@@ -218,9 +218,16 @@ impl MqttProtocol {
     }
 
     /// Sends DISCONNECT, with a reason string if it fits. Does nothing in 3.1.1, where servers send none.
-    pub fn disconnect(&mut self, out: &mut BytesMut, reason: v5::DisconnectReasonCode, description: &'static str) {
+    pub fn disconnect(
+        &mut self,
+        out: &mut BytesMut,
+        reason: v5::DisconnectReasonCode,
+        description: &'static str,
+        server: Option<ByteString>,
+    ) {
         if let MqttProtocol::V5(codec) = self {
             let mut packet = v5::Disconnect::new(reason);
+            packet.server_reference = server;
             packet.reason_string = Some(ByteString::from_static(description));
             if !put5(codec, v5::Packet::Disconnect(packet), out) {
                 put5(codec, v5::Packet::Disconnect(v5::Disconnect::new(reason)), out);

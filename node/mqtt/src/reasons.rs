@@ -93,6 +93,8 @@ pub enum DisconnectCause {
     /// The node cannot currently serve feeds to an application; the client reconnects.
     Unavailable,
     Draining,
+    /// This stamp does not accept writes for the tenant.
+    TenantInactive,
     ShuttingDown,
     /// A command timed out; it may have been committed.
     Unanswered {
@@ -115,7 +117,7 @@ impl DisconnectCause {
             DisconnectCause::NotAuthorised => DisconnectReasonCode::NotAuthorized,
             DisconnectCause::Missed => DisconnectReasonCode::AdministrativeAction,
             DisconnectCause::Unavailable => DisconnectReasonCode::ServerBusy,
-            DisconnectCause::Draining => DisconnectReasonCode::UseAnotherServer,
+            DisconnectCause::Draining | DisconnectCause::TenantInactive => DisconnectReasonCode::UseAnotherServer,
             DisconnectCause::ShuttingDown => DisconnectReasonCode::ServerShuttingDown,
             DisconnectCause::Unanswered { overloaded: true } => DisconnectReasonCode::QuotaExceeded,
             DisconnectCause::Unanswered { overloaded: false } => DisconnectReasonCode::ServerBusy,
@@ -136,6 +138,7 @@ impl DisconnectCause {
             DisconnectCause::Missed => "missed_desired",
             DisconnectCause::Unavailable => "unavailable",
             DisconnectCause::Draining => "draining",
+            DisconnectCause::TenantInactive => "tenant_inactive",
             DisconnectCause::ShuttingDown => "shutting_down",
             DisconnectCause::Unanswered { .. } => "unanswered",
             DisconnectCause::Broken(_) => "broken",
@@ -176,6 +179,7 @@ impl DisconnectCause {
 pub fn ends_session(refusal: &Refusal) -> Option<DisconnectCause> {
     match refusal {
         Refusal::StaleSession { .. } => Some(DisconnectCause::TakenOver),
+        Refusal::TenantInactive => Some(DisconnectCause::TenantInactive),
         Refusal::NotRegistered | Refusal::Disabled => Some(DisconnectCause::NotAuthorised),
         _ => None,
     }
@@ -213,6 +217,7 @@ pub fn puback(refusal: &Refusal) -> PublishAckReason {
         | Refusal::RandomUnavailable
         | Refusal::IdReserved { .. }
         | Refusal::Managed { .. }
+        | Refusal::TenantInactive
         | Refusal::Quarantined => PublishAckReason::ImplementationSpecificError,
     }
 }
@@ -252,6 +257,7 @@ pub fn twin_status(refusal: &Refusal) -> u16 {
         | Refusal::MessageIdTaken => 409,
         Refusal::MessageQueueFull { .. } | Refusal::TenantFull { .. } => 429,
         Refusal::Quarantined | Refusal::RootKeyUnavailable { .. } | Refusal::RandomUnavailable => 500,
+        Refusal::TenantInactive => 503,
     }
 }
 
@@ -264,6 +270,8 @@ pub enum ConnectRejection {
     /// No leader, overload or an unknown outcome; the client should retry.
     Unavailable,
     Draining,
+    /// Another stamp serves the tenant.
+    Redirected,
     /// The connection limit or connection rate limit is reached; the client should retry.
     Busy,
     PacketTooLarge,
@@ -287,6 +295,7 @@ impl ConnectRejection {
             ConnectRejection::BadClientId => Connack3::IdentifierRejected,
             ConnectRejection::NotAuthorised | ConnectRejection::WillTopic => Connack3::NotAuthorized,
             ConnectRejection::Unavailable
+            | ConnectRejection::Redirected
             | ConnectRejection::Draining
             | ConnectRejection::Busy
             | ConnectRejection::Quarantined => Connack3::ServiceUnavailable,
@@ -300,7 +309,7 @@ impl ConnectRejection {
             ConnectRejection::BadClientId => Connack5::ClientIdentifierNotValid,
             ConnectRejection::NotAuthorised => Connack5::NotAuthorized,
             ConnectRejection::Unavailable | ConnectRejection::Quarantined => Connack5::ServerUnavailable,
-            ConnectRejection::Draining => Connack5::UseAnotherServer,
+            ConnectRejection::Draining | ConnectRejection::Redirected => Connack5::UseAnotherServer,
             ConnectRejection::Busy => Connack5::QuotaExceeded,
             ConnectRejection::PacketTooLarge => Connack5::PacketTooLarge,
             ConnectRejection::Malformed => Connack5::MalformedPacket,
@@ -319,6 +328,7 @@ impl ConnectRejection {
             ConnectRejection::NotAuthorised => "not_authorised",
             ConnectRejection::Unavailable => "unavailable",
             ConnectRejection::Draining => "draining",
+            ConnectRejection::Redirected => "redirected",
             ConnectRejection::Busy => "busy",
             ConnectRejection::PacketTooLarge => "packet_too_large",
             ConnectRejection::Malformed => "malformed",

@@ -184,3 +184,16 @@ impl Drop for CounterGuard<'_> {
         self.0.release(1);
     }
 }
+
+impl GatewayContext {
+    /// The MQTT address of the stamp that serves the tenant instead of this one.
+    pub fn redirect(&self, tenant: actors::id::TenantId) -> Option<bytestring::ByteString> {
+        let tenants = self.devices.tenants();
+        let address = tenants
+            .borrow()
+            .stamps()
+            .redirect(tenant)
+            .map(|stamp| stamp.mqtt.as_str().into());
+        address
+    }
+}

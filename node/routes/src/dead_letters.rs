@@ -209,6 +209,9 @@ pub async fn monitor(backend: Arc<dyn Backend>, replays: PendingReplays) {
         let mut pending = BTreeMap::<RouteKey, Vec<ShardId>>::new();
         for (shard, count) in counts.0 {
             let (tenant, name) = count.route.clone();
+            if !backend.tenants().borrow().stamps().phase(tenant).accepts_writes() {
+                continue;
+            }
             if definitions.get(&(tenant, DefinitionKind::Route, name)).is_none() {
                 let version = definitions.version;
                 if count.revision <= version {

@@ -184,7 +184,7 @@ impl RouteSupervisor {
         }
         let mut desired = BTreeMap::new();
         let all = definitions.all(DefinitionKind::Route).take(ROUTES_MAX);
-        for (key, definition) in all.filter(|(key, _)| tenants.is_enabled(key.0)) {
+        for (key, definition) in all.filter(|(key, _)| tenants.is_active(key.0)) {
             // Another version may have written a definition that this one cannot parse.
             let Ok(route) = serde_json::from_str::<RouteDefinition>(&definition.text) else {
                 continue;

@@ -1,4 +1,4 @@
-//! Starts the archive, the SQL service with its PostgreSQL listeners, and the erasure service.
+//! Starts the archive, the SQL service with its PostgreSQL listeners, the erasure service and the replication between stamps.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// # Errors
 /// `Listen` if a PostgreSQL address is in use; `Disk` if the data directory cannot be resolved.
 pub fn start(
-    config: &NodeConfig,
+    control: &node_config::control::Control,
     cluster: &Cluster,
     backups: Option<Arc<BackupService>>,
     tls: Option<&Arc<ServerTls>>,
@@ -36,6 +36,7 @@ pub fn start(
     if cluster.quarantine().is_some() {
         return Ok(None);
     }
+    let config = control.start();
     let archive = start_archive(config, cluster)?;
     let settings = SqlSettings {
         memory_bytes: config.sql.memory_bytes,
@@ -56,12 +57,20 @@ pub fn start(
         sql.listen(settings)
             .map_err(|source| ServeError::Listen { what, addr, source })?;
     }
-    let erasures = ErasureService::start(cluster.clone(), archive.clone(), backups);
-    Ok(Some(DataServices { archive, sql, erasures }))
+    let (stamps, link) = super::stamps::start(control, cluster);
+    let erasures = ErasureService::start(cluster.clone(), archive.clone(), backups, stamps.clone());
+    Ok(Some(DataServices {
+        archive,
+        sql,
+        erasures,
+        stamps,
+        link,
+    }))
 }
 
 /// Cancels running queries and abandons uncommitted work.
 pub fn stop(services: &DataServices) {
+    services.link.stop();
     services.sql.stop();
     services.erasures.stop();
     services.archive.stop();

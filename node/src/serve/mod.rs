@@ -25,6 +25,7 @@ mod restore_drill;
 mod root_key;
 mod routes;
 mod run;
+mod stamps;
 mod time_zones;
 mod tls;
 

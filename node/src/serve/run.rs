@@ -310,7 +310,7 @@ fn edges(
     let servers = ProtocolServers {
         kafka: kafka::start(control, cluster, tls, (audit.clone(), authenticator.clone()))?,
         data: data_services::start(
-            config,
+            control,
             cluster,
             backups.clone(),
             tls,

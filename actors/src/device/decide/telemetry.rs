@@ -104,9 +104,13 @@ impl DecisionContext<'_> {
     /// the window from before the batch, so that new IDs cannot evict ones that the batch repeats.
     pub(super) fn record_batch(&self, batch: &[TelemetryMessage], key: Option<&str>) -> Result<Vec<Event>, Refusal> {
         self.enabled()?;
-        let Some(key) = key else {
-            return self.record_each(batch, None);
-        };
+        match key {
+            Some(key) => self.record_batch_once(batch, key),
+            None => self.record_each(batch, None),
+        }
+    }
+
+    pub(super) fn record_batch_once(&self, batch: &[TelemetryMessage], key: &str) -> Result<Vec<Event>, Refusal> {
         let digest = digest(batch);
         match self.state.windows.batch(key) {
             Some(known) if known.digest == digest => return Ok(Vec::new()),

@@ -1,6 +1,7 @@
 //! The interface between a Raft group and its application, which turns payloads into row changes. The state machine
 //! decides when rows are written.
 
+use crate::api::{ReceiptHistory, ReplicationPage, TenantShard};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -33,6 +34,19 @@ pub const CATALOG_VERSION_ROW: &[u8] = b"catalog-version";
 pub const PAYLOAD_RENUMBER: u8 = 9;
 /// Followed by an [`ErasureStep`]. Requires [`actors::level::Level::DATA_ERASURE`].
 pub const PAYLOAD_ERASURE: u8 = 10;
+/// Followed by a [`StoreAccess`] byte and a replication command. Requires [`actors::level::Level::STAMPS`].
+pub const PAYLOAD_REPLICATION: u8 = 11;
+
+/// How a replication command uses the state store. The numbers are part of the log format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreAccess {
+    /// Like an application payload.
+    Buffered = 0,
+    /// The store contains all earlier changes, and the command's own changes are written at once.
+    Current = 1,
+    /// Like `Current`. The command bypasses the application's caches, which are then read again.
+    Rewrite = 2,
+}
 
 /// The applied end of a feed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -114,6 +128,26 @@ pub trait GroupApplication: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Applies a replication command and returns whether it was accepted.
+    fn replicate(&mut self, _at: RaftPosition, _command: &[u8], _rows: &mut RowWriter<'_>) -> io::Result<bool> {
+        Ok(false)
+    }
+
+    /// The state of the tenants that are or were replicated.
+    fn tenant_shards(&self) -> BTreeMap<TenantId, TenantShard> {
+        BTreeMap::new()
+    }
+
+    /// The state of one of them, with its history.
+    fn tenant_shard(&self, _tenant: TenantId) -> Option<(TenantShard, ReceiptHistory)> {
+        None
+    }
+
+    /// About `bytes_max` bytes of a tenant's replication log from `from` on; `None` if only the store has them.
+    fn replication_tail(&self, _tenant: TenantId, _from: u64, _bytes_max: usize) -> Option<ReplicationPage> {
+        None
+    }
+
     /// The sizes of the routes' dead-letter lists.
     fn dead_letter_counts(&self) -> Vec<DeadLetterCount> {
         Vec::new()
@@ -137,7 +171,7 @@ pub trait GroupApplication: Send + Sync + 'static {
         FeedEnd::default()
     }
 
-    /// Whether feeds have grown since the last call.
+    /// Whether feeds or replication logs have grown since the last call.
     fn take_feed_appended(&mut self) -> bool {
         false
     }

@@ -18,7 +18,7 @@ pub use application::{
     CanonicalScan, FeedEnd, GroupApplication, RowWriter, PAYLOAD_APP, PAYLOAD_BARRIER, PAYLOAD_DELETE_JOB,
     PAYLOAD_DIGEST, PAYLOAD_ERASURE, PAYLOAD_FEED, PAYLOAD_RENUMBER,
 };
-pub use application::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION};
+pub use application::{StoreAccess, CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION, PAYLOAD_REPLICATION};
 pub use digests::{hash_rows, DigestStatus};
 pub use meta::{GroupMeta, RaftPosition};
 pub use shared::GroupShared;

@@ -1,5 +1,6 @@
 //! Access to a replica's state for the rest of the node while its state machine is running.
 
+use crate::api::{ReceiptHistory, ReplicationPage, TenantShard};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,7 +42,9 @@ pub struct GroupShared {
     pub(super) mismatched: Mutex<MismatchedItems>,
     /// Set when the replica is being removed. Blocks further writes.
     closed: RwLock<bool>,
-    /// Notified when feed records are appended.
+    /// Incremented when the result of [`Self::tenant_shards`] has other roles.
+    pub role_changes: Arc<AtomicU64>,
+    /// Notified when feed records or replication records are appended.
     pub feed_appended: Notify,
     /// Skip index over the devices in `store`.
     pub index: Arc<SkipIndex>,
@@ -75,6 +78,7 @@ impl GroupShared {
             sessions: AtomicU64::new(0),
             mismatched: Mutex::default(),
             closed: RwLock::new(false),
+            role_changes: Arc::default(),
             feed_appended: Notify::new(),
             index: Arc::new(SkipIndex::new()),
         };
@@ -223,6 +227,21 @@ impl GroupShared {
         self.core()
             .map(|core| lock(&core).app.jobs_with_executions())
             .unwrap_or_default()
+    }
+
+    /// See [`super::GroupApplication::tenant_shards`]; `None` once the group has stopped.
+    pub fn tenant_shards(&self) -> Option<BTreeMap<TenantId, TenantShard>> {
+        Some(lock(&*self.core()?).app.tenant_shards())
+    }
+
+    /// See [`super::GroupApplication::tenant_shard`].
+    pub fn tenant_shard(&self, tenant: TenantId) -> Option<(TenantShard, ReceiptHistory)> {
+        lock(&*self.core()?).app.tenant_shard(tenant)
+    }
+
+    /// See [`super::GroupApplication::replication_tail`].
+    pub fn replication_tail(&self, tenant: TenantId, from: u64, bytes_max: usize) -> Option<ReplicationPage> {
+        lock(&*self.core()?).app.replication_tail(tenant, from, bytes_max)
     }
 
     /// See [`super::GroupApplication::has_feeds`].

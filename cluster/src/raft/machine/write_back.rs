@@ -1,5 +1,6 @@
 //! Applies entries in memory and writes their changes back atomically with the applied index.
 
+use super::{StoreAccess, PAYLOAD_REPLICATION};
 use std::io;
 use std::sync::{Mutex, MutexGuard};
 
@@ -101,6 +102,12 @@ impl MachineCore {
                         applied.mismatched.push(0);
                     }
                 }
+                Some(&PAYLOAD_REPLICATION) => {
+                    if !self.replicate(shared, id, &payload.0[1..])? {
+                        applied.mismatched.push(0);
+                    }
+                    return Ok((applied, false));
+                }
                 Some(&PAYLOAD_ERASURE) => {
                     let step = codec::decode(&payload.0[1..]).map_err(io::Error::other)?;
                     if !self.erase(shared, step)? {
@@ -115,6 +122,32 @@ impl MachineCore {
         }
         self.meta.advance(id);
         Ok((applied, digest))
+    }
+
+    /// Applies the entry `id` completely, and returns whether its command was accepted.
+    fn replicate(&mut self, shared: &GroupShared, id: LogId, payload: &[u8]) -> io::Result<bool> {
+        let (&access, command) = payload.split_first().ok_or(io::ErrorKind::InvalidData)?;
+        if access != StoreAccess::Buffered as u8 {
+            self.write_back(shared)?;
+        }
+        let mut rows = RowWriter {
+            space: self.space(shared.shard),
+            buffered: &mut self.buffered,
+        };
+        let at = RaftPosition {
+            term: term_of(&id),
+            index: id.index,
+        };
+        let is_accepted = self.app.replicate(at, command, &mut rows)?;
+        self.meta.advance(id);
+        if access != StoreAccess::Buffered as u8 {
+            self.write_back(shared)?;
+        }
+        if is_accepted && access == StoreAccess::Rewrite as u8 {
+            self.app.on_snapshot_installed(self.meta.generation)?;
+            shared.index.ignore_views_before(id.index);
+        }
+        Ok(is_accepted)
     }
 
     /// Buffers the changes of an erasure step, which reads the rows that it rewrites from the store.

@@ -90,6 +90,7 @@ impl GroupReplay {
     /// # Errors
     /// Fails on a disk error, corrupt data or an invalid condition.
     pub fn erase_messages(&mut self, subject: ErasureSubject) -> io::Result<()> {
+        self.end_replication()?;
         let sections = [
             ReplicaSection::Messages,
             ReplicaSection::TelemetryFeed,

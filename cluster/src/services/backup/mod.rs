@@ -9,6 +9,7 @@ mod finalize;
 mod full_backup;
 mod inspection;
 mod receipts;
+mod reshard;
 mod restored_cluster;
 mod reverted;
 mod roots;

@@ -1,6 +1,8 @@
 //! Rebuilds a state store from full backups and log entries, one Raft group at a time. All calls block, so use
 //! dedicated threads.
 
+use crate::raft::machine::PAYLOAD_REPLICATION;
+use crate::shard::replication::ReplicationCommand;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -36,7 +38,7 @@ pub(super) const GENERATION: u32 = 1;
 pub struct StateRestore {
     pub(super) dir: PathBuf,
     pub(super) store: Arc<dyn StateStore>,
-    background: Arc<BackgroundWorker>,
+    pub(super) background: Arc<BackgroundWorker>,
 }
 
 impl StateRestore {
@@ -138,7 +140,7 @@ impl GroupRowWriter {
         let shared = Arc::new(shared);
         let machine = match shard == ShardId::CATALOG {
             true => GroupMachine::new(shared.clone(), Box::new(CatalogApply::open(shared.clone())?.0)),
-            false => GroupMachine::new(shared.clone(), Box::new(ShardApply::new(&shared)?)),
+            false => GroupMachine::new(shared.clone(), Box::new(ShardApply::new(&shared)?.without_digests())),
         };
         Ok(GroupReplay {
             shared,
@@ -213,6 +215,9 @@ impl GroupReplay {
 
     /// The part of a payload that is not later than `until`.
     fn payload_until(&self, payload: &Bytes, until: Timestamp) -> Option<Bytes> {
+        if payload.first() == Some(&PAYLOAD_REPLICATION) {
+            return (ReplicationCommand::latest_write(&payload[1..]) <= Some(until)).then(|| payload.clone());
+        }
         if payload.first() != Some(&PAYLOAD_APP) {
             return Some(payload.clone());
         }
@@ -230,6 +235,16 @@ impl GroupReplay {
         let index = self.at.index + 1;
         self.at = RaftPosition { term, index };
         self.machine.replay(self.at, payload)
+    }
+
+    /// Makes the shard accept writes for all tenants, and deletes their replication logs. Idempotent.
+    pub(super) fn end_replication(&mut self) -> io::Result<()> {
+        for (tenant, state) in self.shared.tenant_shards().unwrap_or_default() {
+            if state.revision > 0 {
+                self.apply_next(self.at.term, Some(ReplicationCommand::Detach.encode(tenant)))?;
+            }
+        }
+        Ok(())
     }
 
     /// Evicts the devices that were not used since the last call. Call it periodically.
@@ -303,6 +318,7 @@ impl GroupReplay {
     /// # Errors
     /// Fails on a disk error or corrupt data.
     pub fn finish(mut self, erased: &[(DeviceKey, Timestamp)], restored_to: Timestamp) -> io::Result<RestoredGroup> {
+        self.end_replication()?;
         finalize::start_new_term(&mut self)?;
         let all_erased = erased;
         let erased = finalize::erase(&mut self, erased)?;

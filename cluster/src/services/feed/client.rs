@@ -168,9 +168,9 @@ impl Cluster {
                 tenant,
                 name: None,
             };
-            self.running.rpc.leader(shard, request, deadline)
+            (shard, request)
         });
-        let response = futures::future::try_join_all(requests).await?;
+        let response = self.running.rpc.all_leaders(requests, deadline).await?;
         let mut groups: Vec<_> = response.into_iter().flat_map(|response| response.0).collect();
         groups.sort_by(|a, b| a.0.cmp(&b.0));
         Ok(groups)

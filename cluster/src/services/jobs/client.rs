@@ -40,9 +40,9 @@ impl Cluster {
                 shard,
                 jobs: jobs.clone(),
             };
-            self.running.rpc.leader(shard, request, deadline)
+            (shard, request)
         });
-        for response in futures::future::try_join_all(requests).await? {
+        for response in self.running.rpc.all_leaders(requests, deadline).await? {
             all.iter_mut().zip(&response).for_each(|(all, one)| all.add(one));
         }
         Ok(all)
@@ -56,9 +56,9 @@ impl Cluster {
         }
         let requests = self.shards().map(|shard| {
             let jobs = jobs.clone();
-            self.running.rpc.leader(shard, TallyJobs { shard, jobs }, deadline)
+            (shard, TallyJobs { shard, jobs })
         });
-        let answers = futures::future::join_all(requests).await;
+        let answers = self.running.rpc.each_leader(requests, deadline).await;
         for (shard, answer) in self.shards().zip(answers) {
             counted.add(shard, answer.ok());
         }
@@ -81,11 +81,9 @@ impl Cluster {
                 limit: per_shard_limit(limit, self.running.config.shards),
                 ..query.clone()
             };
-            self.running
-                .rpc
-                .leader(shard, ListJobExecutions { shard, query }, deadline)
+            (shard, ListJobExecutions { shard, query })
         });
-        let pages = futures::future::try_join_all(requests).await?;
+        let pages = self.running.rpc.all_leaders(requests, deadline).await?;
         let parts = pages.into_iter().map(|page| (page.executions, page.next));
         let (executions, next) = merge_pages(parts.collect(), limit as usize, |execution| &execution.device);
         Ok(JobExecutionPage { executions, next })
@@ -106,9 +104,9 @@ impl Cluster {
         let requests = self.shards().filter(|shard| !missing.contains(shard)).map(|shard| {
             let count = count + 1;
             let request = LowestRolloutPositions { shard, at, count };
-            self.running.rpc.leader(shard, request, deadline)
+            (shard, request)
         });
-        let response = futures::future::try_join_all(requests).await?;
+        let response = self.running.rpc.all_leaders(requests, deadline).await?;
         let mut positions: Vec<u32> = response.into_iter().flat_map(|positions| positions.0).collect();
         positions.sort_unstable();
         Ok(positions.get(count as usize).copied())

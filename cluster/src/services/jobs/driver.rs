@@ -104,23 +104,40 @@ async fn count(
     }
     let running = &cluster.running;
     let shards = || cluster.shard_map().shards();
-    let requests = shards().map(|shard| async move {
-        let jobs = active_jobs.iter().map(|(at, job)| (*at, job.opened)).collect();
-        let request = TallyJobs { shard, jobs };
-        let tallies = if running.router.level.get() < Level::JOB_DRIVER_CONTACT {
-            running.rpc.leader(shard, request, deadline).await?
-        } else {
-            let permits = granted.get(&shard).cloned().unwrap_or_default();
-            let request = TallyForDriver { request, permits };
-            let report = running.rpc.leader(shard, request, deadline).await?;
-            state.borrow_mut().limiter.observe(shard, active_jobs, &report);
-            report.tallies
-        };
-        state.borrow_mut().last_counts.record(shard, active_jobs, &tallies);
-        Ok::<_, CallError>(tallies)
+    let jobs: Vec<_> = active_jobs.iter().map(|(at, job)| (*at, job.opened)).collect();
+    let requests = shards().map(|shard| {
+        (
+            shard,
+            TallyJobs {
+                shard,
+                jobs: jobs.clone(),
+            },
+        )
     });
-    let answers = futures::future::join_all(requests).await;
+    let answers = if running.router.level.get() < Level::JOB_DRIVER_CONTACT {
+        running.rpc.each_leader(requests, deadline).await
+    } else {
+        let permits = |shard| granted.get(&shard).cloned().unwrap_or_default();
+        let requests = requests.map(|(shard, request)| {
+            (
+                shard,
+                TallyForDriver {
+                    request,
+                    permits: permits(shard),
+                },
+            )
+        });
+        let reports = shards().zip(running.rpc.each_leader(requests, deadline).await);
+        let observed = reports.map(|(shard, report)| {
+            let report = report.inspect(|report| state.borrow_mut().limiter.observe(shard, active_jobs, report));
+            report.map(|report| report.tallies)
+        });
+        observed.collect()
+    };
     for (shard, answer) in shards().zip(answers) {
+        if let Ok(tallies) = &answer {
+            state.borrow_mut().last_counts.record(shard, active_jobs, tallies);
+        }
         counted.add(shard, answer.ok());
     }
     counted

@@ -52,6 +52,7 @@ fn active(cluster: &Cluster, jobs: &JobRegistry) -> ActiveJobs {
     let restore = cluster.policy().get().rules.restore();
     jobs.unfinished()
         .filter(|(_, job)| !job.is_paused_by(restore))
+        .filter(|(at, _)| cluster.freshness().writes.is_open(at.0))
         .filter(|(at, job)| tenants.is_enabled(at.0) || matches!(job.stage, JobStage::Stopping(_)))
         .map(|(at, job)| (at, job.clone()))
         .collect()

@@ -32,9 +32,9 @@ impl Cluster {
                 limit: per_shard_limit(limit, shards),
                 ..query.clone()
             };
-            self.running.rpc.leader(shard, ListAlarms { shard, query }, deadline)
+            (shard, ListAlarms { shard, query })
         });
-        let pages = futures::future::try_join_all(requests).await?;
+        let pages = self.running.rpc.all_leaders(requests, deadline).await?;
         let parts = pages.into_iter().map(|page| (page.devices, page.next));
         let (devices, next) = merge_pages(parts.collect(), limit as usize, |entry| &entry.device);
         Ok(AlarmPage { devices, next })

@@ -34,6 +34,7 @@ mod routes;
 mod rules;
 mod session;
 mod sql;
+mod stamps;
 mod tables;
 mod telemetry;
 mod tenants;

@@ -62,12 +62,14 @@ permissions! {
     TokensWrite = "tokens:write";
     /// List tenants and the settings that map devices to them.
     TenantsRead = "tenants:read";
-    /// Create, update and disable tenants.
+    /// Create, update and disable tenants; replicate them, switch over and fail over.
     TenantsWrite = "tenants:write";
     /// Read the audit log.
     AuditRead = "audit:read";
     /// Erase stored data, read erasure reports, and change retention policies.
     DataErase = "data:erase";
+    /// Link this cluster to other stamps, which can then hold copies of its tenants.
+    StampsLink = "stamps:link";
 }
 
 impl Permission {
@@ -82,7 +84,7 @@ impl Permission {
             DevicesRead | DevicesWrite | CredentialsManage | TwinsWrite | TelemetryWrite | MessagesWrite
             | MethodsInvoke | TokensRead | TokensWrite | AuditRead | DataErase => true,
             ClusterRead | ClusterWrite | NodeRead | NodeWrite | BackupRead | BackupWrite | BackupCopy | ChaosWrite
-            | MetricsRead | TenantsRead | TenantsWrite => false,
+            | MetricsRead | TenantsRead | TenantsWrite | StampsLink => false,
         }
     }
 }
@@ -155,7 +157,8 @@ impl Permissions {
 pub enum AccessRole {
     /// All permissions, including token management.
     Owner,
-    /// All permissions except creating and revoking tokens, reading the audit log and exporting backups.
+    /// All permissions except creating and revoking tokens, reading the audit log, exporting backups and linking
+    /// stamps.
     Operator,
     /// Device operations, and read access to cluster state and metrics.
     Developer,
@@ -205,7 +208,7 @@ impl AccessRole {
         let all = Permissions::of(Permission::ALL);
         match self {
             AccessRole::Owner => all,
-            AccessRole::Operator => all.without(Permissions::of(&[TokensWrite, AuditRead, BackupCopy])),
+            AccessRole::Operator => all.without(Permissions::of(&[TokensWrite, AuditRead, BackupCopy, StampsLink])),
             AccessRole::Developer => Permissions::of(&[
                 DevicesRead,
                 DevicesWrite,

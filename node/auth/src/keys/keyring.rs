@@ -4,6 +4,7 @@
 //! rotation. Key material is never printed.
 
 use std::fmt;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use actors::device::{KeyOwner, KeyWrapper, RandomUnavailableError, RootId, SecretKey, WrappedKey, NONCE_BYTES};
 use base64::Engine as _;
@@ -17,7 +18,7 @@ const ROOT_BYTES: usize = 32;
 const ROOTS_MAX: usize = 8;
 
 /// A non-empty list of root keys.
-pub struct Keyring(Vec<RootKey>);
+pub struct Keyring(RwLock<Vec<Arc<RootKey>>>);
 
 struct RootKey {
     id: RootId,
@@ -66,19 +67,34 @@ impl Keyring {
             }
             roots.push(root);
         }
-        Ok(Self(roots))
+        Ok(Self(RwLock::new(roots.into_iter().map(Arc::new).collect())))
     }
 
     pub fn ids(&self) -> Vec<RootId> {
-        self.0.iter().map(|root| root.id).collect()
+        self.roots().iter().map(|root| root.id).collect()
     }
 
     pub fn has(&self, id: RootId) -> bool {
-        self.0.iter().any(|root| root.id == id)
+        self.roots().iter().any(|root| root.id == id)
     }
 
-    fn first(&self) -> &RootKey {
-        &self.0[0]
+    /// Adds the keys that this keyring lacks, for unwrapping only.
+    pub fn extend(&self, other: &Self) {
+        let added: Vec<_> = other
+            .roots()
+            .iter()
+            .filter(|root| !self.has(root.id))
+            .cloned()
+            .collect();
+        self.0.write().unwrap_or_else(PoisonError::into_inner).extend(added);
+    }
+
+    fn first(&self) -> Arc<RootKey> {
+        self.roots()[0].clone()
+    }
+
+    fn roots(&self) -> RwLockReadGuard<'_, Vec<Arc<RootKey>>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -119,7 +135,7 @@ impl KeyWrapper for Keyring {
     }
 
     fn unwrap(&self, wrapped: &WrappedKey<'_>, owner: &KeyOwner<'_>) -> Option<SecretKey> {
-        let root = self.0.iter().find(|root| root.id == wrapped.root)?;
+        let root = self.roots().iter().find(|root| root.id == wrapped.root)?.clone();
         let mut bytes = wrapped.sealed.to_vec();
         let nonce = Nonce::assume_unique_for_key(wrapped.nonce);
         let context = Aad::from(wrapped.context(owner));

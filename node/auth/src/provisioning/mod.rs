@@ -5,6 +5,7 @@
 //! protocol and share this logic. Every step is idempotent, so a device's next attempt completes an interrupted
 //! registration.
 
+pub mod allocation;
 mod attempts;
 mod outcome;
 
@@ -262,6 +263,7 @@ impl Registrar {
         let now = self.clock.now();
         self.check_certificate(registrant, &device, now)?;
         let deadline = Instant::now() + DEADLINE;
+        let device = self.allocate(registrant, device, (now, deadline)).await?;
         match self.stored_credentials(&device, deadline).await? {
             Some(credentials) => {
                 self.authenticated(registrant, &device, &credentials, (now, deadline))
@@ -544,8 +546,7 @@ impl Registrar {
         deadline: Instant,
     ) -> Result<CommandResponse, CallError> {
         let left = deadline.saturating_duration_since(Instant::now());
-        let reply = self.backend.call(device, command, left).await?;
-        Ok(reply.answer)
+        self.backend.call_active(device, command, left).await
     }
 
     fn assignment(
@@ -558,7 +559,7 @@ impl Registrar {
         DeviceAssignment {
             registration: registrant.id.clone(),
             device: device.device.clone(),
-            hub: registrant.scope.hub.clone(),
+            hub: self.hub_of(registrant, device.tenant).unwrap_or_default(),
             substatus,
             at: now,
         }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use actors::device::RootId;
-use actors::id::{DeviceKey, ShardId};
+use actors::id::{DeviceKey, ShardId, ShardMap};
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
 use cluster::services::backup::{active_root_in_entry, active_root_in_row, RestoredGroup, StateRestore};
@@ -120,6 +120,22 @@ pub struct RestoredBackupState {
     pub warnings: Vec<String>,
 }
 
+impl RestoredBackupState {
+    /// Changes the number of shards to `shards`, a multiple of the backup's. Blocks.
+    ///
+    /// # Errors
+    /// Fails on a disk error or corrupt data.
+    pub fn reshard(&mut self, shards: u16) -> std::io::Result<()> {
+        if shards != self.shard_count {
+            self.groups =
+                self.restoration
+                    .reshard(&self.groups, ShardMap::new(self.shard_count), ShardMap::new(shards))?;
+            self.shard_count = shards;
+        }
+        Ok(())
+    }
+}
+
 impl BackupRestoreRequest {
     /// Restores into the empty directory `work`. Only the state remains there afterwards.
     ///
@@ -176,7 +192,7 @@ impl BackupRestoreRequest {
             store: self.store.clone(),
             cache: LogObjectCache::new(self.store.clone(), copies.clone()),
             erased,
-            shards: actors::id::ShardMap::new(survey.shard_count),
+            shards: ShardMap::new(survey.shard_count),
             until: self.to,
             progress: progress.clone(),
             roots: Mutex::default(),
@@ -228,6 +244,12 @@ impl BackupRestoreRequest {
 }
 
 impl BackupRestoreRequest {
+    /// # Errors
+    /// See [`RestoreError`].
+    pub async fn shard_count(&self) -> Result<u16, RestoreError> {
+        Ok(RestoreSource::open(self).await?.survey.shard_count)
+    }
+
     /// The cluster's root key at the restore point, so that a missing key is detected before all data is read.
     ///
     /// # Errors

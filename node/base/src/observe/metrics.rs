@@ -167,6 +167,30 @@ metrics_table! {
         "Failed attempts to erase data from a storage tier. They are retried.";
     ERASED_RECORDS Counter "holdfast_erased_records_total" ["tier"] "records"
         "Records removed by erasures.";
+    STAMP_LINK_UP Gauge "holdfast_stamp_link_up" ["stamp"] "boolean"
+        "1 if the linked stamp responds.";
+    REPLICATION_LAG Gauge "holdfast_replication_lag_seconds" ["tenant"] "seconds"
+        "The standby has every write that was acknowledged longer ago than this. Grows while the link is down.";
+    REPLICATION_BACKLOG Gauge "holdfast_replication_backlog_bytes" ["tenant"] "bytes"
+        "Changes that the standby has not confirmed.";
+    REPLICATION_EPOCH Gauge "holdfast_replication_epoch" ["tenant"] "epochs"
+        "Switchovers and failovers of the tenant.";
+    REPLICATION_ACTIVE Gauge "holdfast_replication_active" ["tenant"] "boolean"
+        "1 if this stamp is the active one for the replicated tenant.";
+    REPLICATION_UNCONFIRMED Gauge "holdfast_replication_unconfirmed" ["tenant"] "boolean"
+        "1 while the active stamp refuses writes because it cannot rule out a failover.";
+    REPLICATION_CONFLICTS Gauge "holdfast_replication_conflicts" ["tenant"] "conflicts"
+        "Unreplicated changes that could not be reapplied after a failover.";
+    REPLICATION_BYTES Counter "holdfast_replication_bytes_total" ["stamp"] "bytes"
+        "Rows and changes that this node has fetched from the stamp.";
+    REPLICATION_DIVERGENCES Counter "holdfast_replication_divergences_total" ["tenant"] "shards"
+        "Shards of the standby that differed from the active stamp, and are copied again.";
+    REPLICATION_OVERFLOWS Counter "holdfast_replication_backlog_overflows_total" ["tenant"] "overflows"
+        "Times that a shard dropped unreplicated changes at replication.backlog_bytes.";
+    REPLICATION_FAILOVERS Counter "holdfast_replication_failovers_total" ["tenant"] "failovers"
+        "Manual and automatic failovers to this stamp.";
+    REPLICATION_RECOVERED Counter "holdfast_replication_recovered_messages_total" ["tenant"] "messages"
+        "Unreplicated messages that were recovered after a failover.";
     BACKUP_RESTORABLE_AGE Gauge "holdfast_backup_restorable_age_seconds" [] "seconds"
         "Age of the latest restore point in the backup store; +Inf if there is none.";
     BACKUP_FAILURES Counter "holdfast_backup_failures_total" [] "failures"

@@ -37,6 +37,10 @@ pub struct RestoreArgs {
     /// Number of nodes of the new cluster
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=64))]
     nodes: u16,
+    /// Number of shards of the new cluster, a multiple of the backup's; with --this-node, equal to cluster.shards
+    /// [default: as in the backup]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024), conflicts_with_all = ["device", "devices", "condition"])]
+    shards: Option<u16>,
     /// First port of the new cluster; node i uses the ten ports from base + 10(i-1)
     #[arg(long, value_name = "P", default_value_t = DEFAULT_BASE_PORT)]
     base_port: u16,
@@ -76,6 +80,7 @@ pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> 
     let start = Instant::now();
     let dir = &args.target.dir;
     let (request, node) = args.source.resolve(&args.target, (args.nodes, false)).await?;
+    check_shards(args.shards, &request).await?;
     let file = root_key_file(args.root_key_file.as_deref(), node.as_ref());
     if !args.without_root_key {
         // Fail before reading the backup if the root key is missing.
@@ -85,6 +90,7 @@ pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> 
     let mut progress = ProgressLine::new();
     let read = Arc::default();
     let restored = with_progress(request.restore(&restore_target.work_dir(), &read), &read, &mut progress).await?;
+    let restored = reshard(restored, args.shards, &mut progress).await?;
     let key = match args.without_root_key {
         true => None,
         false => root_key(&restored.roots, file, &request).await?,
@@ -123,10 +129,16 @@ async fn restore_this_node(args: &RestoreArgs, output: OutputMode) -> Result<(),
         }
     };
     has(&request.root().await.map_err(restore_failure)?)?;
+    if let Some(shards) = args.shards.filter(|shards| *shards != config.cluster.shards) {
+        let summary = format!("--shards is {shards}, but cluster.shards is {}", config.cluster.shards);
+        return Err(CliError::new(Exit::BadInput, summary).advise("use the same number in both, on every node"));
+    }
+    check_shards(args.shards, &request).await?;
     let node = NodeRestore::prepare(config, &request, args.source.is_relative())?;
     let mut progress = ProgressLine::new();
     let read = Arc::default();
     let restored = with_progress(request.restore(&node.work_dir(), &read), &read, &mut progress).await?;
+    let restored = reshard(restored, args.shards, &mut progress).await?;
     let keeps_root = has(&restored.roots)?;
     let generation = RestoreGeneration::determine(node.config(), &request, &restored.groups).await?;
     let next = match generation.joins {
@@ -144,6 +156,37 @@ async fn restore_this_node(args: &RestoreArgs, output: OutputMode) -> Result<(),
     );
     summary.print(output, &dir, &next);
     Ok(())
+}
+
+async fn check_shards(
+    shards: Option<u16>,
+    request: &node_backup::restore::BackupRestoreRequest,
+) -> Result<(), CliError> {
+    let Some(shards) = shards else { return Ok(()) };
+    let stored = request.shard_count().await.map_err(restore_failure)?;
+    if shards.is_multiple_of(stored) {
+        return Ok(());
+    }
+    let summary = format!("the backup has {stored} shards, and {shards} is not a multiple of that");
+    Err(CliError::new(Exit::BadInput, summary).advise(format!(
+        "use a multiple of {stored} with --shards; the number cannot be reduced"
+    )))
+}
+
+async fn reshard(
+    mut restored: RestoredBackupState,
+    shards: Option<u16>,
+    progress: &mut ProgressLine,
+) -> Result<RestoredBackupState, CliError> {
+    let Some(shards) = shards else { return Ok(restored) };
+    progress.set_status(&format!("dividing the data between {shards} shards"));
+    blocking(move || {
+        restored
+            .reshard(shards)
+            .map_err(|error| CliError::disk("failed to divide the shards", &error))?;
+        Ok(restored)
+    })
+    .await
 }
 
 async fn blocking<T: Send + 'static>(

@@ -105,7 +105,10 @@ impl NodeRestore {
             let summary = format!("the backup has {} shards", restored.shard_count);
             return Err(CliError::new(Exit::BadInput, summary)
                 .because(format!("{} specifies {}", self.config.file.display(), section.shards))
-                .advise(format!("set cluster.shards = {} on every node", restored.shard_count)));
+                .advise(format!(
+                    "set cluster.shards = {} on every node, or reshard with --shards",
+                    restored.shard_count
+                )));
         }
         let own = |id: u64| (self.config.node.id == Some(id)).then(|| dir.clone());
         let nodes = section.members.iter().map(|member| RestoredNode {

@@ -61,7 +61,13 @@ fn drills() -> Vec<ShippedDrill> {
             teaches: drill.teaches,
         })
     };
-    builtin::ALL.iter().filter_map(describe).collect()
+    let stamps = super::stamps::ALL.iter().map(|drill| ShippedDrill {
+        name: drill.name.to_owned(),
+        title: drill.title.to_owned(),
+        teaches: drill.teaches.to_owned(),
+        anywhere: false,
+    });
+    builtin::ALL.iter().filter_map(describe).chain(stamps).collect()
 }
 
 /// Whether the drill runs on any local cluster and leaves its files, certificates and members unchanged.
@@ -99,6 +105,10 @@ fn allowed_values(sort: ParamType) -> String {
 }
 
 fn print_details(name: &str, output: OutputMode) -> Result<u8, CliError> {
+    if let Some(drill) = super::stamps::find(name) {
+        super::stamps::describe(drill, output);
+        return Ok(Exit::Success as u8);
+    }
     if let Some(text) = builtin::source(name) {
         output::text(text);
         return Ok(Exit::Success as u8);

@@ -16,6 +16,7 @@ mod plan;
 mod run;
 mod schedule;
 mod soak;
+pub mod stamps;
 mod status;
 mod verdict;
 

@@ -77,6 +77,11 @@ pub fn check(args: &ChaosCheckArgs, output: OutputMode) -> Result<u8, CliError> 
 }
 
 pub fn init(args: &ChaosInitArgs, output: OutputMode) -> Result<u8, CliError> {
+    if super::stamps::find(&args.drill).is_some() {
+        return Err(
+            CliError::new(Exit::BadInput, format!("{} has no drill file", args.drill)).advise("run it by its name"),
+        );
+    }
     let Some(text) = builtin::source(&args.drill) else {
         let known: Vec<&str> = builtin::ALL.iter().map(|(name, _)| *name).collect();
         return Err(

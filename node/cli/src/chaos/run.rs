@@ -1,5 +1,6 @@
 //! `chaos run`: runs a drill and prints its verdict.
 
+use super::stamps;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -70,6 +71,14 @@ impl ChaosRunArgs {
 }
 
 pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
+    if let Some(drill) = args
+        .drill
+        .to_str()
+        .and_then(stamps::find)
+        .filter(|_| !args.drill.is_file())
+    {
+        return run_stamp_drill(drill, args, output);
+    }
     let mut loaded = plan::load(&args.drill)?;
     if args.brief {
         loaded.drill.shorten();
@@ -129,7 +138,7 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
         false => None,
     };
     let soak = args.soak.options(site.is_none())?;
-    let out = out(args, &loaded)?;
+    let out = out(args, &loaded.drill.name)?;
     let screen = DrillProgressDisplay::new(Signals::install()?, output);
     let log = out.join("warden.log");
     let mut environment = match site {
@@ -149,6 +158,41 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
         ChaosRunOutcome::Drill(result) => *result,
         ChaosRunOutcome::Soak(result) => return Ok(super::soak::print(&result, &out, output)),
     };
+    verdict::print(&result, &out, output);
+    Ok(result.verdict.exit_code())
+}
+
+fn run_stamp_drill(
+    drill: &'static stamps::StampDrill,
+    args: &ChaosRunArgs,
+    output: OutputMode,
+) -> Result<u8, CliError> {
+    let reach = &args.reach;
+    if reach.dir.is_some()
+        || reach.url.is_some()
+        || reach.kubernetes.is_some()
+        || args.former.is_some()
+        || args.soak.options(true)?.is_some()
+    {
+        let summary = format!("{} runs only once, on temporary clusters", drill.name);
+        return Err(
+            CliError::new(Exit::Usage, summary).advise("to test your own stamps, follow docs/disaster-recovery.md")
+        );
+    }
+    if args.dry_run {
+        stamps::describe(drill, output);
+        return Ok(Exit::Success as u8);
+    }
+    let (seed, out) = (args.seed.unwrap_or(1), out(args, drill.name)?);
+    let options = stamps::StampDrillOptions {
+        devices: args.devices.unwrap_or(50),
+        nodes: 3,
+        steady: Duration::from_secs(if args.brief { 2 } else { 6 }),
+        base_port: args.base_port,
+        seed,
+        rerun: rerun(args, seed),
+    };
+    let result = super::super::block_on(async { stamps::run(drill, options, &out).await })?;
     verdict::print(&result, &out, output);
     Ok(result.verdict.exit_code())
 }
@@ -270,13 +314,13 @@ fn devices(loaded: &LoadedDrill) -> u32 {
 }
 
 /// Creates the output directory.
-fn out(args: &ChaosRunArgs, loaded: &LoadedDrill) -> Result<PathBuf, CliError> {
+fn out(args: &ChaosRunArgs, name: &str) -> Result<PathBuf, CliError> {
     let out = match &args.out {
         Some(out) => out.clone(),
         None => {
-            let taken = |number: &u32| Path::new(&format!("chaos-{}-{number}", loaded.drill.name)).exists();
+            let taken = |number: &u32| Path::new(&format!("chaos-{name}-{number}")).exists();
             let number = (1..100_000).find(|number| !taken(number)).unwrap_or(100_000);
-            PathBuf::from(format!("chaos-{}-{number}", loaded.drill.name))
+            PathBuf::from(format!("chaos-{name}-{number}"))
         }
     };
     if out.join("result.json").exists() || out.join("run").exists() {
@@ -286,7 +330,7 @@ fn out(args: &ChaosRunArgs, loaded: &LoadedDrill) -> Result<PathBuf, CliError> {
         );
     }
     std::fs::create_dir_all(&out)
-        .and_then(|()| chaos::report::write_unfinished(&out, &loaded.drill.name))
+        .and_then(|()| chaos::report::write_unfinished(&out, name))
         .map_err(|error| CliError::disk(format!("failed to create {}", out.display()), &error))?;
     Ok(out)
 }

@@ -89,13 +89,15 @@ pub fn print(result: &DrillResult, dir: &Path, output: OutputMode) {
     let score = impacts.score.map_or(String::new(), |score| {
         format!(", {:.0} % predicted correctly", score * 100.0)
     });
-    output::line(&format!(
-        "impact, predicted and measured: {} and {} shards without a leader, {} and {} devices reconnected{score}",
-        impacts.predicted.shards_leaderless,
-        impacts.measured.shards_leaderless,
-        impacts.predicted.devices_reconnect,
-        impacts.measured.devices_reconnect
-    ));
+    if !result.spans_stamps() {
+        output::line(&format!(
+            "impact, predicted and measured: {} and {} shards without a leader, {} and {} devices reconnected{score}",
+            impacts.predicted.shards_leaderless,
+            impacts.measured.shards_leaderless,
+            impacts.predicted.devices_reconnect,
+            impacts.measured.devices_reconnect
+        ));
+    }
     let is_down = result.violated().any(|it| it.invariant == "serves_again");
     let unmeasured = if is_down { "never" } else { "not measured" };
     output::line(&format!(

@@ -633,4 +633,40 @@ pub const PROSE: &[(&str, &str)] = &[
          command or a node stops. If only offline nodes remain, --wait returns after 20 s with a warning. Needs the \
          permission data:erase.",
     ),
+    (
+        "stamp invite",
+        "A stamp is an independent cluster that is linked to others. The invitation contains this stamp's URLs, its \
+         public key and a secret. It is valid once, for 24 hours. Needs the permission stamps:link.",
+    ),
+    (
+        "stamp link",
+        "Connects to the inviting stamp, and exchanges public keys with it. This cluster takes the name in the \
+         invitation. Each stamp must be able to reach the other's stamp.url. Linking again replaces the key and \
+         URLs of a rebuilt stamp. Needs the permission stamps:link.",
+    ),
+    (
+        "tenant replicate",
+        "Run it on the active stamp. The standby receives the tenant's devices, twins, telemetry, queues, tokens, \
+         rules, alarms, jobs, images, feeds and consumer offsets, and then follows every change asynchronously. It \
+         needs the same root keys and destinations, and the same number of shards or a multiple. A slow or dead \
+         link never blocks devices.",
+    ),
+    (
+        "tenant switchover",
+        "Run it on either stamp. Writes pause until the standby has all of them, then the stamps swap their roles \
+         and devices are redirected. If the standby does not catch up within 10 s, the switchover is aborted and \
+         writes continue.",
+    ),
+    (
+        "tenant failover",
+        "Run it on the standby. Without a witness, nothing stops an isolated stamp from acknowledging writes until \
+         it has contact again. It is then fenced, and its unreplicated writes are recovered or listed by `holdfast \
+         tenant conflicts`. Running jobs are paused.",
+    ),
+    (
+        "tenant resume",
+        "After a restart of the whole stamp, or without its lease, an active stamp refuses writes until the standby \
+         or the witness confirms that no failover has happened. Use this command if both are unreachable and you \
+         are certain of that. It removes the witness.",
+    ),
 ];

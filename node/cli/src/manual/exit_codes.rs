@@ -198,6 +198,16 @@ const EXIT_CODES: &[(&str, &str)] = &[
         "0 success; 64 invalid command line; 65 invalid expression, permission denied, or the devices do not fit into \
          CSV; 69 the cluster is unavailable; 74 the output cannot be written",
     ),
+    (
+        "stamp",
+        "0 success; 64 invalid command line; 65 invalid invitation or name, or permission denied; 69 a stamp is \
+         unreachable",
+    ),
+    (
+        "tenant replicate",
+        "0 success; 1 --verify found a difference; 64 invalid command line; 65 the state of a stamp does not allow \
+         it, or permission denied; 69 a stamp is unreachable, or the wait timed out",
+    ),
 ];
 
 /// The exit codes of the command at `path`, such as `cluster up`.

@@ -194,6 +194,7 @@ impl NotificationScheduler {
     /// limit are left for later polls, which resume there, so undeliverable ones do not block the rest.
     async fn collect(&self, cursors: &mut NotificationCursors) -> Vec<DueNotification> {
         let (leaders, tenants) = (self.backend.leaders(), self.backend.tenants().borrow().clone());
+        let inactive = self.backend.rules().disabled.clone();
         let node_limit = COLLECT_MAX / leaders.len().max(1);
         let (mut former, mut dues) = (std::mem::take(cursors), Vec::new());
         for node in leaders {
@@ -210,8 +211,8 @@ impl NotificationScheduler {
                     break;
                 };
                 for DeviceNotifications { device, pending, .. } in page.devices {
-                    // The notifications of a disabled tenant wait until it is enabled.
-                    if !tenants.is_enabled(device.tenant) {
+                    // The notifications of a disabled tenant wait until it is enabled. A standby sends none.
+                    if !tenants.is_enabled(device.tenant) || inactive.contains(&device.tenant) {
                         continue;
                     }
                     dues.extend(pending.into_iter().map(|pending| DueNotification {

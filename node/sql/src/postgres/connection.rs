@@ -142,7 +142,7 @@ impl PostgresServer {
                 false => Err(ConsumerRejection::Denied(no_database.clone())),
             }
         };
-        let result = self.authenticator.authenticate(sign_in).await;
+        let result = self.authenticator.authenticate_for_queries(sign_in).await;
         if let Err(ConsumerRejection::Denied(reason)) = &result {
             let by = AuditOrigin {
                 who: "nobody".to_owned(),
@@ -191,14 +191,14 @@ impl PostgresServer {
                     Ok(None) => return Ok(()),
                     Ok(Some(message)) => message,
                 };
-                self.authenticator.revalidate(principal)?;
+                self.authenticator.revalidate_for_queries(principal)?;
                 session.handle(message, cancellation).await?;
             }
         };
         let revalidate = async {
             loop {
                 cluster::aligned_tick::sleep(REVALIDATE_INTERVAL).await;
-                self.authenticator.revalidate(principal)?;
+                self.authenticator.revalidate_for_queries(principal)?;
             }
         };
         tokio::select! {

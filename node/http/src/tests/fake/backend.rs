@@ -103,7 +103,12 @@ impl DeviceApi for FakeBackend {
         self.call_with_fault(deadline, move |state| Ok(state.count(&query)))
     }
 
-    fn receipt(&self, receipt: Receipt, deadline: Duration) -> LocalBoxFuture<'_, Result<ReceiptState, CallError>> {
+    fn receipt(
+        &self,
+        _: actors::id::TenantId,
+        receipt: Receipt,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<ReceiptState, CallError>> {
         self.call_with_fault(deadline, move |state| {
             Ok(match receipt.term {
                 1 if receipt.index <= state.index => ReceiptState::Committed,

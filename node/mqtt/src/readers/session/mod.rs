@@ -141,7 +141,7 @@ impl MqttFeedReader {
             session
                 .reading
                 .protocol
-                .disconnect(&mut socket.output, code, end.label());
+                .disconnect(&mut socket.output, code, end.label(), None);
         }
         session.commit_final_offsets(&end);
     }

@@ -1,0 +1,91 @@
+//! Decisions for the writes that are recovered from the previously active stamp after a failover.
+
+use super::working_state::WorkingState;
+use super::DecisionContext;
+use crate::device::{
+    DeviceRegistration, Event, Precondition, RecoveredChanges, RecoveryCommand, Refusal, RegistrationStatus,
+    TwinSectionChanged,
+};
+
+impl DecisionContext<'_> {
+    pub(super) fn recover(&self, command: &RecoveryCommand) -> Result<Vec<Event>, Refusal> {
+        match command {
+            RecoveryCommand::Telemetry { key, messages } => {
+                self.registered()?;
+                self.record_batch_once(messages, key)
+            }
+            RecoveryCommand::Changes(changes) => {
+                let mut working = WorkingState {
+                    context: self,
+                    state: self.state.clone(),
+                    events: Vec::new(),
+                    settings_error: None,
+                };
+                working.recover(changes)?;
+                Ok(working.events)
+            }
+        }
+    }
+}
+
+impl WorkingState<'_> {
+    fn recover(&mut self, changes: &RecoveredChanges) -> Result<(), Refusal> {
+        let is_former = |own: &DeviceRegistration| {
+            let is_same = |theirs: &DeviceRegistration| theirs.created_at == own.created_at;
+            own.created_at < changes.since && !changes.registration.as_ref().is_some_and(is_same)
+        };
+        if changes.was_deleted && self.state.registration.as_ref().is_some_and(is_former) {
+            self.run_decision(|context| context.delete_device(Precondition::None))?;
+        }
+        let Some(theirs) = &changes.registration else {
+            return Ok(());
+        };
+        match self.state.registration.clone() {
+            Some(own) => self.recover_registration(changes, &own, theirs)?,
+            None if changes.was_created => self.run_decision(|context| {
+                context.put_device(
+                    theirs.status,
+                    &theirs.gateway,
+                    &theirs.credentials,
+                    Precondition::Absent,
+                )
+            })?,
+            None => return Ok(()),
+        }
+        for (section, json) in &changes.sections {
+            let own = self.state.twin.section(*section);
+            if own.updated_at < Some(changes.since) && own.json.as_deref().unwrap_or("{}") != json {
+                self.push(Event::TwinSectionChanged(Box::new(TwinSectionChanged {
+                    section: *section,
+                    ordinal: 0,
+                    section_version: own.version.saturating_add(1),
+                    json: json.clone(),
+                })));
+            }
+        }
+        for (message, expires_at) in &changes.messages {
+            let ttl_secs = u32::try_from(expires_at.0.saturating_sub(self.now().0) / 1000).unwrap_or(u32::MAX);
+            // The caller lists a message that was not queued as a conflict.
+            let _ = self.run_decision(|context| context.enqueue_message(message, Some(ttl_secs)));
+        }
+        Ok(())
+    }
+
+    fn recover_registration(
+        &mut self,
+        changes: &RecoveredChanges,
+        own: &DeviceRegistration,
+        theirs: &DeviceRegistration,
+    ) -> Result<(), Refusal> {
+        let is_unchanged = own.updated_at < changes.since;
+        let is_disabled = theirs.status == RegistrationStatus::Disabled;
+        let status = (changes.has_new_status && (is_unchanged || is_disabled)).then_some(theirs.status);
+        let gateway =
+            (changes.has_new_gateway && (is_unchanged || theirs.gateway.is_none())).then_some(&theirs.gateway);
+        self.run_decision(|context| context.patch_device(status, gateway, &None, Precondition::None))?;
+        if changes.has_new_credentials && (is_unchanged || theirs.credentials.is_none()) {
+            self.run_decision(|context| context.set_credentials(&theirs.credentials, Precondition::None))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,54 @@
+//! A device after its tenant has failed over to another stamp (`docs/adr/0096`): new counters, and the writes that the
+//! previously active stamp had acknowledged but not replicated.
+
+use serde::{Deserialize, Serialize};
+
+use super::{after_restore, CloudToDeviceMessage, DeviceRegistration, DeviceState, TelemetryMessage, TwinSection};
+use crate::time::Timestamp;
+
+/// A tenant's latest forced failover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailoverMark {
+    pub at: Timestamp,
+    /// The number of forced failovers of the tenant, including this one.
+    pub count: u64,
+}
+
+impl FailoverMark {
+    /// Whether the device's counters are still those from before the failover.
+    pub fn is_pending_for(self, state: &DeviceState) -> bool {
+        let is_older = |registration: &DeviceRegistration| registration.created_at < self.at;
+        !state.quarantined
+            && state.version < after_restore(0, self.at)
+            && state.registration.as_ref().is_some_and(is_older)
+    }
+}
+
+/// Reapplies unreplicated writes. Both variants are idempotent.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum RecoveryCommand {
+    Changes(RecoveredChanges),
+    /// Stores the messages once per `key`, also for a disabled device. Rules do not evaluate them.
+    Telemetry {
+        key: String,
+        messages: Vec<TelemetryMessage>,
+    },
+}
+
+/// The final values, on the previously active stamp, of what changed there. A value is skipped if it has also changed
+/// here, unless it withdraws access.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct RecoveredChanges {
+    /// The time of the failover.
+    pub since: Timestamp,
+    pub was_deleted: bool,
+    pub was_created: bool,
+    pub has_new_status: bool,
+    pub has_new_gateway: bool,
+    pub has_new_credentials: bool,
+    /// `None` if the device no longer exists there.
+    pub registration: Option<DeviceRegistration>,
+    pub sections: Vec<(TwinSection, String)>,
+    /// Undelivered messages with their expiry.
+    pub messages: Vec<(CloudToDeviceMessage, Timestamp)>,
+}

@@ -1,0 +1,257 @@
+//! Applies [`StampChange`]s, and rejects all other changes to a tenant that this stamp does not serve.
+
+use std::io;
+
+use actors::id::TenantId;
+use actors::wire::codec;
+use serde::{Deserialize, Serialize};
+
+use super::jobs::{JobChange, JobStage};
+use super::stamps::{ReplicationPhase, StampChange, Stamps, TenantReplication, STAMPS_MAX};
+use super::tenant_documents::{DocumentHashes, DocumentKey};
+use super::{rows, AccessChange, AccessControl, CatalogApply, CatalogCommand, TenantChange, TenantRecord, Tenants};
+use crate::audit::AuditChainKind;
+use crate::raft::machine::{GroupShared, RowWriter};
+
+pub(super) const ROW: &[u8] = b"stamps";
+/// Followed by the tenant.
+const BASELINE_ROWS: &[u8] = b"failover-baseline/";
+/// Job ids that a failover skips, because the other stamp may have assigned them.
+const JOB_IDS_SKIPPED: u64 = 1_000;
+/// Each stamp numbers its tenants within one of this many ranges, chosen by its name.
+const TENANT_RANGES: u64 = 20_000;
+const TENANT_RANGE_SIZE: u64 = 10_000;
+
+/// The tenant's part of the catalog at a forced failover. What differs on the other stamp was not replicated.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct FailoverBaseline {
+    pub documents: DocumentHashes,
+    /// The last record in the chain of changes.
+    pub audit_seq: u64,
+}
+
+impl FailoverBaseline {
+    /// # Errors
+    /// Fails on a disk error or corrupt data.
+    pub fn read(shared: &GroupShared, tenant: TenantId) -> io::Result<Self> {
+        shared.write_back()?;
+        rows::read(shared, &Self::row(tenant))
+    }
+
+    fn row(tenant: TenantId) -> Vec<u8> {
+        [BASELINE_ROWS, &tenant.0.to_be_bytes()].concat()
+    }
+}
+
+impl CatalogCommand {
+    /// The tenant whose data the command changes.
+    pub fn tenant(&self, tenants: &Tenants, access: &AccessControl) -> Option<TenantId> {
+        match self {
+            Self::PutEnrollment { tenant, .. } | Self::DropEnrollment { tenant, .. } => Some(*tenant),
+            Self::Access(AccessChange::AddToken { token, .. }) => token.tenant,
+            Self::Access(AccessChange::RevokeToken { id }) => access.tokens.get(id)?.tenant,
+            Self::Access(AccessChange::Policy(change)) => Some(change.target().0),
+            Self::Tenants(TenantChange::Set { name, .. }) => Some(tenants.by_name(name)?.id),
+            Self::Jobs(change) => Some(change.at().0),
+            Self::Images(change) => Some(change.key().0),
+            Self::Definitions(change) => Some(change.key().0),
+            _ => None,
+        }
+    }
+}
+
+impl CatalogApply {
+    /// Returns whether the change was accepted.
+    pub(super) fn change_stamps(&mut self, change: StampChange, rows: &mut RowWriter<'_>) -> io::Result<bool> {
+        let mut stamps = Stamps::clone(self.tenants.stamps());
+        stamps.version += 1;
+        let revision = |stamps: &Stamps, tenant| stamps.tenants.get(&tenant).map_or(0, |known| known.revision);
+        let is_standby_in = |stamps: &Stamps, tenant, epoch| {
+            let record = stamps.tenants.get(&tenant);
+            record.is_some_and(|known| known.epoch == epoch && known.phase.is_follower())
+        };
+        match change {
+            StampChange::Identify(identity) => {
+                if stamps.name() == Some(&identity.name) || !stamps.peers.is_empty() {
+                    return Ok(stamps.name() == Some(&identity.name));
+                }
+                let range = 1 + xxhash_rust::xxh3::xxh3_64(identity.name.as_bytes()) % TENANT_RANGES;
+                self.tenants
+                    .number_from(u32::try_from(range * TENANT_RANGE_SIZE).expect("the ranges end below 2^31"));
+                stamps.invitations.clear();
+                stamps.identity = Some(identity);
+            }
+            StampChange::Invite(name, invitation) => {
+                stamps.invitations.insert(name, invitation);
+                if stamps.invitations.len() > STAMPS_MAX {
+                    let oldest = stamps.invitations.iter().min_by_key(|(_, known)| known.expires);
+                    let oldest = oldest.map(|(name, _)| name.clone()).unwrap_or_default();
+                    stamps.invitations.remove(&oldest);
+                }
+            }
+            StampChange::Link(peer) => {
+                let name = peer.profile.name.clone();
+                if stamps
+                    .peers
+                    .get(&name)
+                    .is_none_or(|known| known.public_key != peer.public_key)
+                {
+                    stamps.invitations.remove(&name);
+                }
+                stamps.peers.insert(name, peer);
+                if stamps.peers.len() >= STAMPS_MAX {
+                    return Ok(false);
+                }
+            }
+            StampChange::Unlink(name) => {
+                let is_invited = stamps.invitations.remove(&name).is_some();
+                if stamps.user_of(&name).is_some() || (stamps.peers.remove(&name).is_none() && !is_invited) {
+                    return Ok(false);
+                }
+                stamps.claims.retain(|key, _| !key.involves(&name));
+            }
+            StampChange::SetTenant {
+                tenant,
+                if_revision,
+                mut record,
+                is_confirmed,
+            } => {
+                if revision(&stamps, tenant) != if_revision || !stamps.peers.contains_key(&record.peer) {
+                    return Ok(false);
+                }
+                record.revision = stamps.version;
+                if is_confirmed {
+                    record.confirmed_revision = stamps.version;
+                }
+                if stamps.phase(tenant) == ReplicationPhase::Promoting && record.phase == ReplicationPhase::Active {
+                    self.activate(tenant, &record, rows)?;
+                }
+                stamps.tenants.insert(tenant, *record);
+            }
+            StampChange::AddStandby {
+                tenant,
+                if_revision,
+                mut record,
+            } => {
+                let id = tenant.id;
+                if revision(&stamps, id) != if_revision || !self.add_standby(*tenant, rows) {
+                    return Ok(false);
+                }
+                record.revision = stamps.version;
+                stamps.tenants.insert(id, *record);
+            }
+            StampChange::RemoveStandby { tenant, if_revision } => {
+                if revision(&stamps, tenant) != if_revision || stamps.tenants.remove(&tenant).is_none() {
+                    return Ok(false);
+                }
+                let keys = self.snapshot().documents(tenant, 0).into_keys();
+                let deletions = keys.filter(|key| *key != DocumentKey::Tenant).map(|key| (key, None));
+                self.store_documents(tenant, deletions.collect(), rows);
+                self.chains.remove(tenant, rows);
+                rows::put(&FailoverBaseline::row(tenant), None, rows);
+                self.tenants.remove(tenant);
+            }
+            StampChange::CopyDocuments { tenant, epoch, changes } => {
+                return Ok(is_standby_in(&stamps, tenant, epoch) && self.store_documents(tenant, changes, rows));
+            }
+            StampChange::CopyAuditRecords { tenant, epoch, segment } => {
+                return Ok(is_standby_in(&stamps, tenant, epoch) && self.chains.mirror(tenant, segment, rows));
+            }
+            StampChange::RecoverDocuments {
+                tenant,
+                expected,
+                changes,
+            } => {
+                let own = self.snapshot().hashes(tenant, 0);
+                let is_expected = changes.iter().all(|(key, _)| own.get(key) == expected.get(key));
+                let is_active = stamps.phase(tenant) == ReplicationPhase::Active;
+                return Ok(is_active && is_expected && self.store_documents(tenant, changes, rows));
+            }
+            StampChange::Claim(key, epoch) => {
+                if stamps.claims.insert(key, epoch) > Some(epoch) {
+                    return Ok(false);
+                }
+            }
+        }
+        rows.put(rows.space.extra(ROW), codec::encode(&stamps));
+        self.tenants.set_stamps(stamps);
+        self.tenants.version += 1;
+        Ok(true)
+    }
+
+    /// A local tenant with the same number or name must be empty. One with another name gets a new number.
+    fn add_standby(&mut self, tenant: TenantRecord, rows: &mut RowWriter<'_>) -> bool {
+        let (snapshot, id) = (self.snapshot(), tenant.id);
+        let replaced = [self.tenants.get(id), self.tenants.by_name(&tenant.name)];
+        let replaced: Vec<TenantId> = replaced.into_iter().flatten().map(|known| known.id).collect();
+        let mut tenants = self.tenants.clone();
+        if replaced.iter().any(|id| snapshot.documents(*id, 0).len() > 1) || tenants.add_standby(tenant).is_err() {
+            return false;
+        }
+        self.tenants = tenants;
+        self.chains.remove(id, rows);
+        true
+    }
+
+    /// The tenant's silence rules and job timeouts count from now. After a forced failover its jobs are paused, because
+    /// executions may have run without a replicated result.
+    fn activate(&mut self, tenant: TenantId, record: &TenantReplication, rows: &mut RowWriter<'_>) -> io::Result<()> {
+        let is_forced = record.current_failover().is_some();
+        let baseline = FailoverBaseline {
+            documents: self.snapshot().hashes(tenant, 0),
+            audit_seq: self.chains.head((tenant, AuditChainKind::Changes), rows.space)?.last,
+        };
+        rows::put(
+            &FailoverBaseline::row(tenant),
+            is_forced.then(|| codec::encode(&baseline)),
+            rows,
+        );
+        self.tenants.touch(tenant, record.since);
+        if is_forced {
+            let unfinished = self.jobs.unfinished().map(|(at, _)| at);
+            for at in unfinished.filter(|at| at.0 == tenant).collect::<Vec<_>>() {
+                let (to, now) = (JobStage::Paused, record.since);
+                self.change_jobs(&JobChange::SetStage { at, to, now }, rows);
+            }
+            self.jobs.last.0 += JOB_IDS_SKIPPED;
+            self.jobs.version += 1;
+            super::job_rows::write(&self.jobs, &Default::default(), rows);
+        }
+        Ok(())
+    }
+}
+
+/// Reads the tenants together with their replication state.
+pub(super) fn read_tenants(shared: &GroupShared) -> io::Result<Tenants> {
+    let mut tenants: Tenants = rows::read(shared, super::TENANTS_ROW)?;
+    tenants.set_stamps(rows::read(shared, ROW)?);
+    Ok(tenants)
+}
+
+/// A restored cluster is linked to no stamp, so that a restore drill cannot affect the original's peers. The tenants
+/// that the original did not serve are disabled.
+pub(super) fn unlink_restored(shared: &GroupShared, rows: &mut RowWriter<'_>) -> io::Result<()> {
+    let mut tenants = read_tenants(shared)?;
+    let stamps = tenants.stamps().clone();
+    if stamps.version == 0 {
+        return Ok(());
+    }
+    for (id, _) in stamps.tenants.iter().filter(|(_, it)| !it.phase.accepts_writes()) {
+        if let Some(record) = tenants.get(*id).cloned() {
+            let disabled = TenantRecord {
+                enabled: false,
+                ..record
+            };
+            tenants.store(disabled).map_err(io::Error::other)?;
+        }
+    }
+    // Version 0 would mean that no receipt has an epoch.
+    let unlinked = Stamps {
+        version: stamps.version + 1,
+        ..Stamps::default()
+    };
+    rows.put(rows.space.extra(ROW), codec::encode(&unlinked));
+    rows.put(rows.space.extra(super::TENANTS_ROW), codec::encode(&tenants));
+    rows.delete_range(rows.space.extras(BASELINE_ROWS));
+    Ok(())
+}

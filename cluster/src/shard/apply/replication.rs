@@ -1,0 +1,389 @@
+//! Applies [`ReplicationCommand`]s: changes of role, the records of another stamp's log, and the rows of a first copy.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use actors::device::FailoverMark;
+use actors::id::TenantId;
+use actors::time::Timestamp;
+use actors::wire::codec;
+
+use super::{ItemOutcome, ShardApply};
+use crate::api::{CopyProgress, LogPosition, ReceiptHistory, ReplicationPage, ShardRole, TenantShard};
+use crate::feed::manifests;
+use crate::raft::machine::{RaftPosition, RowWriter};
+use crate::shard::batch_reader::BatchReader;
+use crate::shard::replication::split::ShardSplit;
+use crate::shard::replication::{
+    rows as tenant_rows, split_copy, CopyPage, ReplicationCommand, ReplicationRecord, RoleChange,
+};
+use crate::storage::keys;
+
+/// The items of one tenant in one log entry.
+#[derive(Default)]
+pub(super) struct AppliedItems {
+    at: RaftPosition,
+    time: Timestamp,
+    positions: Vec<u32>,
+    items: Vec<u8>,
+}
+
+impl AppliedItems {
+    pub(super) fn push(&mut self, (at, position): (RaftPosition, u32), time: Timestamp, encoded: &[u8]) {
+        (self.at, self.time) = (at, self.time.max(time));
+        self.positions.push(position);
+        self.items.extend_from_slice(encoded);
+    }
+}
+
+impl ShardApply {
+    pub(super) fn record_items(&mut self, tenant: TenantId, applied: AppliedItems) {
+        let AppliedItems {
+            at,
+            time,
+            positions,
+            items,
+        } = applied;
+        self.note_write(tenant, at, time);
+        self.logs
+            .record(tenant, || ReplicationRecord::Items { at, positions, items });
+    }
+
+    fn note_write(&mut self, tenant: TenantId, at: RaftPosition, time: Timestamp) {
+        let log = self.logs.update(tenant);
+        log.history.extend(at.term, at.index, at.index);
+        log.state.written_at = log.state.written_at.max(time);
+    }
+
+    /// Returns whether the command was accepted.
+    pub(super) fn apply_replication(
+        &mut self,
+        at: RaftPosition,
+        tenant: TenantId,
+        command: ReplicationCommand,
+        rows: &mut RowWriter<'_>,
+    ) -> io::Result<bool> {
+        let state = self.logs.get(tenant).map(|log| log.state.clone()).unwrap_or_default();
+        let is_standby = state.role == ShardRole::Standby;
+        match command {
+            ReplicationCommand::SetRole(change) => return Ok(self.set_role(at, (tenant, &state), change, rows)),
+            ReplicationCommand::Trim(before) if state.role.has_log() && before.timeline == state.end.timeline => {
+                self.logs.update(tenant).trim(tenant, before.offset, rows);
+            }
+            ReplicationCommand::MarkDigest(time) if state.role == ShardRole::Source && state.marker.1 < time => {
+                self.start_digest(tenant, (state.end.offset, time), rows);
+                self.logs.record(tenant, || ReplicationRecord::DigestMarker(time));
+            }
+            ReplicationCommand::Apply { epoch, page, split }
+                if is_standby
+                    && state.copy.is_none()
+                    && !state.has_diverged
+                    && (epoch, page.start) == (state.epoch, state.end) =>
+            {
+                self.apply_page(tenant, &page, split, rows)?;
+            }
+            ReplicationCommand::Reset { revision, end }
+                if is_standby && (revision, end) == (state.revision, state.end) =>
+            {
+                self.start_deletion(tenant, rows);
+            }
+            ReplicationCommand::DeleteRows => match &state.copy {
+                Some(CopyProgress::Deleting(from)) => self.delete_rows((tenant, &state), from, rows)?,
+                _ => return Ok(false),
+            },
+            ReplicationCommand::CopyRows { after, page } if is_standby && state.copy.as_ref() == Some(&after) => {
+                return Ok(self.copy_rows(tenant, *page, rows));
+            }
+            ReplicationCommand::Recovered { from, to, through } if state.recovery == Some(from) => {
+                let log = self.logs.update(tenant);
+                log.state.recovery = to;
+                log.history.set_recovered(through);
+            }
+            ReplicationCommand::Detach => {
+                let log = self.logs.update(tenant);
+                log.restart(tenant, LogPosition::default(), rows);
+                log.state = TenantShard {
+                    epoch: state.epoch + u64::from(is_standby),
+                    ..TenantShard::default()
+                };
+                self.role_changes.fetch_add(1, Ordering::Release);
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn set_role(
+        &mut self,
+        at: RaftPosition,
+        (tenant, before): (TenantId, &TenantShard),
+        change: RoleChange,
+        rows: &mut RowWriter<'_>,
+    ) -> bool {
+        let is_safe = match (before.role, change.role) {
+            // The tenant that a standby replaces must be empty.
+            (ShardRole::Local, ShardRole::Standby | ShardRole::Removed) => !self.census.counts().contains_key(&tenant),
+            (_, ShardRole::Standby | ShardRole::Removed) => true,
+            _ => before.copy.is_none(),
+        };
+        if change.revision <= before.revision || !is_safe {
+            return false;
+        }
+        let log = self.logs.update(tenant);
+        (log.state.revision, log.state.epoch, log.state.role) = (change.revision, change.epoch, change.role);
+        match (before.role, change.role) {
+            (ShardRole::Local, ShardRole::Standby)
+            | (_, ShardRole::Removed)
+            | (ShardRole::Removed, ShardRole::Standby) => {
+                if before.role != change.role {
+                    self.start_deletion(tenant, rows);
+                }
+            }
+            (_, ShardRole::Standby) => {
+                log.state.recovery = None;
+                log.restart(tenant, before.end, rows);
+            }
+            (ShardRole::Local, ShardRole::Source | ShardRole::Fenced) => {
+                if before.epoch == 0 {
+                    let ends = change
+                        .terms
+                        .iter()
+                        .skip(1)
+                        .map(|(_, first)| first - 1)
+                        .chain([at.index]);
+                    change
+                        .terms
+                        .iter()
+                        .zip(ends)
+                        .for_each(|((term, first), last)| log.history.extend(*term, *first, last));
+                }
+                log.restart(
+                    tenant,
+                    LogPosition {
+                        timeline: change.timeline,
+                        offset: 0,
+                    },
+                    rows,
+                );
+                log.state.marker = Default::default();
+                self.feeds.create(tenant);
+            }
+            (ShardRole::Standby | ShardRole::Fenced, ShardRole::Source) => {
+                if let Some(time) = change
+                    .failed_over_at
+                    .filter(|time| before.failover.is_none_or(|it| it.at != *time))
+                {
+                    self.fail_over((tenant, before), &change, time, rows);
+                }
+            }
+            (_, ShardRole::Local) => {
+                log.state.recovery = None;
+                log.restart(tenant, LogPosition::default(), rows);
+            }
+            (_, ShardRole::Source | ShardRole::Fenced) => {}
+        }
+        self.role_changes.fetch_add(1, Ordering::Release);
+        true
+    }
+
+    /// Starts a new timeline, and moves all counters past those that the other stamp may have used.
+    fn fail_over(
+        &mut self,
+        (tenant, before): (TenantId, &TenantShard),
+        change: &RoleChange,
+        at: Timestamp,
+        rows: &mut RowWriter<'_>,
+    ) {
+        let count = before.failover.map_or(0, |earlier| earlier.count) + 1;
+        let log = self.logs.update(tenant);
+        log.restart(
+            tenant,
+            LogPosition {
+                timeline: change.timeline,
+                offset: 0,
+            },
+            rows,
+        );
+        log.history.add_failover(change.epoch);
+        (log.state.failover, log.state.recovery) = (Some(FailoverMark { at, count }), Some(before.end));
+        (log.state.marker, log.state.has_diverged) = (Default::default(), false);
+        self.feeds.renumber_tenant(tenant, at);
+        if let Some(mut floor) = self.floors.of(tenant) {
+            floor.restored(at, count);
+            self.floors.raise(tenant, &floor);
+        }
+    }
+
+    fn apply_page(
+        &mut self,
+        tenant: TenantId,
+        page: &ReplicationPage,
+        split: Option<ShardSplit>,
+        rows: &mut RowWriter<'_>,
+    ) -> io::Result<()> {
+        let mut position = page.start;
+        for encoded in &page.records {
+            let is_alone = page.records.len() == 1 || !ReplicationRecord::needs_current_store(encoded);
+            let is_applied = match codec::decode(encoded) {
+                Ok(record) if is_alone => self.apply_record((tenant, position.offset), record, split, rows)?,
+                _ => false,
+            };
+            if !is_applied {
+                tracing::error!(shard = %self.shard, tenant = tenant.0, position.offset, "failed to apply a replicated change");
+                self.logs.update(tenant).state.has_diverged = true;
+                break;
+            }
+            position.offset += encoded.len() as u64;
+        }
+        self.logs.update(tenant).skip_to(position);
+        Ok(())
+    }
+
+    /// Returns whether the record had the effect that it had on the active stamp, as far as that is visible.
+    fn apply_record(
+        &mut self,
+        (tenant, offset): (TenantId, u64),
+        record: ReplicationRecord,
+        split: Option<ShardSplit>,
+        rows: &mut RowWriter<'_>,
+    ) -> io::Result<bool> {
+        match record {
+            ReplicationRecord::Items { at, positions, items } => {
+                let (mut reader, mut time) = (BatchReader::new(&items), Timestamp(0));
+                for position in positions {
+                    let Some(Ok((item, _))) = reader.read() else {
+                        return Ok(false);
+                    };
+                    if item.key.tenant != tenant {
+                        return Ok(false);
+                    }
+                    time = time.max(item.at);
+                    if split.is_some_and(|split| !split.has_device(&item.key)) {
+                        item.events
+                            .iter()
+                            .for_each(|event| self.feeds.append_placeholder(tenant, item.at, event));
+                    } else {
+                        match self.apply_to_device((at, position), item, rows)? {
+                            ItemOutcome::Applied => {}
+                            ItemOutcome::Quarantined => continue,
+                            ItemOutcome::Mismatch => return Ok(false),
+                        }
+                    }
+                    if split.is_none_or(ShardSplit::has_audit_chain) {
+                        self.audit(item, rows)?;
+                    }
+                }
+                self.note_write(tenant, at, time);
+            }
+            ReplicationRecord::Feed(change) if change.replicated_tenant() == Some(tenant) => match split {
+                None => return self.apply_feed_change(change, rows),
+                Some(split) => {
+                    if let Some(change) = split.feed_change(change) {
+                        self.apply_feed_change(change, rows)?;
+                    }
+                }
+            },
+            ReplicationRecord::Erasure(step) if step.tenant() == Some(tenant) => {
+                return self.apply_erasure_step(step, rows)
+            }
+            ReplicationRecord::DeleteJob(job) => self.delete_job_rows((tenant, job), rows),
+            ReplicationRecord::DigestMarker(time) => self.start_digest(tenant, (offset, time), rows),
+            ReplicationRecord::Feed(_) | ReplicationRecord::Erasure(_) => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// The store must contain all earlier changes.
+    fn start_digest(&mut self, tenant: TenantId, marker: (u64, Timestamp), rows: &RowWriter<'_>) {
+        let log = self.logs.update(tenant);
+        (log.state.marker, log.digest) = (marker, Default::default());
+        let Some(hashing) = &self.hashing else { return };
+        let (result, view, space) = (log.digest.clone(), self.store.view(), rows.space);
+        hashing.run(move || match tenant_rows::digest(&*view, space, tenant) {
+            Ok(digest) => drop(result.set(digest)),
+            Err(error) => tracing::error!(shard = %space.shard, %error, "failed to compute the digest of a tenant"),
+        });
+    }
+
+    fn start_deletion(&mut self, tenant: TenantId, rows: &mut RowWriter<'_>) {
+        let log = self.logs.update(tenant);
+        log.restart(tenant, LogPosition::default(), rows);
+        let TenantShard {
+            revision, epoch, role, ..
+        } = log.state;
+        let copy = Some(CopyProgress::Deleting(Vec::new()));
+        log.state = TenantShard {
+            revision,
+            epoch,
+            role,
+            copy,
+            ..TenantShard::default()
+        };
+        (log.history, log.digest) = (ReceiptHistory::default(), Default::default());
+    }
+
+    fn delete_rows(
+        &mut self,
+        (tenant, state): (TenantId, &TenantShard),
+        from: &[u8],
+        rows: &mut RowWriter<'_>,
+    ) -> io::Result<()> {
+        let is_removed = state.role == ShardRole::Removed;
+        if from.is_empty() {
+            let archive = manifests::rows_of(rows.space, tenant)
+                .into_iter()
+                .filter(|_| is_removed);
+            for range in tenant_rows::ranges(rows.space, tenant).into_iter().chain(archive) {
+                rows.delete_range(range);
+            }
+            self.census.remove(tenant);
+            self.floors.remove(tenant);
+        }
+        let next = tenant_rows::delete_indexed(&*self.store.view(), tenant, from, rows)?;
+        let log = self.logs.update(tenant);
+        match next {
+            Some(next) => log.state.copy = Some(CopyProgress::Deleting(next)),
+            None if is_removed => {
+                log.state = TenantShard {
+                    revision: state.revision,
+                    ..TenantShard::default()
+                }
+            }
+            None => log.state.copy = Some(CopyProgress::Empty),
+        }
+        Ok(())
+    }
+
+    /// Rejects a page with a row of another tenant.
+    fn copy_rows(&mut self, tenant: TenantId, page: CopyPage, rows: &mut RowWriter<'_>) -> bool {
+        let (space, ranges) = (rows.space, tenant_rows::ranges(rows.space, tenant));
+        let copied: Vec<_> = page
+            .rows
+            .into_iter()
+            .map(|(key, value)| (tenant_rows::full_key(space, &key), value))
+            .collect();
+        let is_own =
+            |key: &[u8]| keys::parse_index_tenant(key) == Some(tenant) || ranges.iter().any(|it| it.contains(key));
+        if !copied.iter().all(|(key, _)| is_own(key)) {
+            return false;
+        }
+        for (key, value) in copied {
+            // Without a split, the counts of job executions are copied as rows.
+            if page.is_split || keys::core_of(&key).is_some() {
+                split_copy::count(tenant, &key, &value, &mut self.census, &mut self.tallies);
+            }
+            rows.put(key, value.into());
+        }
+        let log = self.logs.update(tenant);
+        log.state.copy = Some(page.next);
+        if let Some(header) = page.header {
+            log.skip_to(header.state.end);
+            (log.state.copy, log.history) = (None, header.history);
+            (log.state.failover, log.state.written_at) = (header.state.failover, header.state.written_at);
+            if let Some(floor) = header.floor {
+                self.floors.raise(tenant, &floor);
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,14 @@
+//! A shard's part in replicating tenants between stamps (`docs/adr/0096`).
+//!
+//! On the active stamp, every replica appends the tenant's applied changes to a replication [`log`]. The standby's
+//! leader fetches them, and proposes them and all changes of role as [`ReplicationCommand`]s. [`rows`] selects a
+//! tenant's rows for the first copy and for digests, and [`split`] divides them between more shards. This module sends
+//! no messages.
+
+mod command;
+pub mod log;
+pub mod rows;
+pub mod split;
+pub mod split_copy;
+
+pub use command::{CopyPage, ReplicationCommand, ReplicationRecord, RoleChange, SnapshotHeader};

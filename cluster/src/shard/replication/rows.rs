@@ -1,0 +1,165 @@
+//! The rows of one tenant in a shard: their ranges, their digest, and snapshots of them for a standby's first copy.
+
+use std::io;
+
+use actors::id::{NodeId, TenantId};
+use actors::wire::codec;
+use bytes::Bytes;
+
+use super::split::ShardSplit;
+use super::{log, CopyPage, SnapshotHeader};
+use crate::api::CopyProgress;
+use crate::feed::{dead_letters, ConsumerGroupStore};
+use crate::raft::machine::{GroupShared, RowWriter};
+use crate::shard::packs;
+use crate::shard::tallies::Tallies;
+use crate::shard::tombstones::VersionFloors;
+use crate::storage::keys::{self, KeyRange, KeySpace, GENERATION_PREFIX_LEN};
+use crate::storage::StateView;
+
+/// Index rows that one log entry scans to delete a tenant's.
+const DELETE_SCAN_ROWS_MAX: usize = 10_000;
+/// A page scans at most this multiple of the bytes that it may return.
+const SCAN_FACTOR: usize = 8;
+
+/// The tenant's rows outside the indexes, in key order.
+pub fn ranges(space: KeySpace, tenant: TenantId) -> Vec<KeyRange> {
+    let mut all: Vec<KeyRange> = space.tenant_ranges(tenant).collect();
+    all.push(Tallies::rows_of(space, tenant));
+    all.extend(ConsumerGroupStore::rows_of(space, tenant));
+    all.extend(dead_letters::rows_of(space, tenant));
+    all.sort_by(|a, b| a.from.cmp(&b.from));
+    all
+}
+
+/// Equal on the active stamp and the standby at the same position of the log. It omits the indexes, which follow from
+/// the devices, and covers feeds through the digests in their heads. Blocks.
+///
+/// # Errors
+/// A disk read failed or the data is corrupt.
+pub fn digest(view: &dyn StateView, space: KeySpace, tenant: TenantId) -> io::Result<u128> {
+    let mut hasher = xxhash_rust::xxh3::Xxh3::new();
+    for range in ranges(space, tenant)
+        .into_iter()
+        .filter(|range| !keys::is_replica_local(&range.from))
+    {
+        packs::visit_canonical_range(view, space, range, &mut |key, value| {
+            for part in [&key[GENERATION_PREFIX_LEN..], value] {
+                hasher.update(&(part.len() as u64).to_le_bytes());
+                hasher.update(part);
+            }
+        })?;
+    }
+    hasher.update(&codec::encode(&VersionFloors::read(view, space)?.of(tenant)));
+    Ok(hasher.digest128())
+}
+
+/// Deletes the next of the tenant's index rows, and returns the key to continue at.
+///
+/// # Errors
+/// A disk read failed.
+pub fn delete_indexed(
+    view: &dyn StateView,
+    tenant: TenantId,
+    from: &[u8],
+    rows: &mut RowWriter<'_>,
+) -> io::Result<Option<Vec<u8>>> {
+    let (from, mut scanned, mut next) = (full_key(rows.space, from), 0, None);
+    for range in rows.space.indexes().into_iter().filter(|range| from < range.to) {
+        view.scan(range.from.as_slice().max(&from), &range.to, &mut |key, _| {
+            if scanned == DELETE_SCAN_ROWS_MAX {
+                next = Some(key[GENERATION_PREFIX_LEN..].to_vec());
+                return false;
+            }
+            if keys::parse_index_tenant(key) == Some(tenant) {
+                rows.delete(key.to_vec());
+            }
+            scanned += 1;
+            true
+        })?;
+        if next.is_some() {
+            break;
+        }
+    }
+    Ok(next)
+}
+
+/// Prepends the shard and generation.
+pub fn full_key(space: KeySpace, key: &[u8]) -> Vec<u8> {
+    [&space.all().from, key].concat()
+}
+
+/// A tenant's rows at one position of its replication log. It holds disk space until it is dropped.
+pub struct TenantSnapshot {
+    view: Box<dyn StateView>,
+    space: KeySpace,
+    tenant: TenantId,
+    header: SnapshotHeader,
+    split: Option<ShardSplit>,
+}
+
+impl TenantSnapshot {
+    /// # Errors
+    /// A disk read failed or the data is corrupt; `NotFound` if the shard has no replication log for the tenant.
+    pub fn take(shared: &GroupShared, tenant: TenantId, split: Option<ShardSplit>) -> io::Result<Self> {
+        let (space, view) = shared.pinned()?;
+        let (state, history) = log::stored_state(&*view, space, tenant)?;
+        if !state.role.has_log() {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let floor = VersionFloors::read(&*view, space)?.of(tenant);
+        let header = SnapshotHeader { state, history, floor };
+        Ok(Self {
+            view,
+            space,
+            tenant,
+            header,
+            split,
+        })
+    }
+
+    /// Reads about `bytes_max` bytes from the key `from` on. Blocks.
+    ///
+    /// # Errors
+    /// A disk read failed or the data is corrupt.
+    pub fn page(&self, snapshot: (NodeId, u64), from: &[u8], bytes_max: usize) -> io::Result<CopyPage> {
+        let mut all = ranges(self.space, self.tenant);
+        all.extend(self.space.indexes());
+        all.sort_by(|a, b| a.from.cmp(&b.from));
+        let (from, mut rows, mut next) = (full_key(self.space, from), Vec::new(), None);
+        let (mut bytes, mut scanned) = (0, 0);
+        for range in all.iter().filter(|range| from < range.to) {
+            self.view
+                .scan(range.from.as_slice().max(&from), &range.to, &mut |key, value| {
+                    let name = &key[GENERATION_PREFIX_LEN..];
+                    if bytes >= bytes_max || scanned >= bytes_max * SCAN_FACTOR {
+                        next = Some(name.to_vec());
+                        return false;
+                    }
+                    scanned += key.len() + value.len();
+                    let value = match self.split {
+                        _ if keys::parse_index_tenant(key).is_some_and(|tenant| tenant != self.tenant) => None,
+                        Some(split) => split.row(self.space, self.tenant, key, value),
+                        None => Some(value.to_vec()),
+                    };
+                    if let Some(value) = value {
+                        bytes += name.len() + value.len();
+                        rows.push((Bytes::copy_from_slice(name), Bytes::from(value)));
+                    }
+                    true
+                })?;
+            if next.is_some() {
+                break;
+            }
+        }
+        Ok(CopyPage {
+            rows,
+            is_split: self.split.is_some(),
+            header: next.is_none().then(|| self.header.clone()),
+            next: CopyProgress::Copying {
+                snapshot,
+                next: next.unwrap_or_default(),
+            },
+        })
+    }
+}

@@ -1,0 +1,116 @@
+//! Divides a shard's data between the shards of a cluster that has a multiple of its shards.
+//!
+//! Devices and consumer groups follow their hash. Each new shard gets the whole feed, with an empty record in place of
+//! each record of another shard's device, so offsets stay valid and a group continues in every new partition at its
+//! offset in the old one. An audit chain stays in the shard with its number.
+
+use std::collections::BTreeMap;
+
+use actors::feed;
+use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
+use actors::wire::codec;
+use serde::{Deserialize, Serialize};
+
+use crate::api::{DeadLetterChange, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition};
+use crate::feed::{dead_letters, ConsumerGroupStore, FeedChange};
+use crate::shard::tallies::Tallies;
+use crate::storage::keys::{self, KeySpace};
+
+/// One shard of the larger cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardSplit {
+    pub source_shards: u16,
+    pub target_shards: u16,
+    pub target: ShardId,
+}
+
+impl ShardSplit {
+    /// `None` if the clusters have the same number of shards.
+    pub fn between(source: ShardMap, targets: ShardMap, target: ShardId) -> Option<Self> {
+        (source != targets).then_some(Self {
+            source_shards: source.count(),
+            target_shards: targets.count(),
+            target,
+        })
+    }
+
+    pub fn has_device(self, key: &DeviceKey) -> bool {
+        ShardMap::new(self.target_shards).shard_of(key) == self.target
+    }
+
+    pub fn has_audit_chain(self) -> bool {
+        ShardMap::new(self.source_shards).contains(self.target)
+    }
+
+    /// The row's value in the target shard; `None` if it does not belong there. Counts of job executions are omitted.
+    pub fn row(self, space: KeySpace, tenant: TenantId, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+        let has_device = |device: DeviceId| self.has_device(&DeviceKey::new(tenant, device));
+        if keys::parse_feed_records(key).is_some() {
+            let mut records = Vec::new();
+            for record in feed::split(value) {
+                let is_own = codec::decode_prefix(record).is_ok_and(|(device, _)| has_device(device));
+                feed::append(&mut records, |out| {
+                    out.extend_from_slice(if is_own { record } else { &[] })
+                });
+            }
+            return Some(records);
+        }
+        let belongs = match ConsumerGroupStore::parse_row(key) {
+            Some((group, true)) if self.has_group(&group) => {
+                let mut offsets: FeedGroup = codec::decode(value).ok()?;
+                self.spread(&mut offsets.cursors);
+                return Some(codec::encode(&offsets));
+            }
+            Some((group, _)) => self.has_group(&group),
+            None if keys::is_audit(key) => self.has_audit_chain(),
+            None if Tallies::rows_of(space, tenant).contains(key) => false,
+            None => {
+                let device = keys::device_of(key).map(|key| key.device);
+                device
+                    .or_else(|| dead_letters::device_of_row(key, value))
+                    .is_none_or(has_device)
+            }
+        };
+        belongs.then(|| value.to_vec())
+    }
+
+    /// The change in the target shard; `None` if it does not belong there.
+    pub fn feed_change(self, mut change: FeedChange) -> Option<FeedChange> {
+        let belongs = match &mut change {
+            FeedChange::Advance { group, cursors, .. } | FeedChange::Commit { group, cursors, .. } => {
+                self.spread(cursors);
+                self.has_group(group)
+            }
+            FeedChange::CommitSession { group, commit, .. } => {
+                self.spread(&mut commit.cursors);
+                self.has_group(group)
+            }
+            FeedChange::CommitIfUnchanged { group, commit, .. } => {
+                self.spread(&mut commit.cursors);
+                self.spread(&mut commit.expected);
+                self.has_group(group)
+            }
+            FeedChange::DeadLetters {
+                route,
+                change: DeadLetterChange::Add { letter, .. },
+            } => self.has_device(&DeviceKey::new(route.0, letter.header.device.clone())),
+            _ => true,
+        };
+        belongs.then_some(change)
+    }
+
+    fn has_group(self, group: &FeedGroupKey) -> bool {
+        group.shard(ShardMap::new(self.target_shards)) == self.target
+    }
+
+    fn spread(self, cursors: &mut BTreeMap<FeedPartition, FeedCursor>) {
+        let (source, targets) = (ShardMap::new(self.source_shards), ShardMap::new(self.target_shards));
+        for ((topic, shard), cursor) in std::mem::take(cursors) {
+            cursors.extend(
+                targets
+                    .descendants_of(shard, source)
+                    .map(|shard| ((topic, shard), cursor.clone())),
+            );
+        }
+    }
+}

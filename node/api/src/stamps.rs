@@ -1,0 +1,178 @@
+//! Stamps, which are linked clusters, and the replication of tenants between them.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// On a standby's responses: writes that were acknowledged more than this many milliseconds ago are included.
+pub const LAG_HEADER: &str = "x-holdfast-replication-lag-ms";
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct StampsView {
+    /// Null until `stamp.name` or an invitation names this stamp.
+    pub name: Option<String>,
+    pub urls: Vec<String>,
+    pub shards: u16,
+    pub links: Vec<StampLinkView>,
+    pub invitations: Vec<PendingInvitationView>,
+    /// The replicated tenants.
+    pub tenants: Vec<ReplicationView>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct StampLinkView {
+    pub name: String,
+    /// `up` or `down`.
+    pub state: String,
+    pub urls: Vec<String>,
+    pub shards: u16,
+    /// The time since its last response.
+    pub last_contact_ms: Option<u64>,
+    /// The duration of the last status request.
+    pub round_trip_ms: Option<u64>,
+    /// Why the link is down, and why this stamp refuses to be the standby of a tenant.
+    pub problems: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct PendingInvitationView {
+    pub name: String,
+    pub expires_at: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateInvitationBody {
+    /// The name of the stamp to invite.
+    pub name: String,
+    /// The name of this stamp, if it has none yet.
+    pub own_name: Option<String>,
+}
+
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+pub struct InvitationView {
+    pub name: String,
+    pub from: String,
+    pub expires_at: String,
+    /// A secret that links one stamp.
+    pub invitation: String,
+}
+
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LinkStampBody {
+    pub invitation: String,
+}
+
+/// A tenant's replication as this stamp knows it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct ReplicationView {
+    pub tenant: String,
+    /// This stamp's name.
+    pub stamp: Option<String>,
+    /// `unreplicated`, `active`, `draining`, `fenced`, `copying`, `standby`, `promoting`, `moved` or `removing`.
+    pub state: String,
+    pub since: Option<String>,
+    /// False on an active stamp that cannot rule out a failover.
+    pub accepts_writes: bool,
+    /// Null during a switchover or failover.
+    pub active_stamp: Option<String>,
+    /// The other stamp.
+    pub peer: Option<String>,
+    /// Its state at the last contact, if that was in the same epoch.
+    pub peer_state: Option<String>,
+    /// Incremented by every switchover and failover.
+    pub epoch: u64,
+    /// The standby has every write that was acknowledged longer ago than this.
+    pub lag_ms: Option<u64>,
+    /// Changes that the standby has not confirmed.
+    pub backlog_bytes: u64,
+    /// The standby's shards that have a complete copy.
+    pub shards_copied: u16,
+    pub shards: u16,
+    /// Firmware images that the standby lacks.
+    pub missing_images: u64,
+    /// When the digests of both stamps were last equal.
+    pub verified_at: Option<String>,
+    pub witness: Option<String>,
+    /// Whether the standby takes over by itself.
+    pub automatic_failover: bool,
+    /// The last failover to this stamp.
+    pub last_failover: Option<FailoverView>,
+    pub conflicts: u64,
+    /// What an operator should attend to.
+    pub problem: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct FailoverView {
+    pub epoch: u64,
+    pub at: String,
+    /// Writes that were acknowledged within this time before the failover may not have been replicated.
+    pub lag_ms: u64,
+    /// Whether they have been recovered from the other stamp.
+    pub recovered: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplicateBody {
+    /// The standby.
+    pub to: String,
+    /// A third stamp that makes the failover automatic. If omitted, the current one stays.
+    pub witness: Option<String>,
+    #[serde(default)]
+    pub remove_witness: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SwitchoverBody {
+    /// Defaults to the standby.
+    pub to: Option<String>,
+    /// Proceeds although the standby lags, or lacks images or destinations. No write is lost either way.
+    #[serde(default)]
+    pub force: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FailoverBody {
+    /// Required: unreplicated writes are missing until the other stamp returns.
+    #[serde(default)]
+    pub accept_data_loss: bool,
+    /// Removes the witness instead of asking it. Both stamps may then accept writes until they have contact.
+    #[serde(default)]
+    pub ignore_witness: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ResumeBody {
+    /// Required: if the other stamp has taken over, both then accept writes.
+    #[serde(default)]
+    pub force: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct VerificationView {
+    /// The digests are equal once `verified_at` has reached this time.
+    pub started_at: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ConflictList {
+    pub items: Vec<ConflictView>,
+}
+
+/// A change that the old stamp had acknowledged but not replicated, and that was not reapplied.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ConflictView {
+    pub epoch: u64,
+    pub device: Option<String>,
+    /// What was changed, such as `desired` or `rule hot-pump`.
+    pub object: String,
+    pub reason: String,
+    /// The value that was not applied, up to 2 KiB.
+    pub value: Option<String>,
+    pub found_at: String,
+}

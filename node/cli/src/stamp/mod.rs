@@ -1,0 +1,110 @@
+//! `holdfast stamp …`: links clusters, and shows the links and the replicated tenants.
+
+pub mod replication;
+mod report;
+
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+use node_api::stamps::{CreateInvitationBody, LinkStampBody};
+
+use super::device::ClusterTarget;
+use super::failure::{CliError, Exit};
+use super::output::{self, OutputMode};
+use super::tenant::cluster_client;
+use super::value_parsers;
+
+const INVITATION_BYTES_MAX: u64 = 64 * 1024;
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum StampCommand {
+    /// Print a one-time invitation for another cluster
+    #[command(after_help = "Example:\n  holdfast stamp invite us --as eu --dir /tmp/eu > invite")]
+    Invite {
+        /// Name of the other stamp: 1 to 32 characters from a-z, 0-9 and -, starting with a letter
+        #[arg(value_name = "NAME", value_parser = value_parsers::trimmed)]
+        name: String,
+        /// Name of this stamp, if it has none yet [default: stamp.name, or else cluster.id]
+        #[arg(long = "as", value_name = "NAME", value_parser = value_parsers::trimmed)]
+        own_name: Option<String>,
+        #[command(flatten)]
+        target: ClusterTarget,
+    },
+    /// Link this cluster to the stamp that invited it
+    #[command(after_help = "Example:\n  holdfast stamp link --invite-file invite --dir /tmp/us")]
+    Link {
+        /// File with the output of `holdfast stamp invite`; - reads standard input
+        #[arg(long, value_name = "FILE", value_parser = value_parsers::path())]
+        invite_file: PathBuf,
+        #[command(flatten)]
+        target: ClusterTarget,
+    },
+    /// Remove this stamp's side of a link, or revoke an invitation
+    #[command(after_help = "Example:\n  holdfast stamp unlink us --dir /tmp/eu")]
+    Unlink {
+        /// Name of the other stamp
+        #[arg(value_name = "NAME", value_parser = value_parsers::trimmed)]
+        name: String,
+        #[command(flatten)]
+        target: ClusterTarget,
+    },
+    /// Show the links, and the state and lag of each replicated tenant
+    #[command(after_help = "Example:\n  holdfast stamp status --dir /tmp/eu")]
+    Status(ClusterTarget),
+}
+
+/// # Errors
+/// Returns the failure with its exit code.
+pub async fn run(command: StampCommand, output: OutputMode) -> Result<(), CliError> {
+    let stamps = match command {
+        StampCommand::Invite { name, own_name, target } => {
+            let created = cluster_client(&target)?
+                .invite_stamp(&CreateInvitationBody { name, own_name })
+                .await?;
+            match output {
+                OutputMode::Json => output::json(&created.raw),
+                OutputMode::Table => output::line(&created.body.invitation),
+            }
+            let (name, from, expires) = (created.body.name, created.body.from, created.body.expires_at);
+            output::warn(&format!(
+                "stamp {from} invites {name} until {expires}; keep the invitation secret, and run `holdfast stamp link --invite-file FILE` on {name}"
+            ));
+            return Ok(());
+        }
+        StampCommand::Link { invite_file, target } => {
+            let body = LinkStampBody {
+                invitation: read_invitation(&invite_file)?,
+            };
+            cluster_client(&target)?.link_stamp(&body).await?
+        }
+        StampCommand::Unlink { name, target } => {
+            let client = cluster_client(&target)?;
+            client.unlink_stamp(&name).await?;
+            client.stamps().await?
+        }
+        StampCommand::Status(target) => cluster_client(&target)?.stamps().await?,
+    };
+    match output {
+        OutputMode::Json => output::json(&stamps.raw),
+        OutputMode::Table => report::print_stamps(&stamps.body),
+    }
+    Ok(())
+}
+
+fn read_invitation(file: &Path) -> Result<String, CliError> {
+    let failed = |cause: String| {
+        CliError::new(
+            Exit::BadInput,
+            format!("failed to read the invitation from {}", file.display()),
+        )
+        .because(cause)
+    };
+    let mut bytes = Vec::new();
+    let read = match file == Path::new("-") {
+        true => std::io::stdin().take(INVITATION_BYTES_MAX).read_to_end(&mut bytes),
+        false => std::fs::File::open(file).and_then(|file| file.take(INVITATION_BYTES_MAX).read_to_end(&mut bytes)),
+    };
+    read.map_err(|error| failed(error.to_string()))?;
+    actors::wire::text::decode(&bytes).map_err(|error| failed(error.to_string()))
+}

@@ -1,0 +1,290 @@
+//! The `holdfast tenant` commands that replicate a tenant and change its active stamp.
+
+use std::time::{Duration, Instant};
+
+use clap::{ArgGroup, Args, Subcommand};
+use node_api::client::{ApiClient, ApiResponse, ClientError};
+use node_api::stamps::{FailoverBody, ReplicateBody, ReplicationView, ResumeBody, SwitchoverBody};
+
+use super::report;
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode, ProgressLine};
+use crate::tenant::{cluster_client, TenantNameArgs};
+use crate::value_parsers;
+
+/// How long a command waits for a change of roles, or while the replication has a problem.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum ReplicationCommand {
+    /// Keep a standby of a tenant on a linked stamp
+    #[command(
+        after_help = "Examples:\n  holdfast tenant replicate acme --to us --wait\n  holdfast tenant replicate acme \
+                            --to us --witness w\n  holdfast tenant replicate acme --verify\n  holdfast tenant replicate acme --stop"
+    )]
+    Replicate(ReplicateArgs),
+    /// Show the replication state and lag of a tenant
+    #[command(after_help = "Example:\n  holdfast tenant replication acme --output json")]
+    Replication(TenantNameArgs),
+    /// Make the standby active without losing a write
+    #[command(after_help = "Example:\n  holdfast tenant switchover acme --to us")]
+    Switchover {
+        #[command(flatten)]
+        one: TenantNameArgs,
+        /// Stamp that becomes active [default: the standby]
+        #[arg(long, value_name = "STAMP", value_parser = value_parsers::trimmed)]
+        to: Option<String>,
+        /// Proceed although the standby lags, or lacks images or destinations
+        #[arg(long)]
+        force: bool,
+        /// Cancel a switchover that still waits for the standby
+        #[arg(long, conflicts_with_all = ["to", "force"])]
+        abort: bool,
+    },
+    /// Make this standby active after the active stamp has failed
+    #[command(after_help = "Example:\n  holdfast tenant failover acme --accept-data-loss --dir /tmp/us")]
+    Failover {
+        #[command(flatten)]
+        one: TenantNameArgs,
+        /// Confirm that unreplicated writes are missing until the other stamp returns
+        #[arg(long)]
+        accept_data_loss: bool,
+        /// Remove an unreachable witness; both stamps may then accept writes until they have contact
+        #[arg(long)]
+        ignore_witness: bool,
+    },
+    /// Accept writes again although no other stamp confirms that this one is active
+    #[command(after_help = "Example:\n  holdfast tenant resume acme --force")]
+    Resume {
+        #[command(flatten)]
+        one: TenantNameArgs,
+        /// Confirm that the other stamp has not taken over
+        #[arg(long)]
+        force: bool,
+    },
+    /// List the changes that could not be reapplied after a failover
+    #[command(after_help = "Example:\n  holdfast tenant conflicts acme")]
+    Conflicts {
+        #[command(flatten)]
+        one: TenantNameArgs,
+        /// Delete the list after printing it
+        #[arg(long)]
+        clear: bool,
+    },
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(group(ArgGroup::new("action").required(true).args(["to", "stop", "verify"])))]
+pub struct ReplicateArgs {
+    #[command(flatten)]
+    one: TenantNameArgs,
+    /// Linked stamp that holds the standby
+    #[arg(long, value_name = "STAMP", value_parser = value_parsers::trimmed)]
+    to: Option<String>,
+    /// Wait until the standby has everything that was written before this command
+    #[arg(long, conflicts_with_all = ["stop", "verify"])]
+    wait: bool,
+    /// Third stamp, linked to both, that makes the failover automatic
+    #[arg(long, value_name = "STAMP", conflicts_with_all = ["stop", "verify"], value_parser = value_parsers::trimmed)]
+    witness: Option<String>,
+    /// Remove the witness
+    #[arg(long, conflicts_with_all = ["witness", "stop", "verify"])]
+    no_witness: bool,
+    /// Compare the digests of both stamps now
+    #[arg(long)]
+    verify: bool,
+    /// End the replication, and delete the standby's copy
+    #[arg(long)]
+    stop: bool,
+    /// With --stop: proceed on the standby, or without contact to the other stamp
+    #[arg(long, conflicts_with_all = ["to", "verify"])]
+    force: bool,
+}
+
+type Status = ApiResponse<ReplicationView>;
+
+/// # Errors
+/// Returns the failure with its exit code.
+pub async fn run(command: ReplicationCommand, output: OutputMode) -> Result<(), CliError> {
+    let status = match command {
+        ReplicationCommand::Replicate(args) => replicate(args).await?,
+        ReplicationCommand::Replication(one) => cluster_client(&one.target)?.replication(&one.name).await?,
+        ReplicationCommand::Switchover { one, abort: true, .. } => {
+            cluster_client(&one.target)?.abort_switchover(&one.name).await?
+        }
+        ReplicationCommand::Switchover { one, to, force, .. } => switchover(&one, to, force).await?,
+        ReplicationCommand::Failover {
+            one,
+            accept_data_loss,
+            ignore_witness,
+        } => {
+            let client = cluster_client(&one.target)?;
+            client
+                .failover(
+                    &one.name,
+                    &FailoverBody {
+                        accept_data_loss,
+                        ignore_witness,
+                    },
+                )
+                .await?;
+            wait(&client, &one.name, Goal::RoleChange, |it| Ok(it.accepts_writes)).await?
+        }
+        ReplicationCommand::Resume { one, force } => {
+            let client = cluster_client(&one.target)?;
+            client.resume_tenant(&one.name, &ResumeBody { force }).await?;
+            wait(&client, &one.name, Goal::RoleChange, |it| Ok(it.accepts_writes)).await?
+        }
+        ReplicationCommand::Conflicts { one, clear } => {
+            let client = cluster_client(&one.target)?;
+            let conflicts = client.conflicts(&one.name).await?;
+            match output {
+                OutputMode::Json => output::json(&conflicts.raw),
+                OutputMode::Table => report::print_conflicts(conflicts.body.items),
+            }
+            if clear {
+                client.clear_conflicts(&one.name).await?;
+            }
+            return Ok(());
+        }
+    };
+    match output {
+        OutputMode::Json => output::json(&status.raw),
+        OutputMode::Table => report::print_tenants(&[status.body]),
+    }
+    Ok(())
+}
+
+async fn replicate(args: ReplicateArgs) -> Result<Status, CliError> {
+    let (client, tenant, started) = (cluster_client(&args.one.target)?, &args.one.name, Instant::now());
+    if args.stop {
+        return Ok(client.stop_replication(tenant, args.force).await?);
+    }
+    let Some(to) = args.to else {
+        return verify(&client, tenant).await;
+    };
+    let status = client
+        .replicate(
+            tenant,
+            &ReplicateBody {
+                to,
+                witness: args.witness,
+                remove_witness: args.no_witness,
+            },
+        )
+        .await?;
+    if !args.wait {
+        return Ok(status);
+    }
+    wait(&client, tenant, Goal::Transfer, |it| {
+        if it.state != "active" {
+            return Err(CliError::new(
+                Exit::Unavailable,
+                format!("the tenant's state has changed to {}", it.state),
+            ));
+        }
+        let is_current = it
+            .lag_ms
+            .is_some_and(|lag| Duration::from_millis(lag) < started.elapsed());
+        let is_complete = it.peer_state.as_deref() == Some("standby") && it.missing_images == 0;
+        Ok(is_current && is_complete && it.witness.is_some() == it.automatic_failover)
+    })
+    .await
+}
+
+async fn verify(client: &ApiClient, tenant: &str) -> Result<Status, CliError> {
+    let is_complete = |it: &ReplicationView| it.peer_state.as_deref() == Some("standby");
+    let was_complete = is_complete(&client.replication(tenant).await?.body);
+    let started_at = client.verify_replication(tenant).await?.body.started_at;
+    wait(client, tenant, Goal::Transfer, |it| {
+        match was_complete && it.peer_state.as_deref() == Some("copying") {
+            true => Err(
+                CliError::new(Exit::Violation, "the standby differed from the active stamp")
+                    .advise("it takes a new copy; see the log of its nodes"),
+            ),
+            false => Ok(it.verified_at.as_ref().is_some_and(|at| *at >= started_at)),
+        }
+    })
+    .await
+}
+
+async fn switchover(one: &TenantNameArgs, to: Option<String>, force: bool) -> Result<Status, CliError> {
+    let (client, tenant) = (cluster_client(&one.target)?, &one.name);
+    let before = client.replication(tenant).await?.body;
+    // Naming the stamp makes a repeated request harmless.
+    let to = to.or(if matches!(before.state.as_str(), "active" | "draining") {
+        before.peer
+    } else {
+        before.stamp
+    });
+    let started = client
+        .switchover(tenant, &SwitchoverBody { to: to.clone(), force })
+        .await?
+        .body;
+    let mut has_drained = started.state == "draining";
+    wait(&client, tenant, Goal::RoleChange, |it| {
+        let is_draining = it.state == "draining" || it.peer_state.as_deref() == Some("draining");
+        let is_unchanged = it.state == "active" || it.peer_state.as_deref() == Some("active");
+        has_drained |= is_draining;
+        if it.active_stamp == to {
+            return Ok(it.accepts_writes || it.state == "moved" || it.peer_state.as_deref() == Some("active"));
+        }
+        match has_drained && !is_draining && is_unchanged && it.epoch == started.epoch {
+            true => Err(CliError::new(
+                Exit::Unavailable,
+                "the switchover was aborted, and the active stamp has not changed",
+            )
+            .because(
+                it.problem
+                    .as_deref()
+                    .unwrap_or("the standby did not catch up in time, or an operator aborted it"),
+            )
+            .advise("no write was lost; check `holdfast stamp status` and retry")),
+            false => Ok(false),
+        }
+    })
+    .await
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    RoleChange,
+    /// Takes as long as the data requires.
+    Transfer,
+}
+
+async fn wait(
+    client: &ApiClient,
+    tenant: &str,
+    goal: Goal,
+    mut is_done: impl FnMut(&ReplicationView) -> Result<bool, CliError>,
+) -> Result<Status, CliError> {
+    let (mut progress, mut last_healthy) = (ProgressLine::new(), Instant::now());
+    loop {
+        let state = match client.replication(tenant).await {
+            Ok(status) if is_done(&status.body)? => return Ok(status),
+            Ok(status) => {
+                if goal == Goal::Transfer && status.body.problem.is_none() {
+                    last_healthy = Instant::now();
+                }
+                report::notes(&status.body)
+                    .next()
+                    .unwrap_or(format!("the state is {}", status.body.state))
+            }
+            Err(error)
+                if matches!(error, ClientError::Unreachable { .. })
+                    || matches!(error.status(), Some(429 | 502..=504)) =>
+            {
+                "the cluster is unavailable".to_owned()
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if last_healthy.elapsed() > PATIENCE {
+            let error =
+                CliError::new(Exit::Unavailable, format!("timed out waiting for tenant {tenant}")).because(state);
+            return Err(error.advise("the operation continues; see `holdfast stamp status`"));
+        }
+        progress.set_status(&format!("tenant {tenant}: {state}"));
+        tokio::time::sleep(Duration::from_millis(if goal == Goal::Transfer { 250 } else { 50 })).await;
+    }
+}

@@ -1,0 +1,145 @@
+//! Prints stamps, the replication of tenants and conflicts as tables.
+
+use node_api::stamps::{ConflictView, ReplicationView, StampLinkView, StampsView};
+
+use crate::output;
+
+fn or_dash(text: Option<String>) -> String {
+    text.unwrap_or_else(|| "-".to_owned())
+}
+
+fn seconds(millis: u64) -> String {
+    format!("{:.1} s", millis as f64 / 1e3)
+}
+
+/// Another stamp or a device may have supplied the text.
+fn line(text: &str) {
+    output::line(&text.replace(char::is_control, " "));
+}
+
+pub fn print_stamps(stamps: &StampsView) {
+    match &stamps.name {
+        Some(name) => line(&format!(
+            "stamp {name}: {} shards, {}",
+            stamps.shards,
+            stamps.urls.join(" ")
+        )),
+        None => line("this cluster is not a stamp yet"),
+    }
+    let row = |link: &StampLinkView| {
+        vec![
+            link.name.clone(),
+            link.state.clone(),
+            or_dash(link.round_trip_ms.map(|millis| format!("{millis} ms"))),
+            or_dash(link.last_contact_ms.map(|millis| format!("{} ago", seconds(millis)))),
+            link.shards.to_string(),
+            or_dash(link.urls.first().cloned()),
+        ]
+    };
+    match stamps.links.is_empty() {
+        true => line("no stamp is linked; see `holdfast stamp invite --help`"),
+        false => output::table(
+            &["STAMP", "LINK", "ROUND TRIP", "LAST CONTACT", "SHARDS", "URL"],
+            stamps.links.iter().map(row).collect(),
+        ),
+    }
+    stamps
+        .invitations
+        .iter()
+        .for_each(|it| line(&format!("stamp {} is invited until {}", it.name, it.expires_at)));
+    stamps
+        .links
+        .iter()
+        .flat_map(|link| &link.problems)
+        .for_each(|problem| line(&format!("problem: {problem}")));
+    if !stamps.tenants.is_empty() {
+        print_tenants(&stamps.tenants);
+    }
+}
+
+pub fn print_tenants(tenants: &[ReplicationView]) {
+    let row = |it: &ReplicationView| {
+        let peer = it
+            .peer
+            .as_ref()
+            .map(|peer| format!("{peer} ({})", it.peer_state.as_deref().unwrap_or("unknown")));
+        let witness = it.witness.as_ref().map(|name| {
+            if it.automatic_failover {
+                name.clone()
+            } else {
+                format!("{name} (not in force)")
+            }
+        });
+        vec![
+            it.tenant.clone(),
+            it.state.clone(),
+            or_dash(peer),
+            it.epoch.to_string(),
+            or_dash(it.lag_ms.map(seconds)),
+            it.backlog_bytes.to_string(),
+            or_dash(witness),
+            or_dash(it.verified_at.clone()),
+        ]
+    };
+    let header = [
+        "TENANT",
+        "STATE",
+        "OTHER STAMP",
+        "EPOCH",
+        "LAG",
+        "BACKLOG BYTES",
+        "WITNESS",
+        "VERIFIED",
+    ];
+    output::table(&header, tenants.iter().map(row).collect());
+    for tenant in tenants {
+        notes(tenant).for_each(|note| line(&format!("tenant {}: {note}", tenant.tenant)));
+    }
+}
+
+pub fn notes(it: &ReplicationView) -> impl Iterator<Item = String> {
+    let unrecovered = it
+        .last_failover
+        .as_ref()
+        .filter(|failover| !failover.recovered && failover.epoch == it.epoch);
+    let notes = [
+        it.problem.clone(),
+        (it.shards_copied < it.shards).then(|| format!("{} of {} shards are copied", it.shards_copied, it.shards)),
+        (it.missing_images > 0).then(|| format!("the standby lacks {} firmware images", it.missing_images)),
+        unrecovered.map(|failover| {
+            let lag = seconds(failover.lag_ms);
+            format!(
+                "writes of the {lag} before the failover at {} may be missing until the other stamp returns",
+                failover.at
+            )
+        }),
+        (it.conflicts > 0).then(|| {
+            format!(
+                "{} conflicts; see `holdfast tenant conflicts {}`",
+                it.conflicts, it.tenant
+            )
+        }),
+        (it.state == "moved")
+            .then(|| format!("delete this copy with `holdfast tenant replicate {} --stop`", it.tenant)),
+    ];
+    notes.into_iter().flatten()
+}
+
+pub fn print_conflicts(conflicts: Vec<ConflictView>) {
+    if conflicts.is_empty() {
+        return line("no conflicts");
+    }
+    let row = |it: ConflictView| {
+        vec![
+            it.epoch.to_string(),
+            or_dash(it.device),
+            it.object,
+            it.reason,
+            or_dash(it.value),
+        ]
+    };
+    output::wrapped_table(
+        &["EPOCH", "DEVICE", "OBJECT", "REASON", "VALUE NOT APPLIED"],
+        conflicts.into_iter().map(row).collect(),
+    );
+}

@@ -1,0 +1,103 @@
+//! Requests for a tenant that another stamp serves: writes are redirected, and reads state their lag.
+
+use actix_web::body::{BoxBody, MessageBody};
+use actix_web::dev::{ServiceRequest, ServiceResponse};
+use actix_web::http::header::{HeaderName, HeaderValue, LOCATION};
+use actix_web::middleware::Next;
+use actix_web::{web, Error, HttpMessage as _, HttpRequest, HttpResponse, ResponseError as _};
+use cluster::catalog::stamps::StampProfile;
+use node_api::stamps::LAG_HEADER;
+use node_auth::access::permission::Permission;
+
+use crate::auth::{AuthRequirement, Principal};
+use crate::context::HttpAppState;
+use crate::problem::{HttpProblem, ProblemKind};
+
+/// Routes that are not bound to the selected tenant's role. The catalog rejects changes to a standby's tokens.
+const UNBOUND_ROUTES: [&str; 4] = ["/api/v1/session", "/api/v1/tokens", "/api/v1/keys", "/api/v1/audit"];
+/// Routes whose writes concern only this stamp.
+const LOCAL_ROUTES: [&str; 3] = [
+    "/api/v1/archive",
+    "/api/v1/destinations",
+    "/api/v1/erasures/{id}/verify",
+];
+const EVENTS_ROUTE: &str = "/api/v1/events";
+
+pub struct StandbyTenant {
+    active: StampProfile,
+    /// `None` if the copy is no longer updated.
+    lag_ms: Option<u64>,
+    can_serve: bool,
+}
+
+impl StandbyTenant {
+    /// `None` if the request does not concern a tenant that another stamp serves.
+    pub fn of(requirement: AuthRequirement, request: &ServiceRequest) -> Option<Self> {
+        let AuthRequirement::Token(permission) = requirement else {
+            return None;
+        };
+        let (app, tenant) = (
+            request.app_data::<web::Data<HttpAppState>>()?,
+            request.extensions().get::<Principal>()?.tenant,
+        );
+        let service = &app.config.data_services.as_ref()?.stamps;
+        let stamps = service.stamps();
+        let (active, record) = (stamps.redirect(tenant)?, stamps.tenants.get(&tenant)?);
+        let route = request.match_pattern().unwrap_or_default();
+        let is_among = |routes: &[&str]| routes.iter().any(|prefix| route.starts_with(prefix));
+        if !permission.is_tenant_scoped() || is_among(&UNBOUND_ROUTES) {
+            return None;
+        }
+        let is_read = request.method().is_safe() || permission == Permission::DevicesRead || is_among(&LOCAL_ROUTES);
+        Some(Self {
+            active: active.clone(),
+            lag_ms: service.lag(tenant, record).map(super::millis),
+
+            can_serve: is_read && route != EVENTS_ROUTE && record.phase.has_complete_copy(),
+        })
+    }
+
+    pub async fn serve(
+        self,
+        request: ServiceRequest,
+        next: Next<impl MessageBody + 'static>,
+    ) -> Result<ServiceResponse<BoxBody>, Error> {
+        if !self.can_serve || self.lag_ms.is_none() {
+            let redirect = self.redirect(request.request());
+            return Ok(request.into_response(redirect));
+        }
+        let mut response = next.call(request).await?.map_into_boxed_body();
+        // Some reads write an audit record.
+        if response
+            .response()
+            .extensions()
+            .get::<HttpProblem>()
+            .is_some_and(|it| it.kind == ProblemKind::TenantInactive)
+        {
+            let redirect = self.redirect(response.request());
+            return Ok(response.into_response(redirect));
+        }
+        response.headers_mut().insert(
+            HeaderName::from_static(LAG_HEADER),
+            self.lag_ms.unwrap_or_default().into(),
+        );
+        Ok(response)
+    }
+
+    fn redirect(&self, request: &HttpRequest) -> HttpResponse {
+        let (name, url) = (&self.active.name, self.active.urls.first().map_or("", String::as_str));
+        let problem = HttpProblem::new(
+            ProblemKind::TenantMoved,
+            format!("the tenant is active on stamp {name}; send the request to {url}"),
+        );
+        let mut response = problem
+            .with("active_stamp", name.as_str())
+            .with("active_url", url)
+            .error_response();
+        let path = request.uri().path_and_query().map_or("", |path| path.as_str());
+        if let Ok(location) = HeaderValue::from_str(&format!("{url}{path}")) {
+            response.headers_mut().insert(LOCATION, location);
+        }
+        response
+    }
+}

@@ -1,0 +1,26 @@
+//! The link between stamps (`docs/adr/0096`).
+//!
+//! A connection is a WebSocket to the other stamp's HTTP API, so it passes load balancers and needs no further port.
+//! Inside it runs TLS 1.3 with a raw public key on each side. Requests and responses are frames with an id.
+
+mod client;
+mod frame;
+pub mod invitation;
+mod server;
+#[cfg(test)]
+mod tests;
+mod tls;
+mod tunnel;
+
+use std::time::Duration;
+
+pub use client::LinkClient;
+pub use server::{LinkEndpoint, LinkServer};
+
+pub const PATH: &str = "/api/v1/link";
+/// The largest WebSocket message that either side sends.
+pub const CHUNK_BYTES: usize = 60 * 1024;
+/// Both sides ping, so that each detects a dead connection by itself.
+pub const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// The server closes a connection from which it has received nothing for this long.
+pub const SERVER_SILENCE_MAX: Duration = Duration::from_secs(15);

@@ -1,0 +1,103 @@
+//! The client's side of the WebSocket, as a byte stream.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
+use futures::{SinkExt as _, StreamExt as _};
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
+use tokio_tungstenite::tungstenite::{Error, Message};
+use tokio_tungstenite::WebSocketStream;
+
+use crate::{tls, CHUNK_BYTES, PATH, PING_INTERVAL};
+
+trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for T {}
+
+/// Moves the bytes while it is polled, and returns why the connection has ended.
+pub type Pump = BoxFuture<'static, String>;
+
+/// The connection fails if the server sends nothing for `silence_max`.
+pub async fn open(base: &str, query: &str, silence_max: Duration) -> Result<(DuplexStream, Pump), String> {
+    let url = format!("{}{PATH}?{query}", base.trim_end_matches('/').replacen("http", "ws", 1));
+    let url: http::Uri = url.parse().map_err(|_| "invalid URL")?;
+    let (host, is_tls) = (
+        url.host().unwrap_or_default().trim_matches(['[', ']']),
+        url.scheme_str() == Some("wss"),
+    );
+    let port = url.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
+    let socket = TcpStream::connect((host, port))
+        .await
+        .map_err(|error| error.to_string())?;
+    socket.set_nodelay(true).map_err(|error| error.to_string())?;
+    let socket: Box<dyn ByteStream> = match is_tls {
+        true => {
+            let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
+            let connected = TlsConnector::from(tls::outer_config()).connect(name, socket).await;
+            Box::new(connected.map_err(|error| format!("the HTTPS handshake failed: {error}"))?)
+        }
+        false => Box::new(socket),
+    };
+    let limits = WebSocketConfig::default()
+        .max_message_size(Some(CHUNK_BYTES))
+        .max_frame_size(Some(CHUNK_BYTES));
+    let upgraded = tokio_tungstenite::client_async_with_config(url, socket, Some(limits)).await;
+    let (websocket, _) = upgraded.map_err(|error| match error {
+        Error::Http(response) if response.status() == 503 => "the node is not ready, or belongs to no stamp".to_owned(),
+        Error::Http(response) => format!(
+            "{PATH} responded with {}; check stamp.url, and that proxies pass WebSockets",
+            response.status()
+        ),
+        error => error.to_string(),
+    })?;
+    let (inner, outer) = tokio::io::duplex(4 * CHUNK_BYTES);
+    Ok((inner, Box::pin(pump(websocket, outer, silence_max))))
+}
+
+async fn pump(websocket: WebSocketStream<Box<dyn ByteStream>>, pipe: DuplexStream, silence_max: Duration) -> String {
+    let ((mut sink, mut messages), (mut reader, mut writer)) = (websocket.split(), tokio::io::split(pipe));
+    let closed = || "the connection was closed".to_owned();
+    let receive = async {
+        loop {
+            match tokio::time::timeout(silence_max, messages.next()).await {
+                Err(_) => return format!("received nothing for {} s", silence_max.as_secs()),
+                Ok(None | Some(Err(_) | Ok(Message::Close(_)))) => {
+                    // The reader gets the last bytes first, which may be a response or a TLS alert.
+                    let _ = writer.shutdown().await;
+                    tokio::time::sleep(PING_INTERVAL).await;
+                    return closed();
+                }
+                Ok(Some(Ok(Message::Binary(bytes)))) => drop(writer.write_all(&bytes).await),
+                Ok(Some(Ok(_))) => {}
+            }
+        }
+    };
+    let send = async {
+        let mut buffer = BytesMut::new();
+        loop {
+            buffer.reserve(CHUNK_BYTES);
+            let message = match tokio::time::timeout(
+                PING_INTERVAL,
+                (&mut reader).take(CHUNK_BYTES as u64).read_buf(&mut buffer),
+            )
+            .await
+            {
+                Err(_) => Message::Ping(Bytes::new()),
+                Ok(Ok(1..)) => Message::Binary(buffer.split().freeze()),
+                Ok(_) => return closed(),
+            };
+            if sink.send(message).await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    };
+    tokio::select! {
+        reason = receive => reason,
+        reason = send => reason,
+    }
+}

@@ -1,0 +1,359 @@
+"""Tests the replication between stamps, and resharding. Usage: stamps.py SCENARIO BINARY DIRECTORY BASE_PORT"""
+
+import hashlib
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+from confluent_kafka import Consumer
+from stamp_cluster import Stamp, eventually, run_scenario
+
+DEVICES = [f"pump-{number}" for number in range(24)]
+SECRET = "Zq7xKp2Wm9Rt4Vb6"
+
+
+def start_linked(eu: Stamp, us: Stamp, shards: tuple[int, int] = (4, 4)) -> None:
+    eu.create(shards=shards[0])
+    us.create(shards=shards[1])
+    eu.link(us)
+
+
+def publish(stamp: Stamp, values: range, tenant: str = "") -> list[str]:
+    """Returns the receipts."""
+    path = "/api/v1/devices/{}/telemetry"
+    return [stamp.request("POST", path.format(d), {"v": v}, tenant)["receipt"] for v in values for d in DEVICES]
+
+
+def populate(stamp: Stamp, tenant: str = "default") -> list[str]:
+    rule = stamp.scratch("hot.toml", 'raise = "body.v >= 2"\n')
+    stamp.run("rule", "put", rule, "--tenant", tenant)
+    for device in DEVICES:
+        stamp.request("PUT", f"/api/v1/devices/{device}", {}, tenant)
+        stamp.request("PATCH", f"/api/v1/devices/{device}/twin/desired", {"name": device}, tenant)
+        stamp.request("POST", f"/api/v1/devices/{device}/messages", {"payload": "reboot"}, tenant)
+    stamp.request("PUT", "/api/v1/devices/keyed", {}, tenant)
+    stamp.run("device", "keys", "keyed", "--generate", "--tenant", tenant)
+    job = stamp.scratch("job.toml", f"devices = {DEVICES}\ndo = {{ tags = {{ seen = true }} }}\n")
+    stamp.run("job", "run", job, "--watch", "--tenant", tenant)
+    image = stamp.scratch("firmware.bin", "image" * 100_000)
+    stamp.run("artifact", "create", image, "--tenant", tenant)
+    stamp.run("enrollment", "create", "meters", "--tenant", tenant)
+    return publish(stamp, range(3), tenant)
+
+
+def contents(stamp: Stamp, tenant: str = "default") -> dict[str, Any]:
+    """What must be equal wherever the tenant is active."""
+
+    def read(path: str) -> Any:
+        return stamp.request("GET", f"/api/v1/{path}", tenant=tenant)
+
+    job = read("jobs")["items"][0]
+    return {
+        "devices": [device["id"] for device in read("devices")["items"]],
+        "count": stamp.result("tenant", "show", tenant)["use"]["devices"],
+        "twins": [read(f"devices/{device}/twin") for device in DEVICES],
+        "telemetry": [stamp.telemetry(device, tenant) for device in DEVICES],
+        "queues": [[it["message_id"] for it in read(f"devices/{device}/messages")["items"]] for device in DEVICES],
+        "keys": read("devices/keyed/credentials"),
+        "alarms": sorted(alarm["id"] for alarm in read("alarms")["items"]),
+        "job": (job["id"], job["state"], job["counts"]),
+        "executions": [(it["device"], it["state"], it["since"]) for it in read(f"jobs/{job['id']}/devices")["items"]],
+        "images": [image["artifact"] for image in read("artifacts")["items"]],
+        "enrollments": read("enrollments"),
+    }
+
+
+def assert_contents(stamp: Stamp, expected: dict[str, Any], tenant: str = "default") -> None:
+    eventually("the devices are counted", lambda: stamp.result("tenant", "show", tenant)["use"]["devices"])
+    actual = contents(stamp, tenant)
+    for key, value in expected.items():
+        assert actual[key] == value, (key, actual[key], value)
+
+
+def consume(stamp: Stamp, count: int, token: str = "") -> list[tuple[str, bytes]]:
+    """Reads `count` records as the Kafka group `billing`, and commits."""
+    file = stamp.file()
+    consumer = Consumer(
+        {
+            "bootstrap.servers": file["nodes"][0]["kafka"],
+            "security.protocol": "SASL_PLAINTEXT",
+            "sasl.mechanism": "PLAIN",
+            "sasl.username": "token",
+            "sasl.password": token or file["token"],
+            "group.id": "billing",
+            "auto.offset.reset": "earliest",
+            "enable.auto.offset.store": False,
+        }
+    )
+    consumer.subscribe(["telemetry"])
+    records: list[tuple[str, bytes]] = []
+
+    def poll() -> bool:
+        while len(records) < count and (message := consumer.poll(0.5)) is not None:
+            assert message.error() is None, message.error()
+            records.append(((message.key() or b"").decode(), message.value() or b""))
+            consumer.store_offsets(message)
+        return len(records) == count
+
+    eventually("the group has read its records", poll)
+    consumer.commit(asynchronous=False)
+    consumer.close()
+    return records
+
+
+def assert_complete(records: list[tuple[str, bytes]], values: range) -> None:
+    for device in DEVICES:
+        assert [value for key, value in records if key == device] == [b'{"v": %d}' % v for v in values], device
+
+
+def connack(stamp: Stamp, version: int) -> bytes:
+    body = b"\0\4MQTT" + bytes([version]) + b"\2\0\x3c" + (b"\0" if version == 5 else b"") + b"\0\6pump-1"
+    host, port = stamp.file()["nodes"][0]["mqtt"].split(":")
+    with socket.create_connection((host, int(port)), 30) as connection:
+        connection.sendall(bytes([0x10, len(body)]) + body)
+        return connection.recv(256)
+
+
+def whole_tenant(eu: Stamp, us: Stamp) -> None:
+    start_linked(eu, us)
+    eu.run("tenant", "create", "acme")
+    us.run("tenant", "create", "bolt")
+    token = eu.result("token", "create", "--name", "app", "--role", "owner", "--tenant", "acme")["token"]
+    eu.request("PUT", "/api/v1/devices/private", {})
+    receipts = populate(eu, "acme")
+    records = consume(eu, 30, token)
+    eu.replicate("acme", us)
+    us.replicate("bolt", eu)
+    receipts += publish(eu, range(3, 5), "acme")
+    expected = contents(eu, "acme")
+    eu.replicate("acme", us)
+
+    assert [stamp.is_ready(tenant) for stamp in (eu, us) for tenant in ("acme", "bolt")] == [True, False, False, True]
+    assert us.send("GET", "/api/v1/devices/private").status == 404
+    read = us.send("GET", "/api/v1/devices/pump-1", token=token)
+    assert read.status == 200 and int(read.headers["X-Holdfast-Replication-Lag-Ms"]) >= 0
+    write = us.send("PUT", "/api/v1/devices/new", {}, token)
+    assert (write.status, write.body["active_url"]) == (421, f"http://{eu.file()['nodes'][0]['http']}")
+    assert eu.send("POST", "/api/v1/tenants/acme/switchover", {}, token).status == 403
+
+    assert us.result("tenant", "switchover", "acme", "--to", "us")["epoch"] == 1
+    assert_contents(us, expected, "acme")
+    assert eu.send("PUT", "/api/v1/devices/new", {}, token).status == 421
+    publish(us, range(5, 6), "acme")
+    assert_complete(records + consume(us, 6 * len(DEVICES) - 30, token), range(6))
+    assert {us.send("GET", f"/api/v1/receipts/{it}", token=token).body["state"] for it in receipts} == {"committed"}
+    image = us.request("GET", "/api/v1/artifacts", tenant="acme")["items"][0]
+    link = us.request("POST", f"/api/v1/artifacts/{image['artifact']}/link", {}, "acme")["url"]
+    assert hashlib.sha256(us.request("GET", link[link.index("/artifacts/") :]).encode()).hexdigest() in image["artifact"]
+    us.run("audit", "verify", "--tenant", "acme")
+    us.run("tenant", "replicate", "acme", "--verify")
+
+    assert "--stop" in us.run("stamp", "unlink", "eu", code=65)
+    us.run("tenant", "replicate", "acme", "--stop")
+    eventually("eu has deleted its copy", lambda: eu.send("GET", "/api/v1/tenants/acme").status == 404)
+    assert eu.send("GET", "/api/v1/devices", token=token).status == 401
+    assert us.telemetry("pump-1", "acme") == [{"v": v} for v in range(6)]
+
+
+def invitations(eu: Stamp, us: Stamp) -> None:
+    eu.create()
+    us.create(shards=6)
+    operator = eu.result("token", "create", "--name", "ops", "--role", "operator")["token"]
+    assert eu.send("POST", "/api/v1/stamps/invitations", {"name": "us"}, operator).status == 403
+    replaced, invitation = eu.run("stamp", "invite", "us"), eu.run("stamp", "invite", "us")
+    for stamp, text, reason in [
+        (us, replaced, "was replaced"),
+        (us, invitation[:-20], "incomplete"),
+        (us, "hello", "not an invitation"),
+        (us, eu.run("stamp", "invite", "asia"), "is called us"),
+        (eu, invitation, "use it on stamp us"),
+    ]:
+        assert reason in stamp.run("stamp", "link", "--invite-file", eu.scratch("invite", text), code=65)
+    wrapped = eu.scratch("invite", f"{invitation[:70]}\r\n{invitation[70:]}", "utf-16")
+    assert us.result("stamp", "link", "--invite-file", wrapped)["links"][0]["state"] == "up"
+    assert "not a multiple" in eu.run("tenant", "replicate", "default", "--to", "us", code=65)
+    assert "not linked" in eu.run("tenant", "replicate", "default", "--to", "asia", code=65)
+    eu.run("stamp", "unlink", "us")
+    assert "was used" in us.run("stamp", "link", "--invite-file", wrapped, code=65)
+    eventually("the link is down", lambda: us.metric("holdfast_stamp_link_up") == 0)
+
+
+def dead_link(eu: Stamp, us: Stamp) -> None:
+    eu.environment["HOLDFAST_REPLICATION_BACKLOG_BYTES"] = "64KiB"
+    start_linked(eu, us)
+    us.request("PUT", "/api/v1/devices/local", {})
+    assert "not empty" in eu.run("tenant", "replicate", "default", "--to", "us", code=65)
+    us.request("DELETE", "/api/v1/devices/local")
+    eu.request("PUT", "/api/v1/devices/pump-1", {})
+    eu.replicate("default", us)
+    assert connack(us, 4) == b"\x20\2\0\3"
+    redirect = connack(us, 5)
+    assert redirect[3] == 0x9C and redirect.endswith(eu.file()["nodes"][0]["mqtt"].encode())
+
+    us.down()
+    messages = [{"n": number, "padding": os.urandom(2000).hex()} for number in range(100)]
+    for message in messages:
+        eu.request("POST", "/api/v1/devices/pump-1/telemetry", message)
+    eventually("the lag grows", lambda: eu.metric("holdfast_replication_lag_seconds") > 3)
+    eventually("the overflow is counted", lambda: eu.metric("holdfast_replication_backlog_overflows_total"))
+    assert "needs both stamps" in eu.run("tenant", "switchover", "default", "--to", "us", code=69)
+
+    eu.down()
+    eu.up()
+    assert not eu.is_ready("default")
+    assert eu.send("PUT", "/api/v1/devices/pump-2", {}).status == 503
+    assert "--force" in eu.run("tenant", "resume", "default", code=65)
+    eu.run("tenant", "resume", "default", "--force")
+    eu.request("PUT", "/api/v1/devices/pump-2", {})
+
+    us.up()
+    eu.replicate("default", us)
+    eu.run("tenant", "replicate", "default", "--verify")
+    eu.run("tenant", "switchover", "default", "--to", "us")
+    assert us.telemetry("pump-1") == messages
+
+
+def failback(eu: Stamp, us: Stamp) -> None:
+    start_linked(eu, us)
+    populate(eu)
+    revoked = eu.result("token", "create", "--name", "leaked", "--role", "viewer", "--tenant", "default")
+    eu.replicate("default", us)
+    us.down()
+    unreplicated = publish(eu, range(3, 5))
+    eu.run("token", "revoke", revoked["id"])
+    eu.request("DELETE", "/api/v1/devices/keyed")
+    eu.request("PUT", "/api/v1/devices/late", {})
+    eu.request("POST", "/api/v1/devices/late/telemetry", {"v": 1})
+    for device in ("pump-1", "pump-2"):
+        eu.request("PATCH", f"/api/v1/devices/{device}/twin/desired", {"by": "eu"})
+    eu.run("rule", "put", eu.scratch("cold.toml", 'raise = "body.v < 0"\n'))
+    eu.signal(signal.SIGKILL)
+
+    us.up()
+    assert "--accept-data-loss" in us.run("tenant", "failover", "default", code=65)
+    us.run("tenant", "failover", "default", "--accept-data-loss")
+    assert {us.request("GET", f"/api/v1/receipts/{it}")["state"] for it in unreplicated} == {"unreplicated"}
+    publish(us, range(5, 6))
+    us.request("PATCH", "/api/v1/devices/pump-2/twin/desired", {"by": "us"})
+
+    eu.up()
+    assert eu.send("PUT", "/api/v1/devices/split-brain", {}).status in (421, 503)
+    eventually("the writes are recovered", lambda: us.replication()["last_failover"]["recovered"])
+    assert {us.request("GET", f"/api/v1/receipts/{it}")["state"] for it in unreplicated} == {"recovered"}
+    us.replicate("default", eu)
+    us.run("tenant", "switchover", "default", "--to", "eu")
+    assert all([it["v"] for it in eu.telemetry(device)] == [0, 1, 2, 5, 3, 4] for device in DEVICES)
+    assert eu.telemetry("late") == [{"v": 1}]
+    assert eu.send("GET", "/api/v1/devices", token=revoked["token"]).status == 401
+    assert eu.send("GET", "/api/v1/devices/keyed").status == 404
+    assert [rule["name"] for rule in eu.request("GET", "/api/v1/rules")["items"]] == ["cold", "hot"]
+    desired = [eu.request("GET", f"/api/v1/devices/{device}/twin")["desired"]["by"] for device in ("pump-1", "pump-2")]
+    assert desired == ["eu", "us"]
+    conflicts = eu.result("tenant", "conflicts", "default", "--clear")["items"]
+    assert [(it["device"], it["object"]) for it in conflicts] == [("pump-2", "desired")], conflicts
+    assert eu.result("tenant", "conflicts", "default")["items"] == []
+    eu.run("audit", "verify")
+
+
+def files_with_secret(stamp: Stamp) -> list[Path]:
+    def contains(path: Path) -> bool:
+        try:
+            return SECRET.encode() in path.read_bytes()
+        except OSError:
+            return False
+
+    return [path for path in stamp.directory.rglob("*") if contains(path)]
+
+
+def erasure(eu: Stamp, us: Stamp) -> None:
+    start_linked(eu, us)
+    eu.replicate("default", us)
+    for device, place in (("car-7", SECRET), ("car-8", "home")):
+        eu.request("PUT", f"/api/v1/devices/{device}", {})
+        eu.request("POST", f"/api/v1/devices/{device}/telemetry", {"place": place})
+    eu.replicate("default", us)
+    us.run("archive", "flush")
+    assert files_with_secret(us)
+
+    us.down()
+    identifier = eu.result("erase", "create", "--device", "car-7")["id"]
+    eventually("the erasure waits for us", lambda: "stamp us" in eu.run("erase", "show", identifier))
+    us.up()
+    assert eu.result("erase", "show", identifier, "--wait")["state"] == "done"
+    for stamp in (eu, us):
+        stamp.run("erase", "verify", identifier)
+        assert files_with_secret(stamp) == []
+        assert stamp.request("POST", "/api/v1/sql", {"query": "SELECT device FROM telemetry"})["rows"] == [["car-8"]]
+    eu.run("tenant", "replicate", "default", "--verify")
+
+
+def assert_resharded(stamp: Stamp, expected: dict[str, Any], receipts: list[str], records: list[Any]) -> None:
+    assert_contents(stamp, expected)
+    assert {stamp.request("GET", f"/api/v1/receipts/{it}")["state"] for it in receipts} == {"committed"}
+    assert max(int(receipt.split("-")[0]) for receipt in publish(stamp, range(3, 4))) >= 4
+    assert_complete(records + consume(stamp, 4 * len(DEVICES) - len(records)), range(4))
+    stamp.run("audit", "verify")
+    stamp.run("archive", "flush")
+    assert stamp.request("POST", "/api/v1/sql", {"query": "SELECT count(*) FROM telemetry"})["rows"] == [[96]]
+
+
+def online_reshard(eu: Stamp, us: Stamp) -> None:
+    start_linked(eu, us, shards=(4, 12))
+    eu.replicate("default", us)
+    receipts, records = populate(eu), consume(eu, 30)
+    expected = contents(eu)
+    eu.replicate("default", us)
+    assert eu.result("tenant", "switchover", "default", "--to", "us")["state"] == "moved"
+    eventually("us is active", lambda: us.is_ready("default"))
+    assert eu.send("GET", "/api/v1/devices").status == 421
+    assert_resharded(us, expected, receipts, records)
+    eu.run("tenant", "replicate", "default", "--stop")
+    eventually("eu has deleted its copy", lambda: eu.replication()["state"] == "unreplicated")
+    assert eu.request("GET", "/api/v1/devices")["items"] == []
+
+
+def offline_reshard(eu: Stamp, us: Stamp) -> None:
+    backup, archive = (str(eu.directory.parent / name) for name in ("backup", "archive"))
+    us.environment = eu.environment = {**os.environ, "HOLDFAST_ARCHIVE_URL": archive}
+    eu.create()
+    receipts, records = populate(eu), consume(eu, 30)
+    eu.run("archive", "flush")
+    expected = contents(eu)
+    eu.run("backup", "create", "--to", backup)
+    eu.down()
+    restore = ["backup", "restore", "--from", backup, "--base-port", str(us.port)]
+    restore += ["--root-key-file", str(eu.directory / "root_key")]
+    assert "not a multiple" in us.run(*restore, "--shards", "6", code=65)
+    assert us.result(*restore, "--shards", "12")["devices"] == len(DEVICES) + 1
+    us.up()
+    us.run("backup", "resume")
+    us.run("archive", "adopt")
+    # A restore advances the versions of twins and credentials.
+    twins = [twin["desired"]["name"] for twin in contents(us)["twins"]]
+    assert twins == [twin["desired"]["name"] for twin in expected.pop("twins")]
+    assert contents(us)["keys"]["primary_key"] == expected.pop("keys")["primary_key"]
+    assert_resharded(us, expected, receipts, records)
+
+
+def runbook(eu: Stamp, us: Stamp) -> None:
+    """Runs every shell block of the runbook in order."""
+    text = (Path(__file__).parents[2] / "docs/disaster-recovery.md").read_text()
+    script = "\n".join(re.findall(r"```sh\n(.*?)```", text, re.DOTALL))
+    script = script.replace("18830", str(eu.port)).replace("18930", str(us.port))
+    tools = eu.directory.parent / "bin"
+    tools.mkdir()
+    (tools / "holdfast").symlink_to(eu.binary)
+    environment = {**os.environ, "PATH": f"{tools}:{os.environ['PATH']}"}
+    subprocess.run(["bash", "-euxo", "pipefail", "-c", script], cwd=tools.parent, env=environment, check=True)
+    assert eu.replication("acme")["epoch"] == 4 and eu.is_ready("acme")
+    assert eu.telemetry("pump-1", "acme") == [{"v": 1}, {"v": 2}]
+
+
+if __name__ == "__main__":
+    SCENARIOS = [whole_tenant, invitations, dead_link, failback, erasure, online_reshard, offline_reshard, runbook]
+    run_scenario(SCENARIOS, sys.argv[1:])

@@ -1,0 +1,92 @@
+//! Replication between stamps, and resharding. The scenarios are in `tests/python/stamps*.py`.
+#![allow(clippy::unwrap_used)]
+
+use std::process::Command;
+
+use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports};
+
+fn run_script(python: &str, script: &str, scenario: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    let output = Command::new(std::env::var(python).expect("`make test` sets the path of Python"))
+        .args([&format!("{}/python/{script}", env!("CARGO_MANIFEST_DIR")), scenario])
+        .args([&binary(), directory.path()])
+        .arg(free_ports(60).to_string())
+        .output();
+    let (code, text) = exit_and_output(&output.unwrap());
+    assert_eq!(code, 0, "{text}");
+}
+
+fn run(scenario: &str) {
+    run_script("HOLDFAST_PYTHON", "stamps.py", scenario);
+}
+
+fn drill(name: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    let output = Command::new(binary())
+        .args(["chaos", "run", name, "--brief", "--devices", "20", "--out"])
+        .arg(directory.path())
+        .args(["--base-port", &free_ports(70).to_string()])
+        .output();
+    let (code, text) = exit_and_output(&output.unwrap());
+    assert!(code == 0 && text.contains("verdict: pass"), "{text}");
+}
+
+#[test]
+fn a_switchover_moves_everything_of_one_tenant() {
+    run("whole_tenant");
+}
+
+#[test]
+fn only_a_current_invitation_links_a_stamp() {
+    run("invitations");
+}
+
+#[test]
+fn a_dead_link_blocks_no_write_and_a_restart_needs_confirmation() {
+    run("dead_link");
+}
+
+#[test]
+fn a_failback_recovers_the_unreplicated_writes() {
+    run("failback");
+}
+
+#[test]
+fn an_erasure_reaches_both_stamps() {
+    run("erasure");
+}
+
+#[test]
+fn online_resharding_keeps_order_receipts_and_audit_chains() {
+    run("online_reshard");
+}
+
+#[test]
+fn offline_resharding_keeps_order_receipts_and_audit_chains() {
+    run("offline_reshard");
+}
+
+#[test]
+fn the_disaster_recovery_runbook_works() {
+    run("runbook");
+}
+
+#[test]
+fn the_azure_sdk_is_allocated_and_follows_a_switchover() {
+    run_script("HOLDFAST_PYTHON_AZURE", "stamps_azure.py", "allocation");
+}
+
+#[test]
+fn the_switchover_drill_passes() {
+    drill("stamp-switchover");
+}
+
+#[test]
+fn the_loss_drill_passes() {
+    drill("stamp-loss");
+}
+
+#[test]
+fn the_partition_drill_passes() {
+    drill("stamp-partition");
+}
