@@ -486,6 +486,8 @@ macro_rules! kinds {
                 $(Event::$kind { .. } => stringify!($kind),)*
                 // These need the actor, and are tested in `shell/tests/tombstones.rs`.
                 Event::TombstonePurged | Event::VersionsInherited(_) => unreachable!("no sequence purges a tombstone"),
+                // Only a failover between stamps produces it.
+                Event::FailedOver(_) => unreachable!("no sequence has a failover"),
                 // Tested in `executions/control.rs`.
                 Event::RolloutsStopped(_) => unreachable!("no sequence rolls out a configuration"),
             }

@@ -12,6 +12,7 @@ import { Alarms, AlarmView } from './pages/alarms';
 import { Archive } from './pages/archive';
 import { Audit } from './pages/audit';
 import { Backups } from './pages/backups';
+import { Regions } from './pages/regions';
 import { Cluster } from './pages/cluster';
 import { Device } from './pages/device';
 import { Devices } from './pages/devices';
@@ -39,6 +40,7 @@ const VIEWS = [
   { path: 'sql', label: 'SQL', needs: 'devices:read' },
   { path: 'archive', label: 'Archive', needs: 'devices:read' },
   { path: 'cluster', label: 'Cluster', needs: 'cluster:read' },
+  { path: 'regions', label: 'Regions', needs: 'cluster:read' },
   { path: 'drills', label: 'Drills', needs: 'cluster:read' },
   { path: 'access', label: 'Access', needs: 'tokens:read' },
   { path: 'audit', label: 'Audit', needs: 'audit:read' },
@@ -175,6 +177,8 @@ function View({ parts: [view = '', id] }: { parts: string[] }) {
       return <Access />;
     case 'audit':
       return <Audit />;
+    case 'regions':
+      return <Regions />;
     case 'backups':
       return <Backups />;
     default:

@@ -26,7 +26,7 @@ groups:
 
       - alert: HoldfastNodeUnfit
         # Excludes reasons that have their own alert or that an operator requested.
-        expr: holdfast_node_unfit{reason!~"draining|stopping|leaderless|quarantined|certificate|peer_certificate|link|archive"} == 1
+        expr: holdfast_node_unfit{reason!~"draining|stopping|leaderless|quarantined|certificate|peer_certificate|link|archive|replication"} == 1
         for: 1m
         labels: { severity: page }
         annotations:

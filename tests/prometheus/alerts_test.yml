@@ -570,6 +570,85 @@ tests:
         alertname: HoldfastErasureStalled
         exp_alerts: []
 
+  - name: a stamp loses its link and fails over
+    interval: 1m
+    input_series:
+      - series: 'holdfast_replication_lag_seconds{job="us", instance="a", tenant="acme"}'
+        values: '1x4 60+60x15'
+      - series: 'holdfast_stamp_link_up{job="us", instance="a", stamp="eu"}'
+        values: '1x4 0x15'
+      - series: 'holdfast_replication_unconfirmed{job="us", instance="a", tenant="acme"}'
+        values: '0x4 1x15'
+      - series: 'holdfast_replication_divergences_total{job="us", instance="a", tenant="acme"}'
+        values: '0x4 1x15'
+      - series: 'holdfast_replication_failovers_total{job="us", instance="a", tenant="acme"}'
+        values: '0x4 1x15'
+      - series: 'holdfast_replication_conflicts{job="us", instance="a", tenant="acme"}'
+        values: '0x4 1x15'
+      - series: 'holdfast_replication_backlog_overflows_total{job="us", instance="a", tenant="acme"}'
+        values: '0x20'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: HoldfastReplicationLag
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: HoldfastReplicationLag
+        exp_alerts:
+          - exp_labels: { severity: page, job: us, tenant: acme }
+            exp_annotations:
+              summary: The standby of tenant acme is more than 30 s behind; a failover would lack those writes
+              runbook: docs/operations.md#holdfastreplicationlag
+      - eval_time: 2m
+        alertname: HoldfastStampLinkDown
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: HoldfastStampLinkDown
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: us, stamp: eu }
+            exp_annotations:
+              summary: us cannot reach stamp eu
+              runbook: docs/operations.md#holdfaststamplinkdown
+      - eval_time: 2m
+        alertname: HoldfastTenantUnconfirmed
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: HoldfastTenantUnconfirmed
+        exp_alerts:
+          - exp_labels: { severity: page, job: us, tenant: acme }
+            exp_annotations:
+              summary: us refuses writes for tenant acme, because it cannot rule out a failover
+              runbook: docs/operations.md#holdfasttenantunconfirmed
+      - eval_time: 2m
+        alertname: HoldfastStandbyRecopied
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: HoldfastStandbyRecopied
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: us, tenant: acme }
+            exp_annotations:
+              summary: The standby of tenant acme differed or fell too far behind, and needs a new copy
+              runbook: docs/operations.md#holdfaststandbyrecopied
+      - eval_time: 2m
+        alertname: HoldfastTenantFailedOver
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: HoldfastTenantFailedOver
+        exp_alerts:
+          - exp_labels: { severity: page, job: us, tenant: acme }
+            exp_annotations:
+              summary: Tenant acme has failed over to us
+              runbook: docs/operations.md#holdfasttenantfailedover
+      - eval_time: 2m
+        alertname: HoldfastReplicationConflicts
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: HoldfastReplicationConflicts
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: us, tenant: acme }
+            exp_annotations:
+              summary: Tenant acme has changes that were not reapplied after a failover
+              runbook: docs/operations.md#holdfastreplicationconflicts
+
   - name: a consumer group falls behind and loses records, while another catches up
     interval: 1m
     input_series:

@@ -80,9 +80,11 @@ def allocation(eu: Stamp, us: Stamp) -> None:
     )
     assert device.get_twin()["desired"]["interval"] == 60
     device.send_message("1")
-    us.run("tenant", "switchover", "south", "--to", "eu")
     path = f"/api/v1/devices/{remote}"
-    eventually("the SDK has reconnected", lambda: eu.request("GET", path, tenant="south")["connected"] and device.connected)
+    before = us.request("GET", path, tenant="south")["connection"]
+    us.run("tenant", "switchover", "south", "--to", "eu")
+    eventually("the SDK has reconnected", lambda: eu.request("GET", path, tenant="south")["connection"] != before)
+    eventually("the SDK is connected", lambda: device.connected)
     device.send_message("2")
     device.shutdown()
     assert eu.telemetry(remote, "south") == [1, 2]

@@ -48,6 +48,7 @@ impl Fixture {
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             decide,
             outages: crate::rules::RecentOutages::NONE,
+            failovers: Default::default(),
         };
         let policy = rules.policy.clone();
         let host = ShardHost::new(HostParts {

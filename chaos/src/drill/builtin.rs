@@ -11,6 +11,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("broken-link", include_str!("../../drills/broken-link.toml")),
     ("five-voters", include_str!("../../drills/five-voters.toml")),
     ("distant-nodes", include_str!("../../drills/distant-nodes.toml")),
+    ("stretched-cluster", include_str!("../../drills/stretched-cluster.toml")),
     ("lone-leader", include_str!("../../drills/lone-leader.toml")),
     ("flapping-link", include_str!("../../drills/flapping-link.toml")),
     ("lost-packets", include_str!("../../drills/lost-packets.toml")),

@@ -21,12 +21,12 @@ use tokio_util::codec::Framed;
 
 use crate::frame::{FrameCodec, FRAME_BYTES_MAX};
 use crate::tls::LinkKey;
-use crate::tunnel::{self, Pump};
+use crate::tunnel::{self, Pump, CLOSED};
 
 /// The HTTP server's send buffer limits one connection to about 256 KiB per round trip.
 const BULK_CONNECTIONS_MAX: usize = 8;
 const QUEUE_MAX: usize = 256;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// How long an attempt to connect runs alone before the next URL is tried too.
 const CONNECT_STAGGER: Duration = Duration::from_millis(700);
 /// Short enough to renew a lease through another node.
@@ -58,10 +58,11 @@ struct Pools {
     opened: usize,
 }
 
+#[derive(Clone)]
 pub struct LinkClient {
     secret: ClusterSecret,
     runtime: Handle,
-    pools: Mutex<Pools>,
+    pools: Arc<Mutex<Pools>>,
 }
 
 impl LinkClient {
@@ -70,8 +71,15 @@ impl LinkClient {
         Self {
             secret,
             runtime,
-            pools: Mutex::default(),
+            pools: Arc::default(),
         }
+    }
+
+    async fn send(&self, call: &LinkCall) -> Result<Bytes, String> {
+        let ((requests, _load), (responder, response)) = (self.connection(call), oneshot::channel());
+        // If this fails, so does the response.
+        let _ = requests.send((call.request.clone(), responder)).await;
+        response.await.unwrap_or_else(|_| Err(CLOSED.to_owned()))
     }
 
     /// The least loaded connection, or a new one if all are busy.
@@ -119,14 +127,13 @@ impl LinkTransport for LinkClient {
     }
 
     fn call(&self, call: LinkCall) -> BoxFuture<'static, Result<Bytes, String>> {
-        let (requests, load) = self.connection(&call);
+        let client = self.clone();
         Box::pin(async move {
-            let (_load, (responder, response)) = (load, oneshot::channel());
-            // If this fails, so does the response.
-            let _ = requests.send((call.request, responder)).await;
-            response
-                .await
-                .unwrap_or_else(|_| Err("the connection was closed".to_owned()))
+            match client.send(&call).await {
+                // The other node is stopping, or had only granted one request. All requests are safe to repeat.
+                Err(reason) if reason == CLOSED => client.send(&call).await,
+                response => response,
+            }
         })
     }
 }
@@ -196,7 +203,7 @@ async fn exchange(
         () = send => {}
         () = receive => {}
     }
-    "the connection was closed".to_owned()
+    CLOSED.to_owned()
 }
 
 async fn connect_any(urls: &[String], dialer: &Dialer) -> Result<(TlsStream<DuplexStream>, Pump), String> {
@@ -204,7 +211,7 @@ async fn connect_any(urls: &[String], dialer: &Dialer) -> Result<(TlsStream<Dupl
     let mut failures = BTreeMap::new();
     loop {
         attempts.extend(remaining.next().map(|url| async move {
-            let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect(url, dialer)).await;
+            let connected = tokio::time::timeout(dialer.silence_max, connect(url, dialer)).await;
             (url, connected.unwrap_or_else(|_| Err("timed out".to_owned())))
         }));
         match tokio::time::timeout(CONNECT_STAGGER, attempts.next()).await {

@@ -15,6 +15,8 @@ use tokio_tungstenite::WebSocketStream;
 
 use crate::{tls, CHUNK_BYTES, PATH, PING_INTERVAL};
 
+pub const CLOSED: &str = "the connection was closed";
+
 trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for T {}
@@ -61,7 +63,7 @@ pub async fn open(base: &str, query: &str, silence_max: Duration) -> Result<(Dup
 
 async fn pump(websocket: WebSocketStream<Box<dyn ByteStream>>, pipe: DuplexStream, silence_max: Duration) -> String {
     let ((mut sink, mut messages), (mut reader, mut writer)) = (websocket.split(), tokio::io::split(pipe));
-    let closed = || "the connection was closed".to_owned();
+    let closed = || CLOSED.to_owned();
     let receive = async {
         loop {
             match tokio::time::timeout(silence_max, messages.next()).await {

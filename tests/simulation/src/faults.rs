@@ -171,7 +171,10 @@ impl FaultInjector {
     fn start(&mut self, world: &World, fault: Fault, elected: Option<NodeId>) -> ActiveFault {
         let group = fault.shard.map_or(ShardId::CATALOG, ShardId);
         let leader = self.leaders.get(&group).map(|(_, leader)| *leader);
-        let first = elected.filter(|_| fault.after_election).or(leader);
+        let first = elected
+            .filter(|_| fault.after_election)
+            .or(leader)
+            .filter(|_| world.schedule.stamps.is_none());
         let all = world.node_ids();
         let offset = all.iter().position(|id| Some(*id) == first).unwrap_or(0);
         let active = ActiveFault {

@@ -3,6 +3,7 @@
 
 mod coverage;
 mod faults;
+mod link;
 mod machine;
 mod node;
 mod runner;
@@ -41,6 +42,9 @@ struct Arguments {
     /// Runs the schedule in a JSON file
     #[arg(long, value_name = "FILE")]
     schedule: Vec<PathBuf>,
+    /// Draws schedules with two linked clusters and a witness
+    #[arg(long)]
+    stamps: bool,
     /// Enables a planted bug
     #[arg(long, value_name = "NAME")]
     plant: Option<String>,
@@ -95,8 +99,12 @@ fn run(arguments: Arguments) -> io::Result<bool> {
     let files = arguments.schedule.iter().map(|file| read_schedule(file));
     let files: Vec<NamedSchedule> = files.collect::<io::Result<_>>()?;
     let drawn = arguments.seeds.into_iter().flatten().map(|seed| NamedSchedule {
-        schedule: Schedule::draw(seed),
-        replay: format!("SEEDS={seed}"),
+        schedule: if arguments.stamps {
+            Schedule::draw_stamps(seed)
+        } else {
+            Schedule::draw(seed)
+        },
+        replay: format!("SEEDS={seed}{}", if arguments.stamps { " ARGS=--stamps" } else { "" }),
     });
     let schedules = files.into_iter().chain(drawn);
     if arguments.print {

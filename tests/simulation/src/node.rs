@@ -15,6 +15,7 @@ use actors::shell::LivePolicy;
 use actors::time::{Clock, ClockSteps, Timestamp};
 use cluster::config::{ClusterConfig, ClusterMember, ClusterSecret, FeedLimits};
 use cluster::fitness::UnhealthyReason;
+use cluster::services::stamps::StampService;
 use cluster::{Cluster, NodeAddress};
 use node_auth::identity::{Authenticator, HubHosts, SecurityMode};
 use node_base::audit::AuditBuffer;
@@ -28,7 +29,9 @@ use tokio::sync::Notify;
 use crate::machine::env::{address, MachineClock, SimulatedEnv};
 use crate::machine::network::TcpStream;
 use crate::machine::time;
-use crate::schedule::ClusterSettings;
+use crate::schedule::{Schedule, STAMP_NODES};
+
+const CLUSTER_ID: &str = "simulation";
 
 pub const MQTT_PORT: u16 = 1883;
 const HTTP_PORT: u16 = 8080;
@@ -51,6 +54,8 @@ pub enum NodeExit {
 pub struct NodeControl {
     /// Set once the node has started.
     pub cluster: OnceCell<Cluster>,
+    /// Set with `cluster`, if the schedule has stamps.
+    pub stamps: OnceCell<Arc<StampService>>,
     /// The equivalent of SIGTERM.
     pub stop: Notify,
     pub exit: RefCell<Option<NodeExit>>,
@@ -68,11 +73,16 @@ pub fn member(id: NodeId) -> ClusterMember {
 }
 
 /// The configuration of a node. `joined_as` is the UUID under which it was admitted, unless it is an initial member.
-pub fn config(settings: &ClusterSettings, env: &SimulatedEnv, joined_as: Option<u128>) -> ClusterConfig {
-    let initial_members = (1..=settings.nodes).map(member);
+pub fn config(schedule: &Schedule, env: &SimulatedEnv, joined_as: Option<u128>) -> ClusterConfig {
+    let settings = &schedule.cluster;
+    let stamp = STAMP_NODES
+        .into_iter()
+        .find(|(_, nodes)| schedule.stamps.is_some() && nodes.contains(&env.node));
+    let (cluster_id, nodes) = stamp.unwrap_or((CLUSTER_ID, 1..=settings.nodes));
+    let (replication, initial_members) = (settings.replication.min(nodes.clone().count() as u8), nodes.map(member));
     ClusterConfig {
         seed: env.seeds.rng("cluster").random(),
-        cluster_id: "simulation".into(),
+        cluster_id: cluster_id.into(),
         secret: ClusterSecret(b"a secret of the simulation".to_vec()),
         node_id: env.node,
         listen: address(env.node, PEER_PORT),
@@ -81,7 +91,7 @@ pub fn config(settings: &ClusterSettings, env: &SimulatedEnv, joined_as: Option<
         fresh_uuid: joined_as,
         data_dir: env.disk.dir.clone(),
         shards: settings.shards,
-        replication: settings.replication,
+        replication,
         workers: 1,
         heartbeat: Duration::from_millis(100),
         election_min: Duration::from_millis(400),
@@ -127,7 +137,7 @@ async fn serve(
     control: &NodeControl,
     mut calls: UnboundedReceiver<OperatorCall>,
 ) -> Result<(), String> {
-    let registry = Registry::new();
+    let (registry, is_stamp) = (Registry::new(), config.cluster_id != CLUSTER_ID);
     let started = Cluster::start(config, Arc::new(env.clone()), Arc::new(clock), registry.clone()).await;
     let cluster = started.map_err(|error| format!("failed to start: {error}"))?;
     if let Some(reason) = cluster.quarantine() {
@@ -135,6 +145,9 @@ async fn serve(
     }
     let _ = control.cluster.set(cluster.clone());
     cluster::services::start(&cluster);
+    if is_stamp {
+        let _ = control.stamps.set(crate::link::start(&cluster, &env));
+    }
     let gateway = start_gateway(&cluster, registry).map_err(|error| error.to_string())?;
     actix_rt::spawn(accept_devices(env.network.listen(env.node, MQTT_PORT), gateway.pipes()));
     loop {

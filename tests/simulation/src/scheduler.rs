@@ -84,7 +84,7 @@ impl NodeMachine {
             booted_ms,
             boot_id: u128::from(self.id) << 64 | u128::from(booted_ms),
         };
-        let config = node::config(&world.schedule.cluster, &env, self.joined_as);
+        let config = node::config(&world.schedule, &env, self.joined_as);
         let (control, (calls, inbox)) = (Rc::<NodeControl>::default(), unbounded_channel());
         process.spawn(node::run(config, (env, clock), control.clone(), inbox));
         self.process = Some((process, control.clone()));
@@ -261,10 +261,14 @@ pub fn run(schedule: Schedule, panic: impl Fn() -> Option<String>) -> Result<(),
         injector: FaultInjector::new(world.schedule.faults.clone()),
         world: world.clone(),
     }));
-    let collected: Rc<RefCell<Option<DrillEvidence>>> = Rc::default();
+    let collected: Rc<RefCell<Option<Option<DrillEvidence>>>> = Rc::default();
     let (result, workloads, shared) = (collected.clone(), scheduler.workloads.clone(), world.clone());
     scheduler.clients.spawn(async move {
-        match workloads::run(workloads).await {
+        let outcome = match shared.schedule.stamps {
+            Some(layout) => workloads::stamps::run(shared.clone(), layout).await.map(|()| None),
+            None => workloads::run(workloads).await.map(Some),
+        };
+        match outcome {
             Ok(evidence) => drop(result.replace(Some(evidence))),
             Err(violation) => shared.fail(violation),
         }
@@ -277,7 +281,9 @@ pub fn run(schedule: Schedule, panic: impl Fn() -> Option<String>) -> Result<(),
         if let Some(violation) = world.violation.take() {
             return Err(violation);
         }
-        if let Some(mut evidence) = collected.take() {
+        if let Some(evidence) = collected.take() {
+            // A run with stamps has done its own checks.
+            let Some(mut evidence) = evidence else { return Ok(()) };
             evidence.leader_observations = std::mem::take(&mut scheduler.injector.observations);
             evidence.faults = std::mem::take(&mut scheduler.injector.intervals);
             return verdict::check(&evidence);

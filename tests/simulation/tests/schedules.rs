@@ -63,6 +63,18 @@ fn fixed_seeds_pass_and_reach_rare_paths() {
     assert_reached(&simulate(&["--seeds", FIXED_SEEDS, "--coverage"]), RARE_PATHS);
 }
 
+#[test]
+fn two_stamps_keep_their_guarantees() {
+    let output = simulate(&["--stamps", "--seeds", "1-8", "--coverage"]);
+    assert_reached(
+        &output,
+        &[
+            "stamps: an acknowledged message was recovered",
+            "stamps: a write after two changes",
+        ],
+    );
+}
+
 /// The seeds are derived from the committed tree, so every change tries new ones and a rerun tries the same.
 #[test]
 fn fresh_seeds_pass() {

@@ -96,6 +96,7 @@ impl Schedule {
             machines,
             load,
             faults,
+            stamps: None,
         }
     }
 }

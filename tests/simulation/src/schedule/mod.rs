@@ -1,11 +1,14 @@
 //! The input of one run: the cluster, the load and the faults. A schedule is drawn from a seed or read from JSON.
 
 mod draw;
+mod stamps;
 mod validate;
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+
+pub use stamps::{StampLayout, STAMP_NODES};
 
 /// Duration of the phase in which faults are injected. Setup precedes it; recovery and the audit follow.
 pub const FAULT_PHASE_MS: u64 = 20_000;
@@ -19,6 +22,9 @@ pub struct Schedule {
     pub machines: MachineSettings,
     pub load: LoadSettings,
     pub faults: Vec<Fault>,
+    /// Divides the nodes into linked clusters.
+    #[serde(default)]
+    pub stamps: Option<StampLayout>,
 }
 
 /// Intervals and limits are often far below their defaults, so that a short run reaches flushes and snapshots.
@@ -59,7 +65,7 @@ pub struct LoadSettings {
 }
 
 /// Identifies a node when its fault starts: 0 is the leader of the fault's group, and the other nodes follow in the
-/// order of their ids, starting after the leader.
+/// order of their ids, starting after the leader. With stamps, rank 0 is always node 1.
 pub type Rank = usize;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -128,6 +134,10 @@ pub enum FaultKind {
     /// Adds a rule that raises a permanent alarm on every device.
     CreateRule,
     RevokeToken,
+    /// Asks the node for a switchover to the standby, until the fault ends.
+    Switchover,
+    /// Asks the node for a failover to its stamp, until the fault ends.
+    Failover,
 }
 
 /// As seen from the first node of the fault.
@@ -167,6 +177,8 @@ impl FaultKind {
             Self::CreateJob => "create-job",
             Self::CreateRule => "create-rule",
             Self::RevokeToken => "revoke-token",
+            Self::Switchover => "switchover",
+            Self::Failover => "failover",
         }
     }
 }
@@ -180,6 +192,9 @@ impl fmt::Display for Schedule {
         writeln!(f, "{{\n  \"seed\": {},", self.seed)?;
         writeln!(f, "  \"cluster\": {},", json(&self.cluster)?)?;
         writeln!(f, "  \"machines\": {},", json(&self.machines)?)?;
+        if let Some(stamps) = &self.stamps {
+            writeln!(f, "  \"stamps\": {},", json(stamps)?)?;
+        }
         write!(f, "  \"load\": {},\n  \"faults\": [", json(&self.load)?)?;
         for (at, fault) in self.faults.iter().enumerate() {
             write!(f, "{}\n    {}", if at == 0 { "" } else { "," }, json(fault)?)?;

@@ -54,6 +54,9 @@ impl Schedule {
         ] {
             check(field, value, allowed)?;
         }
+        if self.stamps.is_some() {
+            check("cluster.nodes", cluster.nodes, 7..=7)?;
+        }
         for (at, fault) in self.faults.iter().enumerate() {
             self.validate_fault(fault)
                 .map_err(|error| format!("faults[{at}]: {error}"))?;
@@ -75,9 +78,16 @@ impl Schedule {
         if BTreeSet::from_iter(&fault.nodes).len() < fault.nodes.len() {
             return Err("nodes lists a rank twice".into());
         }
+        if !fault.kind.applies_to(self.stamps.is_some()) {
+            return Err(format!(
+                "{} is not available {} stamps",
+                fault.kind.name(),
+                if self.stamps.is_some() { "with" } else { "without" }
+            ));
+        }
         let counts = match fault.kind {
             FaultKind::AddNode | FaultKind::CreateJob | FaultKind::CreateRule | FaultKind::RevokeToken => 0..=0,
-            FaultKind::ReplaceNode { .. } | FaultKind::Drain => 1..=1,
+            FaultKind::ReplaceNode { .. } | FaultKind::Switchover | FaultKind::Failover | FaultKind::Drain => 1..=1,
             FaultKind::Partition => 1..=nodes - 1,
             FaultKind::BreakLinks(_) => 2..=nodes,
             _ => 1..=nodes,

@@ -12,6 +12,7 @@ mod messages;
 mod mqtt;
 mod rival;
 mod rules;
+pub mod stamps;
 mod twins;
 
 use std::cell::{Cell, RefCell};
@@ -78,6 +79,7 @@ impl Workloads {
                 rules::create_permanent_alarm(world, number, self.definitions.clone()).boxed_local()
             }
             FaultKind::RevokeToken => catalog::revoke_token(world, self.tokens.clone()).boxed_local(),
+            FaultKind::Switchover | FaultKind::Failover => stamps::operate(world, fault.clone()).boxed_local(),
             _ => return None,
         })
     }

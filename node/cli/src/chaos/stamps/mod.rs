@@ -103,9 +103,7 @@ fn execute(
         .rulings
         .iter()
         .filter(|ruling| ruling.holds == InvariantStatus::No);
-    let broken: Vec<String> = broken
-        .map(|ruling| format!("{} is broken ({} times)", ruling.invariant, ruling.count))
-        .collect();
+    let broken: Vec<String> = broken.map(|ruling| format!("{} is broken", ruling.invariant)).collect();
     let verdict = match (broken.is_empty(), reasons.is_empty()) {
         (false, _) => DrillVerdict::Violation,
         (true, false) => DrillVerdict::HarnessFailure,

@@ -70,7 +70,7 @@ fn switchover(regions: &mut Regions) -> Result<usize> {
         &format!("kill -9 of node {victim} of eu; the link is congested"),
         |it| {
             it.network
-                .send_modify(|network| network.congestion = Duration::from_secs(1));
+                .send_modify(|network| network.congestion = Duration::from_millis(400));
             kill(it, EU, &[victim])
         },
     )?;
@@ -224,7 +224,7 @@ fn check_recovered_changes(regions: &mut Regions) -> Result {
         .filter(|(holds, _)| !holds)
         .map(|(_, what)| (*what).to_owned())
         .collect();
-    let evidence = format!("3 unreplicated changes, {} conflicts", conflicts.len());
+    let evidence = format!("3 unreplicated changes; conflicts: {}", conflicts.len());
     regions.rule(
         "changes_recovered",
         "Every unreplicated change is reapplied or listed as a conflict.",

@@ -1,0 +1,115 @@
+/** Linked stamps and replicated tenants: lag, switchover, failover and conflicts. */
+
+import { encodeSegment, request } from '../api/client';
+import { useQuery } from '../api/hooks';
+import type { Conflicts, Replication, Stamps } from '../api/types';
+import { bytes, span } from '../format';
+import { usePermissions } from '../session';
+import type { Tone } from '../ui/basics';
+import { Action, Badge, Panel, RelativeTime, View } from '../ui/basics';
+import { emptyText, Table } from '../ui/table';
+
+const TONES: Record<string, Tone> = { up: 'good', down: 'bad', active: 'good', standby: 'plain', fenced: 'warn', moved: 'warn' };
+
+const State = ({ state }: { state: string }) => <Badge tone={TONES[state] ?? 'busy'}>{state}</Badge>;
+
+const duration = (ms?: number | null) => (ms == null ? '–' : ms < 10_000 ? `${ms} ms` : span(ms));
+
+const tenantPath = (tenant: string, rest: string) => `/api/v1/tenants/${encodeSegment(tenant)}/${rest}`;
+
+export function Regions() {
+  const can = usePermissions();
+  const apiRequest = { path: '/api/v1/stamps' };
+  const stamps = useQuery<Stamps>(apiRequest, 2_000);
+  const tenants = stamps.body?.tenants ?? [];
+  return (
+    <View title="Regions" apiRequest={apiRequest} command="holdfast stamp status" problem={stamps.problem}>
+      <Panel title={stamps.body?.name ? `Links of stamp ${stamps.body.name}` : 'Links'}>
+        <Table
+          label="Linked stamps"
+          rows={stamps.body?.links ?? []}
+          id={({ name }) => name}
+          empty={emptyText(stamps, 'No stamp is linked. Start with holdfast stamp invite.')}
+          columns={[
+            { title: 'Stamp', cell: ({ name }) => name },
+            { title: 'Link', cell: ({ state }) => <State state={state} /> },
+            { title: 'Round trip', cell: ({ round_trip_ms }) => duration(round_trip_ms) },
+            { title: 'Shards', cell: ({ shards }) => shards },
+            { title: 'Problem', cell: ({ problems }) => problems.join('; ') || '–' },
+          ]}
+        />
+      </Panel>
+      <Panel title="Replicated tenants">
+        <Table
+          label="Replicated tenants"
+          rows={tenants}
+          id={({ tenant }) => tenant}
+          empty={emptyText(stamps, 'No tenant is replicated. Start with holdfast tenant replicate.')}
+          columns={[
+            { title: 'Tenant', cell: ({ tenant }) => tenant },
+            { title: 'State', cell: ({ state }) => <State state={state} /> },
+            { title: 'Other stamp', cell: ({ peer, peer_state }) => `${peer ?? ''} (${peer_state ?? 'unknown'})` },
+            { title: 'Lag', cell: ({ lag_ms }) => duration(lag_ms) },
+            { title: 'Backlog', cell: ({ backlog_bytes }) => bytes(backlog_bytes) },
+            { title: 'Failover', cell: ({ automatic_failover, witness }) => (automatic_failover ? `automatic (${witness ?? ''})` : 'manual') },
+            { title: 'Verified', cell: ({ verified_at }) => (verified_at ? <RelativeTime at={verified_at} /> : '–') },
+            { title: 'Problem', cell: (it) => it.problem ?? (it.shards_copied < it.shards ? `${it.shards_copied} of ${it.shards} shards copied` : '–') },
+            { title: 'Actions', cell: (it) => can('tenants:write') && <RoleActions replication={it} refresh={stamps.refresh} /> },
+          ]}
+        />
+      </Panel>
+      {can('tenants:read') && tenants.filter(({ conflicts }) => conflicts > 0).map((it) => <ConflictList key={it.tenant} replication={it} />)}
+    </View>
+  );
+}
+
+function RoleActions({ replication, refresh }: { replication: Replication; refresh: () => void }) {
+  const { tenant, state, lag_ms } = replication;
+  const to = (state === 'active' ? replication.peer : replication.stamp) ?? '';
+  const post = (rest: string, body: object) => () => request({ method: 'POST', path: tenantPath(tenant, rest), body }).then(refresh);
+  return (
+    <>
+      {(state === 'active' || state === 'standby') && (
+        <Action action={post('switchover', { to })} confirmText={`Make ${to} the active stamp of ${tenant}? Writes pause briefly, and devices reconnect.`}>
+          Switch over
+        </Action>
+      )}
+      {state === 'standby' && (
+        <Action
+          className="danger"
+          action={post('failover', { accept_data_loss: true })}
+          confirmText={`Take over ${tenant} without the active stamp? Writes of the last ${duration(lag_ms)} may be missing until it returns.`}
+        >
+          Fail over
+        </Action>
+      )}
+    </>
+  );
+}
+
+function ConflictList({ replication: { tenant, accepts_writes } }: { replication: Replication }) {
+  const can = usePermissions();
+  const path = tenantPath(tenant, 'conflicts');
+  const list = useQuery<Conflicts>({ path }, 10_000);
+  const clear = can('tenants:write') && accepts_writes && (
+    <Action action={() => request({ method: 'DELETE', path }).then(list.refresh)} confirmText={`Delete all conflicts of ${tenant}, with their values?`}>
+      Clear
+    </Action>
+  );
+  return (
+    <Panel title={`Conflicts of ${tenant}`} headerActions={clear}>
+      <Table
+        label={`Conflicts of ${tenant}`}
+        rows={list.body?.items ?? []}
+        id={({ epoch, device, object }) => `${epoch} ${device ?? ''} ${object}`}
+        empty={emptyText(list, 'There are no conflicts.')}
+        columns={[
+          { title: 'Device', cell: ({ device }) => device ?? '–' },
+          { title: 'Object', cell: ({ object }) => object },
+          { title: 'Reason', cell: ({ reason }) => reason },
+          { title: 'Value not applied', cell: ({ value }) => <code>{value ?? '–'}</code> },
+        ]}
+      />
+    </Panel>
+  );
+}
