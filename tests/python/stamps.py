@@ -149,7 +149,9 @@ def whole_tenant(eu: Stamp, us: Stamp) -> None:
     assert {us.send("GET", f"/api/v1/receipts/{it}", token=token).body["state"] for it in receipts} == {"committed"}
     image = us.request("GET", "/api/v1/artifacts", tenant="acme")["items"][0]
     link = us.request("POST", f"/api/v1/artifacts/{image['artifact']}/link", {}, "acme")["url"]
-    assert hashlib.sha256(us.request("GET", link[link.index("/artifacts/") :]).encode()).hexdigest() in image["artifact"]
+    assert (
+        hashlib.sha256(us.request("GET", link[link.index("/artifacts/") :]).encode()).hexdigest() in image["artifact"]
+    )
     us.run("audit", "verify", "--tenant", "acme")
     us.run("tenant", "replicate", "acme", "--verify")
 

@@ -63,7 +63,12 @@ def allocation(eu: Stamp, us: Stamp) -> None:
         return client.register().registration_state.assigned_hub
 
     def set_allocation(policy: str) -> None:
-        eu.request("PUT", "/api/v1/enrollments/meters", body | {"allocation": group["allocation"] | {"policy": policy}}, "north")
+        eu.request(
+            "PUT",
+            "/api/v1/enrollments/meters",
+            body | {"allocation": group["allocation"] | {"policy": policy}},
+            "north",
+        )
 
     hubs = {device: register(device) for device in (f"meter-{number}" for number in range(8))}
     assert set(hubs.values()) == set(TENANTS)
