@@ -1,3 +1,5 @@
+//! Tests the link over loopback sockets, with a server that echoes requests.
+
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::audit::AuditOrigin;
-use actors::device::{Command, TelemetryMessage, WriteOrigin};
+use actors::device::{Command, Precondition, RegistrationStatus, TelemetryMessage, WriteOrigin};
 use actors::id::{NodeId, TenantId};
 use actors::ports::CallError;
 use cluster::api::{epoch_of_term, TelemetryQuery};
@@ -152,7 +152,17 @@ async fn set_up(world: &World, layout: StampLayout) -> Result<(), Violation> {
     })
     .await?;
     for device in 0..world.schedule.load.devices {
-        super::register(world, device_key(device)).await?;
+        let put = async move |it: Cluster| {
+            let (status, condition) = (RegistrationStatus::Enabled, Precondition::None);
+            let command = Command::PutDevice {
+                status,
+                condition,
+                gateway: None,
+                credentials: None,
+            };
+            it.call(&device_key(device), command, REQUEST_DEADLINE).await
+        };
+        retry(world, "register a device", async || Ok(world.call(EU, put).await?)).await?;
     }
     retry(world, "copy the tenant", async || converge(world, layout).await).await
 }

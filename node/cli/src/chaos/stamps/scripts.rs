@@ -215,7 +215,7 @@ fn check_recovered_changes(regions: &mut Regions) -> Result {
             "a conflict is not listed",
         ),
         (
-            read("stolen")?["status"] == "disabled",
+            has("stolen", r#""status":"disabled""#)?,
             "a disabled device is enabled again",
         ),
     ];
