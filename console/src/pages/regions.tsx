@@ -29,7 +29,7 @@ export function Regions() {
           label="Linked stamps"
           rows={stamps.body?.links ?? []}
           id={({ name }) => name}
-          empty={emptyText(stamps, 'No stamp is linked. Start with holdfast stamp invite.')}
+          empty={emptyText(stamps, 'No stamp is linked.')}
           columns={[
             { title: 'Stamp', cell: ({ name }) => name },
             { title: 'Link', cell: ({ state }) => <State state={state} /> },
@@ -44,7 +44,7 @@ export function Regions() {
           label="Replicated tenants"
           rows={tenants}
           id={({ tenant }) => tenant}
-          empty={emptyText(stamps, 'No tenant is replicated. Start with holdfast tenant replicate.')}
+          empty={emptyText(stamps, 'No tenant is replicated.')}
           columns={[
             { title: 'Tenant', cell: ({ tenant }) => tenant },
             { title: 'State', cell: ({ state }) => <State state={state} /> },

@@ -30,7 +30,7 @@ pub(super) fn read(reader: &mut ConfigReader<'_>) -> StampSection {
         let rule = "must have 1 to 32 characters from a-z, 0-9 and '-', start with a letter and not end with '-'";
         reader.reject("stamp", "name", rule);
     }
-    let urls = reader.text_or("stamp", "url", "");
+    let urls = reader.optional_text("stamp", "url").unwrap_or_default();
     let urls: Vec<String> = urls
         .split([',', ' '])
         .filter(|url| !url.is_empty())

@@ -578,6 +578,7 @@ mod tests {
                         names::CATALOG_LEASE_AGE,
                         names::BACKUP_RESTORABLE_AGE,
                         names::ARCHIVE_LAG,
+                        names::REPLICATION_LAG,
                         names::ERASURE_OLDEST_PENDING,
                         names::LOG_UNSYNCED_AGE,
                         names::PEER_ROUND_TRIP
