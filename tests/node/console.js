@@ -148,6 +148,7 @@ const scenarios = {
       ['access', 'Access'],
       ['audit', 'Audit'],
       ['backups', 'Backups'],
+      ['regions', 'Regions'],
     ];
     for (const [width, colorScheme] of DISPLAYS) {
       const page = await signIn({ viewport: { width, height: 900 }, colorScheme });

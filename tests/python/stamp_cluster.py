@@ -7,7 +7,7 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from email.message import Message
 from pathlib import Path
@@ -107,7 +107,7 @@ class Stamp:
         return [item["body"] for item in items]
 
 
-def run_scenario(scenarios: list[Callable[[Stamp, Stamp], None]], arguments: list[str]) -> None:
+def run_scenario(scenarios: Sequence[Callable[[Stamp, Stamp], None]], arguments: list[str]) -> None:
     """`arguments` are SCENARIO BINARY DIRECTORY BASE_PORT."""
     name, binary, directory, port = arguments
     eu, us = Stamp(binary, Path(directory, "eu"), int(port)), Stamp(binary, Path(directory, "us"), int(port) + 30)

@@ -65,7 +65,7 @@ fn fixed_seeds_pass_and_reach_rare_paths() {
 
 #[test]
 fn two_stamps_keep_their_guarantees() {
-    let output = simulate(&["--stamps", "--seeds", "1-8", "--coverage"]);
+    let output = simulate(&["--stamps", "--seeds", "1-16", "--coverage"]);
     assert_reached(
         &output,
         &[
