@@ -20,17 +20,19 @@ SCOPE = "0ne00000001"
 
 def start_dns(stamps: list[Stamp]) -> ProxyOptions:
     """A CONNECT proxy that sends each host name to the stamp whose readiness check passes, as DNS failover would."""
+    records: dict[str, Stamp] = {}
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self) -> None:
             tenant = TENANTS[self.request.recv(4096).decode().split()[1].split(":")[0]]
-            for stamp in filter(lambda stamp: stamp.is_ready(tenant), stamps):
-                host, port = stamp.file()["nodes"][0]["mqtts"].split(":")
-                with socket.create_connection((host, int(port))) as node:
-                    self.request.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
-                    while data := (source := select.select([node, self.request], [], [])[0][0]).recv(65536):
-                        (self.request if source is node else node).sendall(data)
-                return
+            # Like a DNS cache, it answers once more with the old stamp after a change.
+            cached = records.get(tenant)
+            records.update({tenant: stamp for stamp in stamps if stamp.is_ready(tenant)})
+            host, port = (cached or records[tenant]).file()["nodes"][0]["mqtts"].split(":")
+            with socket.create_connection((host, int(port))) as node:
+                self.request.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+                while data := (source := select.select([node, self.request], [], [])[0][0]).recv(65536):
+                    (self.request if source is node else node).sendall(data)
 
     server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler)
     server.daemon_threads = True
