@@ -45,6 +45,10 @@ pub enum BenchSection {
     Idle,
     /// CPU cost of writing the Parquet archive
     Archive,
+    /// Latency of connected devices while thousands of others disconnect and connect at once
+    Storm,
+    /// CPU cost and lag of replicating to a second stamp that is 150 ms away
+    Replication,
     /// Archive size, worker memory, query times compared with DuckDB, and the effect of queries on ingest; takes
     /// minutes and runs only on request
     Sql,
@@ -84,6 +88,9 @@ pub struct BenchArgs {
     /// Threads of the load generator
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub threads: u32,
+    /// Devices that reconnect at once in `storm`
+    #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(100..=45_000))]
+    pub storm_devices: u32,
     /// Number of idle connections (each needs a file descriptor here and in a node)
     #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u32).range(100..=45_000))]
     pub idle_connections: u32,

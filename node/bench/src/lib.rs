@@ -28,11 +28,14 @@ mod mosquitto;
 mod overload;
 mod queries;
 mod recorded;
+mod replication;
 mod report;
 mod restart;
 mod rules;
 mod scale;
 mod sql;
+pub mod stamps;
+mod storm;
 mod tls;
 mod twin;
 mod workers;
@@ -154,6 +157,13 @@ fn sections(
     }
     if args.is_selected(BenchSection::Archive) {
         archive::measure(args, launcher, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Storm) {
+        let cluster = start_cluster()?;
+        storm::measure(args, &cluster, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Replication) {
+        replication::measure(args, launcher, report, interrupt)?;
     }
     if args.is_selected(BenchSection::Sql) {
         sql::measure(args, launcher, report, interrupt)?;

@@ -3,7 +3,7 @@
 
 mod checks;
 mod fleet;
-mod proxy;
+
 mod regions;
 mod scripts;
 

@@ -1,20 +1,18 @@
 //! The temporary stamps of a drill, with the operations that its script uses.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use chaos::check::{InvariantResult, InvariantStatus, InvariantViolation};
 use chaos::run::FaultRecord;
 use node_api::client::{ApiClient, ClientError};
-use node_api::stamps::{CreateInvitationBody, LinkStampBody, ReplicationView};
-use node_bench::harness::{ClusterLauncher as _, HarnessError, Interrupt};
+use node_api::stamps::ReplicationView;
+use node_bench::harness::{HarnessError, Interrupt};
 use node_bench::local_cluster::{LocalCluster, LocalClusterOptions};
-use tokio::net::TcpListener;
+use node_bench::stamps::{self, NetworkState, PORTS_PER_NODE};
 use tokio::sync::watch;
 
 use super::fleet::Fleet;
-use super::proxy::{self, NetworkState};
 use super::StampDrillOptions;
 use crate::launcher::CurrentBinaryLauncher;
 use crate::output;
@@ -26,7 +24,6 @@ pub const TENANT: &str = "default";
 pub const SHARDS: u16 = 4;
 /// How long the stamps may take to reach an expected state.
 const PATIENCE: Duration = Duration::from_secs(90);
-const PORTS_PER_NODE: u16 = 10;
 const VIOLATIONS_MAX: usize = 100;
 
 pub enum DrillFailure {
@@ -55,11 +52,7 @@ pub struct Regions {
 impl Regions {
     /// Starts and links the stamps, replicates the tenant from `eu` to `us`, and starts the fleet.
     pub fn start(options: &StampDrillOptions, has_witness: bool, interrupt: Interrupt) -> Result<Self, HarnessError> {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build();
-        let runtime = runtime.map_err(|error| HarnessError::new("failed to create the async runtime", error))?;
+        let runtime = stamps::proxy_runtime()?;
         let (network, mut stamps) = (watch::Sender::new(NetworkState::default()), Vec::<LocalCluster>::new());
         output::warn(&format!(
             "starting the stamps eu and us with {} nodes each, 150 ms apart",
@@ -70,34 +63,17 @@ impl Regions {
             let given = options
                 .base_port
                 .map(|base| base.saturating_add(index * options.nodes * PORTS_PER_NODE));
-            let (base, mut urls) = (
-                given.map_or_else(|| CurrentBinaryLauncher.free_base_port(nodes), Ok)?,
-                Vec::new(),
-            );
-            for node in 0..nodes {
-                let failed = |error| HarnessError::new("failed to start a proxy", error);
-                let listener = runtime
-                    .block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
-                    .map_err(failed)?;
-                urls.push(format!("http://{}", listener.local_addr().map_err(failed)?));
-                let http = SocketAddr::from((Ipv4Addr::LOCALHOST, base.saturating_add(node * PORTS_PER_NODE + 1)));
-                runtime.spawn(proxy::serve(listener, (name, http), network.subscribe()));
-            }
-            let env = vec![
-                ("HOLDFAST_STAMP_NAME", name.to_owned()),
-                ("HOLDFAST_STAMP_URL", urls.join(",")),
-                ("HOLDFAST_REPLICATION_FAILOVER_AFTER", "10s".to_owned()),
-            ];
-
             let plan = LocalClusterOptions {
                 nodes,
                 shards: Some(SHARDS),
-                base_port: Some(base),
-                env,
+                base_port: given,
+                env: vec![("HOLDFAST_REPLICATION_FAILOVER_AFTER", "10s".to_owned())],
                 ..LocalClusterOptions::default()
             };
-            let stamp = LocalCluster::up(&CurrentBinaryLauncher, plan, &interrupt)?;
-            stamps.iter().try_for_each(|inviter| link(inviter, &stamp, name))?;
+            let stamp = stamps::start((name, plan), (&runtime, &network), &CurrentBinaryLauncher, &interrupt)?;
+            stamps
+                .iter()
+                .try_for_each(|inviter| stamps::link(inviter, &stamp, name))?;
             stamps.push(stamp);
         }
         let mut replicate = vec!["tenant", "replicate", TENANT, "--to", NAMES[US], "--wait"];
@@ -231,23 +207,4 @@ impl Regions {
             }
         }
     }
-}
-
-fn link(inviter: &LocalCluster, invitee: &LocalCluster, name: &str) -> Result<(), HarnessError> {
-    let failed = |error| HarnessError::new("failed to link the stamps", error);
-    let body = CreateInvitationBody {
-        name: name.to_owned(),
-        own_name: None,
-    };
-    let invitation = inviter
-        .runtime()
-        .block_on(inviter.clients()[0].invite_stamp(&body))
-        .map_err(failed)?
-        .body
-        .invitation;
-    invitee
-        .runtime()
-        .block_on(invitee.clients()[0].link_stamp(&LinkStampBody { invitation }))
-        .map(drop)
-        .map_err(failed)
 }

@@ -1,4 +1,4 @@
-//! The network between the stamps of a drill: a TCP proxy in front of each node's HTTP port.
+//! The network between temporary stamps: a TCP proxy in front of each node's HTTP port.
 
 use std::net::SocketAddr;
 use std::time::Duration;

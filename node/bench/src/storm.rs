@@ -1,0 +1,70 @@
+//! Measures how a reconnect storm affects the devices that stay connected. They publish at a constant rate, while a
+//! second fleet repeatedly drops all of its connections and opens them again at once.
+
+use std::time::Duration;
+
+use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use crate::harness::{HarnessError, Interrupt};
+use crate::local_cluster::LocalCluster;
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{bulk, log_progress, BenchArgs};
+
+const MESSAGES_PER_DEVICE_SEC: f64 = 2.0;
+const STORM_CONNECTS_PER_SEC: u32 = 100_000;
+const DRAIN: Duration = Duration::from_secs(10);
+const P99_RATIO_MAX: f64 = 2.0;
+
+pub fn measure(
+    args: &BenchArgs,
+    cluster: &LocalCluster,
+    report: &mut BenchReport,
+    interrupt: &Interrupt,
+) -> Result<(), HarnessError> {
+    log_progress(&format!("storm: {} devices", args.storm_devices));
+    bulk::register(cluster, "storm", args.storm_devices, interrupt)?;
+    let connect_all = |run| {
+        let fleet = BenchFleet::start(&FleetSpec {
+            run,
+            connect_rate: STORM_CONNECTS_PER_SEC,
+            ..FleetSpec::new(cluster.mqtt(), "storm", args.storm_devices, BenchLoad::Idle)
+        })?;
+        fleet.wait_connected(interrupt).map(|()| fleet)
+    };
+    let mut storming = connect_all(1)?;
+    let load = BenchLoad::Open {
+        per_second: f64::from(args.devices) * MESSAGES_PER_DEVICE_SEC,
+        window: 4,
+    };
+    let connected = BenchFleet::start(&FleetSpec {
+        payload_bytes: args.payload,
+        ..FleetSpec::new(cluster.mqtt(), "bench", args.devices, load)
+    })?;
+    connected.wait_publishing(interrupt)?;
+    let mut marks = Vec::new();
+    for repetition in 0..args.repetitions {
+        interrupt.sleep(args.warm_up)?;
+        let calm_us = connected.now_us();
+        interrupt.sleep(args.time)?;
+        let storm_us = connected.now_us();
+        storming.finish(Duration::ZERO)?;
+        storming = connect_all(repetition + 2)?;
+        marks.push((calm_us, storm_us, connected.now_us()));
+    }
+    let recorded = connected.finish(DRAIN)?;
+    storming.finish(Duration::ZERO)?;
+
+    let (mut before, mut during, mut seconds) = (Vec::new(), Vec::new(), Vec::new());
+    for (calm_us, storm_us, end_us) in marks {
+        before.push(recorded.interval(calm_us, storm_us)?.p50_p99_ms().1);
+        during.push(recorded.interval(storm_us, end_us)?.p50_p99_ms().1);
+        seconds.push((end_us - storm_us) as f64 / 1e6);
+    }
+    let system = MeasuredSystem::Holdfast;
+    report.add(system, "storm: time until all devices are connected", "s", &seconds);
+    report.add(system, "storm: p99 of connected devices before it", "ms", &before);
+    report.add(system, "storm: p99 of connected devices during it", "ms", &during);
+    report
+        .add_ratio("storm: p99 during it, relative to before", &during, &before)
+        .at_most(P99_RATIO_MAX);
+    Ok(())
+}
