@@ -11,6 +11,7 @@ use actors::ports::CallError;
 use futures::{stream, StreamExt as _};
 
 use super::protocol::{LinkRequest, StampStatus, TenantOffer, TenantShards, TenantStatus};
+use super::roles::settled;
 use super::standby::LagMarks;
 use super::{lock, Age, Result, StampService, CONCURRENCY, FAST_TICK, TICK};
 use crate::api::ShardRole;
@@ -180,6 +181,9 @@ impl StampService {
                     .map(|()| None);
             }
             (Copying | Standby, Active | Draining) if is_current => return self.step_standby(pair, marks).await,
+            (Copying, Unreplicated) if settled(record, &pair.shards).is_none() => {
+                return Ok(self.occupied_problem(pair))
+            }
             (Copying | Standby, Unreplicated) if is_current => (Removing, "the other stamp has stopped replicating"),
             _ => return Ok(None),
         };

@@ -18,13 +18,15 @@ use super::report::DIVERGENCES;
 use super::roles::settled;
 use super::rpc::ShardSurvey;
 use super::{lock, Age, Result, StampError, StampService};
-use crate::api::{LogPosition, TenantShard};
+use crate::api::{LogPosition, ShardRole, TenantShard};
 use crate::catalog::stamps::{ReplicationPhase, StampChange, TenantReplication};
 use crate::shard::replication::ReplicationCommand;
 
 /// Maximum of replicated tenants times shards, which bounds the size of a status.
 const TENANT_SHARDS_MAX: usize = 16_384;
 const MARKS_MAX: usize = 128;
+/// Time for all shards to adopt a new role.
+const ADOPTION_MS: u64 = 10_000;
 
 /// Positions of the active stamp that the standby has not reached yet, oldest first, by the standby's shards.
 #[derive(Default)]
@@ -105,7 +107,7 @@ impl StampService {
             result => result.map(|()| None)?,
         };
         let Some(states) = settled(record, &pair.shards) else {
-            return Ok(catalog_problem);
+            return Ok(catalog_problem.or_else(|| self.occupied_problem(pair)));
         };
         if self.restart_copies(pair, &states).await? {
             return Ok(catalog_problem);
@@ -147,6 +149,18 @@ impl StampService {
             .await?;
         }
         Ok(catalog_problem)
+    }
+
+    /// A shard refuses to become a standby if a device was created in it after the offer was checked.
+    pub(super) fn occupied_problem(&self, pair: &TenantPair<'_>) -> Option<String> {
+        let is_occupied = pair.shards.iter().flatten().any(|it| it.role == ShardRole::Local);
+        (is_occupied && self.now() > pair.record.since.plus_millis(ADOPTION_MS)).then(|| {
+            format!(
+                "a device was created on stamp {} while its tenant became the standby; export the device there, \
+                 and then delete the copy with `holdfast tenant replicate --stop --force` on that stamp",
+                self.stamps().name().unwrap_or_default()
+            )
+        })
     }
 
     /// Returns whether a shard needs a new copy. The catalog first records that the standby is incomplete, which rules

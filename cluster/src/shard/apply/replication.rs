@@ -122,7 +122,7 @@ impl ShardApply {
     ) -> bool {
         let is_safe = match (before.role, change.role) {
             // The tenant that a standby replaces must be empty.
-            (ShardRole::Local, ShardRole::Standby | ShardRole::Removed) => !self.census.counts().contains_key(&tenant),
+            (ShardRole::Local, ShardRole::Standby) => !self.census.counts().contains_key(&tenant),
             (_, ShardRole::Standby | ShardRole::Removed) => true,
             _ => before.copy.is_none(),
         };
