@@ -27,7 +27,9 @@ def start_dns(stamps: list[Stamp]) -> ProxyOptions:
             tenant = TENANTS[self.request.recv(4096).decode().split()[1].split(":")[0]]
             # Like a DNS cache, it answers once more with the old stamp after a change.
             cached = records.get(tenant)
-            records.update({tenant: stamp for stamp in stamps if stamp.is_ready(tenant)})
+            for stamp in stamps:
+                if stamp.is_ready(tenant):
+                    records[tenant] = stamp
             host, port = (cached or records[tenant]).file()["nodes"][0]["mqtts"].split(":")
             with socket.create_connection((host, int(port))) as node:
                 self.request.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
