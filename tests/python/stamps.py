@@ -155,6 +155,10 @@ def whole_tenant(eu: Stamp, us: Stamp) -> None:
     us.run("audit", "verify", "--tenant", "acme")
     us.run("tenant", "replicate", "acme", "--verify")
 
+    assert eu.send("PATCH", "/api/v1/tenants/acme", {"enabled": False}).status == 421
+    assert "run this there" in eu.run("tenant", "replicate", "acme", "--stop", "--force", code=65)
+    us.run("tenant", "replicate", "acme", "--stop")
+    us.replicate("acme", eu)
     assert "--stop" in us.run("stamp", "unlink", "eu", code=65)
     us.run("tenant", "replicate", "acme", "--stop")
     eventually("eu has deleted its copy", lambda: eu.send("GET", "/api/v1/tenants/acme").status == 404)
@@ -223,6 +227,8 @@ def dead_link(eu: Stamp, us: Stamp) -> None:
 def failback(eu: Stamp, us: Stamp) -> None:
     start_linked(eu, us)
     populate(eu)
+    consume(eu, 3 * len(DEVICES))
+    job = eu.result("job", "run", eu.scratch("job.toml", 'devices = ["pump-1"]\ndo = { desired = { x = 1 } }\n'))["id"]
     revoked = eu.result("token", "create", "--name", "leaked", "--role", "viewer", "--tenant", "default")
     eu.replicate("default", us)
     us.down()
@@ -234,6 +240,8 @@ def failback(eu: Stamp, us: Stamp) -> None:
     for device in ("pump-1", "pump-2"):
         eu.request("PATCH", f"/api/v1/devices/{device}/twin/desired", {"by": "eu"})
     eu.run("rule", "put", eu.scratch("cold.toml", 'raise = "body.v < 0"\n'))
+    eu.run("tenant", "update", "default", "--max-devices", "5000")
+    eu.run("job", "stop", job)
     eu.signal(signal.SIGKILL)
 
     us.up()
@@ -242,6 +250,8 @@ def failback(eu: Stamp, us: Stamp) -> None:
     assert {us.request("GET", f"/api/v1/receipts/{it}")["state"] for it in unreplicated} == {"unreplicated"}
     publish(us, range(5, 6))
     us.request("PATCH", "/api/v1/devices/pump-2/twin/desired", {"by": "us"})
+    cursors = us.result("group", "list")["items"][0]["cursors"]
+    assert sum(cursor["behind"] for cursor in cursors) == len(DEVICES), cursors
 
     eu.up()
     assert eu.send("PUT", "/api/v1/devices/split-brain", {}).status in (421, 503)
@@ -257,7 +267,10 @@ def failback(eu: Stamp, us: Stamp) -> None:
     desired = [eu.request("GET", f"/api/v1/devices/{device}/twin")["desired"]["by"] for device in ("pump-1", "pump-2")]
     assert desired == ["eu", "us"]
     conflicts = eu.result("tenant", "conflicts", "default", "--clear")["items"]
-    assert [(it["device"], it["object"]) for it in conflicts] == [("pump-2", "desired")], conflicts
+    assert {(it["device"], it["object"]) for it in conflicts} == {("pump-2", "desired"), (None, f"job {job}")}, (
+        conflicts
+    )
+    assert eu.request("GET", "/api/v1/tenants/default")["quota"]["devices"] == 5000
     assert eu.result("tenant", "conflicts", "default")["items"] == []
     eu.run("audit", "verify")
 

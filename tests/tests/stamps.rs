@@ -72,6 +72,36 @@ fn the_disaster_recovery_runbook_works() {
 }
 
 #[test]
+fn a_rebuilt_stamp_does_not_replace_the_surviving_copy() {
+    run_script("HOLDFAST_PYTHON", "stamps_operations.py", "rebuilt");
+}
+
+#[test]
+fn a_restored_stamp_becomes_the_standby_on_request() {
+    run_script("HOLDFAST_PYTHON", "stamps_operations.py", "restored");
+}
+
+#[test]
+fn a_rolled_back_stamp_refuses_writes() {
+    run_script("HOLDFAST_PYTHON", "stamps_operations.py", "rolled_back");
+}
+
+#[test]
+fn a_witness_in_use_cannot_be_unlinked() {
+    run_script("HOLDFAST_PYTHON", "stamps_operations.py", "witness");
+}
+
+#[test]
+fn kafka_clients_are_redirected_to_the_active_stamp() {
+    run_script("HOLDFAST_PYTHON", "stamps_operations.py", "kafka_redirect");
+}
+
+#[test]
+fn production_stamps_link_and_redirect_over_tls() {
+    run_script("HOLDFAST_PYTHON", "stamps_operations.py", "production");
+}
+
+#[test]
 fn the_azure_sdk_is_allocated_and_follows_a_switchover() {
     run_script("HOLDFAST_PYTHON_AZURE", "stamps_azure.py", "allocation");
 }

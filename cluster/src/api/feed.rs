@@ -89,8 +89,8 @@ impl FeedPage {
     }
 }
 
-/// Consumer lag in one partition: the number of records from `next` to `end`. In a restored cluster (`has_gaps`) a long
-/// distance may include a gap, so `read` is used to count the records. Returns `None` if that read fails.
+/// Consumer lag in one partition: the number of records from `next` to `end`. After a restore or failover (`has_gaps`),
+/// a long distance may include a gap, so `read` is used to count the records. Returns `None` if that read fails.
 pub async fn partition_lag<E, F: std::future::Future<Output = Result<FeedPage, E>>>(
     (next, end): (u64, u64),
     has_gaps: bool,

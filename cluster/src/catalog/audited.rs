@@ -109,7 +109,7 @@ impl AuditSubject {
         }
     }
 
-    fn name(&self, catalog: &Catalog) -> String {
+    fn name(&self, catalog: &Catalog, tenants: &super::Tenants) -> String {
         match self {
             Self::Placement => "placement".to_owned(),
             Self::Node(node) => format!("node {node}"),
@@ -128,7 +128,10 @@ impl AuditSubject {
             Self::Configuration(_, id) => format!("configuration {id}"),
             Self::Definition((_, kind, name)) => format!("{} {name}", kind.name()),
             Self::Stamp(name) => format!("stamp {name}"),
-            Self::Replication(tenant) => format!("replication {}", tenant.0),
+            Self::Replication(tenant) => match tenants.get(*tenant) {
+                Some(record) => format!("replication {}", record.name),
+                None => format!("replication {}", tenant.0),
+            },
             Self::Nothing => String::new(),
         }
     }
@@ -235,7 +238,11 @@ impl CatalogApply {
         let after = subject.to_json(self);
         if before != after {
             let AuditContext { by, at, keep } = request;
-            let details = (subject.name(&self.catalog), bounded_text(&before), bounded_text(&after));
+            let details = (
+                subject.name(&self.catalog, &self.tenants),
+                bounded_text(&before),
+                bounded_text(&after),
+            );
             let record = AuditRecord::of(AuditRecordKind::Changed, by.truncated(), at, details);
             self.chains
                 .append((subject.tenant(), AuditChainKind::Changes), record, keep, rows)?;

@@ -16,9 +16,12 @@ use crate::raft::machine::{GroupShared, RowWriter};
 pub(super) const ROW: &[u8] = b"stamps";
 /// Followed by the tenant.
 const BASELINE_ROWS: &[u8] = b"failover-baseline/";
-/// Job ids that a failover skips, because the other stamp may have assigned them.
-const JOB_IDS_SKIPPED: u64 = 1_000;
-/// Each stamp numbers its tenants within one of this many ranges, chosen by its name.
+/// Job ids that a failover skips, because the other stamp may have assigned them. The random part keeps two stamps
+/// that fail over in turn from skipping to the same id.
+const JOB_IDS_SKIPPED_MIN: u64 = 1_000;
+const JOB_IDS_SKIPPED_RANDOM: u64 = 100_000;
+/// Each stamp numbers its tenants within one of this many ranges. The choice is random, so that a cluster that
+/// replaces a lost stamp does not reuse its numbers.
 const TENANT_RANGES: u64 = 20_000;
 const TENANT_RANGE_SIZE: u64 = 10_000;
 
@@ -75,7 +78,7 @@ impl CatalogApply {
                 if stamps.name() == Some(&identity.name) || !stamps.peers.is_empty() {
                     return Ok(stamps.name() == Some(&identity.name));
                 }
-                let range = 1 + xxhash_rust::xxh3::xxh3_64(identity.name.as_bytes()) % TENANT_RANGES;
+                let range = 1 + xxhash_rust::xxh3::xxh3_64(&identity.salt) % TENANT_RANGES;
                 self.tenants
                     .number_from(u32::try_from(range * TENANT_RANGE_SIZE).expect("the ranges end below 2^31"));
                 stamps.invitations.clear();
@@ -213,7 +216,7 @@ impl CatalogApply {
                 let (to, now) = (JobStage::Paused, record.since);
                 self.change_jobs(&JobChange::SetStage { at, to, now }, rows);
             }
-            self.jobs.last.0 += JOB_IDS_SKIPPED;
+            self.jobs.last.0 += JOB_IDS_SKIPPED_MIN + record.timeline % JOB_IDS_SKIPPED_RANDOM;
             self.jobs.version += 1;
             super::job_rows::write(&self.jobs, &Default::default(), rows);
         }
@@ -244,6 +247,13 @@ pub(super) fn unlink_restored(shared: &GroupShared, rows: &mut RowWriter<'_>) ->
             };
             tenants.store(disabled).map_err(io::Error::other)?;
         }
+    }
+    for (id, record) in stamps.tenants.iter().filter(|(_, it)| it.phase.is_source()) {
+        tracing::warn!(
+            tenant = tenants.get(*id).map(|it| it.name.as_str()),
+            standby = record.peer,
+            "restored a replicated tenant; its standby may have newer data, or may have taken over"
+        );
     }
     // Version 0 would mean that no receipt has an epoch.
     let unlinked = Stamps {

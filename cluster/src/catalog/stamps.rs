@@ -69,6 +69,10 @@ impl LeaseKey {
         Self(tenant, stamps.map(str::to_owned))
     }
 
+    pub fn stamps(&self) -> &[String; 2] {
+        &self.1
+    }
+
     pub fn involves(&self, stamp: &str) -> bool {
         self.1.iter().any(|name| name == stamp)
     }
@@ -234,6 +238,11 @@ impl Stamps {
     pub fn shared_with<'a>(&'a self, peer: &'a str) -> impl Iterator<Item = (TenantId, &'a TenantReplication)> {
         let shared = self.tenants.iter().filter(move |(_, record)| record.peer == peer);
         shared.map(|(tenant, record)| (*tenant, record))
+    }
+
+    /// Whether a failover may have left gaps in the offsets of a feed.
+    pub fn may_have_gaps(&self) -> bool {
+        self.version > 0
     }
 
     /// A tenant that needs the link to `peer`.

@@ -70,6 +70,11 @@ impl TenantDocument {
             // Tables have several megabytes.
             Self::Definition(it) => codec::encode(&(it.revision, it.changed, &it.changed_by, it.text.len())),
             Self::Job(job, _) => codec::encode(job),
+            // A promotion changes that time, and nothing else.
+            Self::Tenant(it) => codec::encode(&TenantRecord {
+                updated: it.created,
+                ..it.clone()
+            }),
             document => codec::encode(document),
         })
     }

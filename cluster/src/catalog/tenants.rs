@@ -191,7 +191,7 @@ impl Tenants {
 
     /// New tenants get ids from `first` on.
     pub(super) fn number_from(&mut self, first: u32) {
-        self.next = self.next.max(first);
+        self.next = first;
     }
 
     /// Stores the record of another stamp with its version. Nothing changes on an error.

@@ -85,7 +85,8 @@ impl TenantArchive {
     /// The number of unarchived feed records, and the age of the oldest in seconds.
     pub(crate) async fn lag(&self, manifest: &Manifest, ends: &[(ShardId, u64)]) -> Result<(u64, u64)> {
         let (mut records, mut age_ms) = (0, 0);
-        let has_gaps = self.cluster().definitions().borrow().restore().restored_to.is_some();
+        let has_gaps = self.cluster().definitions().borrow().restore().restored_to.is_some()
+            || self.cluster().tenants().borrow().stamps().may_have_gaps();
         for &(shard, end) in ends {
             let (mut offset, mut bytes_max) = (manifest.positions.get(&shard).map_or(0, |position| position.offset), 1);
             while offset < end {

@@ -386,7 +386,10 @@ impl ConsumerAuthenticator {
     }
 
     /// Consumer groups exist only on the active stamp. They read on while a switchover waits for the standby.
-    fn check_active(&self, tenant: TenantId) -> Result<(), ConsumerRejection> {
+    ///
+    /// # Errors
+    /// `Unavailable` on any other stamp.
+    pub fn check_active(&self, tenant: TenantId) -> Result<(), ConsumerRejection> {
         let phase = self.backend.tenants().borrow().stamps().phase(tenant);
         match phase.accepts_writes() || phase.is_source() {
             true => Ok(()),

@@ -17,6 +17,10 @@ pub trait CatalogReader: Send + Sync + 'static {
     fn access(&self) -> watch::Receiver<Arc<AccessControl>>;
     /// Watches the tenants in this node's applied catalog state.
     fn tenants(&self) -> watch::Receiver<Arc<Tenants>>;
+    /// Whether a restore or a failover may have skipped feed offsets.
+    fn may_have_feed_gaps(&self) -> bool {
+        self.definitions().restore_revision().is_some() || self.tenants().borrow().stamps().may_have_gaps()
+    }
     /// This node's view of user-created definitions.
     fn definitions(&self) -> Arc<Definitions>;
     /// The active feature level.

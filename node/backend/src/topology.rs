@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors::id::{NodeId, ShardId, ShardMap};
+use actors::id::{NodeId, ShardId, ShardMap, TenantId};
 use cluster::api::ListenerAddresses;
+use cluster::services::stamps::StampListeners;
 use futures::future::LocalBoxFuture;
 
 use super::KeyWrapping;
@@ -19,6 +20,10 @@ pub trait ClusterTopology: Send + Sync + 'static {
     }
     /// Client listener addresses of every reachable node, by listener name.
     fn listener_addresses(&self) -> LocalBoxFuture<'_, BTreeMap<NodeId, ListenerAddresses>>;
+    /// The listeners of the other stamp, if the tenant is active there and it responds.
+    fn active_listeners(&self, _tenant: TenantId) -> LocalBoxFuture<'_, Option<StampListeners>> {
+        Box::pin(async { None })
+    }
 }
 
 impl ClusterTopology for KeyWrapping {
@@ -32,5 +37,9 @@ impl ClusterTopology for KeyWrapping {
 
     fn listener_addresses(&self) -> LocalBoxFuture<'_, BTreeMap<NodeId, ListenerAddresses>> {
         Box::pin(self.0.listener_addresses())
+    }
+
+    fn active_listeners(&self, tenant: TenantId) -> LocalBoxFuture<'_, Option<StampListeners>> {
+        Box::pin(self.0.active_listeners(tenant))
     }
 }

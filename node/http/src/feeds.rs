@@ -372,7 +372,7 @@ pub(super) async fn ends<'a>(
 ) -> EffectiveEndOffsets {
     let mut offsets: BTreeMap<FeedPartition, Vec<u64>> = BTreeMap::new();
     cursors.for_each(|(part, cursor)| offsets.entry(*part).or_default().push(cursor.next));
-    let has_gaps = context.app.backend.definitions().restore_revision().is_some();
+    let has_gaps = context.app.backend.may_have_feed_gaps();
     let requests = offsets.into_iter().map(|(part, offsets)| async move {
         let end = fetch_page(context, part, FeedStart::End, 0, Duration::ZERO)
             .await

@@ -73,7 +73,7 @@ impl BrokerDirectory {
     }
 }
 
-fn brokers(listeners: BTreeMap<NodeId, ListenerAddresses>, listener: &str) -> BTreeMap<NodeId, BrokerEndpoint> {
+pub fn brokers(listeners: BTreeMap<NodeId, ListenerAddresses>, listener: &str) -> BTreeMap<NodeId, BrokerEndpoint> {
     let broker = |(node, ListenerAddresses(listeners)): (NodeId, ListenerAddresses)| {
         let (host, port) = listeners.get(listener)?.rsplit_once(':')?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();

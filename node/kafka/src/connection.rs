@@ -133,6 +133,9 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         fetch_slot: RefCell::default(),
         shared,
     };
+    if client.shared.authenticator.check_active(client.tenant).is_err() {
+        return timeout(AUTH_TIMEOUT, redirect(&client, &mut stream)).await?;
+    }
     tokio::select! {
         result = serve_requests(&client, &mut stream) => result,
         refused = access_ended(&client) => Err(refused.into()),
@@ -161,6 +164,29 @@ async fn serve_requests<S: AsyncRead + AsyncWrite + Unpin>(
     Ok(())
 }
 
+/// Serves a client on a standby until it has the active stamp's brokers. Many clients never return to their bootstrap
+/// servers, but all ask for metadata after a connection has closed.
+async fn redirect<S: AsyncRead + AsyncWrite + Unpin>(
+    client: &KafkaClient,
+    stream: &mut S,
+) -> Result<(), KafkaConnectionError> {
+    while let Some(frame) = read(stream, REQUEST_BYTES_MAX).await? {
+        let mut reader = KafkaReader::new(&frame);
+        let header = KafkaRequestHeader::read(&mut reader)?;
+        let response = match header.api {
+            _ if header.key == API_VERSIONS => Some(versions(&header)),
+            Some(KafkaApi::Metadata) => match client.shared.backend.active_listeners(client.tenant).await {
+                Some(active) => topics::redirect_metadata((active, client.listener), header.version, &mut reader)?,
+                None => None,
+            },
+            _ => None,
+        };
+        let response = response.ok_or(ConsumerRejection::Unavailable)?;
+        write(stream, header.correlation, response, WRITE_TIMEOUT).await?;
+    }
+    Ok(())
+}
+
 /// Returns when the connection has to close, even if it is idle. Clients then refresh their metadata at another node.
 async fn access_ended(client: &KafkaClient) -> ConsumerRejection {
     loop {
@@ -180,7 +206,7 @@ async fn authenticate(
 ) -> Result<Result<(FeedPrincipal, ConsumerConnectionPermit), String>, KafkaConnectionError> {
     let principal = shared
         .authenticator
-        .authenticate(|authenticator| authenticator.sign_in_plain(plain))
+        .authenticate_for_queries(|authenticator| authenticator.sign_in_plain(plain))
         .await;
     match principal.and_then(|principal| principal.authorize(Operation::ReadFeed).map(|()| principal)) {
         Ok(principal) => {

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use actors::feed::FeedTopic;
 use actors::id::{NodeId, ShardId, ShardMap};
+use cluster::services::stamps::StampListeners;
 
-use super::brokers::{broker_id, BrokerEndpoint};
+use super::brokers::{self, broker_id, BrokerEndpoint};
 use super::connection::KafkaClient;
 use super::error::KafkaErrorCode;
 use super::parse;
@@ -43,11 +44,6 @@ pub async fn metadata(
     version: i16,
     reader: &mut KafkaReader<'_>,
 ) -> Result<KafkaWriter, MalformedKafkaRequest> {
-    let requested = reader.list_or_none(KafkaReader::text)?.map(parse::distinct);
-    // A null list, or an empty one in version 0, requests all topics.
-    let requested = requested.filter(|requested| version > 0 || !requested.is_empty());
-    let every = || FeedTopic::ALL.iter().map(|topic| topic.name().to_owned()).collect();
-    let requested: Vec<String> = requested.unwrap_or_else(every);
     let brokers = client.shared.brokers.all(client.listener).await;
     let mut listed = client.shared.brokers.unreachable(client.listener);
     listed.extend(brokers.clone());
@@ -61,6 +57,40 @@ pub async fn metadata(
         controller: broker_id(me),
         brokers: listed,
     };
+    respond(&response, version, reader)
+}
+
+/// The Metadata response of a standby, which names the brokers of the active stamp. The partitions are spread over
+/// them, because any node can serve any partition.
+pub fn redirect_metadata(
+    (active, listener): (StampListeners, &str),
+    version: i16,
+    reader: &mut KafkaReader<'_>,
+) -> Result<Option<KafkaWriter>, MalformedKafkaRequest> {
+    let brokers = brokers::brokers(active.nodes, listener);
+    let Some(controller) = brokers.keys().next().copied().map(broker_id) else {
+        return Ok(None);
+    };
+    let leaders = brokers.keys().copied().map(broker_id).cycle();
+    let response = KafkaClusterMetadata {
+        partitions: ShardMap::new(active.shards).shards().zip(leaders).collect(),
+        cluster_id: Some(active.cluster_id),
+        controller,
+        brokers,
+    };
+    respond(&response, version, reader).map(Some)
+}
+
+fn respond(
+    response: &KafkaClusterMetadata,
+    version: i16,
+    reader: &mut KafkaReader<'_>,
+) -> Result<KafkaWriter, MalformedKafkaRequest> {
+    let requested = reader.list_or_none(KafkaReader::text)?.map(parse::distinct);
+    // A null list, or an empty one in version 0, requests all topics.
+    let requested = requested.filter(|requested| version > 0 || !requested.is_empty());
+    let every = || FeedTopic::ALL.iter().map(|topic| topic.name().to_owned()).collect();
+    let requested: Vec<String> = requested.unwrap_or_else(every);
     let topic = |name: String| {
         let is_known = FeedTopic::from_name(&name).is_some();
         let code = if is_known {

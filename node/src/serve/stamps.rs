@@ -1,6 +1,7 @@
 //! Starts the replication between stamps, on its own thread.
 
 use std::io::Write as _;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -40,12 +41,9 @@ pub fn start(control: &Control, cluster: &Cluster) -> (Arc<StampService>, LinkSe
     let settings = StampSettings {
         name: section.name.clone(),
         urls: section.urls.clone(),
-        // The nodes of a local cluster each have their own port.
-        https_port: config
-            .listen
-            .https
-            .filter(|address| !address.ip().is_loopback())
-            .map(|address| address.port()),
+        // An offset, because the nodes on one machine each have their own ports.
+        https_port_offset: advertised_tls(config, config.listen.https)
+            .map(|https| https.port().wrapping_sub(config.listen.http.port()).cast_signed()),
         mqtt: mqtt_address(config).to_string(),
         root_keys: Arc::new(NodeRootKeys {
             keyring: config.security.keyring.clone(),
@@ -113,12 +111,13 @@ fn replace_private(file: &Path, text: &str) -> std::io::Result<()> {
     std::fs::File::open(directory)?.sync_all()
 }
 
+/// The clients of a local development cluster use the plaintext listeners.
+fn advertised_tls(config: &NodeConfig, listener: Option<SocketAddr>) -> Option<SocketAddr> {
+    listener.filter(|address| config.security.mode == SecurityMode::Production || !address.ip().is_loopback())
+}
+
 fn mqtt_address(config: &NodeConfig) -> NodeAddress {
-    let listener = config
-        .listen
-        .mqtts
-        .filter(|address| !address.ip().is_loopback())
-        .unwrap_or(config.listen.mqtt);
+    let listener = advertised_tls(config, config.listen.mqtts).unwrap_or(config.listen.mqtt);
     let member = config
         .cluster
         .members

@@ -27,7 +27,7 @@ pub fn start(cluster: &Cluster, env: &SimulatedEnv) -> Arc<StampService> {
     let settings = StampSettings {
         name: Some(name.to_owned()),
         urls: nodes.map(|node| node.to_string()).collect(),
-        https_port: None,
+        https_port_offset: None,
         mqtt: String::new(),
         root_keys: Arc::new(NoRootKeys),
         destinations: Arc::new(|_| Vec::new()),

@@ -31,7 +31,8 @@ impl Cluster {
     /// Proposes nothing, and reads nothing while there are no groups. Shards that do not answer are left out of the sums.
     pub async fn consumer_lag(&self) -> Vec<ConsumerLag> {
         let groups = self.consumer_offsets();
-        let has_gaps = self.definitions().borrow().restore_revision().is_some();
+        let has_gaps = self.definitions().borrow().restore_revision().is_some()
+            || self.tenants().borrow().stamps().may_have_gaps();
         let mut partitions = BTreeSet::new();
         for (key, group) in &groups {
             let tenant = key.tenant;

@@ -7,6 +7,7 @@ use super::exchange::TenantPair;
 use super::protocol::TenantShards;
 use super::report::FAILOVERS;
 use super::roles::settled;
+use super::rollback;
 use super::{Result, StampService};
 use crate::api::{LogPosition, ShardRole, TenantShard};
 use crate::catalog::stamps::{FailoverRecord, ReplicationPhase, TenantReplication, WitnessStage};
@@ -62,6 +63,9 @@ impl StampService {
         }
         if !is_current || !theirs.record.phase.is_follower() {
             return Ok(None);
+        }
+        if rollback::is_standby_ahead(record, &pair.shards, theirs) {
+            return Ok(Some(rollback::problem(&record.peer)));
         }
         self.update_report(tenant, record.epoch, |report| {
             let measured = theirs.report.clone();

@@ -211,7 +211,8 @@ impl StampService {
             Some(reason) => Some(format!("stamp {peer} has not created the standby: {reason}")),
             None if record.phase.is_source() || record.phase == ReplicationPhase::Removing => None,
             None => Some(format!(
-                "stamp {peer} no longer has the tenant; fail over, or stop the replication"
+                "stamp {peer} no longer replicates the tenant, and may have been rebuilt or restored; fail over to keep \
+                 this copy, or stop the replication to delete it"
             )),
         })
     }

@@ -4,7 +4,7 @@
 //! has recorded the new epoch, and after all leases that either of them granted have expired. Grants are kept in the
 //! memory of the catalog's leader; a new leader assumes that its predecessor granted one at the last moment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use actors::id::TenantId;
@@ -41,6 +41,15 @@ impl Grants {
             .map_or(Duration::ZERO, |at| at.elapsed())
     }
 
+    /// The stamps for which this one, called `own`, currently acts as the witness.
+    pub(super) fn witnessed(&self, own: &str) -> BTreeSet<String> {
+        let current = self
+            .last
+            .iter()
+            .filter(|((key, _), at)| !key.involves(own) && at.elapsed() < EXPIRY);
+        current.flat_map(|((key, _), _)| key.stamps().clone()).collect()
+    }
+
     fn record(&mut self, term: Option<u64>, key: LeaseKey, holder: &str) {
         self.silence(term, &key, holder);
         self.last.insert((key, holder.to_owned()), Instant::now());
@@ -50,6 +59,7 @@ impl Grants {
 impl StampService {
     /// Renews the leases that `stamp` grants as a standby or a witness, and claims tenants there.
     pub(super) async fn renew_leases_at(&self, stamp: &str) {
+        let leading_since = Instant::now();
         loop {
             let (stamps, started) = (self.stamps(), Instant::now());
             let witnessed = stamps
@@ -57,7 +67,10 @@ impl StampService {
                 .iter()
                 .filter(|(_, it)| it.witness_in_force() == Some(stamp));
             let claims = witnessed.map(|(tenant, record)| self.watch_active(&stamps, *tenant, record));
-            let (renewed, claims) = futures::join!(self.renew(&stamps, stamp), futures::future::join_all(claims));
+            let (renewed, claims) = futures::join!(
+                self.renew(&stamps, stamp, leading_since),
+                futures::future::join_all(claims)
+            );
             if let Some(error) = claims.into_iter().chain([renewed]).find_map(Result::err) {
                 tracing::debug!(stamp, %error, "failed to renew or claim a lease; retrying");
             }
@@ -81,17 +94,20 @@ impl StampService {
         }
     }
 
-    async fn renew(&self, stamps: &Stamps, stamp: &str) -> Result<()> {
-        let (writes, requested) = (&self.cluster.freshness().writes, Instant::now());
+    async fn renew(&self, stamps: &Stamps, stamp: &str, leading_since: Instant) -> Result<()> {
+        let writes = &self.cluster.freshness().writes;
         let needs = |(tenant, record): &(&TenantId, &TenantReplication)| {
             let is_wanted = record.witness.is_some() || writes.remaining(**tenant, record.epoch).is_none();
             let is_grantor = record.peer == stamp || record.witness.as_ref().is_some_and(|it| it.stamp == stamp);
             is_wanted && is_grantor && (record.phase.is_source() || record.phase == ReplicationPhase::Promoting)
         };
-        let held: Vec<_> = stamps.tenants.iter().filter(needs).collect();
+        let mut held: Vec<_> = stamps.tenants.iter().filter(needs).collect();
+        let rolled_back = self.rolled_back(stamps, &held, leading_since.elapsed() < LEASE).await;
+        held.retain(|(tenant, _)| !rolled_back.contains(tenant));
         if held.is_empty() {
             return Ok(());
         }
+        let requested = Instant::now();
         let requests = held
             .iter()
             .map(|(tenant, record)| lease_request(**tenant, record, record.epoch));

@@ -209,6 +209,18 @@ impl StampService {
                 "tenant {tenant} needs the link to {peer}; {advice}"
             )));
         }
+        if self
+            .current_report()
+            .await
+            .links
+            .get(peer)
+            .is_some_and(|link| link.is_witnessed)
+        {
+            return Err(StampError::Conflict(format!(
+                "this stamp is the witness of a tenant of stamp {peer}; run \
+                 `holdfast tenant replicate NAME --no-witness` on the active stamp first"
+            )));
+        }
         self.change(StampChange::Unlink(peer.to_owned()), Some(by)).await
     }
 

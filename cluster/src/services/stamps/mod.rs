@@ -24,6 +24,7 @@ mod protocol;
 mod recovery;
 mod report;
 mod roles;
+mod rollback;
 mod root_keys;
 mod rpc;
 mod server;
@@ -43,6 +44,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 pub use conflicts::Conflict;
+pub use forwarding::StampListeners;
 pub use linking::Invitation;
 pub use operations::{FailoverOptions, WitnessChange};
 pub use report::{Age, LinkReport, StampReport, TenantReport};
@@ -71,8 +73,8 @@ pub struct StampSettings {
     pub name: Option<String>,
     /// Empty means the addresses of all nodes.
     pub urls: Vec<String>,
-    /// If set, those addresses are used with HTTPS on this port.
-    pub https_port: Option<u16>,
+    /// If set, those addresses are used with HTTPS, on the HTTP port plus this offset.
+    pub https_port_offset: Option<i16>,
     /// `host:port` for redirected MQTT clients.
     pub mqtt: String,
     pub root_keys: Arc<dyn RootKeyStore>,
@@ -258,8 +260,11 @@ impl StampService {
 
     /// What this stamp announces to its peers; `None` until it has a name.
     pub fn profile(&self) -> Option<StampProfile> {
-        let url_of = |address: NodeAddress| match self.settings.https_port {
-            Some(port) => format!("https://{}", NodeAddress::new(&address.host(), port)),
+        let url_of = |address: NodeAddress| match self.settings.https_port_offset {
+            Some(offset) => {
+                let port = address.port().wrapping_add_signed(offset);
+                format!("https://{}", NodeAddress::new(&address.host(), port))
+            }
             None => format!("http://{address}"),
         };
         let catalog = self.cluster.catalog();

@@ -10,11 +10,15 @@ use actors::time::Timestamp;
 
 use super::linking::not_linked;
 use super::protocol::{ClaimVerdict, LinkRequest};
+use super::report::LinkReport;
+use super::standby::RESTORED_COPY;
 use super::{lock, Result, StampError, StampService};
 use crate::catalog::stamps::{ReplicationPhase, TenantReplication, WitnessSetting, WitnessStage};
 
 /// Writes pause for about as long as the lag.
 const SWITCHOVER_LAG_MAX: Duration = Duration::from_secs(3);
+/// How long after a stop a new replication waits for the deletion of the previous copy.
+const REMOVAL_WAIT_MS: u64 = 5_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WitnessChange {
@@ -112,8 +116,35 @@ impl StampService {
         to: &str,
         known: Option<&TenantReplication>,
     ) -> Result<TenantReplication> {
-        self.call_peer::<()>(to, LinkRequest::Offer(Box::new(self.offer(&self.snapshot(), tenant)?)))
-            .await?;
+        let offer = LinkRequest::Offer(Box::new(self.offer(&self.snapshot(), tenant)?));
+        // Right after a stop, the other stamp is about to delete its copy.
+        let is_recent = |it: &&TenantReplication| it.peer == to && self.now() < it.since.plus_millis(REMOVAL_WAIT_MS);
+        while let Err(error) = self.call_peer::<()>(to, offer.clone()).await {
+            if !matches!(error, StampError::Conflict(_)) || known.filter(is_recent).is_none() {
+                return Err(error);
+            }
+            tokio::time::sleep(super::TICK).await;
+        }
+        self.new_record(tenant, to, known).await
+    }
+
+    /// The stamp that offers a tenant of which this one has an unreplicated copy, as after a restore.
+    async fn rival_of(&self, tenant: TenantId) -> Result<Option<String>> {
+        self.sync_catalog().await?;
+        if self.stamps().tenants.contains_key(&tenant) {
+            return Ok(None);
+        }
+        let mut links = self.current_report().await.links.into_iter();
+        let is_rival = |link: &LinkReport| link.refusals.get(&tenant).is_some_and(|it| it.ends_with(RESTORED_COPY));
+        Ok(links.find(|(_, link)| is_rival(link)).map(|(peer, _)| peer))
+    }
+
+    async fn new_record(
+        &self,
+        tenant: TenantId,
+        to: &str,
+        known: Option<&TenantReplication>,
+    ) -> Result<TenantReplication> {
         // A restored cluster has its epoch only in the shards.
         let epochs: Option<Vec<u64>> = self
             .survey()
@@ -163,6 +194,11 @@ impl StampService {
     /// # Errors
     /// Fails if data could be lost or both stamps could become active, unless `force` is set.
     pub async fn stop_replication(&self, tenant: TenantId, force: bool, by: AuditOrigin) -> Result<()> {
+        if let Some(peer) = self.rival_of(tenant).await?.filter(|_| force) {
+            let record = self.new_record(tenant, &peer, None).await?;
+            let removing = record.entering(ReplicationPhase::Removing, self.now());
+            return self.set_tenant(tenant, removing, false, by).await;
+        }
         let (record, now) = (self.replicated(tenant).await?, self.now());
         let is_reachable = self
             .current_report()
@@ -170,7 +206,8 @@ impl StampService {
             .links
             .get(&record.peer)
             .is_some_and(|link| link.is_up());
-        let peer = &record.peer;
+        let (peer, peer_state) = (&record.peer, self.tenant_report(tenant, record.epoch).peer);
+        let is_peer_active = peer_state.is_some_and(|(_, phase)| phase.is_source());
         let next = match record.phase {
             ReplicationPhase::Removing => return Ok(()),
             phase if phase.is_transient() => {
@@ -188,6 +225,11 @@ impl StampService {
             }
             ReplicationPhase::Active => record.entering(ReplicationPhase::Unreplicated, now),
             ReplicationPhase::Moved => record.entering(ReplicationPhase::Removing, now),
+            ReplicationPhase::Standby if is_reachable && is_peer_active => {
+                return conflict(format!(
+                    "stamp {peer} is active and would create the standby again; run this there"
+                ));
+            }
             _ if force => record.entering(ReplicationPhase::Removing, now),
             _ => {
                 return wrong_phase(
@@ -380,6 +422,10 @@ impl StampService {
         let (record, verify_from) = (self.replicated(tenant).await?, self.now());
         if record.phase != ReplicationPhase::Active {
             return wrong_phase(&record, "run this on the active stamp");
+        }
+        self.current_report().await;
+        if self.tenant_report(tenant, record.epoch).peer == Some((record.epoch, ReplicationPhase::Copying)) {
+            return conflict("the standby is still copying; wait with `holdfast tenant replicate --wait`".to_owned());
         }
         if self.shard_map_of(&record.peer) != Some(self.cluster.shard_map()) {
             return conflict("digests can only be compared between stamps with the same number of shards".to_owned());

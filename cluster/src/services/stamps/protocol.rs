@@ -89,6 +89,8 @@ pub(super) enum LinkRequest {
     Call(DeviceKey, Box<Command>),
     /// Returns the `Option<String>` of [`super::RootKeyStore::export`].
     RootKeys,
+    /// Returns the [`super::StampListeners`].
+    Listeners,
 }
 
 impl LinkRequest {
@@ -107,6 +109,7 @@ impl LinkRequest {
             Self::Join { .. }
             | Self::Status { .. }
             | Self::RootKeys
+            | Self::Listeners
             | Self::Offer(_)
             | Self::CheckWitness(_)
             | Self::Leases(_)
@@ -133,6 +136,8 @@ pub(super) enum NodeCall {
     Report,
     /// Sends [`LinkRequest::Call`] to the active stamp, and returns its response.
     Forward(DeviceKey, Box<Command>),
+    /// Sends [`LinkRequest::Listeners`] to the tenant's active stamp, and returns its response.
+    ActiveListeners(TenantId),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -140,7 +140,8 @@ fn conflicts(device: &DeviceId, changes: &RecoveredChanges, state: &DeviceState)
         (own, theirs) => own.is_none() && theirs.is_none(),
     };
     if changes.has_new_credentials && !has_same_keys {
-        found.push(conflict("credentials", CHANGED_ON_BOTH, None));
+        let reason = "the device's registration was also changed after the failover; replace its keys again";
+        found.push(conflict("credentials", reason, None));
     }
     // A later report of the device supersedes an earlier one.
     for (section, json) in changes

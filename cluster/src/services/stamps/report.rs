@@ -69,6 +69,8 @@ pub struct LinkReport {
     /// Why the last request failed.
     pub error: Option<String>,
     pub(super) rate_bytes: u64,
+    /// Whether this stamp is the witness of one of that stamp's tenants.
+    pub(super) is_witnessed: bool,
     /// Why this stamp has not created standbys for tenants of that one.
     pub refusals: BTreeMap<TenantId, String>,
 }
@@ -107,7 +109,14 @@ type Leases = Vec<(TenantId, u64, Duration)>;
 impl StampService {
     /// At most half a second old, apart from the ages in it.
     pub fn report(&self) -> StampReport {
-        lock(&self.report).clone()
+        let mut report = lock(&self.report).clone();
+        if self.led_term().is_some() {
+            let witnessed = lock(&self.grants).witnessed(self.stamps().name().unwrap_or_default());
+            for (peer, link) in &mut report.links {
+                link.is_witnessed = witnessed.contains(peer);
+            }
+        }
+        report
     }
 
     /// Like [`Self::report`], but current if the catalog's leader responds.
@@ -158,22 +167,31 @@ impl StampService {
     /// What an operator should attend to, if anything.
     pub fn problem(&self, tenant: TenantId, record: &TenantReplication) -> Option<String> {
         let (report, peer) = (self.tenant_report(tenant, record.epoch), &record.peer);
-        let link_error = |stamp: &String| lock(&self.report).links.get(stamp)?.error.clone();
+        let link_error = |stamp: &String| {
+            let error = lock(&self.report).links.get(stamp)?.error.clone()?;
+            Some(match error.contains(&format!("stamp {stamp}")) {
+                true => error,
+                false => format!("the link to stamp {stamp} is down: {error}"),
+            })
+        };
         if record.phase == ReplicationPhase::Active
             && self.cluster.freshness().writes.access(tenant) == WriteAccess::Closed
         {
-            return Some(format!(
+            let is_rolled_back = report.problem == Some(super::rollback::problem(peer));
+            return report.problem.filter(|_| is_rolled_back).or(Some(format!(
                 "writes are refused until stamp {peer} or a witness confirms that no failover has happened; if that is \
                  certain, run `holdfast tenant resume --force`"
-            ));
+            )));
         }
         let lag = self.lag(tenant, record)?;
         let is_copying = record.phase == ReplicationPhase::Copying
             || report.peer.is_some_and(|it| it.1 == ReplicationPhase::Copying);
         let is_late = lag > LAG_MAX && !is_copying;
-        link_error(peer)
-            .or(report.problem)
-            .or(report.blocker)
+        let cause = link_error(peer).or(report.problem);
+        // A blocker also matters for a failover, when the link is down.
+        let causes: Vec<String> = cause.into_iter().chain(report.blocker).collect();
+        (!causes.is_empty())
+            .then(|| causes.join("; "))
             .or_else(|| link_error(&record.witness.as_ref()?.stamp))
             .or_else(|| is_late.then(|| format!("the replication lag is above {} s", LAG_MAX.as_secs())))
     }

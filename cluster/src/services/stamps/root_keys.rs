@@ -3,7 +3,7 @@
 
 use actors::device::RootId;
 
-use super::protocol::LinkRequest;
+use super::protocol::{LinkRequest, TenantOffer};
 use super::{Result, StampService, TICK};
 
 pub trait RootKeyStore: Send + Sync {
@@ -32,6 +32,11 @@ impl StampService {
             }
             self.pause_after(&stamps, TICK * 10).await;
         }
+    }
+
+    pub(super) fn lacks_root_keys(&self, offer: &TenantOffer) -> bool {
+        let own = self.settings.root_keys.ids();
+        !offer.root_keys.iter().all(|root| own.contains(root))
     }
 
     pub(super) async fn fetch_root_keys(&self, peer: &str) -> Result<()> {

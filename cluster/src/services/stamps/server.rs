@@ -131,6 +131,7 @@ impl StampService {
                 respond(propose(&self.replica(shard)?.group, tenant, command).await?)
             }
             NodeCall::Forward(device, command) => respond(self.forward(device, command).await?),
+            NodeCall::ActiveListeners(tenant) => respond(self.active_listeners(tenant).await?),
             NodeCall::Report => respond((self.report(), self.cluster.freshness().writes.leases())),
         }
     }
@@ -172,13 +173,10 @@ impl StampService {
     async fn answer_as_leader(&self, caller: &str, request: LinkRequest) -> Result<Bytes> {
         match request {
             LinkRequest::Status { version, shards } => respond(self.status_for(caller, version, shards).await?),
+            LinkRequest::Listeners => respond(self.listeners().await),
             LinkRequest::RootKeys => respond(self.settings.root_keys.export()),
             LinkRequest::Offer(offer) => {
-                if !offer
-                    .root_keys
-                    .iter()
-                    .all(|root| self.settings.root_keys.ids().contains(root))
-                {
+                if self.lacks_root_keys(&offer) {
                     self.fetch_root_keys(caller).await?;
                 }
                 respond(self.check_offer(caller, &offer, &self.survey().await)?)

@@ -25,6 +25,9 @@ use crate::shard::replication::ReplicationCommand;
 /// Maximum of replicated tenants times shards, which bounds the size of a status.
 const TENANT_SHARDS_MAX: usize = 16_384;
 const MARKS_MAX: usize = 128;
+/// Ends the refusal of an offer that `--stop --force` can resolve.
+pub(super) const RESTORED_COPY: &str = ". If it was restored from a backup and was replicated before, \
+     `holdfast tenant replicate NAME --stop --force` there deletes it, and makes that stamp the standby";
 /// Time for all shards to adopt a new role.
 const ADOPTION_MS: u64 = 10_000;
 
@@ -126,6 +129,9 @@ impl StampService {
         };
         let verified_at: Option<Timestamp> =
             sources.and_then(|sources| states.iter().zip(&sources).map(verified).min()?);
+        if self.lacks_root_keys(&theirs.offer) {
+            self.fetch_root_keys(&record.peer).await?;
+        }
         let (missing_images, blocker) = (
             self.missing_images(tenant).len() as u64,
             self.check_requirements(&theirs.offer).err(),
@@ -229,13 +235,24 @@ impl StampService {
         let (snapshot, stamps, tenant) = (self.snapshot(), self.stamps(), &offer.tenant);
         let (here, shards) = (stamps.name().unwrap_or_default(), self.cluster.shard_count());
         self.check_requirements(offer).map_err(StampError::Conflict)?;
-        if stamps
-            .shared_with(peer)
-            .any(|(id, record)| id == tenant.id && record.phase.is_follower())
-        {
-            return Ok(());
-        }
         let refuse = |reason: String| Err(StampError::Conflict(reason));
+        // The caller has no record of this copy. If it was rebuilt or restored, the copy has the only current data.
+        let copy = stamps.shared_with(peer).find(|(id, _)| *id == tenant.id);
+        match (copy.map(|(_, record)| record.phase), self.tenant_name(tenant.id)) {
+            (None | Some(ReplicationPhase::Unreplicated), _) => {}
+            (Some(ReplicationPhase::Removing), name) => {
+                return refuse(format!(
+                    "stamp {here} is still deleting its earlier copy of tenant {name}; try again later"
+                ));
+            }
+            (Some(_), name) => {
+                return refuse(format!(
+                    "stamp {here} has an earlier copy of tenant {name}, which this would replace. To keep its data, \
+                     run `holdfast tenant failover {name}` there; to delete it, run \
+                     `holdfast tenant replicate {name} --stop --force` there"
+                ));
+            }
+        }
         if offer.shards == 0 || !shards.is_multiple_of(offer.shards) {
             return refuse(format!(
                 "stamp {here} has {shards} shards, which is not a multiple of {}",
@@ -258,6 +275,13 @@ impl StampService {
             })?;
             let is_replicated = stamps.phase(known.id) != ReplicationPhase::Unreplicated;
             if devices > 0 || is_replicated || snapshot.documents(known.id, 0).len() > 1 {
+                let is_same = (known.id, &known.name, known.created) == (tenant.id, &tenant.name, tenant.created);
+                if is_same && !stamps.tenants.contains_key(&known.id) {
+                    let name = &known.name;
+                    return refuse(format!(
+                        "stamp {here} serves a tenant {name} itself, and it is not empty{RESTORED_COPY}"
+                    ));
+                }
                 let same = if known.name == tenant.name {
                     "name".to_owned()
                 } else {

@@ -59,7 +59,7 @@ impl Keyring {
                 .ok_or_else(|| {
                     format!(
                         "root key {number} is not base64 of {ROOT_BYTES} bytes, or all its bytes are identical; \
-                         generate one with `openssl rand -base64 32`"
+                         put each key on a line of its own, and generate a new one with `openssl rand -base64 32`"
                     )
                 })?;
             if roots.iter().any(|known| known.id == root.id) {

@@ -152,7 +152,8 @@ fn generate(plan: &ProductionPlan<'_>) -> Result<GeneratedCluster, CliError> {
     write_private(&plan.dir.join("token"), token.as_bytes())?;
     let shared = [
         ("secret", random_hex(32)?.into_bytes()),
-        ("root_key", root_key.into_bytes()),
+        // With a line end, so that further keys can be appended.
+        ("root_key", format!("{}\n", root_key.trim_end()).into_bytes()),
         ("token", token.into_bytes()),
         ("ca.pem", roots),
     ];

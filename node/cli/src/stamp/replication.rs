@@ -119,6 +119,9 @@ pub async fn run(command: ReplicationCommand, output: OutputMode) -> Result<(), 
             ignore_witness,
         } => {
             let client = cluster_client(&one.target)?;
+            if let Some(problem) = client.replication(&one.name).await?.body.problem {
+                output::warn(&format!("before the failover: {problem}"));
+            }
             client
                 .failover(
                     &one.name,

@@ -85,19 +85,20 @@ impl StandbyTenant {
     }
 
     fn redirect(&self, request: &HttpRequest) -> HttpResponse {
-        let (name, url) = (&self.active.name, self.active.urls.first().map_or("", String::as_str));
-        let problem = HttpProblem::new(
-            ProblemKind::TenantMoved,
-            format!("the tenant is active on stamp {name}; send the request to {url}"),
-        );
-        let mut response = problem
-            .with("active_stamp", name.as_str())
-            .with("active_url", url)
-            .error_response();
+        let url = self.active.urls.first().map_or("", String::as_str);
+        let mut response = moved(&self.active).error_response();
         let path = request.uri().path_and_query().map_or("", |path| path.as_str());
         if let Ok(location) = HeaderValue::from_str(&format!("{url}{path}")) {
             response.headers_mut().insert(LOCATION, location);
         }
         response
     }
+}
+
+pub fn moved(active: &StampProfile) -> HttpProblem {
+    let (name, url) = (&active.name, active.urls.first().map_or("", String::as_str));
+    let detail = format!("the tenant is active on stamp {name}; send the request to {url}");
+    HttpProblem::new(ProblemKind::TenantMoved, detail)
+        .with("active_stamp", name.as_str())
+        .with("active_url", url)
 }

@@ -115,7 +115,7 @@ impl ShardForwarder {
     /// The number of offsets between `first` and `end` that restores have skipped; 0 if the shard does not respond.
     async fn restore_gaps(&self, first: u64, end: u64) -> u64 {
         let backend = &self.route.backend;
-        if end.saturating_sub(first) < FEED_GAP_MIN || backend.definitions().restore_revision().is_none() {
+        if end.saturating_sub(first) < FEED_GAP_MIN || !backend.may_have_feed_gaps() {
             return 0;
         }
         let query = FeedQuery {

@@ -8,6 +8,7 @@ use super::{recovered_origin, CHANGED_ON_BOTH, DEVICE_DEADLINE};
 use crate::audit::chains::AuditRow;
 use crate::audit::mirror::{ChainSegment, SegmentStart};
 use crate::audit::{AuditChainKind, AuditEvent};
+use crate::catalog::jobs::JobStage;
 use crate::catalog::stamp_changes::FailoverBaseline;
 use crate::catalog::stamps::{StampChange, TenantReplication};
 use crate::catalog::tenant_documents::{DocumentKey, TenantDocument};
@@ -32,6 +33,12 @@ fn resolve(
     match (key, own, theirs) {
         _ if own_hash == their_hash => Resolution::Skip,
         (DocumentKey::Definition(DefinitionKind::Conflict, _), ..) => Resolution::Skip,
+        (_, Some(TenantDocument::Job(own, _)), Some(TenantDocument::Job(theirs, _)))
+            if matches!(theirs.stage, JobStage::Stopping(_) | JobStage::Stopped(_))
+                && matches!(own.stage, JobStage::Paused | JobStage::Running | JobStage::Addressing) =>
+        {
+            Resolution::Conflict("the job was stopped on the other stamp, but not on this one")
+        }
         // The job is paused here, and its executions show how far it had come.
         (DocumentKey::Job(_), ..) if baseline.is_some() => Resolution::Skip,
         (DocumentKey::Job(_) | DocumentKey::Configuration(_), ..) => {
@@ -91,11 +98,15 @@ impl StampService {
                     Resolution::Skip => {}
                     Resolution::Conflict(reason) => {
                         let value = match &theirs {
-                            Some(TenantDocument::Definition(definition)) => Some(definition.text.as_str()),
-                            Some(TenantDocument::Job(job, _)) => Some(job.request_json.as_str()),
+                            Some(TenantDocument::Definition(definition)) => Some(definition.text.clone()),
+                            Some(TenantDocument::Job(job, _)) => Some(job.request_json.clone()),
+                            Some(TenantDocument::Tenant(it)) => Some(
+                                serde_json::json!({ "hosts": it.hosts, "id_scope": it.id_scope, "enabled": it.enabled, "quota": it.quota })
+                                    .to_string(),
+                            ),
                             _ => None,
                         };
-                        conflicts.push(Conflict::new(None, &key.to_string(), reason, value));
+                        conflicts.push(Conflict::new(None, &key.to_string(), reason, value.as_deref()));
                     }
                 }
             }

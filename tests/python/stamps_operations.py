@@ -1,0 +1,192 @@
+"""Stamps as they are operated: in production mode, rebuilt, restored and rolled back.
+
+Usage: stamps_operations.py SCENARIO BINARY DIRECTORY BASE_PORT
+"""
+
+import contextlib
+import functools
+import json
+import shutil
+import socket
+import ssl
+import subprocess
+import sys
+import threading
+
+from kafka import KafkaConsumer
+from stamp_cluster import Stamp, eventually, run_scenario
+
+TELEMETRY = "/api/v1/devices/pump-1/telemetry"
+
+
+def start(eu: Stamp, us: Stamp, *tenants: str) -> None:
+    """Replicates each tenant, with one device and one message, from eu to us."""
+    eu.create(shards=2)
+    us.create(shards=2)
+    eu.link(us)
+    for tenant in tenants:
+        eu.run("tenant", "create", tenant)
+        eu.request("PUT", "/api/v1/devices/pump-1", {}, tenant)
+        eu.request("POST", TELEMETRY, 1, tenant)
+        eu.replicate(tenant, us)
+
+
+def problem(stamp: Stamp, tenant: str) -> str:
+    return str(stamp.replication(tenant)["problem"])
+
+
+def rebuilt(eu: Stamp, us: Stamp) -> None:
+    start(eu, us, "acme")
+    eu.down()
+    shutil.rmtree(eu.directory)
+    eu.create(shards=2)
+    us.link(eu)
+    eu.run("tenant", "create", "other")
+    eu.replicate("other", us)
+    assert us.telemetry("pump-1", "acme") == [1]
+    assert us.request("GET", "/api/v1/devices", tenant="other")["items"] == []
+    eventually("us reports the loss", lambda: "fail over" in problem(us, "acme"))
+    us.run("tenant", "failover", "acme", "--accept-data-loss")
+    us.replicate("acme", eu)
+    assert eu.telemetry("pump-1", "acme") == [1]
+
+
+def restored(eu: Stamp, us: Stamp) -> None:
+    backups = eu.directory.parent / "backups"
+    eu.environment["HOLDFAST_BACKUP_URL"] = str(backups)
+    start(eu, us, "acme")
+    eu.run("backup", "create")
+    del eu.environment["HOLDFAST_BACKUP_URL"]
+    eu.down()
+    snapshot = shutil.copytree(backups, backups.with_name("old-backups"))
+    eu.up()
+    eu.request("POST", TELEMETRY, 2, "acme")
+    eu.replicate("acme", us)
+    eu.down()
+    root_key = eu.scratch("root_key", (eu.directory / "root_key").read_text())
+    shutil.rmtree(eu.directory)
+    options = ["--root-key-file", root_key, "--nodes", "1", "--base-port", str(eu.port)]
+    eu.run("backup", "restore", "--from", str(snapshot), *options)
+    eu.up()
+    us.link(eu)
+
+    assert "earlier copy" in eu.run("tenant", "replicate", "acme", "--to", "us", code=65)
+    assert "not replicated" in eu.run("tenant", "replicate", "acme", "--stop", "--force", code=65)
+    us.run("tenant", "failover", "acme", "--accept-data-loss")
+    eventually("us names the remedy", lambda: "--stop --force" in problem(us, "acme"))
+    eu.run("tenant", "replicate", "acme", "--stop", "--force")
+    us.replicate("acme", eu)
+    assert eu.telemetry("pump-1", "acme") == [1, 2] and not eu.is_ready("acme")
+
+
+def rolled_back(eu: Stamp, us: Stamp) -> None:
+    start(eu, us, "acme")
+    eu.down()
+    snapshot = shutil.copytree(eu.directory, eu.directory.with_name("snapshot"))
+    eu.up()
+    eventually("eu accepts writes", lambda: eu.is_ready("acme"))
+    eu.request("POST", TELEMETRY, 2, "acme")
+    eu.replicate("acme", us)
+    eu.down()
+    shutil.rmtree(eu.directory)
+    snapshot.rename(eu.directory)
+    eu.up()
+    eventually("eu reports the lost writes", lambda: "has lost" in problem(eu, "acme"))
+    assert eu.send("POST", TELEMETRY, 3, tenant="acme").status == 503
+    us.run("tenant", "failover", "acme", "--accept-data-loss")
+    us.replicate("acme", eu)
+    assert eu.telemetry("pump-1", "acme") == [1, 2]
+    assert us.result("tenant", "conflicts", "acme")["items"] == []
+
+
+def witness(eu: Stamp, us: Stamp) -> None:
+    third = Stamp(eu.binary, eu.directory.with_name("witness"), eu.port + 20)
+    try:
+        start(eu, us, "acme")
+        third.create(shards=1)
+        eu.link(third)
+        us.link(third)
+        eu.run("tenant", "replicate", "acme", "--to", "us", "--witness", "witness", "--wait")
+        assert "witness of" in refusal(third, "us")
+        eu.run("tenant", "replicate", "acme", "--to", "us", "--no-witness", "--wait")
+        eventually("the witness is free", lambda: not refusal(third, "us"))
+    finally:
+        third.down()
+
+
+def refusal(stamp: Stamp, peer: str) -> str:
+    response = stamp.send("DELETE", f"/api/v1/stamps/{peer}")
+    return "" if response.status < 300 else str(response.body["detail"])
+
+
+def kafka_redirect(eu: Stamp, us: Stamp) -> None:
+    """This client never returns to its bootstrap servers while it knows a broker."""
+    start(eu, us, "acme")
+    token = eu.result("token", "create", "--name", "app", "--role", "owner", "--tenant", "acme")["token"]
+    received: list[int] = []
+
+    def consume() -> None:
+        consumer = KafkaConsumer(
+            "telemetry",
+            bootstrap_servers=eu.file()["nodes"][0]["kafka"],
+            group_id="billing",
+            auto_offset_reset="earliest",
+            security_protocol="SASL_PLAINTEXT",
+            sasl_mechanism="PLAIN",
+            sasl_plain_username="token",
+            sasl_plain_password=token,
+        )
+        for message in consumer:
+            received.append(int(message.value))
+
+    threading.Thread(target=consume, daemon=True).start()
+    for value, stamp in ((2, us), (3, eu)):
+        eventually("the group has caught up", functools.partial(received.__contains__, value - 1))
+        stamp.run("tenant", "switchover", "acme")
+        stamp.request("POST", TELEMETRY, value, "acme")
+    eventually("the group has followed twice", lambda: 3 in received)
+
+
+def production(eu: Stamp, us: Stamp) -> None:
+    """Separate CAs, secrets and root keys, and the default addresses."""
+
+    def run(stamp: Stamp, *arguments: str) -> subprocess.CompletedProcess[str]:
+        target = ["--url", f"https://127.0.0.1:{stamp.port + 5}", "--ca", str(stamp.directory / "ca/ca.pem")]
+        target += ["--token", (stamp.directory / "token").read_text().strip()]
+        return subprocess.run([stamp.binary, *arguments, *target], capture_output=True, text=True, check=False)
+
+    def succeed(stamp: Stamp, *arguments: str) -> str:
+        result = run(stamp, *arguments)
+        assert result.returncode == 0, (arguments, result.stderr)
+        return result.stdout
+
+    def is_up(stamp: Stamp) -> bool:
+        return run(stamp, "tenant", "create", stamp.name).returncode == 0
+
+    for stamp in (eu, us):
+        stamp.run("cluster", "init", "--production", "--shards=2", "--node=127.0.0.1", f"--base-port={stamp.port}")
+    files = [stamp.directory / "node-1/root_key" for stamp in (eu, us)]
+    keys = [file.read_text() for file in files]
+    for file, own, other in zip(files, keys, reversed(keys), strict=True):
+        file.write_text(own + other)
+    with contextlib.ExitStack() as nodes:
+        for stamp in (eu, us):
+            command = [stamp.binary, "node", "--config", str(stamp.directory / "node-1/node.toml")]
+            nodes.callback(nodes.enter_context(subprocess.Popen(command, env=stamp.environment)).kill)
+            eventually("the node is ready", functools.partial(is_up, stamp))
+        succeed(us, "stamp", "link", "--invite-file", eu.scratch("invite", succeed(eu, "stamp", "invite", "us")))
+        links = json.loads(succeed(us, "stamp", "status", "--output", "json"))["links"]
+        assert links[0]["urls"] == [f"https://127.0.0.1:{eu.port + 5}"]
+        succeed(eu, "tenant", "replicate", "default", "--to", "us", "--wait")
+        succeed(eu, "tenant", "switchover", "default", "--to", "us")
+
+        context = ssl.create_default_context(cafile=eu.directory / "ca/ca.pem")
+        body = b"\0\4MQTT\5\2\0\x3c\0\0\6pump-1"
+        plain = socket.create_connection(("127.0.0.1", eu.port + 4), 30)
+        with context.wrap_socket(plain, server_hostname="127.0.0.1") as connection:
+            connection.sendall(bytes([0x10, len(body)]) + body)
+            assert connection.recv(256).endswith(f"127.0.0.1:{us.port + 4}".encode())
+
+
+if __name__ == "__main__":
+    run_scenario([production, rebuilt, restored, rolled_back, witness, kafka_redirect], sys.argv[1:])
