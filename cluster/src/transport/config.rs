@@ -21,6 +21,10 @@ pub const PENDING_MAX: usize = 65_536;
 pub const UNANSWERED_MAX: usize = 65_536;
 /// Maximum total body size of those requests.
 pub const UNANSWERED_BYTES_MAX: usize = 64 << 20;
+/// Bytes that each send queue can always hold, so that stalled peers cannot block the heartbeats to the others.
+pub const QUEUE_BYTES_RESERVED: usize = 1 << 20;
+/// Bytes that all send queues of a node together can hold beyond their reserves.
+pub const SHARED_QUEUE_BYTES_MAX: usize = 512 << 20;
 /// A frame is closed at this size, so that the receiver can start processing before all data has arrived.
 pub const FRAME_BYTES_SOFT: usize = 256 << 10;
 /// Minimum interval between deadline sweeps.

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use actors::time::Clock;
 
 use super::handshake::HandshakeRejection;
+use super::outbox::QueueBudget;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -24,6 +25,7 @@ macro_rules! counters {
         #[derive(Default)]
         pub(super) struct Counters {
             $(pub $name: AtomicU64,)*
+            pub queue_budget: Arc<QueueBudget>,
             pub refused: [AtomicU64; HandshakeRejection::COUNT],
             pub refused_by_peer: [AtomicU64; HandshakeRejection::COUNT],
             pub refused_by_authenticated_peer: [AtomicU64; HandshakeRejection::COUNT],

@@ -41,7 +41,11 @@ impl IncomingState {
 
 impl IncomingConnection {
     pub fn new(config: &TransportConfig, counters: Arc<Counters>) -> Self {
-        let outbox = FrameOutbox::new(config.queue_bytes_max, config.frame_bytes_max);
+        let outbox = FrameOutbox::new(
+            config.queue_bytes_max,
+            config.frame_bytes_max,
+            counters.queue_budget.clone(),
+        );
         Self {
             body_bytes_max: config.frame_bytes_max - MESSAGE_HEADER_LEN,
             counters,

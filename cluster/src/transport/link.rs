@@ -46,7 +46,11 @@ impl PeerLink {
     pub fn new(peer: NodeId, config: &TransportConfig, counters: Arc<Counters>) -> Self {
         let state = PeerLinkState {
             connection: None,
-            outbox: FrameOutbox::new(config.queue_bytes_max, config.frame_bytes_max),
+            outbox: FrameOutbox::new(
+                config.queue_bytes_max,
+                config.frame_bytes_max,
+                counters.queue_budget.clone(),
+            ),
             pending: PendingRequestTable::default(),
             written_through: 0,
             sweep_at_ms: u64::MAX,

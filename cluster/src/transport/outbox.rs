@@ -5,11 +5,13 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::Arc;
 
 use tokio::io::AsyncWrite;
 use tokio::sync::Notify;
 
-use super::config::FRAME_BYTES_SOFT;
+use super::config::{FRAME_BYTES_SOFT, QUEUE_BYTES_RESERVED, SHARED_QUEUE_BYTES_MAX};
 use super::counters::{add, count, Counters};
 use super::delayed_frames::{write_with_faults, DelayedFrames};
 use super::frame::{FrameChecker, FRAME_HEADER_LEN};
@@ -22,6 +24,22 @@ pub struct OutgoingFrame {
     pub last_request: u64,
 }
 
+/// The bytes that all queues of a node hold beyond their reserves. Concurrent senders can each exceed the limit by one
+/// message.
+pub struct QueueBudget {
+    used: AtomicUsize,
+    max: usize,
+}
+
+impl Default for QueueBudget {
+    fn default() -> Self {
+        Self {
+            used: AtomicUsize::new(0),
+            max: SHARED_QUEUE_BYTES_MAX,
+        }
+    }
+}
+
 /// A frame queue with a byte limit. The caller provides locking.
 pub struct FrameOutbox {
     chunks: VecDeque<OutgoingFrame>,
@@ -30,21 +48,25 @@ pub struct FrameOutbox {
     bytes_max: usize,
     payload_bytes_max: usize,
     spare: Vec<u8>,
+    budget: Arc<QueueBudget>,
 }
 
 impl FrameOutbox {
-    pub fn new(bytes_max: usize, payload_bytes_max: usize) -> Self {
+    pub fn new(bytes_max: usize, payload_bytes_max: usize, budget: Arc<QueueBudget>) -> Self {
         Self {
             chunks: VecDeque::new(),
             bytes: 0,
             bytes_max,
             payload_bytes_max,
             spare: Vec::new(),
+            budget,
         }
     }
 
     pub fn fits(&self, body_len: usize) -> bool {
-        self.bytes + MESSAGE_HEADER_LEN + body_len <= self.bytes_max
+        let bytes = self.bytes + MESSAGE_HEADER_LEN + body_len;
+        let needed = beyond_reserve(bytes) - beyond_reserve(self.bytes);
+        bytes <= self.bytes_max && (needed == 0 || self.budget.used.load(Relaxed) + needed <= self.budget.max)
     }
 
     pub fn is_full(&self) -> bool {
@@ -64,7 +86,7 @@ impl FrameOutbox {
         let chunk = self.chunks.back_mut().expect("the queue is not empty");
         put(&mut chunk.frame, header, body);
         chunk.last_request = last_request;
-        self.bytes += size;
+        self.set_bytes(self.bytes + size);
         idle
     }
 
@@ -74,7 +96,7 @@ impl FrameOutbox {
 
     /// Releases a written frame and recycles its buffer.
     pub fn written(&mut self, mut chunk: OutgoingFrame) {
-        self.bytes = self.bytes.saturating_sub(chunk.frame.len() - FRAME_HEADER_LEN);
+        self.set_bytes(self.bytes.saturating_sub(chunk.frame.len() - FRAME_HEADER_LEN));
         if chunk.frame.capacity() <= 2 * FRAME_BYTES_SOFT && self.spare.capacity() < chunk.frame.capacity() {
             chunk.frame.clear();
             self.spare = chunk.frame;
@@ -83,9 +105,28 @@ impl FrameOutbox {
 
     pub fn clear(&mut self) {
         self.chunks.clear();
-        self.bytes = 0;
+        self.set_bytes(0);
         self.spare = Vec::new();
     }
+
+    fn set_bytes(&mut self, bytes: usize) {
+        let change = beyond_reserve(bytes).wrapping_sub(beyond_reserve(self.bytes));
+        self.bytes = bytes;
+        if change != 0 {
+            // Wraps around for a decrease.
+            self.budget.used.fetch_add(change, Relaxed);
+        }
+    }
+}
+
+impl Drop for FrameOutbox {
+    fn drop(&mut self) {
+        self.set_bytes(0);
+    }
+}
+
+fn beyond_reserve(bytes: usize) -> usize {
+    bytes.saturating_sub(QUEUE_BYTES_RESERVED)
 }
 
 /// Supplies frames to a writer.
@@ -140,5 +181,45 @@ pub async fn write_all(
         if let Some(earlier) = written.replace(chunk) {
             source.release(earlier);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::message::MessageRole;
+    use super::*;
+
+    /// Returns how many messages of the size of the reserve were accepted.
+    fn fill(outbox: &mut FrameOutbox) -> usize {
+        let (body, mut accepted) = (vec![0; QUEUE_BYTES_RESERVED - MESSAGE_HEADER_LEN], 0);
+        while outbox.fits(body.len()) {
+            let header = PeerMessageHeader {
+                kind: 0,
+                role: MessageRole::Response,
+                correlation: 0,
+            };
+            outbox.push(header, &body, 0);
+            accepted += 1;
+        }
+        accepted
+    }
+
+    #[test]
+    fn stalled_peers_share_one_budget_and_leave_each_queue_its_reserve() {
+        let budget = Arc::new(QueueBudget {
+            used: AtomicUsize::new(0),
+            max: 5 * QUEUE_BYTES_RESERVED,
+        });
+        let outbox = |()| FrameOutbox::new(4 * QUEUE_BYTES_RESERVED, QUEUE_BYTES_RESERVED, budget.clone());
+        let mut queues = [(); 3].map(outbox);
+        assert_eq!(queues.each_mut().map(fill), [4, 3, 1]);
+
+        let frame = queues[0].pop().expect("the queue is full");
+        queues[0].written(frame);
+        assert_eq!(fill(&mut queues[2]), 1);
+        queues[1].clear();
+        assert_eq!(fill(&mut queues[2]), 2);
+        drop(queues);
+        assert_eq!(budget.used.load(Relaxed), 0);
     }
 }
