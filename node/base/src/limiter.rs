@@ -47,6 +47,22 @@ pub trait LimiterWaiter: Send + Sync {
     fn grant(&self, commands: usize) -> bool;
 }
 
+/// Running sums over the responses to commands. They wrap around.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LatencyTotals {
+    pub responses: u64,
+    pub latency_us: u64,
+}
+
+impl LatencyTotals {
+    fn plus(self, responses: u64, latency_us: u64) -> Self {
+        Self {
+            responses: self.responses.wrapping_add(responses),
+            latency_us: self.latency_us.wrapping_add(latency_us),
+        }
+    }
+}
+
 /// The per-shard limiters of a node.
 pub struct ShardLimiters {
     limiters: Vec<ConcurrencyLimiter>,
@@ -70,6 +86,14 @@ impl ShardLimiters {
 
     pub fn for_shard(&self, shard: ShardId) -> &ConcurrencyLimiter {
         &self.limiters[usize::from(shard.0) % self.limiters.len()]
+    }
+
+    pub fn latency_totals(&self) -> LatencyTotals {
+        self.limiters.iter().fold(LatencyTotals::default(), |sum, limiter| {
+            let window = limiter.window.lock().unwrap_or_else(PoisonError::into_inner);
+            let own = window.earlier.plus(window.responses, window.latency_us);
+            sum.plus(own.responses, own.latency_us)
+        })
     }
 
     /// Number of queued waiters across all shards.
@@ -140,6 +164,8 @@ struct LatencyWindow {
     since: Instant,
     responses: u64,
     latency_us: u64,
+    /// The sums of all previous windows.
+    earlier: LatencyTotals,
     /// Whether any waiter was queued.
     limited: bool,
 }
@@ -155,6 +181,7 @@ impl ConcurrencyLimiter {
             window: Mutex::new(LatencyWindow {
                 since: start,
                 responses: 0,
+                earlier: LatencyTotals::default(),
                 latency_us: 0,
                 limited: false,
             }),
@@ -205,6 +232,7 @@ impl ConcurrencyLimiter {
                 self.limit.store(limit, Ordering::Relaxed);
                 self.slow.store(window.latency() > SLOW, Ordering::Relaxed);
                 *window = LatencyWindow {
+                    earlier: window.earlier.plus(window.responses, window.latency_us),
                     since: now,
                     responses: 0,
                     latency_us: 0,

@@ -193,6 +193,8 @@ impl Listen {
 pub struct LimitsSection {
     /// Maximum MQTT connections per node. Further CONNECTs are rejected with "server busy".
     pub connections_max: usize,
+    /// MQTT connections accepted per second while a reconnect storm delays connected devices.
+    pub connect_rate_min: u32,
     /// Time from accept, or from the end of the TLS handshake, to a complete CONNECT.
     pub connect_timeout: Duration,
     /// Time from accept to the end of a TLS handshake.

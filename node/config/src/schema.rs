@@ -183,6 +183,7 @@ fn limits(reader: &mut ConfigReader<'_>) -> LimitsSection {
     let section = "limits";
     let mut count = |name, default: usize, low, high| size(reader, section, name, default as u64, low, high);
     let connections_max = count("connections_max", 18_000, 1, 1_000_000);
+    let connect_rate_min = count("connect_rate_min", 150, 10, 8_000) as u32;
     let packet_bytes_max = count("packet_bytes_max", 320 * KIB as usize, 1024, 16 * MIB);
     let receive_maximum = count("receive_maximum", policy.packet_ids_max, 1, 65_535) as u16;
     let gateway_children_max = count("gateway_children_max", 1_000, 1, 65_536);
@@ -204,6 +205,7 @@ fn limits(reader: &mut ConfigReader<'_>) -> LimitsSection {
     let mut time = |name, default, low, high| reader.duration(section, name, default, low..=high);
     LimitsSection {
         connections_max,
+        connect_rate_min,
         connect_timeout: time("connect_timeout", secs(5), millis(100), secs(300)),
         tls_handshake_timeout: time("tls_handshake_timeout", secs(30), millis(100), secs(300)),
         packet_bytes_max,

@@ -17,6 +17,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Closes a session in the background. Must be called on an arbiter.
 pub fn close(shared: &Arc<GatewayContext>, key: DeviceKey, generation: u64, cause: CloseCause) {
     in_background(shared, move |shared| async move {
+        // Only for a broken connection is the result the same if the device reconnects first.
+        if cause == CloseCause::Abrupt {
+            shared.pacer.close_turn(|| shared.stopping().is_some()).await;
+        }
         let command = Command::CloseSession { generation, cause };
         // A rejection means that the session is already closed or was taken over.
         call_with_retry(&shared, &key, command).await.ok();

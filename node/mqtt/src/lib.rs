@@ -27,6 +27,7 @@ mod messages;
 mod methods;
 pub mod metrics;
 mod oversized;
+mod pacer;
 mod peek;
 pub mod port;
 mod proto;

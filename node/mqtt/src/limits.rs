@@ -11,6 +11,8 @@ pub struct MqttLimits {
     pub busy_rejections_max: usize,
     /// Connections accepted per second; further ones wait in the listen backlog. Default 4,000.
     pub accepts_per_sec_max: u32,
+    /// Connections accepted per second while a reconnect storm delays connected devices. Default 150.
+    pub connect_rate_min: u32,
     /// Connections accepted per second on the TLS listeners, because a handshake takes about half a millisecond on a
     /// thread that also runs shards. Default 1,000; others wait in the listen backlog.
     pub tls_accepts_per_sec_max: u32,
@@ -84,6 +86,7 @@ impl Default for MqttLimits {
             connections_max: 18_000,
             busy_rejections_max: 256,
             accepts_per_sec_max: 4_000,
+            connect_rate_min: 150,
             tls_accepts_per_sec_max: 1_000,
             tls_handshakes_max: 4_096,
             handshakes_max: 1_024,

@@ -19,6 +19,7 @@ use node_base::audit::AuditBuffer;
 use node_base::limiter::ShardLimiters;
 use node_base::pipe::PipeAcceptor;
 use node_images::ImageServer;
+use tokio::io::{Interest, Ready};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
@@ -45,6 +46,9 @@ const CATALOG_GRACE: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// Poll interval while accepting is paused because of too many handshakes.
 const HANDSHAKE_POLL: Duration = Duration::from_millis(5);
+/// After pacing for this long, clients that have given up in the backlog are skipped. Otherwise they could take every
+/// turn.
+const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 /// Accepts are spread over each second in windows of this length.
 const ACCEPT_WINDOW: Duration = Duration::from_millis(20);
 /// Idle time before TCP probes a client without MQTT keep-alive. The connection is dropped after 15 minutes in total,
@@ -184,6 +188,7 @@ impl MqttGateway {
         first.spawn(watch_policies(shared.clone()));
         first.spawn(watch_catalog(shared.clone()));
         first.spawn(watch_load(shared.clone()));
+        first.spawn(watch_failovers(shared.clone()));
         tracing::info!(
             address = address.map(tracing::field::display),
             websocket = ws_address.map(tracing::field::display),
@@ -367,7 +372,13 @@ impl MqttAcceptor {
                 () = stopped(&self.shared) => return,
             };
             match accepted {
-                Ok((stream, peer)) => self.hand_over(stream, peer),
+                Ok((stream, _)) if self.shared.pacer.storm_age() > ABANDONED_AFTER && is_closed(&stream).await => {
+                    metrics::rejected("closed_before_connect");
+                }
+                Ok((stream, peer)) => {
+                    self.shared.pacer.connect_turn().await;
+                    self.hand_over(stream, peer);
+                }
                 Err(error) => {
                     tracing::warn!(%error, "accept failed");
                     metrics::rejected("accept_failed");
@@ -432,6 +443,12 @@ impl MqttAcceptor {
             socket.close_gracefully(shared.limits.linger).await;
         });
     }
+}
+
+async fn is_closed(stream: &TcpStream) -> bool {
+    // A socket is writable at once, and the same event reports that the client has closed it.
+    let ready = stream.ready(Interest::READABLE | Interest::WRITABLE).await;
+    ready.map_or(true, Ready::is_read_closed)
 }
 
 fn prepare(stream: TcpStream) -> io::Result<std::net::TcpStream> {
@@ -593,10 +610,34 @@ async fn watch_leaders(shared: Arc<GatewayContext>) {
     }
 }
 
-/// Updates the load gauges.
+/// Suspends the pacing of connections when a node stops leading shards, or a tenant changes its active stamp.
+async fn watch_failovers(shared: Arc<GatewayContext>) {
+    let (mut leaders, mut tenants) = (shared.devices.leadership_changes(), shared.devices.tenants());
+    let current = || {
+        let stamps = shared.devices.tenants().borrow().stamps().clone();
+        let epochs: u64 = stamps.tenants.values().map(|record| record.epoch).sum();
+        (shared.devices.leading_nodes(), epochs)
+    };
+    let mut before = current();
+    loop {
+        tokio::select! {
+            Ok(()) = leaders.changed() => {}
+            Ok(()) = tenants.changed() => {}
+            else => return,
+        }
+        let now = current();
+        if !before.0.is_subset(&now.0) || before.1 < now.1 {
+            shared.pacer.suspend_for_failover();
+        }
+        before = now;
+    }
+}
+
+/// Updates the load gauges and the pacing of connections.
 async fn watch_load(shared: Arc<GatewayContext>) {
     while shared.stopping() != Some(ConnectionStop::ShuttingDown) {
         metrics::load(shared.limiters.waiting(), shared.buffered.load(Ordering::Relaxed));
+        metrics::paced_rate(shared.pacer.adjust(shared.limiters.latency_totals()));
         shared.report_share_refusals();
         tokio::time::sleep(LOAD_POLL).await;
     }

@@ -9,8 +9,9 @@ use node_base::clock::now;
 use node_base::observe::metrics::names::INGEST_MESSAGES;
 use node_base::observe::mqtt::{
     ACK_SECONDS, BUFFERED, CHILDREN, CHILDREN_REFUSED, CLOSES_DROPPED, CLOSES_PENDING, CONNECTIONS, CONNECTS,
-    DOWNLINKS, DOWNLINKS_DROPPED, ENDS, MESSAGE_SECONDS, METHOD_ANSWERS_IGNORED, PUBACKS, PUBLISHES, PUBLISHES_DROPPED,
-    PUBLISH_BYTES, READERS, READER_MESSAGES, REGISTRATIONS, REJECTED, RESENDS, VIOLATIONS, WAITING, WEBSOCKET_FAILURES,
+    DOWNLINKS, DOWNLINKS_DROPPED, ENDS, MESSAGE_SECONDS, METHOD_ANSWERS_IGNORED, PACED_RATE, PUBACKS, PUBLISHES,
+    PUBLISHES_DROPPED, PUBLISH_BYTES, READERS, READER_MESSAGES, REGISTRATIONS, REJECTED, RESENDS, VIOLATIONS, WAITING,
+    WEBSOCKET_FAILURES,
 };
 
 /// Per-message metrics, looked up once, because a lookup by labels costs more than the update.
@@ -41,6 +42,10 @@ pub(super) const ACKNOWLEDGED: &str = "acknowledged";
 pub(super) fn load(waiting: usize, buffered: usize) {
     gauge!(WAITING).set(waiting as f64);
     gauge!(BUFFERED).set(buffered as f64);
+}
+
+pub(super) fn paced_rate(rate: Option<f64>) {
+    gauge!(PACED_RATE).set(rate.unwrap_or(0.0));
 }
 
 /// Time from the start of a loop iteration to the submission of its last command.

@@ -1,5 +1,6 @@
 //! The gateway's interface to device actors. The cluster implements it; tests use an in-memory implementation.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use actors::device::Command;
@@ -24,6 +25,10 @@ pub trait DevicePort: Send + Sync + 'static {
     fn submit(&self, device: DeviceKey, command: Command, reply: ReplyTo);
     fn shard_of(&self, device: &DeviceKey) -> ShardId;
     fn leader(&self, shard: ShardId) -> Option<NodeId>;
+    /// The nodes that lead at least one shard.
+    fn leading_nodes(&self) -> BTreeSet<NodeId> {
+        BTreeSet::new()
+    }
     /// Changes whenever the leader of any shard is known to have changed.
     fn leadership_changes(&self) -> watch::Receiver<u64>;
     /// This run of this node, as sessions record it.
@@ -86,6 +91,12 @@ impl DevicePort for cluster::Cluster {
     }
     fn leader(&self, shard: ShardId) -> Option<NodeId> {
         cluster::Cluster::leader(self, shard)
+    }
+    fn leading_nodes(&self) -> BTreeSet<NodeId> {
+        self.shard_map()
+            .shards()
+            .filter_map(|shard| self.leader(shard))
+            .collect()
     }
     fn leadership_changes(&self) -> watch::Receiver<u64> {
         cluster::Cluster::leadership_changes(self)

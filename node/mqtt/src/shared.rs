@@ -18,6 +18,7 @@ use node_images::ImageServer;
 
 use super::limits::MqttLimits;
 use super::mailbox::ConnectionStop;
+use super::pacer::ConnectionPacer;
 use super::port::DevicePort;
 use super::readers::READERS_MAX;
 use super::registry::Registry;
@@ -58,6 +59,7 @@ pub struct GatewayContext {
     pub rejecting: BoundedCounter,
     /// Session closes that are not yet committed.
     pub closes: BoundedCounter,
+    pub pacer: ConnectionPacer,
     stopping: OnceLock<ConnectionStop>,
 }
 
@@ -88,6 +90,7 @@ impl GatewayContext {
             handshake_shares: TenantPool::new(Resource::PendingConnects, limits.handshakes_max, devices.tenants()),
             rejecting: BoundedCounter::new(limits.busy_rejections_max),
             closes: BoundedCounter::new(limits.closes_max),
+            pacer: ConnectionPacer::new(limits.connect_rate_min),
             stopping: OnceLock::new(),
             limits,
             policy,

@@ -56,6 +56,7 @@ pub fn gateway_config(
             connections_max,
             busy_rejections_max: rejecting_max,
             connect_timeout: limits.connect_timeout,
+            connect_rate_min: limits.connect_rate_min,
             tls_handshake_timeout: limits.tls_handshake_timeout,
             packet_bytes_max: u32::try_from(limits.packet_bytes_max).unwrap_or(u32::MAX),
             receive_maximum: limits.receive_maximum,

@@ -78,9 +78,12 @@ impl RegistrationError {
         }
     }
 
-    /// Seconds to wait before retrying.
+    /// Seconds to wait before retrying. A fleet that hits the rate limit together must not return together.
     pub fn retry_after(self) -> Option<u32> {
-        (self.status() >= 429).then_some(3)
+        match self {
+            Self::RateLimited => Some(rand::random_range(3..=10)),
+            _ => (self.status() >= 429).then_some(3),
+        }
     }
 
     pub fn body(self) -> Value {

@@ -15,6 +15,12 @@ pub const METRICS: &[(&str, &str, &str, &str)] = &[
         "",
         "bytes buffered by MQTT connections, limited by limits.buffer_bytes_max",
     ),
+    (
+        PACED_RATE,
+        "gauge",
+        "",
+        "connections per second to which a reconnect storm is limited; 0 if none is",
+    ),
     (CONNECTS, "counter", "protocol, result", "CONNECT packets by outcome"),
     (
         REGISTRATIONS,
@@ -111,6 +117,7 @@ pub const METRICS: &[(&str, &str, &str, &str)] = &[
 
 pub const CONNECTIONS: &str = "holdfast_mqtt_connections";
 pub const WAITING: &str = "holdfast_mqtt_connections_waiting";
+pub const PACED_RATE: &str = "holdfast_mqtt_paced_connect_rate";
 pub const BUFFERED: &str = "holdfast_mqtt_buffered_bytes";
 pub const CONNECTS: &str = "holdfast_mqtt_connects_total";
 pub const ENDS: &str = "holdfast_mqtt_ends_total";
