@@ -65,6 +65,18 @@ fn an_import_survives_the_loss_of_its_node_and_its_export_imports_unchanged() {
 }
 
 #[test]
+fn a_page_of_devices_takes_one_request_per_node() {
+    let cluster = DevCluster::up(3);
+    let http = cluster.http(1);
+    let sent = || http.metric("holdfast_fleet_query_requests_total");
+    // A shard whose leader is changing needs a request of its own.
+    eventually("each of the two other nodes gets one request", || {
+        let before = sent();
+        (http.get("/api/v1/device-exports").status == 200 && sent() - before == 2.0).then_some(())
+    });
+}
+
+#[test]
 fn json_lines_keep_every_digit() {
     const NUMBERS: &str = r#"{"iccid":89445001021983048260123,"lat":48.137154999999996}"#;
     let (cluster, file) = (DevCluster::up(1), tempfile::NamedTempFile::new().unwrap());
@@ -89,6 +101,12 @@ fn an_import_stops_at_the_device_quota() {
     );
     let summary: Value = serde_json::from_str(&summary).unwrap();
     assert_eq!((code, &summary["created"]), (65, &json!(100)), "{summary}");
+    let counted = |result| {
+        cluster
+            .http(1)
+            .metric(&format!("holdfast_imported_devices_total{{result=\"{result}\"}}"))
+    };
+    assert_eq!(["created", "failed"].map(counted), [100.0, 200.0]);
     assert!(
         summary["failures"][0]["error"].as_str().unwrap().contains("quota"),
         "{summary}"

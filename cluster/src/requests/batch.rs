@@ -127,6 +127,7 @@ impl RpcClient {
                 requests,
                 timeout_ms: attempt.as_millis() as u32 / 4 * 3,
             };
+            count_request();
             results = self
                 .node(node, request, attempt)
                 .await
@@ -139,12 +140,21 @@ impl RpcClient {
             async move {
                 match response {
                     Some(response) => (index, Ok(response)),
-                    None => (index, self.leader(shard, request, remaining()).await),
+                    None => {
+                        if self.router.leader(shard) != Some(self.router.node) {
+                            count_request();
+                        }
+                        (index, self.leader(shard, request, remaining()).await)
+                    }
                 }
             }
         });
         join_all(completed.collect::<Vec<_>>()).await
     }
+}
+
+fn count_request() {
+    metrics::counter!("holdfast_fleet_query_requests_total").increment(1);
 }
 
 fn in_order<T>(batches: Vec<Vec<(usize, T)>>) -> Vec<T> {

@@ -49,6 +49,8 @@ pub enum BenchSection {
     Storm,
     /// CPU cost and lag of replicating to a second stamp that is 150 ms away
     Replication,
+    /// Sockets, memory and query requests per node in a cluster of many nodes; runs only on request
+    Nodes,
     /// Archive size, worker memory, query times compared with DuckDB, and the effect of queries on ingest; takes
     /// minutes and runs only on request
     Sql,
@@ -64,7 +66,7 @@ pub enum BenchSection {
          installed, and DuckDB where python3 can import it."
 )]
 pub struct BenchArgs {
-    /// Section to run; may be repeated [default: all but scale and sql]
+    /// Section to run; may be repeated [default: all but scale, nodes and sql]
     #[arg(long = "section", value_enum)]
     pub sections: Vec<BenchSection>,
     /// Directory for cluster data; choose the disk that you want to measure [default: the system's temporary directory]
@@ -91,6 +93,9 @@ pub struct BenchArgs {
     /// Devices that reconnect at once in `storm`
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(100..=45_000))]
     pub storm_devices: u32,
+    /// Size of the cluster in `nodes`
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(3..=64))]
+    pub cluster_nodes: u16,
     /// Number of idle connections (each needs a file descriptor here and in a node)
     #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u32).range(100..=45_000))]
     pub idle_connections: u32,
@@ -126,7 +131,7 @@ pub struct BenchArgs {
 impl BenchArgs {
     pub(crate) fn is_selected(&self, section: BenchSection) -> bool {
         match self.sections.is_empty() {
-            true => !matches!(section, BenchSection::Scale | BenchSection::Sql),
+            true => !matches!(section, BenchSection::Scale | BenchSection::Nodes | BenchSection::Sql),
             false => self.sections.contains(&section),
         }
     }

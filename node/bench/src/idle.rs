@@ -33,7 +33,7 @@ pub fn measure(
         };
         let cluster = LocalCluster::up(launcher, plan, interrupt)?;
         interrupt.sleep(SETTLING)?;
-        let (percent, mib) = idle(&cluster, args.time * IDLE_DURATION_FACTOR, interrupt)?;
+        let (percent, mib) = usage(&cluster, args.time * IDLE_DURATION_FACTOR, interrupt)?;
         let name = |metric| format!("idle node, {shards} shards: {metric}");
         report
             .add(MeasuredSystem::Holdfast, name("CPU"), "% of a core", &percent)
@@ -47,7 +47,11 @@ pub fn measure(
 }
 
 /// Returns each node's CPU use in percent of a core, and its resident MiB.
-fn idle(cluster: &LocalCluster, time: Duration, interrupt: &Interrupt) -> Result<(Vec<f64>, Vec<f64>), HarnessError> {
+pub(crate) fn usage(
+    cluster: &LocalCluster,
+    time: Duration,
+    interrupt: &Interrupt,
+) -> Result<(Vec<f64>, Vec<f64>), HarnessError> {
     let nodes = cluster.processes()?;
     let (before, start): (Vec<_>, _) = (nodes.iter().map(|node| node.cpu_time()).collect(), Instant::now());
     interrupt.sleep(time)?;
@@ -57,7 +61,7 @@ fn idle(cluster: &LocalCluster, time: Duration, interrupt: &Interrupt) -> Result
         Some((100.0 * used.div_duration_f64(start.elapsed()), mib))
     });
     let usage: Option<_> = per_node.collect();
-    usage.ok_or_else(|| HarnessError::Failed("an idle node exited".into()))
+    usage.ok_or_else(|| HarnessError::Failed("a node exited".into()))
 }
 
 fn measure_low_rate(

@@ -25,6 +25,7 @@ mod memory;
 mod messages;
 mod methods;
 mod mosquitto;
+mod nodes;
 mod overload;
 mod queries;
 mod recorded;
@@ -164,6 +165,9 @@ fn sections(
     }
     if args.is_selected(BenchSection::Replication) {
         replication::measure(args, launcher, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Nodes) {
+        nodes::measure(args, launcher, report, interrupt)?;
     }
     if args.is_selected(BenchSection::Sql) {
         sql::measure(args, launcher, report, interrupt)?;

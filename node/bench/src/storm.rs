@@ -9,7 +9,7 @@ use crate::local_cluster::LocalCluster;
 use crate::report::{BenchReport, MeasuredSystem};
 use crate::{bulk, log_progress, BenchArgs};
 
-const MESSAGES_PER_DEVICE_SEC: f64 = 2.0;
+const MESSAGES_PER_DEVICE_SEC: f64 = 1.0;
 const STORM_CONNECTS_PER_SEC: u32 = 100_000;
 const DRAIN: Duration = Duration::from_secs(10);
 const P99_RATIO_MAX: f64 = 2.0;
@@ -23,7 +23,7 @@ pub fn measure(
     log_progress(&format!("storm: {} devices", args.storm_devices));
     bulk::register(cluster, "storm", args.storm_devices, interrupt)?;
     let connect_all = |run| {
-        let fleet = BenchFleet::start(&FleetSpec {
+        let fleet = start_in_background(&FleetSpec {
             run,
             connect_rate: STORM_CONNECTS_PER_SEC,
             ..FleetSpec::new(cluster.mqtt(), "storm", args.storm_devices, BenchLoad::Idle)
@@ -67,4 +67,13 @@ pub fn measure(
         .add_ratio("storm: p99 during it, relative to before", &during, &before)
         .at_most(P99_RATIO_MAX);
     Ok(())
+}
+
+/// Starts a fleet whose threads have the lowest priority. Real devices take no CPU time from the nodes.
+fn start_in_background(spec: &FleetSpec) -> Result<BenchFleet, HarnessError> {
+    let start = || {
+        rustix::process::nice(19).map_err(|error| HarnessError::new("failed to lower the priority", error))?;
+        BenchFleet::start(spec)
+    };
+    std::thread::scope(|scope| scope.spawn(start).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

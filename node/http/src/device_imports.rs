@@ -14,6 +14,7 @@ use node_api::device_imports::{
     DeviceImportBody, DeviceImportResult, DeviceImportView, DeviceRecord, IfExists, ImportOutcome, IMPORT_DEVICES_MAX,
 };
 use node_auth::access::permission::Permission;
+use node_base::observe::metrics::names::IMPORTED_DEVICES;
 use serde_json::value::RawValue;
 use serde_json::{json, Value};
 
@@ -64,9 +65,21 @@ pub async fn post(context: HttpRequestContext, payload: web::Payload) -> Result<
             .err()
             .and_then(|problem| serde_json::from_value(problem.to_json()).ok()),
     };
-    Ok(HttpResponse::Ok().json(DeviceImportView {
-        results: outcomes.into_iter().map(result).collect(),
-    }))
+    let results: Vec<_> = outcomes.into_iter().map(result).collect();
+    count_results(&results);
+    Ok(HttpResponse::Ok().json(DeviceImportView { results }))
+}
+
+fn count_results(results: &[DeviceImportResult]) {
+    for (outcome, label) in [
+        (ImportOutcome::Created, "created"),
+        (ImportOutcome::Updated, "updated"),
+        (ImportOutcome::Skipped, "skipped"),
+        (ImportOutcome::Failed, "failed"),
+    ] {
+        let count = results.iter().filter(|it| it.result == outcome).count();
+        metrics::counter!(IMPORTED_DEVICES, "result" => label).increment(count as u64);
+    }
 }
 
 /// Creations in flight do not count against the device quota yet. Close to the quota, a node therefore runs one import

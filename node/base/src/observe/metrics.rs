@@ -110,6 +110,8 @@ metrics_table! {
         "Devices quarantined because an event could not be applied. Each requires operator action.";
     DEVICES_PURGED Counter "holdfast_devices_purged_total" [] "devices"
         "Deleted devices whose remaining rows this node purged as shard leader.";
+    FLEET_QUERY_REQUESTS Counter "holdfast_fleet_query_requests_total" [] "requests"
+        "Requests to other nodes for queries that cover all shards, such as device lists and job progress.";
     PEER_CONNECTED Gauge "holdfast_peer_connected" ["peer"] "1"
         "1 while this node is connected to the peer directly, else 0. NaN after the peer has left the cluster.";
     PEER_RELAYED Gauge "holdfast_peer_relayed" ["peer"] "1"
@@ -285,6 +287,8 @@ metrics_table! {
          to this node).";
     AUDIT_UNTOLD Counter "holdfast_audit_untold_total" ["kind"] "notes"
         "Audit events counted only in the overflow record because too many distinct events occurred within a minute.";
+    IMPORTED_DEVICES Counter "holdfast_imported_devices_total" ["result"] "devices"
+        "Devices in import requests, by result: created, updated, skipped or failed.";
     HTTP_REQUESTS Counter "holdfast_http_requests_total" ["method", "route", "status"] "requests"
         "HTTP requests completed.";
     ARBITER_LATE Histogram "holdfast_arbiter_late_seconds" [] "seconds"
