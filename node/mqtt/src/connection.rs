@@ -611,6 +611,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if let Some(command) = messages.unsettled(session.generation) {
             closer::submit_in_background(&shared, key, command);
         }
+        if cause == Some(CloseCause::Abrupt) && end.code().is_none() {
+            shared.pacer.teardown_turn().await;
+        }
         session.end(cause);
         socket.close_gracefully(linger).await;
     }

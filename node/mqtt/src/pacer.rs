@@ -25,6 +25,9 @@ const BURST: Duration = Duration::from_millis(200);
 const RESPONSES_MIN: u64 = 10;
 /// Closes yield to connections that have waited within this time.
 const CONNECT_PRIORITY: Duration = Duration::from_millis(50);
+/// Thousands of sockets that are released at once would block a thread for a tenth of a second.
+const TEARDOWN_INTERVAL: Duration = Duration::from_millis(1);
+const TEARDOWN_WAIT_MAX: Duration = Duration::from_secs(2);
 
 pub struct ConnectionPacer {
     state: Mutex<PacerState>,
@@ -42,6 +45,7 @@ struct PacerState {
     suspended_until: Instant,
     /// When the next operation is due.
     next_at: Instant,
+    next_teardown_at: Instant,
     connect_waited_at: Option<Instant>,
     /// Since the last adjustment.
     operations: u32,
@@ -57,6 +61,7 @@ impl PacerState {
             storm_since: None,
             suspended_until: now,
             next_at: now,
+            next_teardown_at: now,
             connect_waited_at: None,
             operations: 0,
             adjusted: (now, LatencyTotals::default()),
@@ -72,6 +77,14 @@ impl PacerState {
         if due > now {
             self.storm_since.get_or_insert(now);
         }
+        due
+    }
+
+    /// Returns when a broken connection may be released. Once all turns are taken, they are assigned again.
+    fn reserve_teardown(&mut self, now: Instant) -> Instant {
+        let is_paced = self.rate.is_some() && (now..now + TEARDOWN_WAIT_MAX).contains(&self.next_teardown_at);
+        let due = if is_paced { self.next_teardown_at } else { now };
+        self.next_teardown_at = due + TEARDOWN_INTERVAL;
         due
     }
 
@@ -139,6 +152,13 @@ impl ConnectionPacer {
         if due > now {
             self.state().connect_waited_at = Some(due);
         }
+        sleep_if_later(due, now).await;
+    }
+
+    /// Waits until the socket and the memory of a broken connection may be released.
+    pub async fn teardown_turn(&self) {
+        let now = Instant::now();
+        let due = self.state().reserve_teardown(now);
         sleep_if_later(due, now).await;
     }
 
@@ -249,6 +269,19 @@ mod tests {
         assert_eq!(node.run(3, 9_000, Some(9_000)), [9_000; 3]);
         node.run(120, 0, Some(2_000));
         assert!(node.run(1, 9_000, Some(9_000))[0] <= 75, "a later storm is paced");
+    }
+
+    #[test]
+    fn simultaneous_teardowns_are_spread_over_a_bounded_time() {
+        let mut node = Node::new();
+        for (latency_us, longest) in [
+            (None, Duration::ZERO),
+            (Some(2_000), TEARDOWN_WAIT_MAX - TEARDOWN_INTERVAL),
+        ] {
+            node.run(4, 0, latency_us);
+            let waits = (0..18_000).map(|_| node.state.reserve_teardown(node.now) - node.now);
+            assert_eq!(waits.max(), Some(longest));
+        }
     }
 
     #[test]

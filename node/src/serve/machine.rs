@@ -7,6 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use nix::fcntl::{fcntl, FcntlArg};
 use nix::sys::resource::{getrlimit, setrlimit, Resource};
 use node_base::lock::{self, DataLock, LockError};
 use node_config::Listen;
@@ -19,6 +20,8 @@ const LOCK_POLL: Duration = Duration::from_millis(50);
 
 /// The open file limit is not raised above this.
 pub const OPEN_FILES_MAX: u64 = 20_000;
+/// Takes 512 KiB of kernel memory.
+const PREALLOCATED_FILES_MAX: u64 = 65_536;
 
 /// Creates the directory if needed, but not its parents, and locks it.
 ///
@@ -77,5 +80,9 @@ pub fn raise_open_files() -> nix::Result<u64> {
     if target > soft {
         setrlimit(Resource::RLIMIT_NOFILE, target, hard)?;
     }
+    // Growing the descriptor table blocks a process with several threads for tens of milliseconds, so do it now instead
+    // of during a reconnect storm. The table never shrinks.
+    let highest = i32::try_from(target.min(PREALLOCATED_FILES_MAX)).unwrap_or(1) - 1;
+    let _ = fcntl(std::io::stderr(), FcntlArg::F_DUPFD_CLOEXEC(highest)).and_then(nix::unistd::close);
     Ok(target)
 }
