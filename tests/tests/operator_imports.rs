@@ -77,6 +77,21 @@ fn a_page_of_devices_takes_one_request_per_node() {
 }
 
 #[test]
+fn generated_keys_replace_no_credentials() {
+    let (cluster, file) = (DevCluster::up(1), tempfile::NamedTempFile::new().unwrap());
+    let import = |content: &str, options: &[&str]| {
+        std::fs::write(&file, content).unwrap();
+        let arguments = [&["device", "import", file.path().to_str().unwrap()], options].concat();
+        assert_eq!(cli(&cluster, &arguments).0, 0);
+        cli(&cluster, &["device", "export", "--credentials"]).1
+    };
+    let before = import("id,credentials\na,authority\nb,keys\nc,\n", &[]);
+    let after = import("id\na\nb\nc\n", &["--if-exists", "update", "--generate-keys"]);
+    assert!(before.lines().take(2).eq(after.lines().take(2)), "{after}");
+    assert!(after.lines().last().unwrap().contains("primary_key"), "{after}");
+}
+
+#[test]
 fn json_lines_keep_every_digit() {
     const NUMBERS: &str = r#"{"iccid":89445001021983048260123,"lat":48.137154999999996}"#;
     let (cluster, file) = (DevCluster::up(1), tempfile::NamedTempFile::new().unwrap());

@@ -74,6 +74,9 @@ pub enum IfExists {
 pub struct DeviceImportBody {
     #[serde(default)]
     pub if_exists: IfExists,
+    /// Generate keys for each device that has no credentials, neither in this request nor in the cluster.
+    #[serde(default)]
+    pub generate_keys: bool,
     /// At most 1,000. An invalid device does not affect the others.
     #[schema(value_type = Vec<DeviceRecord>)]
     pub devices: Vec<Box<RawValue>>,

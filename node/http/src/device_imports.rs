@@ -48,7 +48,7 @@ pub async fn post(context: HttpRequestContext, payload: web::Payload) -> Result<
     let records: Vec<_> = body.devices.iter().map(|json| parse(json, &mut ids)).collect();
     // Before any change, because a 403 for the entire request would hide partial changes.
     for record in records.iter().flatten() {
-        if record.has_credentials() {
+        if record.has_credentials() || body.generate_keys {
             require_permission(&context.principal, Permission::CredentialsManage)?;
         }
         if record.tags.is_some() || record.desired.is_some() {
@@ -58,7 +58,7 @@ pub async fn post(context: HttpRequestContext, payload: web::Payload) -> Result<
     // A record for each new device would evict the tenant's audit history. Changes of existing devices have their own.
     let summary = json!({"devices": records.len(), "if_exists": body.if_exists});
     context.audit_request("device import", &summary);
-    let outcomes = import_all(&context, records, body.if_exists).await;
+    let outcomes = import_all(&context, records, &body).await;
     let result = |outcome: Result<ImportOutcome, HttpProblem>| DeviceImportResult {
         result: *outcome.as_ref().unwrap_or(&ImportOutcome::Failed),
         error: outcome
@@ -87,7 +87,7 @@ fn count_results(results: &[DeviceImportResult]) {
 async fn import_all(
     context: &HttpRequestContext,
     records: Vec<Result<DeviceRecord, HttpProblem>>,
-    if_exists: IfExists,
+    options: &DeviceImportBody,
 ) -> Vec<Result<ImportOutcome, HttpProblem>> {
     let remaining = remaining_device_quota(context).await;
     let guard = match remaining.is_some_and(|remaining| remaining < QUOTA_MARGIN) {
@@ -105,7 +105,7 @@ async fn import_all(
             .filter(|count| *count > 0)
             .map_or(usize::MAX, |count| count as usize);
         let group = futures::stream::iter(records.by_ref().take(count))
-            .map(|record| async move { import(context, &record?, if_exists).await })
+            .map(|record| async move { import(context, &record?, options).await })
             .buffered(CONCURRENT_DEVICES);
         outcomes.extend(group.collect::<Vec<_>>().await);
     }
@@ -127,7 +127,7 @@ fn parse(json: &RawValue, ids: &mut HashSet<String>) -> Result<DeviceRecord, Htt
 async fn import(
     context: &HttpRequestContext,
     record: &DeviceRecord,
-    if_exists: IfExists,
+    options: &DeviceImportBody,
 ) -> Result<ImportOutcome, HttpProblem> {
     let device = DeviceKey::new(context.tenant, device_id("id", &record.id)?);
     let gateway = record.gateway.as_deref().map(|id| device_id("gateway", id));
@@ -141,7 +141,7 @@ async fn import(
     let new = NewDevice {
         status: record.status.unwrap_or_default(),
         gateway: gateway.transpose()?,
-        credentials: credentials(record, None)?,
+        credentials: credentials(record, None, options.generate_keys)?,
         writes: writes.collect(),
     };
     if context.remaining().is_zero() {
@@ -152,13 +152,13 @@ async fn import(
     match context.call(&device, command, AccessKind::Write).await {
         Ok(_) => Ok(ImportOutcome::Created),
         Err(problem) if problem.kind != ProblemKind::PreconditionFailed => Err(problem),
-        Err(_) => match if_exists {
+        Err(_) => match options.if_exists {
             IfExists::Skip => Ok(ImportOutcome::Skipped),
             IfExists::Fail => Err(HttpProblem::new(
                 ProblemKind::PreconditionFailed,
                 "the device is already registered",
             )),
-            IfExists::Update => update(context, &device, record, new).await,
+            IfExists::Update => update(context, &device, record, new, options.generate_keys).await,
         },
     }
 }
@@ -171,12 +171,14 @@ async fn update(
     NewDevice {
         gateway, mut writes, ..
     }: NewDevice,
+    generate_keys: bool,
 ) -> Result<ImportOutcome, HttpProblem> {
-    let current = match record.has_credentials() {
+    let current = match record.has_credentials() || generate_keys {
         true => read_unaudited(context, device).await?,
         false => None,
     };
-    let credentials = credentials(record, current.as_ref())?.filter(|new| Some(&**new) != current.as_ref());
+    let credentials =
+        credentials(record, current.as_ref(), generate_keys)?.filter(|new| Some(&**new) != current.as_ref());
     if let Some(credentials) = &credentials {
         let checked = credentials.check();
         checked.map_err(|refusal| HttpProblem::of_refusal(refusal, AccessKind::Write))?;
@@ -227,13 +229,14 @@ fn is_applied(write: &SectionWrite, section: &str) -> bool {
 fn credentials(
     record: &DeviceRecord,
     current: Option<&DeviceCredentials>,
+    generate_keys: bool,
 ) -> Result<Option<Box<DeviceCredentials>>, HttpProblem> {
     let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
     let keys = (given(&record.primary_key), given(&record.secondary_key));
     let thumbprints = (given(&record.primary_thumbprint), given(&record.secondary_thumbprint));
     let (has_keys, has_thumbprints) = (keys != (None, None), thumbprints != (None, None));
     let credentials = match (given(&record.credentials).as_deref(), has_keys, has_thumbprints) {
-        (None, false, false) => return Ok(None),
+        (None, false, false) if !generate_keys || current.is_some() => return Ok(None),
         (Some("authority"), false, false) => DeviceCredentials::Authority,
         (None | Some("keys"), _, false) => {
             let (primary, secondary) = match current {

@@ -97,6 +97,21 @@ impl CsvTable {
         Ok(rows)
     }
 
+    /// The rows above the header, except those with invalid quoting.
+    ///
+    /// # Errors
+    /// Fails if the file can no longer be read.
+    pub fn preamble(&self) -> Result<Vec<CsvTableRow>, CsvTableError> {
+        let mut rows = CsvRowReader::new(self.source.lines()?, self.separator);
+        let (mut row, mut preamble) = (CsvTableRow::default(), Vec::new());
+        for _ in 1..self.header_line {
+            if matches!(rows.next(&mut row), Ok(true)) && row.line < self.header_line {
+                preamble.push(row.clone());
+            }
+        }
+        Ok(preamble)
+    }
+
     /// Checks that a row has no more cells than the header. Extra cells indicate an unquoted separator.
     ///
     /// # Errors

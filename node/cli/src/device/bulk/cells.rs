@@ -8,12 +8,43 @@ use serde_json::Value;
 use crate::csv::unescape_formula;
 use crate::table::number::{self, Notation};
 
+/// False and true, as spreadsheets in other languages write them.
+const LOCALIZED_BOOLEANS: [&[&str]; 2] = [
+    &["FALSCH", "FAUX", "FALSO", "ONWAAR", "FALSKT", "FAŁSZ", "ЛОЖЬ"],
+    &[
+        "WAHR",
+        "VRAI",
+        "VERDADERO",
+        "VERDADEIRO",
+        "VERO",
+        "WAAR",
+        "SANT",
+        "PRAWDA",
+        "ИСТИНА",
+    ],
+];
+/// Spreadsheets write numbers from this size on with an exponent, and drop their last digits.
+const ROUNDED_FROM: f64 = 1e11;
+
 /// Reads a filled cell. In a column of text, only JSON syntax has a special meaning.
 pub fn read(cell: &str, is_text_column: bool, notation: &Notation) -> Result<Value, String> {
     if let Some(value) = json(cell) {
         return json_numbers::check(cell).map(|()| value);
     }
+    if is_formula_error(cell) {
+        return Err(format!(
+            "{} is the error of a spreadsheet formula; correct it",
+            quoted(cell)
+        ));
+    }
     let plain = if is_text_column { None } else { scalar(cell, notation)? };
+    if plain
+        .as_ref()
+        .and_then(Value::as_f64)
+        .is_some_and(|number| number.abs() >= ROUNDED_FROM)
+    {
+        check_not_rounded(cell)?;
+    }
     Ok(plain.unwrap_or_else(|| unescape_formula(cell).into()))
 }
 
@@ -32,7 +63,7 @@ pub fn check_not_rounded(cell: &str) -> Result<(), String> {
 pub fn is_text(cell: &str, notation: &Notation) -> bool {
     let fraction = cell.split_once('.').map_or("", |(_, fraction)| fraction);
     let is_version = fraction.len() > 1 && fraction.ends_with('0') && fraction.bytes().all(|b| b.is_ascii_digit());
-    json(cell).is_none() && (is_version || scalar(cell, notation) == Ok(None))
+    json(cell).is_none() && !is_formula_error(cell) && (is_version || scalar(cell, notation) == Ok(None))
 }
 
 /// The cell for a value, before CSV quoting. `None` for a number that would not be read back.
@@ -47,6 +78,7 @@ pub fn write(value: &Value, is_text_column: bool) -> Option<Value> {
                 && text.trim() == text
                 && !text.contains(char::is_control)
                 && check_not_rounded(text).is_ok()
+                && !is_formula_error(text)
                 && json(text).is_none()
                 && scalar(text, &notation) == Ok(None);
             Some(if is_plain {
@@ -60,6 +92,15 @@ pub fn write(value: &Value, is_text_column: bool) -> Option<Value> {
     }
 }
 
+/// `#N/A`, `#REF!`, `#NAME?` and their translations.
+fn is_formula_error(cell: &str) -> bool {
+    let Some(name) = cell.strip_prefix('#') else {
+        return false;
+    };
+    let is_word = |word: &str| word.len() > 2 && word.chars().all(|c| c.is_uppercase() || "/0¡¿".contains(c));
+    matches!(name, "N/A" | "NV" | "N/D" | "N/B") || name.strip_suffix(['!', '?']).is_some_and(is_word)
+}
+
 fn json(cell: &str) -> Option<Value> {
     cell.starts_with(['"', '[', '{'])
         .then(|| serde_json::from_str(cell).ok())?
@@ -68,7 +109,8 @@ fn json(cell: &str) -> Option<Value> {
 fn scalar(cell: &str, notation: &Notation) -> Result<Option<Value>, String> {
     match ["false", "true"]
         .iter()
-        .position(|word| cell.eq_ignore_ascii_case(word))
+        .zip(LOCALIZED_BOOLEANS)
+        .position(|(word, translations)| cell.eq_ignore_ascii_case(word) || translations.contains(&cell))
     {
         Some(position) => Ok(Some(Value::Bool(position == 1))),
         None => Ok(notation.read(cell)?.map(Value::Number)),

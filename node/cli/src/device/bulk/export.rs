@@ -41,6 +41,17 @@ impl DeviceExportArgs {
     pub async fn run(self, format: Format) -> Result<(), CliError> {
         let path = self.file.as_deref().filter(|path| path.as_os_str() != "-");
         let extension = path.and_then(Path::extension).unwrap_or_default();
+        if ["xlsx", "xls", "ods"]
+            .iter()
+            .any(|name| extension.eq_ignore_ascii_case(name))
+        {
+            return Err(
+                CliError::new(Exit::Usage, "spreadsheet formats are not supported").advise("export a .csv file")
+            );
+        }
+        if self.condition.as_ref().is_some_and(|text| text.trim().is_empty()) {
+            return Err(CliError::new(Exit::Usage, "--where is empty").advise("omit it to export all devices"));
+        }
         let is_csv = format == Format::Csv || (format == Format::Table && extension.eq_ignore_ascii_case("csv"));
         let Some(path) = path else {
             return self.export(is_csv, io::stdout().lock()).await.map(drop);
@@ -156,9 +167,9 @@ fn each_record(
     input.rewind().map_err(write_failed)?;
     for line in input.lines() {
         let line = line.map_err(write_failed)?;
-        json_numbers::check(&line).map_err(not_representable)?;
-        let record = serde_json::from_str(&line);
-        visit(&record.map_err(|error| write_failed(error.into()))?)?;
+        let record: Value = serde_json::from_str(&line).map_err(|error| not_representable(error.to_string()))?;
+        json_numbers::check(&line).map_err(|reason| not_representable(format!("device {}: {reason}", record["id"])))?;
+        visit(&record)?;
     }
     Ok(())
 }

@@ -41,7 +41,7 @@ pub struct DeviceImportArgs {
     /// What to do with a device that is already registered
     #[arg(long, value_enum, default_value = "skip")]
     if_exists: IfExistsArg,
-    /// Generate keys for devices whose line has no credentials; keys that a device already has are kept
+    /// Generate keys for devices that have no credentials, neither in the file nor in the cluster
     #[arg(long)]
     generate_keys: bool,
     #[command(flatten)]
@@ -113,18 +113,15 @@ impl DeviceImportArgs {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while batch.len() < IMPORT_DEVICES_MAX && bytes < BATCH_BYTES {
             let Some(line) = file.lines.next() else { break };
-            let line = self.prepare(line.map_err(|error| self.invalid(error))?);
+            let line = Self::prepare(line.map_err(|error| self.invalid(error))?);
             bytes += line.pending.as_ref().map_or(0, |json| json.get().len());
             batch.push(line);
         }
         Ok(Some(batch).filter(|batch| !batch.is_empty()))
     }
 
-    fn prepare(&self, DeviceLine { number, id, record }: DeviceLine) -> ImportLine {
-        let json = record.and_then(|mut record| {
-            if self.generate_keys && !record.has_credentials() {
-                record.credentials = Some("keys".to_owned());
-            }
+    fn prepare(DeviceLine { number, id, record }: DeviceLine) -> ImportLine {
+        let json = record.and_then(|record| {
             let json = to_raw_value(&record).map_err(|error| error.to_string())?;
             match json.get().len() > BATCH_BYTES {
                 true => Err(format!("the device is larger than {} KiB", BATCH_BYTES >> 10)),
@@ -160,7 +157,12 @@ impl DeviceImportArgs {
             if attempt > 1 {
                 pause_after(attempt - 1).await;
             }
-            let results = match client.import_devices(&DeviceImportBody { if_exists, devices }).await {
+            let body = DeviceImportBody {
+                if_exists,
+                generate_keys: self.generate_keys,
+                devices,
+            };
+            let results = match client.import_devices(&body).await {
                 Ok(response) => response.body.results,
                 Err(error) if attempt < ATTEMPTS_MAX && is_transient(&error, has_responded.get()) => continue,
                 Err(error) => return Err(error.into()),

@@ -1,6 +1,7 @@
 //! `holdfast device import` and `holdfast device export`.
 
 mod cells;
+mod checks;
 mod columns;
 mod export;
 mod import;

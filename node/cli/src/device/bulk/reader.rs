@@ -13,10 +13,10 @@ use node_api::device_imports::DeviceRecord;
 use serde_json::{Map, Value};
 use simulator::table::{CsvColumnSpec, CsvTable, CsvTableError, CsvTableRow};
 
-use super::cells;
 use super::columns::{parse_header, DeviceColumn};
+use super::{cells, checks};
 use crate::csv::unescape_formula;
-use crate::table::number::Notation;
+use crate::table::number::{self, Notation};
 
 pub const FILE_BYTES_MAX: u64 = 1 << 30;
 const TOTAL_LABELS: [&str; 5] = ["total", "totals", "subtotal", "sum", "summe"];
@@ -42,7 +42,7 @@ pub struct DeviceFile {
     pub lines: LineIterator,
 }
 
-/// Reads the file as JSON Lines if it starts with `{`, otherwise as CSV.
+/// Reads the file as JSON Lines if its first or second line starts with `{`, otherwise as CSV.
 pub fn open(path: &Path) -> Result<DeviceFile, CsvTableError> {
     let (file, mut head) = (File::open(path)?, Vec::new());
     if file.metadata()?.len() > FILE_BYTES_MAX {
@@ -52,6 +52,13 @@ pub fn open(path: &Path) -> Result<DeviceFile, CsvTableError> {
     let file = match head.iter().find(|byte| byte.is_ascii_graphic()) {
         Some(b'{') => open_json_lines(path)?,
         Some(b'[') => return Err(CsvTableError::new("is a JSON array; write one object per line")),
+        _ if head
+            .split(|byte| *byte == b'\n')
+            .nth(1)
+            .is_some_and(|line| line.starts_with(b"{\"id\"")) =>
+        {
+            open_json_lines(path)?
+        }
         _ => open_csv(path)?,
     };
     let mut seen = HashMap::new();
@@ -119,21 +126,33 @@ struct CsvLayout {
 fn open_csv(path: &Path) -> Result<DeviceFile, CsvTableError> {
     let table = CsvTable::open(path, &[ID_COLUMN])?;
     let columns = parse_header(&table.names).map_err(CsvTableError::new)?;
+    let (mut warnings, mut first_formatted) = (checks::check(&table)?, None);
     let mut notation = Notation::new(table.separator);
     // The first line with text in each column, and whether the column has anything else.
     let mut content = vec![(None, false); columns.len()];
     let (mut rows, mut row, mut count) = (table.rows()?, CsvTableRow::default(), 0);
     while rows.next(&mut row)? {
-        count += u64::from(filled(&row).next().is_some());
+        count += u64::from(has_device(&table, &row));
+        if !has_device(&table, &row) || is_total(&table, &columns, &row) {
+            continue;
+        }
         for (at, cell) in filled(&row).filter(|(at, _)| matches!(columns.get(*at), Some(DeviceColumn::Twin(_)))) {
             notation.observe(cell);
+            if first_formatted.is_none() && number::is_formatted(cell) {
+                first_formatted = Some(format!(
+                    "line {}: {} is stored as text; save numbers without units and digit grouping",
+                    row.line,
+                    text::quoted(cell)
+                ));
+            }
             match cells::is_text(cell, &notation) {
                 true => content[at].0 = content[at].0.or(Some(row.line)),
                 false => content[at].1 |= !cell.starts_with('"'),
             }
         }
     }
-    let (mut warnings, mut is_text_column) = (Vec::new(), Vec::new());
+    warnings.extend(first_formatted);
+    let mut is_text_column = Vec::new();
     for (column, (first_text, has_others)) in columns.iter().zip(content) {
         let is_tag = matches!(column, DeviceColumn::Twin(path) if path.root == NameRoot::Tags);
         is_text_column.push(is_tag && first_text.is_some());
@@ -153,7 +172,7 @@ fn open_csv(path: &Path) -> Result<DeviceFile, CsvTableError> {
     };
     let lines = std::iter::from_fn(move || loop {
         match rows.next(&mut row) {
-            Ok(true) if filled(&row).next().is_none() => {}
+            Ok(true) if !has_device(&layout.table, &row) => {}
             Ok(true) => return Some(Ok(layout.line(&row))),
             Ok(false) => return None,
             Err(error) => return Some(Err(error)),
@@ -164,6 +183,21 @@ fn open_csv(path: &Path) -> Result<DeviceFile, CsvTableError> {
         warnings,
         lines: Box::new(lines),
     })
+}
+
+/// Concatenated files repeat their header.
+fn has_device(table: &CsvTable, row: &CsvTableRow) -> bool {
+    let cells = row
+        .cells()
+        .take(row.width())
+        .map(|cell| cell.trim_start_matches('\u{feff}'));
+    filled(row).next().is_some() && !cells.eq(table.names.iter().map(String::as_str))
+}
+
+fn is_total(table: &CsvTable, columns: &[DeviceColumn], row: &CsvTableRow) -> bool {
+    let id = row.cell(table.columns[0]).unwrap_or_default().trim();
+    TOTAL_LABELS.iter().any(|label| id.eq_ignore_ascii_case(label))
+        && !filled(row).any(|(at, _)| columns.get(at) == Some(&DeviceColumn::Text("status")))
 }
 
 fn filled(row: &CsvTableRow) -> impl Iterator<Item = (usize, &str)> {
@@ -207,7 +241,7 @@ impl CsvLayout {
             }
         }
         let record: DeviceRecord = serde_json::from_value(record).map_err(|error| error.to_string())?;
-        match record.status.is_none() && TOTAL_LABELS.contains(&record.id.to_lowercase().as_str()) {
+        match is_total(&self.table, &self.columns, row) {
             true => Err("looks like a row of totals; remove it, or give it a status if it is a device".to_owned()),
             false => Ok(record),
         }

@@ -30,6 +30,8 @@ fn all_formats_give_the_same_devices() {
     let utf16 = format!("\u{feff}{}", plain.replace(',', "\t").replace('\n', "\r\n"));
     for content in [
         plain.as_bytes().to_vec(),
+        format!("Fleet of plant 7\n\n{}", plain.replace("true", "WAHR")).into(),
+        plain.replace("\nb,", &format!("\n{}\nb,", plain.lines().next().unwrap())).into(),
         utf16.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         "\u{feff}Device ID;Status;Tags.site;desired.fan.max;desired.on;\r\n007;Disabled;Zürich;80,5;;\r\n;;;;;\r\nb;;;;TRUE;"
             .into(),
@@ -53,7 +55,9 @@ fn an_invalid_line_fails_alone() {
         ("a,1,", "line 2 has the same id"),
         (",1,", "missing field `id`"),
         ("b/c,1,", "id: "),
-        ("Total,3,", "row of totals"),
+        ("Total,n/a,", "row of totals"),
+        ("b,#N/A,", "spreadsheet formula"),
+        ("b,#DIV/0!,", "spreadsheet formula"),
         ("8.9445E+18,1,", "rounded"),
         ("b,8.9445E+18,", "rounded"),
         ("b,\"1,200\",", "more than one number"),
@@ -79,6 +83,8 @@ fn an_invalid_line_fails_alone() {
 fn a_malformed_file_is_rejected_as_a_whole() {
     for (content, cause) in [
         ("id,site\na,north\n", "column \"site\" is unknown"),
+        ("a,1\nid,tags.a\nz,2\n", "line 1: looks like a device"),
+        ("id,tags.a\na,1\nid,tags.b\nz,2\n", "line 3: is a second header"),
         ("id,tags.a,Tags.a\na,1,2\n", "repeats"),
         ("name,tags.a\na,1\n", "has no column id"),
         ("id,tags.a\na,1\nb,\"open\n", "line 3"),
@@ -91,10 +97,31 @@ fn a_malformed_file_is_rejected_as_a_whole() {
 }
 
 #[test]
+fn a_guess_is_reported() {
+    for (content, report) in [
+        (&b"id,tags.a\na,K\xf6ln\n"[..], "if \"Köln\" is wrong"),
+        (
+            b"id,tags.a\na,\xcc\xee\xf1\xea\xe2\xe0\n",
+            "neither UTF-8 nor Windows-1252",
+        ),
+        (b"id;desired.a\na;1 200\n", "stored as text"),
+        (b"id,desired.a,status\na,300,disabled\nb,30", "truncated"),
+        (b"Plant 7\nid,tags.a\na,1\n", "above the header"),
+    ] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), content).unwrap();
+        let text = reader::open(file.path()).map_or_else(|error| error.to_string(), |file| file.warnings.concat());
+        assert!(text.contains(report), "{report}: {text}");
+    }
+    let devices = read("id,desired.n\na,8.9445E+18\nb,1E+06\n").unwrap();
+    assert!(devices[0].is_string() && devices[1].is_object(), "{devices:?}");
+}
+
+#[test]
 fn a_csv_export_imports_unchanged() {
     let values = json!([
         "text", "7", "1.10", "TRUE", "", " padded ", "two\nlines", "=1+1", "'-7", "[1]", "\"q\"", "a,b;c", "1,200",
-        "8.9445E+18", "-5", 7, -1.5, 1.0, 1.234, 1e-7, true, [1, "a"], {}, {"nested key": 1}
+        "8.9445E+18", "#N/A", "WAHR", "-5", 7, -1.5, 1.0, 1.234, 1e-7, true, [1, "a"], {}, {"nested key": 1}
     ]);
     let values = values.as_array().unwrap();
     for first in values {
