@@ -1,5 +1,7 @@
 //! Maps keys to shards and enumerates the shards of a cluster. No other code does either (ADR 0084).
 
+use std::collections::BTreeSet;
+
 use super::{DeviceKey, ShardId, DEVICE_ID_LEN_MAX};
 
 /// The shards of a cluster and the assignment of keys to them: the xxh3-64 hash of the key modulo the shard count.
@@ -46,6 +48,13 @@ impl ShardMap {
         (shard.0..self.count)
             .step_by(usize::from(smaller.count.max(1)))
             .map(ShardId)
+    }
+
+    /// The device's shard, and those that it may have had before a resharding. They keep its earlier audit records.
+    pub fn audit_shards_of(self, key: &DeviceKey) -> BTreeSet<ShardId> {
+        let shard = self.shard_of(key);
+        let divisors = (1..=self.count).filter(|count| self.count.is_multiple_of(*count));
+        divisors.map(|count| Self::new(count).ancestor_of(shard)).collect()
     }
 
     /// The shard that stores a device.

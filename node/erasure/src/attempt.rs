@@ -86,7 +86,7 @@ impl<'a> ErasureAttempt<'a> {
             return Ok(false);
         }
         if !self.progress.are_done(&[AuditLog]) {
-            let status = self.redact_catalog().await;
+            let status = self.redact_other_chains().await;
             self.update(&[AuditLog], status).await?;
         }
         let status = self.purge_both_stamps().await;
@@ -147,6 +147,25 @@ impl<'a> ErasureAttempt<'a> {
         result
     }
 
+    async fn redact_other_chains(&mut self) -> Result<TierStatus> {
+        let (cluster, subject, mode) = (&self.service.cluster, &self.record.subject, ScanMode::Erase);
+        let matches = ReplicaScan { cluster, subject, mode }.run_on_former_shards().await?;
+        if matches.is_empty() {
+            return self.redact_catalog().await;
+        }
+        for (shard, found) in matches {
+            count_erased(&mut self.progress, AuditLog, found);
+            self.progress
+                .former_shards
+                .insert(shard, cluster.commit_barrier(shard).await?);
+        }
+        // The next attempt includes the nodes that had finished.
+        self.progress.purged_nodes.clear();
+        Ok(TierStatus::Waiting(
+            "redacting records from before a resharding".to_owned(),
+        ))
+    }
+
     /// The catalog stores the audit records of rejected requests, which arrive late.
     async fn redact_catalog(&mut self) -> Result<TierStatus> {
         let (cluster, subject) = (&self.service.cluster, &self.record.subject);
@@ -198,7 +217,13 @@ impl<'a> ErasureAttempt<'a> {
                 waits.push(format!("node {node} has not been searched"));
                 continue;
             };
-            match cluster.purge_files(node, self.shard, index).await {
+            let mut status = cluster.purge_files(node, self.shard, index).await;
+            for (shard, index) in &self.progress.former_shards {
+                if matches!(status, Ok(PurgeStatus::Done)) {
+                    status = cluster.purge_files(node, *shard, *index).await;
+                }
+            }
+            match status {
                 Ok(PurgeStatus::Done) => {
                     self.progress.purged_nodes.insert(node);
                     self.online.retain(|other| *other != node);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors::id::NodeId;
+use actors::id::{NodeId, ShardId};
 use actors::time::Timestamp;
 use cluster::api::ErasureRecord;
 use serde::{Deserialize, Serialize};
@@ -68,6 +68,8 @@ pub(crate) struct ErasureProgress {
     pub erased_nodes: BTreeMap<NodeId, u64>,
     /// When the last of them was added.
     pub erased_at: Timestamp,
+    /// Other shards in which audit records were redacted, with the log index up to which their files must be purged.
+    pub former_shards: BTreeMap<ShardId, u64>,
     /// When the catalog's audit chains must be searched for the last time.
     pub audit_due: Option<Timestamp>,
     /// The last restore of the cluster that made this progress.

@@ -64,6 +64,23 @@ pub(crate) fn voters(cluster: &Cluster, shard: ShardId) -> Result<Vec<NodeId>> {
 }
 
 impl ReplicaScan<'_> {
+    /// Scans the audit chains that the device may have left in a resharding. Returns the shards with matches.
+    pub async fn run_on_former_shards(&self) -> Result<Vec<(ShardId, u64)>> {
+        let (cluster, device, mut matches) = (self.cluster, &self.subject.device, Vec::new());
+        let may_be_resharded = cluster.definitions().borrow().restore().restored_to.is_some()
+            || cluster.tenants().borrow().stamps().version > 0;
+        let mut shards = cluster.shard_map().audit_shards_of(device);
+        shards
+            .retain(|shard| may_be_resharded && self.subject.messages.is_none() && *shard != cluster.shard_of(device));
+        for shard in shards {
+            let mut found = 0;
+            self.run(voters(cluster, shard)?[0], shard, &mut |_, count| found += count)
+                .await?;
+            matches.extend((found > 0).then_some((shard, found)));
+        }
+        Ok(matches)
+    }
+
     /// Scans a node's replica once it has applied all acknowledged writes, and reports each page's matches.
     pub async fn run(&self, node: NodeId, shard: ShardId, found: &mut dyn FnMut(StorageTier, u64)) -> Result<()> {
         let scanned = self.scan(node, shard, found).await;
@@ -79,8 +96,10 @@ impl ReplicaScan<'_> {
         let index = self.cluster.commit_barrier(shard).await?;
         let sections = if shard == ShardId::CATALOG {
             &CATALOG_SECTIONS[..]
-        } else {
+        } else if shard == self.cluster.shard_of(&self.subject.device) {
             &SHARD_SECTIONS[..]
+        } else {
+            &[(ReplicaSection::AuditChanges, StorageTier::AuditLog)][..]
         };
         for &(section, tier) in sections {
             let mut next = Some(0);

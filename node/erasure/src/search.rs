@@ -48,6 +48,10 @@ impl ErasureService {
         if let Err(error) = scan.run(cluster.gateway().node, ShardId::CATALOG, &mut add).await {
             found.set(&[AuditLog], &TierStatus::Failed(error.to_string()));
         }
+        match scan.run_on_former_shards().await {
+            Ok(matches) => found.tier(AuditLog).records += matches.iter().map(|(_, count)| count).sum::<u64>(),
+            Err(error) => found.set(&[AuditLog], &TierStatus::Failed(error.to_string())),
+        }
         match self
             .archive
             .count(subject.device.tenant, &archive_scope(subject, 0)?)

@@ -94,7 +94,7 @@ pub(super) async fn restore(
             erased = erased.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect();
         }
         let shard = group.shard();
-        erased.retain(|(key, _)| shard == ShardId::CATALOG || context.shards.shard_of(key) == shard);
+        erased.retain(|(key, _)| shard == ShardId::CATALOG || context.shards.audit_shards_of(key).contains(&shard));
         let partial = context.erased.partial.iter();
         for subject in partial.filter(|subject| context.shards.shard_of(&subject.device) == shard) {
             group.erase_messages(subject.clone())?;

@@ -211,7 +211,7 @@ impl BackupRestoreRequest {
         std::fs::remove_dir_all(&copies)?;
         let partial = shared.erased.partial.iter().map(|subject| &subject.device);
         let devices = shared.erased.devices.iter().map(|(key, _)| key).chain(partial);
-        let mut changed: BTreeSet<ShardId> = devices.map(|key| shared.shards.shard_of(key)).collect();
+        let mut changed: BTreeSet<ShardId> = devices.flat_map(|key| shared.shards.audit_shards_of(key)).collect();
         changed.extend(
             groups
                 .iter()
