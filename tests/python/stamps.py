@@ -228,7 +228,7 @@ def failback(eu: Stamp, us: Stamp) -> None:
     start_linked(eu, us)
     populate(eu)
     consume(eu, 3 * len(DEVICES))
-    job = eu.result("job", "run", eu.scratch("job.toml", 'devices = ["pump-1"]\ndo = { desired = { x = 1 } }\n'))["id"]
+    job = eu.result("job", "run", eu.scratch("job.toml", 'devices = ["pump-3"]\ndo = { desired = { x = 1 } }\n'))["id"]
     revoked = eu.result("token", "create", "--name", "leaked", "--role", "viewer", "--tenant", "default")
     eu.replicate("default", us)
     us.down()
@@ -315,6 +315,13 @@ def assert_resharded(stamp: Stamp, expected: dict[str, Any], receipts: list[str]
     stamp.run("audit", "verify")
     stamp.run("archive", "flush")
     assert stamp.request("POST", "/api/v1/sql", {"query": "SELECT count(*) FROM telemetry"})["rows"] == [[96]]
+    moved = next(
+        it for it, receipt in zip(DEVICES, publish(stamp, range(1)), strict=True) if int(receipt.split("-")[0]) >= 4
+    )
+    assert moved in stamp.run("audit", "list", "--device", moved, "--output", "json")
+    stamp.run("erase", "verify", stamp.result("erase", "create", "--device", moved, "--wait")["id"])
+    assert moved not in stamp.run("audit", "list", "--device", moved, "--output", "json")
+    stamp.run("audit", "verify")
 
 
 def online_reshard(eu: Stamp, us: Stamp) -> None:
@@ -323,12 +330,14 @@ def online_reshard(eu: Stamp, us: Stamp) -> None:
     receipts, records = populate(eu), consume(eu, 30)
     expected = contents(eu)
     eu.replicate("default", us)
-    assert eu.result("tenant", "switchover", "default", "--to", "us")["state"] == "moved"
+    assert eu.result("tenant", "switchover", "default", "--to", "us", "--wait-for-consumers", "1s")["state"] == "moved"
     eventually("us is active", lambda: us.is_ready("default"))
     assert eu.send("GET", "/api/v1/devices").status == 421
     assert_resharded(us, expected, receipts, records)
     eu.run("tenant", "replicate", "default", "--stop")
     eventually("eu has deleted its copy", lambda: eu.replication()["state"] == "unreplicated")
+    assert not eu.is_ready("default")
+    eu.run("tenant", "update", "default", "--enable")
     assert eu.request("GET", "/api/v1/devices")["items"] == []
 
 

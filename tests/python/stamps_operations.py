@@ -12,6 +12,7 @@ import ssl
 import subprocess
 import sys
 import threading
+from typing import Any
 
 from kafka import KafkaConsumer
 from stamp_cluster import Stamp, eventually, run_scenario
@@ -147,6 +148,68 @@ def kafka_redirect(eu: Stamp, us: Stamp) -> None:
     eventually("the group has followed twice", lambda: 3 in received)
 
 
+def unnamed(eu: Stamp, us: Stamp) -> None:
+    """Both clusters have tenants with devices before they become stamps."""
+    for stamp in (eu, us):
+        del stamp.environment["HOLDFAST_STAMP_NAME"]
+        stamp.create(shards=2)
+        stamp.run("tenant", "create", stamp.name)
+        stamp.request("PUT", "/api/v1/devices/pump-1", {}, stamp.name)
+        stamp.request("POST", TELEMETRY, stamp.name, stamp.name)
+    eu.link(us)
+    for active, standby in ((eu, us), (us, eu)):
+        active.replicate(active.name, standby)
+        assert standby.telemetry("pump-1", active.name) == [active.name]
+    assert us.send("POST", "/api/v1/tokens", {"name": "app", "role": "viewer"}, tenant="eu").status == 421
+    token = eu.result("token", "create", "--name", "n", "--role", "viewer", "--scope", "tenants:read")["token"]
+    assert eu.send("GET", "/api/v1/tenants/eu/conflicts", token=token).status == 403
+
+
+def desired(stamp: Stamp, device: str) -> Any:
+    return stamp.request("GET", f"/api/v1/devices/{device}/twin")["desired"]
+
+
+def order_firmware(stamp: Stamp, device: str) -> str:
+    """Returns the path and query of the download link."""
+    image = stamp.result("artifact", "create", stamp.scratch("image.bin", device))["artifact"]
+    stamp.run("job", "run", "--devices", stamp.scratch("ids", device), "--firmware", image, "--version", "9")
+    eventually("the device has its order", lambda: "firmware" in desired(stamp, device))
+    url: str = desired(stamp, device)["firmware"]["url"]
+    return url[url.index("/artifacts/") :]
+
+
+def automation(eu: Stamp, us: Stamp) -> None:
+    """Jobs, rules and a replaced device across a failover and a failback."""
+    start(eu, us)
+    for device in ("pump-1", "fan", "edited", "early", "late"):
+        eu.request("PUT", f"/api/v1/devices/{device}", {})
+    eu.run("rule", "put", eu.scratch("hot.toml", 'raise = "body.t > 80"\nthen = [{twin = {desired = {on = true}}}]\n'))
+    link = order_firmware(eu, "early")
+    eu.replicate("default", us)
+    us.down()
+    order_firmware(eu, "late")
+    for device in ("fan", "edited"):
+        eu.request("POST", f"/api/v1/devices/{device}/telemetry", {"t": 99})
+        assert desired(eu, device)["on"]
+    eu.request("PATCH", "/api/v1/devices/edited/twin/desired", {"speed": 2})
+    eu.request("DELETE", "/api/v1/devices/pump-1")
+    eu.request("PUT", "/api/v1/devices/pump-1", {})
+    eu.down()
+
+    us.up()
+    us.run("tenant", "failover", "default", "--accept-data-loss")
+    assert us.request("GET", link) == "early"
+    assert [us.send("GET", it).status for it in (link[:-1], link.replace("until=", "until=1"))] == [403, 403]
+    us.run("device", "keys", "pump-1", "--generate")
+    us.request("POST", TELEMETRY, 1)
+    eu.up()
+    us.replicate("default", eu)
+    assert us.telemetry("pump-1") == [1] and us.request("GET", "/api/v1/devices/pump-1/credentials")["primary_key"]
+    assert not {"firmware", "on"} & {name for device in ("late", "fan", "edited") for name in desired(us, device)}
+    conflicts = {(it["device"], it["object"]) for it in us.result("tenant", "conflicts", "default")["items"]}
+    assert {("pump-1", "deletion"), ("fan", "alarm hot"), ("edited", "desired")} <= conflicts, conflicts
+
+
 def production(eu: Stamp, us: Stamp) -> None:
     """Separate CAs, secrets and root keys, and the default addresses."""
 
@@ -189,4 +252,6 @@ def production(eu: Stamp, us: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([production, rebuilt, restored, rolled_back, witness, kafka_redirect], sys.argv[1:])
+    run_scenario(
+        [production, rebuilt, restored, rolled_back, witness, kafka_redirect, unnamed, automation], sys.argv[1:]
+    )

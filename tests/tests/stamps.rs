@@ -97,6 +97,16 @@ fn kafka_clients_are_redirected_to_the_active_stamp() {
 }
 
 #[test]
+fn clusters_with_existing_tenants_replicate_in_both_directions() {
+    run_script("HOLDFAST_PYTHON", "stamps_operations.py", "unnamed");
+}
+
+#[test]
+fn a_failback_keeps_newer_data_and_repeats_no_action_of_a_rule_or_job() {
+    run_script("HOLDFAST_PYTHON", "stamps_operations.py", "automation");
+}
+
+#[test]
 fn production_stamps_link_and_redirect_over_tls() {
     run_script("HOLDFAST_PYTHON", "stamps_operations.py", "production");
 }

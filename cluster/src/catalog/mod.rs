@@ -348,6 +348,9 @@ impl CatalogApply {
         let (tenants, images) = (self.tenants.version, self.images.version);
         let accepted = match command {
             CatalogCommand::Access(change) => self.access.apply(change),
+            CatalogCommand::Tenants(change) if self.level >= Level::STAMPS => {
+                self.tenants.apply_with_unique_id(&change)
+            }
             CatalogCommand::Tenants(change) => self.tenants.apply(&change),
             CatalogCommand::Images(change) => self.images.apply(change).is_ok(),
             CatalogCommand::UseRoot(root) => {

@@ -226,11 +226,15 @@ impl Tenants {
         }
     }
 
-    /// Removes a standby. The default tenant gets its initial settings instead.
+    /// Removes a standby. The default tenant is reset and disabled instead, because its devices belong to another stamp.
     pub(super) fn remove(&mut self, id: TenantId) {
         self.unindex(id);
         if let Some(initial) = Self::default().unindex(id) {
-            self.put(initial).expect("the initial default tenant has no host names");
+            self.put(TenantRecord {
+                enabled: false,
+                ..initial
+            })
+            .expect("the initial default tenant has no host names");
         }
     }
 
@@ -268,6 +272,22 @@ impl Tenants {
             }
             Err(_) => false,
         }
+    }
+
+    /// Like [`Self::apply`]. A cluster that is not a stamp yet has no range of ids, and derives a new tenant's id from its
+    /// name, so that it can later be linked to a cluster with other tenants.
+    pub(super) fn apply_with_unique_id(&mut self, change: &TenantChange) -> bool {
+        /// Above the ranges of stamps.
+        const FIRST: u32 = 1 << 28;
+        let next = self.next;
+        if let (TenantChange::Create { name, .. }, 0) = (change, self.stamps.version) {
+            self.next = FIRST + (xxhash_rust::xxh3::xxh3_64(name.as_bytes()) >> 34) as u32;
+        }
+        let is_accepted = self.apply(change);
+        if !is_accepted {
+            self.next = next;
+        }
+        is_accepted
     }
 
     /// Returns a copy with the change applied.

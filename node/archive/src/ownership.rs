@@ -73,7 +73,8 @@ impl TenantArchive {
             return Ok(manifest);
         };
         let pause = ArchiveError::Paused(format!(
-            "{cause}. If no other cluster uses the archive, run `holdfast archive adopt`"
+            "{cause}. If no other cluster uses the archive, run `holdfast archive adopt` with `--tenant {}`",
+            self.name
         ));
         // Becomes a health issue at once, even if the background work is idle.
         self.health

@@ -32,6 +32,14 @@ pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Resul
     new.role = AccessRole::stored_name(&new.role).to_owned();
     check(&new, context.principal.selected_tenant)?;
     check_no_escalation(&context, &new)?;
+    let stamps = context.app.backend.tenants().borrow().stamps().clone();
+    if let Some(active) = context
+        .principal
+        .selected_tenant
+        .and_then(|tenant| stamps.redirect(tenant))
+    {
+        return Err(super::stamps::standby::moved(active));
+    }
     let (id, secret) = (random::hex(access::ID_BYTES)?, random::hex(access::SECRET_BYTES)?);
     let request = AddApiToken {
         id: id.clone(),

@@ -45,6 +45,18 @@ impl LinkKey {
         let tag = URL_SAFE_NO_PAD.decode(&link.signature).unwrap_or_default();
         hmac::verify(&self.0, &signed_payload(tenant, link.id, link.until), &tag).is_ok()
     }
+
+    /// Whether a job's firmware order contains exactly this link. The signatures are compared in constant time.
+    pub fn is_in_order(&self, link: &SignedImageLink, order_json: &str) -> bool {
+        let prefix = format!("{PATH}{}?until={}&sig=", link.id.digits(), link.until);
+        let signature = order_json
+            .split_once(&prefix)
+            .and_then(|(_, rest)| rest.split('"').next());
+        signature.is_some_and(|signature| {
+            let tag = hmac::sign(&self.0, signature.as_bytes());
+            hmac::verify(&self.0, link.signature.as_bytes(), tag.as_ref()).is_ok()
+        })
+    }
 }
 
 fn signed_payload(tenant: TenantId, id: ImageId, until: u64) -> Vec<u8> {

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
+use actors::device::jobs::JobAction;
 use actors::device::JobId;
 use actors::id::{ImageId, TenantId};
 use actors::time::Timestamp;
@@ -208,7 +209,8 @@ impl ImageServer {
         if owners.peek().is_none() {
             return Err(DownloadError::NotFound);
         }
-        let owner = owners.find(|tenant| self.deps.key.verify(link, *tenant));
+        let owner =
+            owners.find(|tenant| self.deps.key.verify(link, *tenant) || self.is_of_replicated_job(link, *tenant));
         let owner = owner.ok_or(DownloadError::InvalidSignature)?;
         if link.until.saturating_mul(1_000) <= now.0 {
             return Err(DownloadError::Expired(rfc3339::text(Timestamp(
@@ -216,6 +218,15 @@ impl ImageServer {
             ))));
         }
         Ok((owner, self.local_size(owner, link.id)?))
+    }
+
+    /// A job that has moved here with its tenant has a link that the other stamp signed.
+    fn is_of_replicated_job(&self, link: &SignedImageLink, tenant: TenantId) -> bool {
+        let jobs = self.deps.jobs.borrow().clone();
+        let mut actions = jobs.for_tenant(tenant).map(|(_, job)| &job.plan.work);
+        let has_link = |action: &JobAction| matches!(action, JobAction::Firmware { settings, .. } if self.deps.key.is_in_order(link, settings));
+        let was_replicated = self.deps.tenants.borrow().stamps().tenants.contains_key(&tenant);
+        was_replicated && actions.any(has_link)
     }
 
     /// Size in bytes of a tenant's image, if this node has it.

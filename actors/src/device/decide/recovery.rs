@@ -30,14 +30,12 @@ impl DecisionContext<'_> {
 
 impl WorkingState<'_> {
     fn recover(&mut self, changes: &RecoveredChanges) -> Result<(), Refusal> {
-        let is_former = |own: &DeviceRegistration| {
-            let is_same = |theirs: &DeviceRegistration| theirs.created_at == own.created_at;
-            own.created_at < changes.since && !changes.registration.as_ref().is_some_and(is_same)
-        };
-        if changes.was_deleted && self.state.registration.as_ref().is_some_and(is_former) {
-            self.run_decision(|context| context.delete_device(Precondition::None))?;
-        }
+        // A device that was created again is not deleted, because it may have stored data here since the failover.
         let Some(theirs) = &changes.registration else {
+            let is_former = |own: &DeviceRegistration| own.created_at < changes.since;
+            if changes.was_deleted && self.state.registration.as_ref().is_some_and(is_former) {
+                self.run_decision(|context| context.delete_device(Precondition::None))?;
+            }
             return Ok(());
         };
         match self.state.registration.clone() {
@@ -80,10 +78,11 @@ impl WorkingState<'_> {
         let is_unchanged = own.updated_at < changes.since;
         let is_disabled = theirs.status == RegistrationStatus::Disabled;
         let status = (changes.has_new_status && (is_unchanged || is_disabled)).then_some(theirs.status);
-        let gateway =
-            (changes.has_new_gateway && (is_unchanged || theirs.gateway.is_none())).then_some(&theirs.gateway);
+        let is_detached = theirs.gateway.is_none() && !changes.was_deleted;
+        let gateway = (changes.has_new_gateway && (is_unchanged || is_detached)).then_some(&theirs.gateway);
         self.run_decision(|context| context.patch_device(status, gateway, &None, Precondition::None))?;
-        if changes.has_new_credentials && (is_unchanged || theirs.credentials.is_none()) {
+        let is_revoked = theirs.credentials.is_none() && !changes.was_deleted;
+        if changes.has_new_credentials && (is_unchanged || is_revoked) {
             self.run_decision(|context| context.set_credentials(&theirs.credentials, Precondition::None))?;
         }
         Ok(())

@@ -48,6 +48,8 @@ impl StampService {
             let is_draining = |status: &StampStatus| status.tenants.values().any(|it| it.record.phase.is_transient());
             let interval = match stamps.shared_with(peer).map(|(_, it)| it.phase.is_transient()).max() {
                 Some(is_transient) if status.as_ref().is_ok_and(|it| is_transient || is_draining(it)) => FAST_TICK,
+                // The measured lag exceeds the real one by up to two intervals.
+                Some(_) if status.is_ok() && lock(&marks).values().any(LagMarks::is_behind) => TICK / 2,
                 Some(_) => TICK,
                 None => TICK * 4,
             };

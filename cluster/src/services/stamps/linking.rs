@@ -97,12 +97,10 @@ impl StampService {
             .or(linked_as)
             .or(self.settings.name.as_deref())
             .or(stamps.name());
-        let unnamed = || {
-            StampError::Invalid("this stamp has no name; set stamp.name, or pass --as NAME (\"own_name\")".to_owned())
-        };
+        let generated = format!("stamp-{:06x}", xxhash_rust::xxh3::xxh3_64(cluster_id.as_bytes()) >> 40);
         let name = name
             .or(tenants::is_valid_name(&cluster_id).then_some(&cluster_id))
-            .ok_or_else(unnamed)?;
+            .unwrap_or(&generated);
         if name == invitee {
             return Err(StampError::Invalid(format!(
                 "this stamp is called {name} itself; name the stamp that is to be invited"

@@ -15,6 +15,7 @@ use actors::device::{
 };
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::ports::CallError;
+use actors::rules::AlarmTransition;
 use actors::time::Timestamp;
 use actors::wire::codec;
 use futures::{stream, StreamExt as _, TryStreamExt as _};
@@ -44,6 +45,10 @@ const CHANGED_ON_BOTH: &str = "it was also changed after the failover";
 struct DeviceTail {
     changes: RecoveredChanges,
     sections: BTreeSet<TwinSection>,
+    /// Sections that a rule or a job wrote. Without the alarm or the execution, nothing would ever undo those writes.
+    automated: BTreeSet<TwinSection>,
+    /// The rules that raised an alarm.
+    raised: BTreeSet<Box<str>>,
     queued: Vec<MessageQueued>,
     telemetry: Vec<(Timestamp, TelemetryMessage)>,
     conflicts: Vec<Conflict>,
@@ -65,7 +70,10 @@ impl DeviceTail {
                 }
             }
             Event::DeviceDeleted => {
-                self.changes.was_deleted = true;
+                // If the device was created again, its whole registration is new.
+                let changes = &mut self.changes;
+                (changes.was_deleted, changes.has_new_status) = (true, true);
+                (changes.has_new_gateway, changes.has_new_credentials) = (true, true);
                 self.telemetry.clear();
             }
             Event::DeviceRegistered { .. } => self.changes.was_created = true,
@@ -84,11 +92,20 @@ impl DeviceTail {
     }
 
     /// Fills in the final values, and drops the telemetry of a device that was deleted later.
-    fn complete(&mut self, theirs: FinalDevice, since: Timestamp) {
+    fn complete(&mut self, device: &DeviceId, theirs: FinalDevice, since: Timestamp) {
         let document = |section: &TwinSection| theirs.sections[*section as usize].as_deref().unwrap_or("{}").to_owned();
+        for section in self.sections.intersection(&self.automated) {
+            let reason = "it also contains the changes of a rule or a job, which are not reapplied";
+            self.conflicts.push(Conflict::new(
+                Some(device),
+                section.name(),
+                reason,
+                Some(&document(section)),
+            ));
+        }
         self.changes.sections = self
             .sections
-            .iter()
+            .difference(&self.automated)
             .map(|section| (*section, document(section)))
             .collect();
         let undelivered = self
@@ -121,6 +138,10 @@ fn conflicts(device: &DeviceId, changes: &RecoveredChanges, state: &DeviceState)
         _ => return Vec::new(),
     };
     let mut found = Vec::new();
+    if changes.was_deleted && own.created_at < changes.since && own.created_at != theirs.created_at {
+        let reason = "the device was deleted and created again; its earlier data was kept";
+        found.push(conflict("deletion", reason, None));
+    }
     if (changes.has_new_status || changes.was_created) && own.status != theirs.status {
         found.push(conflict(
             "status",
@@ -178,6 +199,17 @@ fn marked((at, mut message): (Timestamp, TelemetryMessage)) -> TelemetryMessage 
     message
 }
 
+/// The index from which the twin changes of one command stem from a rule or a job. An operator's own come first.
+fn first_automated(events: &[Event]) -> usize {
+    let is_automation = |event: &Event| matches!(event, Event::AlarmChanged(_) | Event::JobExecutionChanged(_));
+    let is_request = |event: &Event| matches!(event, Event::Audited(_) | Event::DeviceRegistered { .. });
+    match events.iter().position(is_automation) {
+        Some(first) if events.iter().any(is_request) => first,
+        Some(_) => 0,
+        None => events.len(),
+    }
+}
+
 fn recovered_origin(by: AuditOrigin) -> AuditOrigin {
     AuditOrigin {
         what: format!("{} (unreplicated)", by.what),
@@ -207,10 +239,29 @@ impl PageContents {
             false,
             item.events.len(),
         );
-        for event in item.events.into_iter().filter(|event| !is_erased(event)) {
-            let Event::Audited(audited) = event else {
-                is_recovered |= tail.add(at, event);
-                continue;
+        let automated_from = first_automated(&item.events);
+        for (index, event) in item
+            .events
+            .into_iter()
+            .enumerate()
+            .filter(|(_, event)| !is_erased(event))
+        {
+            let audited = match event {
+                Event::Audited(audited) => audited,
+                Event::TwinSectionChanged(change)
+                    if index >= automated_from && change.section != TwinSection::Reported =>
+                {
+                    tail.automated.insert(change.section);
+                    continue;
+                }
+                Event::AlarmChanged(it) if it.change == AlarmTransition::Raised && !it.alarm.shadow => {
+                    tail.raised.insert(it.rule);
+                    continue;
+                }
+                event => {
+                    is_recovered |= tail.add(at, event);
+                    continue;
+                }
             };
             if count > 1 && !is_recovered {
                 let reason = "changes of this kind are not reapplied";
@@ -303,7 +354,10 @@ impl StampService {
                 .iter()
                 .zip(self.call_peer::<Vec<FinalDevice>>(&peer, request).await?)
             {
-                devices.entry(device.clone()).or_default().complete(theirs, failover.at);
+                devices
+                    .entry(device.clone())
+                    .or_default()
+                    .complete(device, theirs, failover.at);
             }
         }
         let batch_key = &format!("recovered/{:x}/{}", page.start.timeline, page.start.offset);
@@ -374,8 +428,12 @@ impl StampService {
             changes,
             telemetry,
             conflicts: mut found,
+            raised,
             ..
         } = tail;
+        let reason = "it was raised on the other stamp; alarms are not recovered";
+        let lost_alarm = |rule| Conflict::new(Some(&key.device), &format!("alarm {rule}"), reason, None);
+        found.extend(raised.into_iter().map(lost_alarm));
         if has_changes {
             if let Err(refusal) = self.reapply(&key, RecoveryCommand::Changes(changes.clone())).await? {
                 found.push(Conflict::new(Some(&key.device), "changes", &refusal.to_string(), None));

@@ -152,7 +152,7 @@ impl StampService {
 
     /// Without a measurement, nothing since the start of the phase counts as replicated. `None` without a standby.
     pub fn lag(&self, tenant: TenantId, record: &TenantReplication) -> Option<Duration> {
-        let unmeasured = Duration::from_millis(self.now().0.saturating_sub(record.since.0));
+        let unmeasured = Duration::from_millis(self.now().0.saturating_sub(record.since.0).max(1));
         let has_standby = !matches!(
             record.phase,
             ReplicationPhase::Unreplicated | ReplicationPhase::Moved | ReplicationPhase::Removing
@@ -180,7 +180,7 @@ impl StampService {
             let is_rolled_back = report.problem == Some(super::rollback::problem(peer));
             return report.problem.filter(|_| is_rolled_back).or(Some(format!(
                 "writes are refused until stamp {peer} or a witness confirms that no failover has happened; if that is \
-                 certain, run `holdfast tenant resume --force`"
+                 certain, run `holdfast tenant resume {} --force`", self.tenant_name(tenant)
             )));
         }
         let lag = self.lag(tenant, record)?;

@@ -36,6 +36,10 @@ const ADOPTION_MS: u64 = 10_000;
 pub(super) struct LagMarks(VecDeque<(Age, Vec<LogPosition>)>);
 
 impl LagMarks {
+    pub fn is_behind(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     fn push(&mut self, requested: Age, positions: Vec<LogPosition>) {
         if self.0.len() == MARKS_MAX {
             // Halving the resolution can only overstate the lag.
@@ -289,7 +293,7 @@ impl StampService {
                 };
                 return refuse(format!(
                     "stamp {here} has a tenant {} with the same {same}, and it is not empty: it has devices, tokens, \
-                     definitions or a standby. A tenant that is created after linking gets a number of its own",
+                     definitions or a standby. Move one of the two to a new tenant, with `holdfast device export` and `import`",
                     known.name
                 ));
             }

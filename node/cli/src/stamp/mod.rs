@@ -1,5 +1,6 @@
 //! `holdfast stamp …`: links clusters, and shows the links and the replicated tenants.
 
+mod consumers;
 pub mod replication;
 mod report;
 
@@ -25,7 +26,7 @@ pub enum StampCommand {
         /// Name of the other stamp: 1 to 32 characters from a-z, 0-9 and -, starting with a letter
         #[arg(value_name = "NAME", value_parser = value_parsers::trimmed)]
         name: String,
-        /// Name of this stamp, if it has none yet [default: stamp.name, or else cluster.id]
+        /// Name of this stamp, if it has none yet [default: stamp.name, the name of --dir, or cluster.id]
         #[arg(long = "as", value_name = "NAME", value_parser = value_parsers::trimmed)]
         own_name: Option<String>,
         #[command(flatten)]
@@ -59,9 +60,12 @@ pub enum StampCommand {
 pub async fn run(command: StampCommand, output: OutputMode) -> Result<(), CliError> {
     let stamps = match command {
         StampCommand::Invite { name, own_name, target } => {
-            let created = cluster_client(&target)?
-                .invite_stamp(&CreateInvitationBody { name, own_name })
-                .await?;
+            let client = cluster_client(&target)?;
+            let own_name = match (own_name, directory_name(&target).filter(|own| *own != name)) {
+                (None, Some(own)) if client.stamps().await?.body.name.is_none() => Some(own),
+                (own_name, _) => own_name,
+            };
+            let created = client.invite_stamp(&CreateInvitationBody { name, own_name }).await?;
             match output {
                 OutputMode::Json => output::json(&created.raw),
                 OutputMode::Table => output::line(&created.body.invitation),
@@ -90,6 +94,12 @@ pub async fn run(command: StampCommand, output: OutputMode) -> Result<(), CliErr
         OutputMode::Table => report::print_stamps(&stamps.body),
     }
     Ok(())
+}
+
+/// The name of a local cluster's directory, if it is a valid stamp name.
+fn directory_name(target: &ClusterTarget) -> Option<String> {
+    let name = target.dir.file_name()?.to_str()?;
+    (target.url.is_none() && cluster::catalog::tenants::is_valid_name(name)).then(|| name.to_owned())
 }
 
 fn read_invitation(file: &Path) -> Result<String, CliError> {

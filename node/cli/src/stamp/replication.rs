@@ -6,7 +6,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use node_api::client::{ApiClient, ApiResponse, ClientError};
 use node_api::stamps::{FailoverBody, ReplicateBody, ReplicationView, ResumeBody, SwitchoverBody};
 
-use super::report;
+use super::{consumers, report};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 use crate::tenant::{cluster_client, TenantNameArgs};
@@ -37,8 +37,11 @@ pub enum ReplicationCommand {
         /// Proceed although the standby lags, or lacks images or destinations
         #[arg(long)]
         force: bool,
+        /// First wait up to this long for the consumer groups to catch up; they continue without a gap either way
+        #[arg(long, value_name = "TIME", value_parser = node_bench::harness::parse_duration)]
+        wait_for_consumers: Option<Duration>,
         /// Cancel a switchover that still waits for the standby
-        #[arg(long, conflicts_with_all = ["to", "force"])]
+        #[arg(long, conflicts_with_all = ["to", "force", "wait_for_consumers"])]
         abort: bool,
     },
     /// Make this standby active after the active stamp has failed
@@ -112,7 +115,19 @@ pub async fn run(command: ReplicationCommand, output: OutputMode) -> Result<(), 
         ReplicationCommand::Switchover { one, abort: true, .. } => {
             cluster_client(&one.target)?.abort_switchover(&one.name).await?
         }
-        ReplicationCommand::Switchover { one, to, force, .. } => switchover(&one, to, force).await?,
+        ReplicationCommand::Switchover {
+            one,
+            to,
+            force,
+            wait_for_consumers,
+            ..
+        } => {
+            if let Some(timeout) = wait_for_consumers {
+                let client = cluster_client(&one.target)?.for_tenant(Some(one.name.clone()));
+                consumers::wait_until_caught_up(&client, timeout).await?;
+            }
+            switchover(&one, to, force).await?
+        }
         ReplicationCommand::Failover {
             one,
             accept_data_loss,

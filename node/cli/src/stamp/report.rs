@@ -8,8 +8,9 @@ fn or_dash(text: Option<String>) -> String {
     text.unwrap_or_else(|| "-".to_owned())
 }
 
+/// Rounds up, so that a lag never shows as zero.
 fn seconds(millis: u64) -> String {
-    format!("{:.1} s", millis as f64 / 1e3)
+    format!("{:.1} s", millis.div_ceil(100) as f64 / 10.0)
 }
 
 /// Another stamp or a device may have supplied the text.
@@ -72,7 +73,10 @@ pub fn print_tenants(tenants: &[ReplicationView]) {
         });
         vec![
             it.tenant.clone(),
-            it.state.clone(),
+            match it.state == "active" && !it.accepts_writes {
+                true => "active (writes refused)".to_owned(),
+                false => it.state.clone(),
+            },
             or_dash(peer),
             it.epoch.to_string(),
             or_dash(it.lag_ms.map(seconds)),
@@ -105,7 +109,7 @@ pub fn notes(it: &ReplicationView) -> impl Iterator<Item = String> {
     let notes = [
         it.problem.clone(),
         (it.shards_copied < it.shards).then(|| format!("{} of {} shards are copied", it.shards_copied, it.shards)),
-        (it.missing_images > 0).then(|| format!("the standby lacks {} firmware images", it.missing_images)),
+        (it.missing_images > 0).then(|| format!("firmware images missing on the standby: {}", it.missing_images)),
         unrecovered.map(|failover| {
             let lag = seconds(failover.lag_ms);
             format!(
@@ -115,12 +119,16 @@ pub fn notes(it: &ReplicationView) -> impl Iterator<Item = String> {
         }),
         (it.conflicts > 0).then(|| {
             format!(
-                "{} conflicts; see `holdfast tenant conflicts {}`",
+                "conflicts: {}; see `holdfast tenant conflicts {}`",
                 it.conflicts, it.tenant
             )
         }),
-        (it.state == "moved")
-            .then(|| format!("delete this copy with `holdfast tenant replicate {} --stop`", it.tenant)),
+        (it.state == "moved").then(|| {
+            format!(
+                "once all clients use the other stamp, delete this copy with `holdfast tenant replicate {} --stop`",
+                it.tenant
+            )
+        }),
     ];
     notes.into_iter().flatten()
 }

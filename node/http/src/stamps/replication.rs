@@ -10,10 +10,12 @@ use node_api::stamps::{
     ConflictList, ConflictView, FailoverBody, FailoverView, ReplicateBody, ReplicationView, ResumeBody, SwitchoverBody,
     VerificationView,
 };
+use node_auth::access::permission::Permission;
 use node_base::rfc3339;
 use serde::Deserialize;
 
 use super::{millis, service};
+use crate::auth::require_permission;
 use crate::body::{HttpRequestBody, JSON};
 use crate::context::{params, HttpRequestContext};
 use crate::problem::{HttpProblem, ProblemKind};
@@ -173,8 +175,10 @@ pub async fn failover(
 
 #[utoipa::path(get, path = "/api/v1/tenants/{name}/conflicts", tag = "stamps", operation_id = "listConflicts",
     params(("name" = String, Path, description = "Tenant name")),
-    responses((status = 200, description = "All conflicts, at most 1,000", body = ConflictList)))]
+    responses((status = 200, description = "All conflicts, at most 1,000. Also requires the permission `devices:read`", body = ConflictList)))]
 pub async fn conflicts(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    // Conflicts quote twins, messages and jobs.
+    require_permission(&context.principal, Permission::DevicesRead)?;
     let conflicts = service(&context)?
         .conflicts(tenant(&context, &name).await?.id)
         .into_iter()
