@@ -11,14 +11,20 @@ use super::metrics;
 use super::port::call_device;
 use super::shared::GatewayContext;
 
+const SHORT_EXPIRY_SECS: u32 = 300;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
+/// Whether the close of a broken connection may wait during a reconnect storm. A will and a short session expiry count
+/// from the close, and until then a reconnect is exempt from the tenant's connection quota.
+pub fn can_wait(has_will: bool, expiry_secs: u32, connection_quota: Option<u64>) -> bool {
+    !has_will && !(1..SHORT_EXPIRY_SECS).contains(&expiry_secs) && connection_quota.is_none()
+}
+
 /// Closes a session in the background. Must be called on an arbiter.
-pub fn close(shared: &Arc<GatewayContext>, key: DeviceKey, generation: u64, cause: CloseCause) {
+pub fn close(shared: &Arc<GatewayContext>, key: DeviceKey, generation: u64, cause: CloseCause, is_paced: bool) {
     in_background(shared, move |shared| async move {
-        // Only for a broken connection is the result the same if the device reconnects first.
-        if cause == CloseCause::Abrupt {
+        if is_paced {
             shared.pacer.close_turn(|| shared.stopping().is_some()).await;
         }
         let command = Command::CloseSession { generation, cause };
@@ -92,5 +98,16 @@ async fn call_with_retry(shared: &GatewayContext, key: &DeviceKey, command: Comm
                 pause = (pause * 2).min(PAUSE_MAX);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::can_wait;
+
+    #[test]
+    fn pacing_delays_no_will_expiry_or_quota() {
+        assert!(can_wait(false, 0, None) && can_wait(false, 3_600, None));
+        assert!(!can_wait(true, 3_600, None) && !can_wait(false, 5, None) && !can_wait(false, 0, Some(100)));
     }
 }

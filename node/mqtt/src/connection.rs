@@ -87,6 +87,7 @@ pub struct MqttConnection<S> {
     /// When the client's credentials expire.
     pub(super) valid_until: Option<Instant>,
     pub(super) expiry_secs: u32,
+    has_will: bool,
     pub(super) keep_alive_secs: u16,
     /// A PUBACK may carry its receipt.
     pub(super) wants_receipts: bool,
@@ -132,6 +133,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             aliases: TopicAliases::default(),
             idle_timeout: (keep_alive > 0).then(|| Duration::from_millis(keep_alive * 1500)),
             expiry_secs: admitted.expiry_secs,
+            has_will: admitted.has_will,
             keep_alive_secs: admitted.keep_alive_secs,
             wants_receipts: admitted.wants_receipts,
             is_fresh: admitted.is_fresh,
@@ -599,6 +601,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if let (Some(children), Some(cause @ CloseCause::Goodbye { .. })) = (&mut self.children, cause) {
             children.set_close_cause(cause);
         }
+        let tenants = self.shared.devices.tenants();
+        let quota = tenants
+            .borrow()
+            .get(self.key.tenant)
+            .and_then(|it| it.quota.connections);
+        self.session.is_close_paced = cause == Some(CloseCause::Abrupt)
+            && self.children.is_none()
+            && closer::can_wait(self.has_will, self.expiry_secs, quota);
         let linger = self.shared.limits.linger;
         let Self {
             shared,
@@ -611,7 +621,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if let Some(command) = messages.unsettled(session.generation) {
             closer::submit_in_background(&shared, key, command);
         }
-        if cause == Some(CloseCause::Abrupt) && end.code().is_none() {
+        if session.is_close_paced && end.code().is_none() {
             shared.pacer.teardown_turn().await;
         }
         session.end(cause);

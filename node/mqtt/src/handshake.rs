@@ -58,6 +58,7 @@ pub struct AdmittedDevice {
     pub keep_alive_secs: u16,
     /// The granted session expiry.
     pub expiry_secs: u32,
+    pub has_will: bool,
     /// Maximum unacknowledged QoS 1 downlinks.
     pub client_receive_maximum: u16,
     /// A PUBACK may carry user properties.
@@ -637,6 +638,7 @@ fn accept(
         subscriptions: opened.subscriptions,
         keep_alive_secs: request.keep_alive_secs,
         expiry_secs: opened.expiry_secs,
+        has_will: request.will.is_some(),
         client_receive_maximum: request.client_receive_maximum,
         wants_receipts: request.wants_problem_info,
         is_fresh: !opened.session_present,

@@ -372,7 +372,7 @@ impl MqttAcceptor {
                 () = stopped(&self.shared) => return,
             };
             match accepted {
-                Ok((stream, _)) if self.shared.pacer.storm_age() > ABANDONED_AFTER && is_closed(&stream).await => {
+                Ok((stream, _)) if self.shared.pacer.storm_age() > ABANDONED_AFTER && is_abandoned(&stream).await => {
                     metrics::rejected("closed_before_connect");
                 }
                 Ok((stream, peer)) => {
@@ -445,10 +445,16 @@ impl MqttAcceptor {
     }
 }
 
-async fn is_closed(stream: &TcpStream) -> bool {
+/// A client may also publish and close without waiting for the CONNACK.
+async fn is_abandoned(stream: &TcpStream) -> bool {
     // A socket is writable at once, and the same event reports that the client has closed it.
     let ready = stream.ready(Interest::READABLE | Interest::WRITABLE).await;
-    ready.map_or(true, Ready::is_read_closed)
+    if !ready.map_or(true, Ready::is_read_closed) {
+        return false;
+    }
+    let mut bytes = [0; 2048];
+    let length = stream.peek(&mut bytes).await.unwrap_or(0);
+    length < bytes.len() && !super::peek::may_follow_connect(&bytes[..length])
 }
 
 fn prepare(stream: TcpStream) -> io::Result<std::net::TcpStream> {

@@ -9,6 +9,13 @@ pub fn is_padded(packet: &[u8], header: usize) -> bool {
     header > 2 && packet.get(header - 1) == Some(&0)
 }
 
+/// Whether a client's first bytes are a CONNECT with more packets behind it, or may be so because they are incomplete.
+pub fn may_follow_connect(bytes: &[u8]) -> bool {
+    const CONNECT: u8 = 0x10;
+    let body = bytes.strip_prefix(&[CONNECT]).and_then(number);
+    body.is_some_and(|(length, rest)| rest.len() != length)
+}
+
 /// Whether a CONNECT of either version sets will QoS or will retain without a will.
 pub fn has_will_flags_without_will(flags: u8) -> bool {
     const WILL_OPTIONS: u8 = 0x38;
@@ -109,6 +116,12 @@ fn number(bytes: &[u8]) -> Option<(usize, &[u8])> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn packets_behind_a_connect_are_found() {
+        assert!(may_follow_connect(b"\x10\x02ab\xe0\x00") && may_follow_connect(b"\x10\xff\x7fab"));
+        assert!(!may_follow_connect(b"\x10\x02ab") && !may_follow_connect(b"\x16\x03\x01") && !may_follow_connect(b""));
+    }
 
     #[test]
     fn alias_zero_is_found_among_other_properties() {

@@ -25,6 +25,8 @@ pub(super) struct SessionGuard {
     pub(super) generation: u64,
     pub(super) mailbox: Arc<ConnectionMailbox>,
     cause: Option<CloseCause>,
+    /// See [`closer::can_wait`].
+    pub(super) is_close_paced: bool,
     /// The tenant's share of the node's in-flight bytes.
     budget: Arc<TenantBudget>,
     /// Bytes acquired from `budget`.
@@ -60,6 +62,7 @@ impl SessionGuard {
             generation,
             mailbox,
             cause: Some(CloseCause::Abrupt),
+            is_close_paced: false,
             budget: shared.in_flight_budget(key.tenant),
             bytes: 0,
             buffered: ConnectionBufferUsage::new(shared),
@@ -222,7 +225,13 @@ impl Drop for SessionGuard {
         }
         self.shared.registry.remove(&self.key, &self.mailbox);
         if let Some(cause) = self.cause.take() {
-            closer::close(&self.shared, self.key.clone(), self.generation, cause);
+            closer::close(
+                &self.shared,
+                self.key.clone(),
+                self.generation,
+                cause,
+                self.is_close_paced,
+            );
         }
     }
 }
