@@ -7,6 +7,7 @@ import contextlib
 import functools
 import json
 import shutil
+import signal
 import socket
 import ssl
 import subprocess
@@ -93,6 +94,10 @@ def rolled_back(eu: Stamp, us: Stamp) -> None:
     snapshot.rename(eu.directory)
     eu.up()
     eventually("eu reports the lost writes", lambda: "has lost" in problem(eu, "acme"))
+    us.signal(signal.SIGSTOP)
+    eventually("eu notices the pause", lambda: eu.metric("holdfast_stamp_link_up") == 0)
+    us.signal(signal.SIGCONT)
+    eventually("the link is up", lambda: eu.metric("holdfast_stamp_link_up") == 1)
     assert eu.send("POST", TELEMETRY, 3, tenant="acme").status == 503
     us.run("tenant", "failover", "acme", "--accept-data-loss")
     us.replicate("acme", eu)

@@ -164,7 +164,7 @@ impl FeedWriter {
         }
     }
 
-    /// Appends the empty record that stands for an event of a device in another shard, if the event has a record.
+    /// Appends an empty record in place of an event of a device in another shard, if the event has a record.
     pub fn append_placeholder(&mut self, tenant: TenantId, at: Timestamp, event: &Event) {
         let topic = match event {
             Event::TelemetryRecorded(_) => FeedTopic::Telemetry,

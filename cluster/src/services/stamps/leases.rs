@@ -102,7 +102,9 @@ impl StampService {
             is_wanted && is_grantor && (record.phase.is_source() || record.phase == ReplicationPhase::Promoting)
         };
         let mut held: Vec<_> = stamps.tenants.iter().filter(needs).collect();
-        let rolled_back = self.rolled_back(stamps, &held, leading_since.elapsed() < LEASE).await;
+        let rolled_back = self
+            .rolled_back((stamps, stamp), &held, leading_since.elapsed() < LEASE)
+            .await;
         held.retain(|(tenant, _)| !rolled_back.contains(tenant));
         if held.is_empty() {
             return Ok(());

@@ -150,6 +150,8 @@ pub struct StampService {
     peer_versions: watch::Sender<BTreeMap<String, u64>>,
     /// For tenants that are being promoted: the epoch from before which no lease is valid any more.
     expired_leases: Mutex<BTreeMap<TenantId, u64>>,
+    /// The revision of each tenant's record at which its standby was found to be ahead.
+    rollbacks: Mutex<BTreeMap<TenantId, u64>>,
     pacer: Mutex<follower::Pacer>,
 }
 
@@ -178,6 +180,7 @@ impl StampService {
             snapshots: Mutex::default(),
             peer_versions: watch::Sender::default(),
             expired_leases: Mutex::default(),
+            rollbacks: Mutex::default(),
             pacer: Mutex::default(),
         });
         let handler: Arc<dyn StampRequestHandler> = service.clone();

@@ -193,7 +193,7 @@ fn marked((at, mut message): (Timestamp, TelemetryMessage)) -> TelemetryMessage 
     message.device_time.get_or_insert(at);
     message.properties.push((RECOVERED_PROPERTY.to_owned(), at.to_string()));
     if check_telemetry(&message).is_err() {
-        // The message has no room for another property.
+        // Another property would exceed the message's limits.
         message.properties.pop();
     }
     message

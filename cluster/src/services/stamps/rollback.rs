@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 
 use actors::id::{ShardId, ShardMap, TenantId};
 
+use super::leases::LEASE;
 use super::protocol::{LinkRequest, StampStatus, TenantShards, TenantStatus};
-use super::StampService;
+use super::{lock, StampService};
 use crate::catalog::stamps::{ReplicationPhase, Stamps, TenantReplication};
 
 /// `own` must have been read after `theirs`.
@@ -37,11 +38,12 @@ pub(super) fn problem(peer: &str) -> String {
 }
 
 impl StampService {
-    /// The tenants without a lease that must not get one. An unreachable standby holds none back. With
-    /// `needs_all_shards`, a tenant also waits for its own shards to have leaders.
+    /// The tenants without a lease that must not get one from `grantor`. Only a witness grants one without a
+    /// comparison, and only if none has found a rollback. With `needs_all_shards`, a tenant also waits for its own
+    /// shards to have leaders.
     pub(super) async fn rolled_back(
         &self,
-        stamps: &Stamps,
+        (stamps, grantor): (&Stamps, &str),
         candidates: &[(&TenantId, &TenantReplication)],
         needs_all_shards: bool,
     ) -> BTreeSet<TenantId> {
@@ -57,13 +59,22 @@ impl StampService {
                 version: stamps.version,
                 shards: self.cluster.shard_count(),
             };
-            let status = tokio::time::timeout(super::leases::LEASE / 4, self.call_peer::<StampStatus>(peer, request));
-            let Ok(Ok(status)) = status.await else { continue };
+            let is_grantor = peer == grantor;
+            let patience = if is_grantor { LEASE } else { LEASE / 4 };
+            let status = tokio::time::timeout(patience, self.call_peer::<StampStatus>(peer, request));
+            let status = status.await.ok().and_then(Result::ok);
             let survey = self.survey().await;
             for (tenant, record) in closed.iter().filter(|(_, record)| record.peer == *peer) {
-                let (own, theirs) = (survey.of(**tenant), status.tenants.get(tenant));
-                let is_unknown = needs_all_shards && own.iter().any(Option::is_none);
-                if is_unknown || theirs.is_some_and(|theirs| is_standby_ahead(record, &own, theirs)) {
+                let (own, theirs) = (
+                    survey.of(**tenant),
+                    status.as_ref().and_then(|it| it.tenants.get(tenant)),
+                );
+                if theirs.is_some_and(|theirs| is_standby_ahead(record, &own, theirs)) {
+                    lock(&self.rollbacks).insert(**tenant, record.revision);
+                }
+                let is_unanswered = status.is_none() || theirs.is_some_and(|it| it.shards.iter().any(Option::is_none));
+                let is_unknown = (is_grantor && is_unanswered) || (needs_all_shards && own.iter().any(Option::is_none));
+                if is_unknown || lock(&self.rollbacks).get(tenant) == Some(&record.revision) {
                     held_back.insert(**tenant);
                 }
             }

@@ -280,7 +280,8 @@ impl StampService {
             let is_replicated = stamps.phase(known.id) != ReplicationPhase::Unreplicated;
             if devices > 0 || is_replicated || snapshot.documents(known.id, 0).len() > 1 {
                 let is_same = (known.id, &known.name, known.created) == (tenant.id, &tenant.name, tenant.created);
-                if is_same && !stamps.tenants.contains_key(&known.id) {
+                let is_restored = snapshot.definitions.restore_revision().is_some();
+                if is_same && is_restored && !stamps.tenants.contains_key(&known.id) {
                     let name = &known.name;
                     return refuse(format!(
                         "stamp {here} serves a tenant {name} itself, and it is not empty{RESTORED_COPY}"
