@@ -148,22 +148,31 @@ impl<'a> ErasureAttempt<'a> {
     }
 
     async fn redact_other_chains(&mut self) -> Result<TierStatus> {
-        let (cluster, subject, mode) = (&self.service.cluster, &self.record.subject, ScanMode::Erase);
-        let matches = ReplicaScan { cluster, subject, mode }.run_on_former_shards().await?;
-        if matches.is_empty() {
-            return self.redact_catalog().await;
+        let (cluster, subject) = (&self.service.cluster, &self.record.subject);
+        let scan = |mode| ReplicaScan { cluster, subject, mode };
+        let waiting = TierStatus::Waiting("redacting records from before a resharding".to_owned());
+        let matches = scan(ScanMode::Probe).run_on_former_shards().await?;
+        if !matches.is_empty() {
+            // The shards are stored first, because a search after an interruption would no longer find them.
+            let shards = &mut self.progress.former_shards;
+            let are_stored = matches.iter().all(|(shard, _)| shards.get(shard) == Some(&None));
+            shards.extend(matches.into_iter().map(|(shard, _)| (shard, None)));
+            if are_stored {
+                for (_, found) in scan(ScanMode::Erase).run_on_former_shards().await? {
+                    count_erased(&mut self.progress, AuditLog, found);
+                }
+            }
+            return Ok(waiting);
         }
-        for (shard, found) in matches {
-            count_erased(&mut self.progress, AuditLog, found);
-            self.progress
-                .former_shards
-                .insert(shard, cluster.commit_barrier(shard).await?);
+        if self.progress.former_shards.values().all(Option::is_some) {
+            return self.redact_catalog().await;
         }
         // The next attempt includes the nodes that had finished.
         self.progress.purged_nodes.clear();
-        Ok(TierStatus::Waiting(
-            "redacting records from before a resharding".to_owned(),
-        ))
+        for (shard, index) in &mut self.progress.former_shards {
+            *index = Some(cluster.commit_barrier(*shard).await?);
+        }
+        Ok(waiting)
     }
 
     /// The catalog stores the audit records of rejected requests, which arrive late.
@@ -219,7 +228,7 @@ impl<'a> ErasureAttempt<'a> {
             };
             let mut status = cluster.purge_files(node, self.shard, index).await;
             for (shard, index) in &self.progress.former_shards {
-                if matches!(status, Ok(PurgeStatus::Done)) {
+                if let (Ok(PurgeStatus::Done), Some(index)) = (&status, index) {
                     status = cluster.purge_files(node, *shard, *index).await;
                 }
             }

@@ -68,8 +68,8 @@ pub(crate) struct ErasureProgress {
     pub erased_nodes: BTreeMap<NodeId, u64>,
     /// When the last of them was added.
     pub erased_at: Timestamp,
-    /// Other shards in which audit records were redacted, with the log index up to which their files must be purged.
-    pub former_shards: BTreeMap<ShardId, u64>,
+    /// Other shards with audit records and, once those are redacted, the log index up to which files must be purged.
+    pub former_shards: BTreeMap<ShardId, Option<u64>>,
     /// When the catalog's audit chains must be searched for the last time.
     pub audit_due: Option<Timestamp>,
     /// The last restore of the cluster that made this progress.
