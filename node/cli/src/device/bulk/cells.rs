@@ -92,6 +92,10 @@ pub fn write(value: &Value, is_text_column: bool) -> Option<Value> {
     }
 }
 
+pub fn is_localized_boolean(cell: &str) -> bool {
+    LOCALIZED_BOOLEANS.iter().any(|words| words.contains(&cell))
+}
+
 /// `#N/A`, `#REF!`, `#NAME?` and their translations.
 fn is_formula_error(cell: &str) -> bool {
     let Some(name) = cell.strip_prefix('#') else {

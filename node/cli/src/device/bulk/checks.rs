@@ -4,9 +4,11 @@
 use actors::id::DeviceId;
 use simulator::table::{excerpt, CsvTable, CsvTableError, CsvTableRow};
 
+use super::columns::parse_header;
+
 const GUESSED_ENCODING: &str = "windows-1252";
 const SAVE_AS_UTF8: &str = "save the file as \"CSV UTF-8\"";
-/// Western European words have fewer non-ASCII characters in a row.
+/// Western European words have fewer non-ASCII letters in a row.
 const FOREIGN_RUN: usize = 3;
 
 /// Returns the warnings.
@@ -21,7 +23,7 @@ pub fn check(table: &CsvTable) -> Result<Vec<String>, CsvTableError> {
     while rows.next(&mut row)? {
         for cell in row.cells().filter(|cell| is_guessed && !cell.is_ascii()) {
             let mut runs = cell.split(|c: char| c.is_ascii());
-            if runs.any(|run| run.chars().count() >= FOREIGN_RUN) {
+            if runs.any(|run| run.chars().filter(|c| c.is_alphabetic()).count() >= FOREIGN_RUN) {
                 let reason = format!("is neither UTF-8 nor Windows-1252; {SAVE_AS_UTF8}");
                 return Err(CsvTableError::at(row.line, reason));
             }
@@ -55,6 +57,7 @@ fn is_other_header(table: &CsvTable, row: &CsvTableRow) -> bool {
     };
     cells().any(|cell| cell == table.names[table.columns[0]])
         && cells().any(|cell| cell.starts_with("tags.") || cell.starts_with("desired."))
+        && parse_header(&cells().map(str::to_owned).collect::<Vec<_>>()).is_ok()
         && !cells().eq(table.names.iter().map(String::as_str))
 }
 
@@ -68,7 +71,7 @@ fn check_preamble(table: &CsvTable) -> Result<Option<String>, CsvTableError> {
     match rows.iter().find(is_device) {
         Some(row) => Err(CsvTableError::at(
             row.line,
-            "looks like a device, but precedes the header; move the header to the first line",
+            "looks like a device, but precedes the header; remove it, or move the header to the first line",
         )),
         None => Ok(rows
             .last()

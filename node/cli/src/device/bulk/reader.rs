@@ -126,7 +126,7 @@ struct CsvLayout {
 fn open_csv(path: &Path) -> Result<DeviceFile, CsvTableError> {
     let table = CsvTable::open(path, &[ID_COLUMN])?;
     let columns = parse_header(&table.names).map_err(CsvTableError::new)?;
-    let (mut warnings, mut first_formatted) = (checks::check(&table)?, None);
+    let (mut warnings, mut first_formatted, mut first_translated) = (checks::check(&table)?, None, None);
     let mut notation = Notation::new(table.separator);
     // The first line with text in each column, and whether the column has anything else.
     let mut content = vec![(None, false); columns.len()];
@@ -138,6 +138,12 @@ fn open_csv(path: &Path) -> Result<DeviceFile, CsvTableError> {
         }
         for (at, cell) in filled(&row).filter(|(at, _)| matches!(columns.get(*at), Some(DeviceColumn::Twin(_)))) {
             notation.observe(cell);
+            if first_translated.is_none() && cells::is_localized_boolean(cell) {
+                first_translated = Some(format!(
+                    "line {}: {cell} is read as true or false, except in a tag column of text",
+                    row.line
+                ));
+            }
             if first_formatted.is_none() && number::is_formatted(cell) {
                 first_formatted = Some(format!(
                     "line {}: {} is stored as text; save numbers without units and digit grouping",
@@ -151,7 +157,7 @@ fn open_csv(path: &Path) -> Result<DeviceFile, CsvTableError> {
             }
         }
     }
-    warnings.extend(first_formatted);
+    warnings.extend(first_formatted.into_iter().chain(first_translated));
     let mut is_text_column = Vec::new();
     for (column, (first_text, has_others)) in columns.iter().zip(content) {
         let is_tag = matches!(column, DeviceColumn::Twin(path) if path.root == NameRoot::Tags);

@@ -39,6 +39,7 @@ fn all_formats_give_the_same_devices() {
     ] {
         assert_eq!(read(&content), Ok(expected.clone()), "{content:?}");
     }
+    assert!(read("id,tags.a,tags.b\nk,id,tags.site\n").is_ok());
     assert_eq!(read("id\na\n"), Ok(vec![json!({"id": "a"})]));
 }
 
@@ -104,6 +105,8 @@ fn a_guess_is_reported() {
             b"id,tags.a\na,\xcc\xee\xf1\xea\xe2\xe0\n",
             "neither UTF-8 nor Windows-1252",
         ),
+        (b"id,tags.a\na,Halle\xa0\x96\xa0Nord\n", "read as Windows-1252"),
+        (b"id,tags.a\na,VERO\n", "true or false"),
         (b"id;desired.a\na;1 200\n", "stored as text"),
         (b"id,desired.a,status\na,300,disabled\nb,30", "truncated"),
         (b"Plant 7\nid,tags.a\na,1\n", "above the header"),
