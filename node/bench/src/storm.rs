@@ -12,6 +12,8 @@ use crate::{bulk, log_progress, BenchArgs};
 const MESSAGES_PER_DEVICE_SEC: f64 = 1.0;
 const STORM_CONNECTS_PER_SEC: u32 = 100_000;
 const DRAIN: Duration = Duration::from_secs(10);
+/// Time for the nodes to close the sessions of the previous storm, which would raise the baseline.
+const SETTLING: Duration = Duration::from_secs(10);
 const P99_RATIO_MAX: f64 = 2.0;
 
 pub fn measure(
@@ -42,7 +44,7 @@ pub fn measure(
     connected.wait_publishing(interrupt)?;
     let mut marks = Vec::new();
     for repetition in 0..args.repetitions {
-        interrupt.sleep(args.warm_up)?;
+        interrupt.sleep(args.warm_up.max(SETTLING))?;
         let calm_us = connected.now_us();
         interrupt.sleep(args.time)?;
         let storm_us = connected.now_us();
