@@ -141,7 +141,12 @@ def shared() -> None:
     """With a shared subscription, every acknowledged message arrives in order while a member and a node fail."""
     unique = uuid.uuid4().hex[:8]
     text = f"$share/{unique}/devices/+/telemetry/#"
-    devices = [register(f"shared-{unique}-{number}") for number in range(12)]
+    # Every member receives messages only if every shard has a device.
+    by_shard: dict[int, str] = {}
+    while len(by_shard) < CLUSTER["shards"]:
+        device = register(f"shared-{uuid.uuid4().hex}")
+        by_shard[http("GET", f"/api/v1/devices/{device}")[1]["shard"]] = device
+    devices = list(by_shard.values())
     members = [Reader(text, node=number).ready() for number in (1, 3, 3)]
     acknowledged: dict[str, int] = defaultdict(int)
     is_stopped = threading.Event()

@@ -319,7 +319,8 @@ fn check_tenant_isolation(fixture: &AuditLogFixture) {
     let chains = fixture.send(1, Method::GET, "/audit/chains", None, Some(token)).1;
     let chains = chains["chains"].as_array().unwrap().clone();
     assert!(!chains.is_empty());
-    let all_their_own = chains.iter().all(|chain| text(chain, "chain").starts_with("2-"));
+    let tenant_of = |value: &Value| text(value, "chain").split('-').next().map(str::to_owned);
+    let all_their_own = chains.iter().all(|chain| tenant_of(chain) == tenant_of(&items[0]));
     assert!(all_their_own, "{chains:?}");
     let other = fixture
         .send(1, Method::GET, "/audit/chains/1-catalog", None, Some(token))

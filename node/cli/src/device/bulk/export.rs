@@ -168,7 +168,10 @@ fn each_record(
     for line in input.lines() {
         let line = line.map_err(write_failed)?;
         let record: Value = serde_json::from_str(&line).map_err(|error| not_representable(error.to_string()))?;
-        json_numbers::check(&line).map_err(|reason| not_representable(format!("device {}: {reason}", record["id"])))?;
+        json_numbers::check(&line).map_err(|reason| {
+            let device: DeviceRecord = serde_json::from_str(&line).unwrap_or_default();
+            not_representable(format!("device {}: {reason}", device.id))
+        })?;
         visit(&record)?;
     }
     Ok(())
