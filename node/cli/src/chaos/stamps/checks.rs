@@ -14,12 +14,16 @@ type StoredMessage = (u64, bool);
 /// Reads every device's telemetry from both stamps.
 pub fn audit(regions: &mut Regions, active: usize, writes: &[Write]) -> Result<AuditFindings, DrillFailure> {
     let standby = 1 - active;
-    regions.operate(active, "replicate", &["--to", NAMES[standby], "--wait"])?;
     let (mut reordered, mut different, mut copies) = (Vec::new(), Vec::new(), BTreeMap::<(u32, u64), u32>::new());
-    let mut recovered = 0;
+    // A standby that does not converge must not hide a loss on the active stamp.
+    match regions.operate(active, "replicate", &["--to", NAMES[standby], "--wait"]) {
+        Err(DrillFailure::Product(reason)) => different.push(reason),
+        result => result?,
+    }
+    let (has_converged, mut recovered) = (different.is_empty(), 0);
     for device in 0..regions.fleet.devices {
         let stored = read(regions, active, device)?;
-        if read(regions, standby, device)? != stored {
+        if has_converged && read(regions, standby, device)? != stored {
             different.push(format!("the stamps have different telemetry of {}", device_id(device)));
         }
         // Recovered messages are appended, and are in order among themselves.
@@ -33,9 +37,11 @@ pub fn audit(regions: &mut Regions, active: usize, writes: &[Write]) -> Result<A
             .iter()
             .for_each(|(number, _)| *copies.entry((device, *number)).or_default() += 1);
     }
-    match regions.operate(active, "replicate", &["--verify"]) {
-        Err(DrillFailure::Product(reason)) => different.push(reason),
-        result => result?,
+    if has_converged {
+        match regions.operate(active, "replicate", &["--verify"]) {
+            Err(DrillFailure::Product(reason)) => different.push(reason),
+            result => result?,
+        }
     }
     let acked: Vec<&Write> = writes.iter().filter(|write| write.ack.is_some()).collect();
     let describe =

@@ -87,13 +87,13 @@ fn execute(
     match &audit {
         Ok(_) => regions.rule(
             "serves_again",
-            "Every step completes, and the stamps converge.",
+            "Every step completes.",
             "all steps completed".to_owned(),
             Vec::new(),
         ),
         Err(DrillFailure::Product(what)) => regions.rule(
             "serves_again",
-            "Every step completes, and the stamps converge.",
+            "Every step completes.",
             "a step failed".to_owned(),
             vec![what.clone()],
         ),
